@@ -181,3 +181,51 @@ tests:
       - expr: count by (job) (ALERTS{alertname="LeaseholdRidingThrough",alertstate="firing"})
         eval_time: 80m
         exp_samples: [{labels: '{job="leasehold-bad"}', value: 1}]
+
+  - interval: 1m
+    input_series:
+      - {series: 'leasehold_problems{job="leasehold-good",sort="objects database failing"}', values: _x80 1 stale}
+      - {series: 'leasehold_problems{job="leasehold-good",sort="another"}', values: 1x90}
+      - {series: 'leasehold_problems{job="leasehold-bad",sort="objects database failing"}', values: _x70 1x19}
+      - {series: 'leasehold_is_leader{job="leasehold-good"}', values: 1x90}
+      - {series: 'leasehold_is_leader{job="leasehold-bad"}', values: 1x90}
+    promql_expr_test:
+      - expr: count by (job) (ALERTS{alertname="LeaseholdObjectsDatabaseFailing",alertstate="firing"})
+        eval_time: 80m
+        exp_samples: [{labels: '{job="leasehold-bad"}', value: 1}]
+
+  - interval: 1m
+    input_series:
+      - {series: 'leasehold_problems{job="leasehold-good",sort="turn stuck",kind="cart",key="ann"}', values: _x80 1 stale}
+      - {series: 'leasehold_problems{job="leasehold-good",sort="another",kind="cart",key="ann"}', values: 1x90}
+      - {series: 'leasehold_problems{job="leasehold-bad",sort="turn stuck",kind="cart",key="ann"}', values: _x70 1x19}
+      - {series: 'leasehold_is_leader{job="leasehold-good"}', values: 1x90}
+      - {series: 'leasehold_is_leader{job="leasehold-bad"}', values: 1x90}
+    promql_expr_test:
+      - expr: count by (job, kind, key) (ALERTS{alertname="LeaseholdTurnStuck",alertstate="firing"})
+        eval_time: 80m
+        exp_samples: [{labels: '{job="leasehold-bad",kind="cart",key="ann"}', value: 1}]
+
+  - interval: 1m
+    input_series:
+      - {series: 'leasehold_problems{job="leasehold-good",sort="alarm stopped",kind="cart",key="ann"}', values: _x80 1 stale}
+      - {series: 'leasehold_problems{job="leasehold-good",sort="another",kind="cart",key="ann"}', values: 1x90}
+      - {series: 'leasehold_problems{job="leasehold-bad",sort="alarm stopped",kind="cart",key="ann"}', values: _x70 1x19}
+      - {series: 'leasehold_is_leader{job="leasehold-good"}', values: 1x90}
+      - {series: 'leasehold_is_leader{job="leasehold-bad"}', values: 1x90}
+    promql_expr_test:
+      - expr: count by (job, kind, key) (ALERTS{alertname="LeaseholdAlarmFailing",alertstate="firing"})
+        eval_time: 80m
+        exp_samples: [{labels: '{job="leasehold-bad",kind="cart",key="ann"}', value: 1}]
+
+  - interval: 1m
+    input_series:
+      - {series: 'leasehold_problems{job="leasehold-good",sort="timer failing",kind="cart",key="ann"}', values: _x80 1 stale}
+      - {series: 'leasehold_problems{job="leasehold-good",sort="another",kind="cart",key="ann"}', values: 1x90}
+      - {series: 'leasehold_problems{job="leasehold-bad",sort="timer failing",kind="cart",key="ann"}', values: _x70 1x19}
+      - {series: 'leasehold_is_leader{job="leasehold-good"}', values: 1x90}
+      - {series: 'leasehold_is_leader{job="leasehold-bad"}', values: 1x90}
+    promql_expr_test:
+      - expr: count by (job, kind, key) (ALERTS{alertname="LeaseholdMessageFailing",alertstate="firing"})
+        eval_time: 80m
+        exp_samples: [{labels: '{job="leasehold-bad",kind="cart",key="ann"}', value: 1}]

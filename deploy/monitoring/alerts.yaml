@@ -51,6 +51,46 @@ groups:
           summary: Shards fail to load on hosts that load others.
           runbook: Run shard-manager explain SHARD for the errors, and repair its data.
 
+      - alert: LeaseholdObjectsDatabaseFailing
+        expr: >-
+          max by (job) (leasehold_problems{sort="objects database failing"}
+          and on (job, instance) (leasehold_is_leader == 1)) > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: Executors cannot reach the database of objects.
+          runbook: Run shard-manager status for the error. Restore the database, or the path to it.
+
+      - alert: LeaseholdTurnStuck
+        expr: >-
+          max by (job, sort, kind, key) (leasehold_problems{sort="turn stuck"}
+          and on (job, instance) (leasehold_is_leader == 1)) > 0
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: A turn holds up its key.
+          runbook: Run shard-manager objects show KIND KEY. Draining or restarting the owner cancels the turn.
+
+      - alert: LeaseholdAlarmFailing
+        expr: >-
+          max by (job, sort, kind, key) (leasehold_problems{sort=~"alarm failing|alarm stopped"}
+          and on (job, instance) (leasehold_is_leader == 1)) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: An object's alarm keeps failing, or is stopped.
+          runbook: Read the owner's log and fix the cause. Then run shard-manager objects retry KIND KEY, or drop the alarm.
+
+      - alert: LeaseholdMessageFailing
+        expr: >-
+          max by (job, sort, kind, key) (leasehold_problems{sort=~"message failing|timer failing|message backlog"}
+          and on (job, instance) (leasehold_is_leader == 1)) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: An object's message or timer keeps failing, or its backlog is full.
+          runbook: Run shard-manager objects show KIND KEY for the error. Fix the cause, or drop the message.
+
       - alert: LeaseholdRidingThrough
         expr: max by (job) (leasehold_witness_riding_through) > 0
         for: 1m

@@ -79,7 +79,9 @@ fn reply(to: u64, answer: Answer) -> Reply {
         Answer::State(state) => Reply::State { to, state },
         Answer::Entries(entries) => Reply::Entries { to, entries },
         Answer::Appended(appended) => Reply::Appended { to, appended },
-        Answer::Delivered => Reply::refusal(to, "UNREACHABLE", "the owner has answered another request"),
+        Answer::Delivered | Answer::Operated(_) | Answer::Turn(_) => {
+            Reply::refusal(to, "UNREACHABLE", "the owner has answered another request")
+        }
     }
 }
 

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 pub(crate) const VERSION: u32 = 1;
 /// An older holder ignores the fields and lines of these, so a client checks that they are listed.
-pub(crate) const FEATURES: &[&str] = &["entries", "calls", "messages", "follow"];
+pub(crate) const FEATURES: &[&str] = &["entries", "calls", "messages", "follow", "operations"];
 /// Bytes of one line without its end. A claim of 65,536 shards takes about half.
 pub(crate) const MAX_LINE: usize = 8 * 1024 * 1024;
 /// Bytes of a complaint. The parser's own quote the input.
@@ -47,6 +47,9 @@ pub struct Hello {
     /// Whether the application runs methods.
     #[serde(default)]
     pub(crate) runs: bool,
+    /// Whether it finds the turns for operations.
+    #[serde(default)]
+    pub(crate) operations: bool,
     #[serde(default)]
     pub(crate) options: serde_json::Map<String, serde_json::Value>,
 }
@@ -251,6 +254,12 @@ pub(crate) enum Reply {
         body: String,
     },
     Run(Box<RunLine>),
+    Operation {
+        run: u64,
+        kind: Arc<str>,
+        key: Arc<str>,
+        epoch: u64,
+    },
     Withdraw {
         run: u64,
     },

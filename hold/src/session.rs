@@ -151,7 +151,7 @@ impl<'a> Session<'a> {
     fn greet(&mut self, Greeted { connection, hello, .. }: Greeted, mode: Mode) {
         if hello.application == self.application && !hello.is_of_worker() && self.health != Health::Gone {
             return if hello.is_for_objects() {
-                self.connect_objects(connection, hello.runs)
+                self.connect_objects(connection, (&hello).into())
             } else {
                 self.connect(connection)
             };
@@ -168,9 +168,9 @@ impl<'a> Session<'a> {
         self.send(self.hello());
     }
 
-    fn connect_objects(&self, connection: Connection, runs: bool) {
+    fn connect_objects(&self, connection: Connection, takes: crate::objects::Takes) {
         let (code, why) = match (self.membership.objects.get(), self.shards()) {
-            (Some(objects), _) => return objects.accept(connection, self.hello(), runs),
+            (Some(objects), _) => return objects.accept(connection, self.hello(), takes),
             (None, Some(_)) => ("INVALID_OPTION", "store: objects need this option in the first hello"),
             (None, None) => ("SHARDING_NOT_READY", NOT_JOINED),
         };

@@ -37,6 +37,7 @@ pub(crate) async fn serve(Greeted { mut connection, hello, .. }: Greeted) {
             | Request::AlarmDone { .. }
             | Request::CacheDropped(_)
             | Request::Serve { .. }
+            | Request::LongTurns(_)
             | Request::Ran(..) => Err(Error::InvalidField("type: a worker holds no shards".to_owned())),
         });
         match (begun, line) {

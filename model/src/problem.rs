@@ -5,6 +5,7 @@
 use crate::host_report::valid_reason;
 use crate::ids::ExecutorName;
 use serde::Serialize;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::{self, Write};
 
 /// The most problems that a renewal or a status lists. The others are counted.
@@ -87,12 +88,23 @@ pub struct Problems {
 }
 
 impl Problems {
-    /// Lists the first of `all`, and counts the others.
+    /// Lists the first of each sort in `all`, and counts the others.
     #[must_use]
     pub fn new(all: impl ExactSizeIterator<Item = (u64, Problem)>) -> Self {
         let unlisted = u32::try_from(all.len().saturating_sub(MAX_LISTED)).unwrap_or(u32::MAX);
-        Self { listed: all.take(MAX_LISTED).collect(), unlisted }
+        Self { listed: first_of_each_sort(all.collect(), |(_, problem)| Some(&problem.what)), unlisted }
     }
+}
+
+/// Keeps [`MAX_LISTED`] of `all`, in their order. The sorts take turns, so that many of one sort hide no other. Those without a
+/// sort go before all.
+pub(crate) fn first_of_each_sort<T>(all: Vec<T>, sort: impl Fn(&T) -> Option<&String>) -> Vec<T> {
+    let mut counts = BTreeMap::<&String, usize>::new();
+    let nth = |it| sort(it).map_or(0, |sort| *counts.entry(sort).and_modify(|count| *count += 1).or_insert(1));
+    let mut ranks = Vec::from_iter(all.iter().map(nth).zip(0_usize..));
+    ranks.sort_unstable();
+    let kept = BTreeSet::from_iter(ranks.into_iter().take(MAX_LISTED).map(|(_, at)| at));
+    all.into_iter().enumerate().filter(|(at, _)| kept.contains(at)).map(|(_, it)| it).collect()
 }
 
 /// A problem as `status` has it.
@@ -132,6 +144,15 @@ impl fmt::Display for ProblemStatus {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn u9_many_problems_of_one_sort_hide_no_other() {
+        let problem =
+            |number| (u64::from(number), Problem::new(if number < 99_u8 { "many" } else { "one" }, None, "why", false));
+        let Problems { listed, unlisted } = Problems::new((0..100).map(problem));
+        assert_eq!(Vec::from_iter(listed.iter().map(|(number, _)| *number)), Vec::from_iter((0..31).chain([99])));
+        assert_eq!(unlisted, 68);
+    }
 
     #[test]
     fn a_retry_command_quotes_any_key_for_a_shell() {

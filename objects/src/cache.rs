@@ -5,10 +5,11 @@ use crate::metrics::CacheMetrics;
 use crate::object::Object;
 use crate::watch::Pacer;
 use hashlink::LinkedHashMap;
-use leasehold_objects_calls::Calls;
+use leasehold_objects_calls::{Calls, LONG_TURN, LongTurn, MAX_LONG_TURNS};
 use leasehold_objects_storage::{ObjectId, Storage};
 use leasehold_shards::Lease;
-use std::collections::BTreeMap;
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, HashMap};
 use std::ops::Deref;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -43,6 +44,8 @@ struct Slots {
     all: BTreeMap<Place, Slot>,
     /// Those without users, and since when.
     idle: LinkedHashMap<Place, Instant>,
+    /// The others, by their addresses. Only these can have a turn.
+    used: HashMap<usize, Arc<Object>>,
     bytes: usize,
 }
 
@@ -75,11 +78,14 @@ impl Cache {
 
     /// The object, loaded or not.
     pub fn object(self: &Arc<Self>, lease: &Lease, id: &ObjectId) -> InUse {
-        let (mut slots, place) = (lock(&self.slots), (lease.shard(), lease.epoch(), id.clone()));
+        let (slots, place) = (&mut *lock(&self.slots), (lease.shard(), lease.epoch(), id.clone()));
         slots.idle.remove(&place);
         let new = || Slot { object: Arc::new(Object::new(&self.storage, &self.calls, lease, id)), users: 0, bytes: 0 };
         let slot = slots.all.entry(place).or_insert_with(new);
         slot.users += 1;
+        if slot.users == 1 {
+            slots.used.insert(Arc::as_ptr(&slot.object).addr(), Arc::clone(&slot.object));
+        }
         InUse { cache: Arc::clone(self), object: Arc::clone(&slot.object) }
     }
 
@@ -104,6 +110,16 @@ impl Cache {
     /// Drops the objects that have been idle for too long.
     pub fn expire(&self) {
         self.trim(&mut lock(&self.slots));
+    }
+
+    /// The longest of the turns that have run for long.
+    pub fn long_turns(&self) -> Vec<LongTurn> {
+        let Some(cutoff) = Instant::now().checked_sub(LONG_TURN) else { return Vec::new() };
+        let used = Vec::from_iter(lock(&self.slots).used.values().cloned());
+        let mut turns = Vec::from_iter(used.iter().filter_map(|object| object.long_turn(cutoff)));
+        turns.sort_by_key(|it| Reverse(it.turn.ms));
+        turns.truncate(MAX_LONG_TURNS);
+        turns
     }
 
     fn trim(&self, slots: &mut Slots) {
@@ -145,6 +161,9 @@ impl Drop for InUse {
         let slot = slots.all.get_mut(&place).expect("an object in use has its slot");
         slots.bytes = slots.bytes - slot.bytes + size.unwrap_or(0);
         (slot.users, slot.bytes) = (slot.users - 1, size.unwrap_or(0));
+        if slot.users == 0 {
+            slots.used.remove(&Arc::as_ptr(&self.object).addr());
+        }
         match slot.users {
             0 if size.is_none() || lease.valid_for().is_zero() => slots.remove(&place),
             0 => drop(slots.idle.insert(place, Instant::now())),

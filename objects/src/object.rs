@@ -6,7 +6,7 @@ use crate::turn::Changes;
 use crate::watch::SharedState;
 use crate::{Error, State, error, lock};
 use leasehold_actors::extension::LeaseExt;
-use leasehold_objects_calls::Calls;
+use leasehold_objects_calls::{Calls, LongTurn, RunningTurn};
 use leasehold_objects_storage::entries::{self, Listing, Range};
 use leasehold_objects_storage::{Change, Commit, ObjectId, Row, Storage};
 use leasehold_shards::Lease;
@@ -24,8 +24,24 @@ const LONG_TURN: Duration = Duration::from_secs(10);
 /// A turn that has waited for this part of `store_timeout` fails with a request. Those who came just after it then do too.
 const WAITED_ENOUGH: f64 = 0.9;
 
+/// The turn that has an object.
+struct Running {
+    began: Instant,
+    method: Option<Arc<str>>,
+    is_logged: bool,
+}
+
 /// The right to change an object.
-pub(crate) type TurnGuard = OwnedMutexGuard<()>;
+pub(crate) struct TurnGuard {
+    running: Arc<std::sync::Mutex<Option<Running>>>,
+    _turn: OwnedMutexGuard<()>,
+}
+
+impl Drop for TurnGuard {
+    fn drop(&mut self) {
+        *lock(&self.running) = None;
+    }
+}
 
 /// What a commit stores for its callers: the result of `once` under its key, and the outcome of each run by its number.
 pub(crate) type Answers = (Option<(Arc<str>, Arc<str>)>, Vec<(u64, Arc<str>)>);
@@ -47,8 +63,7 @@ pub(crate) struct Object {
     failed_at: std::sync::Mutex<Option<Instant>>,
     shared: std::sync::Mutex<Weak<SharedState>>,
     turns: Arc<Mutex<()>>,
-    /// When the last turn began, unless it has been logged.
-    turn_began: std::sync::Mutex<Option<Instant>>,
+    running: Arc<std::sync::Mutex<Option<Running>>>,
     waiting: Arc<AtomicUsize>,
 }
 
@@ -76,7 +91,7 @@ impl Object {
             failed_at: std::sync::Mutex::default(),
             shared: std::sync::Mutex::default(),
             turns: Arc::default(),
-            turn_began: std::sync::Mutex::default(),
+            running: Arc::default(),
             waiting: Arc::default(),
         }
     }
@@ -116,8 +131,25 @@ impl Object {
                 format!("the database is away, and the turn has waited for {waited:.1?}; it has not run, so try again");
             return Err(Error::StoreUnavailable(self.about(why)));
         }
-        *lock(&self.turn_began) = Some(Instant::now());
-        Ok(turn)
+        *lock(&self.running) = Some(Running { began: Instant::now(), method: None, is_logged: false });
+        Ok(TurnGuard { running: Arc::clone(&self.running), _turn: turn })
+    }
+
+    /// The turn that has the object runs this method now.
+    pub fn note_method(&self, method: &Arc<str>) {
+        if let Some(running) = lock(&self.running).as_mut() {
+            running.method = Some(Arc::clone(method));
+        }
+    }
+
+    /// The turn that has the object, if that began before `cutoff`.
+    pub fn long_turn(&self, cutoff: Instant) -> Option<LongTurn> {
+        let running = lock(&self.running);
+        let Running { began, method, .. } = running.as_ref().filter(|it| it.began <= cutoff)?;
+        let (ms, ObjectId { kind, key }) =
+            (began.elapsed().as_millis().try_into().unwrap_or(u64::MAX), self.id.clone());
+        let turn = RunningTurn { ms, waiting: self.waiting.load(Ordering::Relaxed) as u64, method: method.clone() };
+        Some(LongTurn { kind, key, epoch: self.lease.epoch(), turn })
     }
 
     /// Runs a block or an async method. It is dropped at half the grace of a hand-over, and when the lease ends.
@@ -139,8 +171,11 @@ impl Object {
     }
 
     fn log_long_turn(&self) {
-        let Some(began) = lock(&self.turn_began).take_if(|began| began.elapsed() >= LONG_TURN) else { return };
-        let (kind, key, seconds) = (&*self.id.kind, &*self.id.key, began.elapsed().as_secs());
+        let mut running = lock(&self.running);
+        let Some(turn) = running.as_mut().filter(|it| !it.is_logged && it.began.elapsed() >= LONG_TURN) else { return };
+        turn.is_logged = true;
+        let (kind, key, seconds) = (&*self.id.kind, &*self.id.key, turn.began.elapsed().as_secs());
+        drop(running);
         tracing::warn!(kind, key, seconds, "a turn holds up others; give its waits a timeout");
     }
 
@@ -228,13 +263,22 @@ impl Object {
         outcome
     }
 
+    /// Carries out the operation `number`, and shows the row after it. It decodes nothing. Run it to its end.
+    pub async fn operate(&self, turn: &TurnGuard, number: u64) -> Result<(), Error> {
+        let (deadline, _in_store) = (self.storage.deadline(), self.in_store.lock().await);
+        let row = self.noted(self.calls.operate(number, &self.lease, &self.id, deadline).await);
+        let row = row.inspect_err(|_| self.unload(turn))?;
+        self.row.send_if_modified(|known| known.replace(row.clone()) != Some(row));
+        Ok(())
+    }
+
     /// A row that cannot be decoded leaves memory, so that a repair counts at once. A turn must see to that itself.
     pub fn decode<T: State>(&self, codec: &Codec, row: &Row) -> Result<T, Error> {
         let decoded = row.state.as_ref().map_or_else(|| Ok(T::initial()), |state| codec.decode(state));
         if decoded.is_err()
-            && let Ok(turn) = Arc::clone(&self.turns).try_lock_owned()
+            && let Ok(_turn) = self.turns.try_lock()
         {
-            self.unload(&turn);
+            self.drop_row();
         }
         decoded.map_err(|why| self.invalid("state: the row cannot be decoded, and is left as it is", why))
     }

@@ -3,7 +3,7 @@
 use crate::cache::{Bounds, Cache};
 use crate::metrics::CacheMetrics;
 use crate::objects::Declared;
-use crate::runs::{OnFailure, Queues};
+use crate::runs::{OnFailure, Queues, Turns};
 use crate::{CallLayer, Client, Error, Kind, KindOptions, Methods, Objects, State, limits, lock};
 use futures::{FutureExt, StreamExt};
 use leasehold_objects_calls::Calls;
@@ -44,6 +44,7 @@ impl Store {
                 loop {
                     sleep(EXPIRE_EVERY).await;
                     cache.expire();
+                    cache.calls.note_long_turns(cache.long_turns());
                 }
             };
             let drop_rows = async {
@@ -57,6 +58,10 @@ impl Store {
                 () = expire => {}
             }
         });
+        cache.calls.set_runner(Some(Arc::new(Turns::new(&shards, &cache, None))));
+        // The two keep each other alive.
+        let calls = Arc::clone(&cache.calls);
+        tokio::spawn(shards.left().map(move |()| calls.set_runner(None)));
         Self { shards, cache, on_failure: None, is_serving: false.into(), client, kinds: Mutex::default() }
     }
 
@@ -71,13 +76,13 @@ impl Store {
             return Err(Error::InvalidField("methods: they are served already; merge them into one list".to_owned()));
         }
         let queues = Queues::new(self.shards.clone(), Arc::clone(&calls), table, self.on_failure.clone());
-        calls.set_runner(Some(Arc::new(queues)));
-        // The two keep each other alive.
+        calls.set_runner(Some(Arc::new(Turns::new(&self.shards, &self.cache, Some(queues)))));
+        // The process may have left already.
         tokio::spawn(self.shards.left().map(move |()| calls.set_runner(None)));
         Ok(())
     }
 
-    /// The middleware through which other processes reach the objects of this one.
+    /// The middleware through which other processes, and `shard-manager objects`, reach the objects of this one.
     pub fn layer(&self) -> CallLayer {
         CallLayer(Arc::clone(&self.cache.calls))
     }

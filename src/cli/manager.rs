@@ -207,14 +207,12 @@ impl Ask {
 
 impl Asked {
     /// The database of the objects: as given, or that of the `dev` whose manager is asked.
-    #[allow(dead_code)]
     fn store(&self) -> Result<&str, Failure> {
         let absent = || Failure::new(Exit::Usage, "--store: give the database of the objects, or set LEASEHOLD_STORE");
         self.store.as_deref().ok_or_else(absent)
     }
 
     /// The cluster's name, if it was given or the database has only one.
-    #[allow(dead_code)]
     const fn cluster(&self) -> Option<&ClusterName> {
         self.cluster.as_ref()
     }

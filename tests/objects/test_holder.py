@@ -173,3 +173,20 @@ def test_no_claim_waits_for_a_blocked_commit_unread_states_or_half_a_line(client
         assert objects.answers.peek(1)
         assert client.claim() == have
     assert sorted(objects.receive()["type"] for _ in range(4)) == ["committed", "object", "object", "object"]
+
+
+def test_u9_operate_does_nothing_unless_an_operator_has_asked_for_it(client: Client) -> None:
+    objects = client.connect(operations=True)
+    assert "operations" in objects.hello["features"]
+    assert objects.ask(client.commit())["version"] == 1
+    assert objects.ask(client.line("operate", run=1))["code"] == "TURN_CANCELLED"
+    assert client.cluster.row(client.key) == Row(1, 1)
+
+
+def test_u9_a_long_turn_is_stuck_from_30_s_on_and_ends_with_its_connection(client: Client) -> None:
+    objects, turn = client.connect(operations=True), client.line("", waiting=0)
+    others = [turn | {"kind": "young", "ms": 29_999}, turn | {"kind": "", "ms": 30_000}]
+    objects.send({"type": "long_turns", "turns": [turn | {"ms": 30_000}, *others]})
+    client.cluster.shows(("turn stuck", client.key))
+    client.connect()
+    client.cluster.shows()

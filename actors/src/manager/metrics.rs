@@ -4,8 +4,10 @@ use super::gate::Gate;
 use super::leader_gauge::LeaderGauge;
 use super::member_metrics::MemberMetrics;
 use super::not_served::NotServed;
+use super::problem_metrics::ProblemMetrics;
 use super::quota_metrics::QuotaMetrics;
 use leasehold_model::command::{Changes, Move};
+use leasehold_model::problem::ProblemStatus;
 use leasehold_model::state::ClusterState;
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::counter::Counter;
@@ -51,6 +53,7 @@ struct Metrics {
     preparing: Gauge,
     failed_moves: Counter,
     members: MemberMetrics,
+    problems: ProblemMetrics,
     shards: Family<State, Gauge>,
     renewals: Family<Outcome, Counter>,
     registrations: Family<Outcome, Counter>,
@@ -85,6 +88,7 @@ impl ManagerMetrics {
             preparing: Gauge::default(),
             failed_moves: Counter::default(),
             members: MemberMetrics::register(registry),
+            problems: ProblemMetrics::register(registry),
             shards: Family::default(),
             renewals: Family::default(),
             registrations: Family::default(),
@@ -140,7 +144,12 @@ impl ManagerMetrics {
         self.set_aside(0, 0);
         self.moving(0, 0);
         self.unreachable(0);
+        self.problems(&[]);
         self.0.quotas.show(&[]);
+    }
+
+    pub(super) fn problems(&self, listed: &[ProblemStatus]) {
+        self.0.problems.show(listed);
     }
 
     pub(super) fn set_aside(&self, parked: usize, bad: usize) {

@@ -24,6 +24,7 @@ mod not_served;
 mod older_managers;
 mod peers;
 mod persistence;
+mod problem_metrics;
 mod quota_metrics;
 mod registration_queue;
 mod renewal_queue;

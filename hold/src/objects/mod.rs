@@ -7,6 +7,8 @@ pub(crate) mod protocol;
 mod runs;
 mod server;
 
+pub(crate) use runs::Takes;
+
 use crate::Error;
 use crate::connection::Connection;
 use crate::protocol::Reply;
@@ -73,11 +75,11 @@ pub(crate) struct Objects {
 
 impl Objects {
     /// Moves a connection to the thread, which answers with `hello`. If that fails, the application connects again.
-    pub(crate) fn accept(&self, connection: Connection, hello: Reply, runs: bool) {
+    pub(crate) fn accept(&self, connection: Connection, hello: Reply, takes: Takes) {
         let connections = self.connections.clone();
         tokio::spawn(async move {
             match connection.into_stream().await {
-                Ok(stream) => drop(connections.try_send(Arrival { stream, hello, runs })),
+                Ok(stream) => drop(connections.try_send(Arrival { stream, hello, takes })),
                 Err(error) => tracing::warn!(%error, "a connection for objects is closed"),
             }
         });

@@ -2,7 +2,7 @@
 
 use crate::protocol::{Numbered, Reply, read};
 use base64::prelude::{BASE64_STANDARD, Engine};
-use leasehold_objects_calls::{Call as MethodCall, Follow, Query};
+use leasehold_objects_calls::{Call as MethodCall, Follow, LongTurn, Query};
 use leasehold_objects_storage::entries::{self, Changes, Collection, EntryChanges, Position, Range};
 use leasehold_objects_storage::{Change, Commit, Draft, Encoded, Error, ObjectId, Outgoing, Row};
 use serde::{Deserialize, Deserializer};
@@ -41,6 +41,8 @@ pub(crate) enum Request {
     },
     /// How the run with this number has ended.
     Ran(u64, Result<Arc<str>, Error>),
+    /// All turns that have run for long.
+    LongTurns(Vec<LongTurn>),
     /// From a later version of a client.
     Unknown,
 }
@@ -56,6 +58,8 @@ pub(crate) enum Call {
     Load,
     Result(Arc<str>),
     Entries(Range, Changes),
+    /// Carries out the operation with this number.
+    Operate(u64),
     /// With the runs that it completes, and their outcomes.
     Commit(Commit, Draft, Vec<(u64, Arc<str>)>),
 }
@@ -94,6 +98,8 @@ enum Type {
     Abandon,
     Serve,
     Ran,
+    Operate,
+    LongTurns,
     #[serde(other)]
     Unknown,
 }
@@ -150,6 +156,7 @@ struct Fields {
     outcome: Option<Arc<str>>,
     code: Option<String>,
     message: Option<String>,
+    turns: Option<Vec<LongTurn>>,
 }
 
 /// Tells `null` from a field that is left out.
@@ -210,6 +217,8 @@ impl Fields {
                 let changed = range.checked().and_then(|span| changes(&span.of, changed));
                 Call::Entries(range, changed.map_err(|why| why.to_string())?)
             }
+            Type::LongTurns => return Ok(Request::LongTurns(required("turns", self.turns)?)),
+            Type::Operate => Call::Operate(required("run", self.run)?),
             Type::Load => Call::Load,
             Type::Result => Call::Result(required("idempotency_key", self.idempotency_key)?),
             Type::Commit => {

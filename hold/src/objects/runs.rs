@@ -1,32 +1,63 @@
-//! Gives runs of methods to the application, as lines.
+//! Gives runs of methods and operations to the application, as lines.
 
 use crate::calls::send;
-use crate::protocol::{Reply, RunLine};
+use crate::protocol::{Hello, Reply, RunLine};
 use leasehold_objects_calls::{Run, Runner};
-use leasehold_objects_storage::Error;
+use leasehold_objects_storage::{Error, ObjectId};
+use leasehold_shards::Lease;
 use tokio::sync::mpsc;
+
+/// Which lines the application has said that it takes. A client of 0.1.2 takes neither.
+#[derive(Clone, Copy)]
+pub(crate) struct Takes {
+    runs: bool,
+    operations: bool,
+}
+
+impl From<&Hello> for Takes {
+    fn from(hello: &Hello) -> Self {
+        Self { runs: hello.runs, operations: hello.operations }
+    }
+}
 
 pub(super) struct Lines {
     pub replies: mpsc::WeakSender<Reply>,
-    /// Whether the application has said that it runs methods. A client of 0.1.2 does not.
-    pub runs: bool,
+    pub takes: Takes,
+}
+
+impl Lines {
+    fn send(&self, line: Reply) -> Result<(), Error> {
+        let unread = || Error::Unreachable("the owner's application does not read its calls".to_owned());
+        send(Some(&self.replies), line).then_some(()).ok_or_else(unread)
+    }
 }
 
 impl Runner for Lines {
+    /// An application that runs none never will, so its callers are refused at once.
+    fn takes_runs(&self) -> bool {
+        true
+    }
+
+    fn operate(&self, number: u64, lease: &Lease, ObjectId { kind, key }: &ObjectId) -> Result<(), Error> {
+        if !self.takes.operations {
+            return Err(Error::UnknownMethod(
+                "the owner's package takes no operator's commands; upgrade it".to_owned(),
+            ));
+        }
+        self.send(Reply::Operation { run: number, kind: kind.clone(), key: key.clone(), epoch: lease.epoch() })
+    }
+
     fn run(
         &self,
         Run { number, lease, object, method, args, keep, is_message, due, holds, trace }: Run,
     ) -> Result<(), Error> {
-        if !self.runs {
+        if !self.takes.runs {
             return Err(Error::UnknownMethod("the owner's package runs no methods; upgrade it".to_owned()));
         }
         let (kind, key, epoch) = (object.kind, object.key, lease.epoch());
         let line =
             RunLine { run: number, kind, key, epoch, method, args, keep, message: is_message, holds, due, trace };
-        let is_sent = send(Some(&self.replies), Reply::Run(Box::new(line)));
-        is_sent
-            .then_some(())
-            .ok_or_else(|| Error::Unreachable("the owner's application does not read its calls".to_owned()))
+        self.send(Reply::Run(Box::new(line)))
     }
 
     fn withdraw(&self, number: u64) {

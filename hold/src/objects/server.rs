@@ -3,7 +3,7 @@
 use super::drops::CacheDrop;
 use super::order::Order;
 use super::protocol::{self, Call, MAX_LINE, Request};
-use super::runs::Lines;
+use super::runs::{Lines, Takes};
 use crate::calls::{Asks, refusal, send};
 use crate::connection::Connection;
 use crate::protocol::Reply;
@@ -26,8 +26,7 @@ pub(super) struct Arrival {
     pub stream: UnixStream,
     /// The answer to that.
     pub hello: Reply,
-    /// Whether the application runs methods.
-    pub runs: bool,
+    pub takes: Takes,
 }
 
 pub(super) struct Server {
@@ -116,7 +115,7 @@ impl Server {
     }
 
     /// No further line of the previous connection is read, so none overtakes a line of this one.
-    fn connect(&mut self, Arrival { stream, hello, runs }: Arrival) {
+    fn connect(&mut self, Arrival { stream, hello, takes }: Arrival) {
         self.disconnect();
         match tokio::net::UnixStream::from_std(stream) {
             Ok(stream) => self.connection = Some(Connection::new(stream)),
@@ -125,7 +124,7 @@ impl Server {
         self.send(hello);
         self.send_cache_drop();
         let lines =
-            |connection: &Connection| Arc::new(Lines { replies: connection.replies(), runs }) as Arc<dyn Runner>;
+            |connection: &Connection| Arc::new(Lines { replies: connection.replies(), takes }) as Arc<dyn Runner>;
         self.calls.set_runner(self.connection.as_ref().map(lines));
     }
 
@@ -144,6 +143,7 @@ impl Server {
         self.alarms = Alarms::new();
         self.asks.abandon_all();
         self.calls.set_runner(None);
+        self.calls.note_long_turns(Vec::new());
         self.connection.take()
     }
 
@@ -191,6 +191,10 @@ impl Server {
             }
             Request::Ran(run, ended) => {
                 self.calls.ran(run, ended);
+                Ok(())
+            }
+            Request::LongTurns(turns) => {
+                self.calls.note_long_turns(turns);
                 Ok(())
             }
             Request::Unknown => Ok(()),
@@ -244,6 +248,10 @@ impl Server {
                 Ok(Reply::Entries { to, entries: storage.entries((&lease, &id), &range, &changes, deadline).await? })
             }
             .boxed(),
+            Call::Operate(run) => {
+                let calls = Arc::clone(&self.calls);
+                async move { Ok(protocol::object(to, calls.operate(run, &lease, &id, deadline).await?)) }.boxed()
+            }
             Call::Commit(commit, draft, runs) => {
                 let (commit, calls) = (self.calls.prepare(commit, draft, runs)?, Arc::clone(&self.calls));
                 async move {

@@ -290,6 +290,7 @@ impl Leader {
         if !self.over {
             self.plan_quotas(now, out);
             self.poll(now, out);
+            self.note_problems(now, out);
             self.set_timer(self.gateways.next_check().min(self.next_poll()), out);
         }
     }

@@ -25,6 +25,8 @@ pub(super) struct Noted {
     moving: (usize, usize),
     unable: (usize, usize),
     set_aside: (usize, usize),
+    /// When the problems were noted, if there were any.
+    pub problems_at: Option<Tick>,
 }
 
 impl Leader {

@@ -3,6 +3,7 @@
 use crate::error::Refusal;
 use crate::health::Finding;
 use crate::ids::{Address, ExecutorId, ShardEpoch, ShardId};
+use crate::problem::ProblemStatus;
 use crate::quota::ResourceName;
 use std::time::Duration;
 
@@ -82,6 +83,8 @@ pub enum Note {
         /// Shards that are refused by hosts that can load others.
         bad: usize,
     },
+    /// The problems that `status` lists now.
+    Problems(Vec<ProblemStatus>),
     /// A shard or a host has failed.
     Found(Finding),
     /// The configured definition of this resource cannot be applied.

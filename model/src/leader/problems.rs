@@ -1,12 +1,19 @@
 //! Keeps the problems that hosts report, and passes an operator's retry on to them.
 
-use super::{Effect, Leader, Reply, RequestId};
+use super::records::Records;
+use super::{Effect, Leader, Note, Reply, RequestId};
 use crate::error::Refusal;
 use crate::ids::{ExecutorId, InvalidValue};
 use crate::message::Push;
-use crate::problem::{ObjectName, Problems};
+use crate::problem::{ObjectName, ProblemStatus, Problems, first_of_each_sort};
 use crate::protocol::Renewal;
+use crate::state::ClusterState;
+use crate::time::Tick;
 use std::collections::BTreeSet;
+use std::time::Duration;
+
+/// While there are problems, their metric is brought up to date this often.
+const NOTED_EVERY: Duration = Duration::from_secs(1);
 
 /// What one host has reported last.
 #[derive(Debug, Clone)]
@@ -16,7 +23,35 @@ pub(super) struct ReportedProblems {
     pub retries: BTreeSet<u64>,
 }
 
+/// At most [`MAX_LISTED`](crate::problem::MAX_LISTED), with those that are being retried first.
+pub(super) fn listed(records: &Records, state: &ClusterState) -> Vec<ProblemStatus> {
+    let mut all = Vec::new();
+    for (id, reported) in &records.problems {
+        let Some(row) = state.executor(*id) else { continue };
+        let listed = reported.problems.listed.iter();
+        all.extend(listed.map(|(number, problem)| (reported.retries.contains(number), &row.name, problem)));
+    }
+    all.sort_by_key(|(retrying, name, _)| (!retrying, *name));
+    let first = first_of_each_sort(all, |(retrying, _, problem)| (!retrying).then_some(&problem.what));
+    first
+        .into_iter()
+        .map(|(retrying, name, problem)| ProblemStatus::new(name.clone(), problem.clone(), retrying))
+        .collect()
+}
+
 impl Leader {
+    /// Tells the metric of the listed problems. The renewals that repeat them bring further steps.
+    pub(super) fn note_problems(&mut self, now: Tick, out: &mut Vec<Effect>) {
+        let is_due = match self.noted.problems_at {
+            Some(at) => self.records.problems.is_empty() || now.since(at) >= NOTED_EVERY,
+            None => !self.records.problems.is_empty(),
+        };
+        if is_due {
+            self.noted.problems_at = (!self.records.problems.is_empty()).then_some(now);
+            out.push(Effect::Note(Note::Problems(listed(&self.records, &self.state))));
+        }
+    }
+
     /// Ignores a renewal that was overtaken, so it must come before the renewal's progress is taken in.
     pub(super) fn hear_problems(&mut self, renewal: &Renewal) {
         let (id, problems) = (renewal.executor, &renewal.problems);

@@ -20,17 +20,18 @@ mod outbox;
 mod outcome;
 mod owner;
 mod secret;
+mod split;
 mod wire;
 
 pub use client::{Call, Client, Posted, TestNetwork};
 pub use outcome::Outcome;
-pub use owner::{Run, Runner};
+pub use owner::{LONG_TURN, LongTurn, MAX_LONG_TURNS, Run, Runner};
 pub use secret::{SecretSource, stored_secret};
-pub use wire::{Answer, Appended, CONTENT_TYPE, Follow, MAX_REQUEST_BYTES, Query, State};
+pub use wire::{Answer, Appended, CONTENT_TYPE, Follow, MAX_REQUEST_BYTES, Operation, Query, RunningTurn, State};
 
 use futures::FutureExt;
 use http::StatusCode;
-use leasehold_objects_storage::{AnyShards, Change, Commit, Draft, Error, Storage};
+use leasehold_objects_storage::{AnyShards, Change, Commit, Draft, Error, ObjectId, Row, Storage};
 use leasehold_shards::Lease;
 use metrics::Metrics;
 use outbox::Outbox;
@@ -59,6 +60,7 @@ impl Calls {
         let outbox = Outbox::new(storage, client.clone(), metrics);
         let work = futures::future::join(Arc::clone(&outbox).run(), Arc::clone(&owner).wake_after_restores());
         tokio::spawn(futures::future::select(work.boxed(), shards.left()));
+        tokio::spawn(futures::future::select(split::look(Arc::clone(storage), shards.clone()).boxed(), shards.left()));
         Arc::new(Self { storage: Arc::clone(storage), secret, owner, client, outbox })
     }
 
@@ -108,6 +110,20 @@ impl Calls {
             self.outbox.note_commit(lease.shard(), commit);
         }
         committed
+    }
+
+    /// Carries out the operation that a [`Runner`] was given as `number`, and returns the row after it. Run it to its end, in
+    /// the object's turn.
+    ///
+    /// # Errors
+    /// The row may have changed nevertheless, so it must be loaded again.
+    pub async fn operate(&self, number: u64, lease: &Lease, id: &ObjectId, deadline: Instant) -> Result<Row, Error> {
+        self.owner.carry_out(self, number, (lease, id), deadline).await
+    }
+
+    /// Replaces what is known of long turns. Call it once a second while there are any, and once more after the last.
+    pub fn note_long_turns(&self, turns: Vec<LongTurn>) {
+        self.owner.note_long_turns(turns);
     }
 
     /// Answers a POST of the reserved path, whose header `Leasehold-Proof` is `proof`.

@@ -26,6 +26,8 @@ pub enum SecretSource {
     Store(Settings),
     /// What `shard-manager objects secret` has printed.
     File(PathBuf),
+    /// The secret itself.
+    Given(String),
 }
 
 enum Source {
@@ -121,6 +123,7 @@ impl Secret {
                     .await
                     .map(|(_, secret)| secret)
             }
+            Source::Worker(SecretSource::Given(secret), _) => Ok(secret.clone()),
             Source::Worker(SecretSource::File(path), _) => {
                 let invalid = |why: &dyn std::fmt::Display| {
                     Error::InvalidField(format!("secret_file: {}: {why}", path.display()))

@@ -46,6 +46,33 @@ pub(crate) enum Wants {
     /// The message with this id, which the owner reads from the database.
     Delivery(i64),
     Query(Query),
+    Operation(Operation),
+    /// The turn that has the object, if that is a long one.
+    Turn,
+}
+
+/// An operator's change of an object (U9).
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Operation {
+    /// Removes its row, alarm, entries, timers, results and outcomes.
+    Delete,
+    /// Clears its alarm.
+    DropAlarm,
+    /// Removes the message or the timer with this id, which the object has sent.
+    DropMessage(i64),
+}
+
+/// A turn that has run for a second or more.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RunningTurn {
+    /// For how long.
+    pub ms: u64,
+    /// How many turns wait for it.
+    #[serde(default)]
+    pub waiting: u64,
+    /// Its method. A block has none.
+    pub method: Option<Arc<str>>,
 }
 
 /// A read of an object, from any process.
@@ -90,6 +117,10 @@ pub enum Answer {
     Entries(Listing),
     /// Of [`Query::Follow`].
     Appended(Appended),
+    /// Of an [`Operation`]: whether the row, the alarm or the message was there.
+    Operated(bool),
+    /// The object's long turn, if it has one.
+    Turn(Option<RunningTurn>),
 }
 
 /// A committed state. It has neither form if the object has no row.

@@ -2,13 +2,15 @@
 
 mod batch;
 mod pending;
+mod turns;
 
 pub(crate) use batch::Batch;
+pub(crate) use turns::Turns;
 
 use crate::methods::Table;
 use crate::{Error, lock};
 use futures::FutureExt;
-use leasehold_objects_calls::{Calls, Run, Runner};
+use leasehold_objects_calls::{Calls, Run};
 use leasehold_objects_storage::{AnyShards, error};
 use pending::{Ended, Pending};
 use std::collections::HashMap;
@@ -55,9 +57,7 @@ impl Queues {
         };
         enqueue().inspect_err(|_| _ = served.kind.turns.refused.inc())
     }
-}
 
-impl Runner for Queues {
     fn run(&self, run: Run) -> Result<(), Error> {
         self.enqueue(&run).inspect_err(|error| self.0.note_failure(&run, error))
     }

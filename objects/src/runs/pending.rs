@@ -46,6 +46,7 @@ impl Pending {
         let (base, span) =
             (Base { object: Arc::clone(object), kind, row, due: *due, is_message: *is_message }, self.trace.method());
         self.waiting = None;
+        object.note_method(&self.run.method);
         let attempt = match self.bound.take().map_or_else(|| (self.served.bind)(&self.run.args), Ok) {
             Ok(Bound::Plain(method)) => span.in_scope(|| method(base)),
             Ok(Bound::Async(method)) => method(base).instrument(span).await,

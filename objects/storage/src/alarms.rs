@@ -7,7 +7,7 @@
 use super::due::{self, Due};
 use super::marks::Marks;
 use super::{Storage, shard};
-use crate::{Error, Timetable, limits, lock};
+use crate::{Error, ObjectId, Timetable, limits, lock};
 use futures::FutureExt;
 use leasehold_persistence::objects::marks::Work;
 use leasehold_persistence::objects::{Alarm, Error as StoreError};
@@ -165,6 +165,7 @@ impl Schedule {
         // One more row says when to read the shard next.
         let limits = Vec::from_iter(readings.iter().map(|it| it.limit(share + 1)));
         let alarms = storage.store.alarms(&storage.namespace, &self.kind, &limits).await.inspect_err(put_back)?;
+        self.note_failing(storage, &leases, &alarms);
         let (mut rest, mut due, now) = (&alarms[..], Vec::new(), storage.now_ms());
         for reading in &readings {
             let (mut next, full) = (now.saturating_add(REREAD_MS), due.len() + share);
@@ -178,6 +179,16 @@ impl Schedule {
             self.note(reading.marks.lease().shard(), next);
         }
         Ok(due)
+    }
+
+    /// So a new owner shows a failing alarm before its pause ends.
+    fn note_failing(&self, storage: &Storage, leases: &[Lease], alarms: &[Alarm]) {
+        for alarm in alarms.iter().filter(|alarm| alarm.failures > 0) {
+            if let Some(lease) = leases.iter().find(|lease| lease.shard() == alarm.shard) {
+                let id = || ObjectId { kind: self.kind.clone(), key: alarm.key.clone() };
+                storage.failing_alarms.note(lease, id, alarm.failures);
+            }
+        }
     }
 
     /// Gives the free slots to the alarms that fell due last, in any shard. The shards keep their times.

@@ -63,10 +63,11 @@ impl Due {
         let (storage, pause) = (&self.storage, doubled(FIRST_RETRY, self.failures, LONGEST_RETRY));
         storage.metrics.alarm_failures.get_or_create(&[("kind", self.id.kind.clone())]).inc();
         let until = storage.now_ms().saturating_add_unsigned(pause.as_secs() * 1000);
-        let change = Change::Postpone { until, failures: (self.failures + 1).min(i32::MAX.cast_unsigned()) };
-        let commit = Commit::new(self.id.clone(), 0, change);
+        let failures = (self.failures + 1).min(i32::MAX.cast_unsigned());
+        let commit = Commit::new(self.id.clone(), 0, Change::Postpone { until, failures });
         match storage.write(&self.lease, &commit, storage.deadline()).await {
-            Ok(()) | Err(Error::TurnCancelled(_)) => {}
+            Ok(()) => storage.failing_alarms.note(&self.lease, || self.id.clone(), failures),
+            Err(Error::TurnCancelled(_)) => {}
             Err(error) => {
                 tracing::warn!(%error, "the pause of a failed alarm was not stored");
                 sleep(FIRST_RETRY).await;

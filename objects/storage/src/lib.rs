@@ -19,10 +19,14 @@ mod draft;
 mod due;
 pub mod entries;
 pub mod error;
+mod failing_alarms;
 pub mod limits;
 mod marks;
 mod messages;
 mod metrics;
+mod operations;
+mod outages;
+pub mod problems;
 mod request;
 mod restores;
 mod shard;
@@ -39,6 +43,7 @@ pub use timetable::Timetable;
 
 use alarms::Schedule;
 use batches::Batches;
+use failing_alarms::FailingAlarms;
 use futures::{FutureExt, StreamExt, TryFutureExt};
 use leasehold_actors::extension::Membership;
 use leasehold_persistence::objects::entries::PageRead;
@@ -52,8 +57,8 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, Weak};
 use std::time::{Duration, SystemTime};
-use tokio::sync::Semaphore;
-use tokio::time::{Instant, sleep};
+use tokio::sync::{Notify, Semaphore};
+use tokio::time::{Instant, timeout};
 
 const SWEEP_EVERY: Duration = Duration::from_secs(60);
 const SWEPT_AT_ONCE: u32 = 1000;
@@ -82,6 +87,9 @@ pub struct Storage {
     /// What is left of [`slow::MAX_NAMED`].
     slow_names: Semaphore,
     restores: Restores,
+    failing_alarms: FailingAlarms,
+    /// An operator has deleted an object, so its entries and timers must not wait for the next sweep.
+    erased: Notify,
     /// How far the testkit has moved the clock.
     clock_offset_ms: AtomicI64,
     metrics: StorageMetrics,
@@ -105,6 +113,8 @@ impl Storage {
             room: Semaphore::new(request::MAX_BYTES),
             schedules: Mutex::default(),
             restores: Restores::default(),
+            failing_alarms: FailingAlarms::default(),
+            erased: Notify::new(),
             clock_offset_ms: AtomicI64::new(0),
             metrics: StorageMetrics::new(&mut shards.metrics()),
         });
@@ -116,12 +126,14 @@ impl Storage {
                 own.look_for_work(lease.shard());
                 std::future::ready(())
             };
+            let never = Notify::new();
             tokio::select! {
                 () = loaded.for_each(serve) => {}
-                () = sweep("expired results of objects", || own.store.remove_expired_results(SWEPT_AT_ONCE).map_ok(is_full)) => {}
-                () = sweep("expired outcomes of calls", || own.store.remove_expired_outcomes(SWEPT_AT_ONCE).map_ok(is_full)) => {}
-                () = sweep("expired crash marks", || own.remove_expired_marks(SWEPT_AT_ONCE).map_ok(is_full)) => {}
-                () = sweep("entries of deleted objects", || own.store.remove_ended_lives(SWEPT_AT_ONCE)) => {}
+                () = own.report_failing_alarms() => {}
+                () = sweep("expired results of objects", &never, || own.store.remove_expired_results(SWEPT_AT_ONCE).map_ok(is_full)) => {}
+                () = sweep("expired outcomes of calls", &never, || own.store.remove_expired_outcomes(SWEPT_AT_ONCE).map_ok(is_full)) => {}
+                () = sweep("expired crash marks", &never, || own.remove_expired_marks(SWEPT_AT_ONCE).map_ok(is_full)) => {}
+                () = sweep("entries of deleted objects", &own.erased, || own.store.remove_ended_lives(SWEPT_AT_ONCE)) => {}
             }
         });
         storage
@@ -264,8 +276,8 @@ impl Storage {
     }
 }
 
-/// Keeps removing rows of one sort. `remove` says whether more may be left. It does not return.
-async fn sweep<F: Future<Output = Result<bool, StoreError>>>(rows: &str, remove: impl Fn() -> F) {
+/// Keeps removing rows of one sort. `remove` says whether more may be left, and `wake` ends a pause. It does not return.
+async fn sweep<F: Future<Output = Result<bool, StoreError>>>(rows: &str, wake: &Notify, remove: impl Fn() -> F) {
     loop {
         let began = Instant::now();
         let pause = match remove().await {
@@ -277,7 +289,7 @@ async fn sweep<F: Future<Output = Result<bool, StoreError>>>(rows: &str, remove:
                 SWEEP_EVERY
             }
         };
-        sleep(pause).await;
+        timeout(pause, wake.notified()).await.ok();
     }
 }
 

@@ -7,6 +7,7 @@ use crate::limits::{MAX_BACKLOG, MAX_PAGE_BYTES, MAX_STATE_BYTES};
 use crate::{Error, error};
 use leasehold_model::backoff::jittered;
 use leasehold_persistence::objects::entries::{Page, PageRead};
+use leasehold_persistence::objects::operations::{Erased, Erasure};
 use leasehold_persistence::objects::{
     Change, Commit, Error as StoreError, Fence, Found, ObjectId, Read, Row, Wanted, Written,
 };
@@ -20,6 +21,9 @@ use tokio::time::{Instant, sleep_until, timeout_at};
 pub(super) const MAX_BYTES: usize = 256 << 20;
 /// A larger state is read a second time with its size known, which bounds the memory of a batch.
 pub(super) const SMALL_BYTES: usize = 16 << 10;
+
+/// The rows of each sort that one statement erases.
+const ERASED_AT_ONCE: u32 = 2000;
 
 pub(super) struct Request<'a> {
     storage: &'a Storage,
@@ -133,6 +137,31 @@ impl<'a> Request<'a> {
                 }
             }
         }
+    }
+
+    /// Removes the object's results and outcomes, step by step.
+    pub async fn erase(&mut self) -> Result<(), Error> {
+        let (Storage { store, namespace, .. }, mut after) = (self.storage, Arc::from(""));
+        while Instant::now() < self.deadline {
+            let erasure = Erasure { fence: self.fence().await?, id: self.id.clone(), after, limit: ERASED_AT_ONCE };
+            let answer = store.erase(namespace, &erasure).await;
+            after = erasure.after;
+            match answer {
+                Ok(Erased::All) => return Ok(()),
+                Ok(Erased::Until(last)) => after = last,
+                Ok(Erased::OtherFence) => self.acquire_again(&erasure.fence).await?,
+                Err(StoreError::Invalid(why)) => return Err(Error::InvalidState(self.about(why))),
+                Err(StoreError::Unavailable(why)) => self.pause(why).await?,
+                // It must not arrive later, and remove the results of later turns.
+                Err(StoreError::Unknown(why)) => {
+                    self.shard.retire(&erasure.fence);
+                    self.pause(why).await?;
+                }
+            }
+        }
+        Err(Error::Overloaded(
+            self.about(format!("it has more results than can be removed in {:?}", self.storage.timeout)),
+        ))
     }
 
     /// K5: looks a write up after its fence was retired. `None` if that cannot be done in time, or somebody else has written.

@@ -7,6 +7,7 @@
 //! A batch counts in one record only, so that few rows change. A loss in any record therefore concerns all shards.
 
 use super::Storage;
+use super::outages::Outage;
 use super::request::Request;
 use super::shard::Shard;
 use crate::lock;
@@ -58,10 +59,14 @@ impl Storage {
 
     /// It does not return.
     pub(crate) async fn look_for_restores(self: Arc<Self>) {
+        let mut outage = Outage::default();
         loop {
             timeout(CHECK_EVERY, self.restores.noticed.notified()).await.ok();
             let shards = Vec::from_iter(lock(&self.shards).values().cloned());
-            join_all(shards.iter().map(|shard| self.check(shard))).await;
+            let checks = join_all(shards.iter().map(|shard| self.check(shard))).await;
+            let failure =
+                checks.first().and_then(|first| first.as_ref().err()).filter(|_| checks.iter().all(Result::is_err));
+            outage.note(failure.map(|why| (&shards[0].lease, why.as_str())));
             if self.restores.is_noticed.swap(false, Ordering::AcqRel) {
                 self.announce_restore(&shards);
             }
@@ -71,16 +76,18 @@ impl Storage {
         }
     }
 
-    /// The next check repeats one that fails, and the batch has logged why.
-    async fn check(&self, shard: &Shard) {
-        if let Some(fence) = shard.fence() {
-            let read = Read { fence: fence.clone(), id: no_object(shard), wanted: Wanted::Row, max_bytes: 0 };
-            if self.reads.call(read, Some(&shard.lease), Instant::now() + CHECK_TIMEOUT).await == Ok(Found::OtherFence)
-            {
-                shard.retire(&fence);
-            }
+    /// Fails with why the record was not read. The next check repeats it, and the batch has logged why.
+    async fn check(&self, shard: &Shard) -> Result<(), String> {
+        let Some(fence) = shard.fence() else {
+            return timeout(ACQUIRE_PATIENCE, shard.acquired()).await.map(drop).map_err(|_| shard.failure());
+        };
+        let read = Read { fence: fence.clone(), id: no_object(shard), wanted: Wanted::Row, max_bytes: 0 };
+        let found = self.reads.call(read, Some(&shard.lease), Instant::now() + CHECK_TIMEOUT).await;
+        if found == Ok(Found::OtherFence) {
+            shard.retire(&fence);
         }
         timeout(ACQUIRE_PATIENCE, shard.acquired()).await.ok();
+        found.map(drop).map_err(|error| error.to_string())
     }
 
     fn announce_restore(&self, shards: &[Arc<Shard>]) {

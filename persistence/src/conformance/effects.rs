@@ -6,7 +6,8 @@ use crate::objects::Written::{Applied, Backlog, Conflict, Expired};
 use crate::objects::effects::{CallOutcome, Effects, Expiry};
 use crate::objects::entries::{Collection, EntryChanges, Page, PageRead, Place};
 use crate::objects::messages::{MessageId, MessageRead, NewMessage, Note, Pair, Waiting};
-use crate::objects::{Change, Found, ObjectStore, Read, Row, SecretChange, Wanted, Write};
+use crate::objects::operations::{ERASED_OUTCOME, Erased, Erasure};
+use crate::objects::{Alarm, Change, Encoded, Found, ObjectStore, Read, Row, SecretChange, Wanted, Write};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 
@@ -24,6 +25,8 @@ macro_rules! effects_conformance {
             m9_a_scan_finds_each_pair_once_and_failures_are_listed,
             m10_a_name_replaces_or_cancels_a_timer_and_a_deletion_cancels_all,
             m11_the_tables_are_made_by_the_first_commit_that_needs_them,
+            u9_an_erasure_needs_the_fence_and_keeps_receipts_and_other_objects,
+            u9_alarms_and_epochs_are_read_by_name,
         }
     };
     ($open:expr; $($test:ident,)*) => {
@@ -281,4 +284,58 @@ pub async fn m11_the_tables_are_made_by_the_first_commit_that_needs_them(store: 
     assert_eq!(store.has_effects(), had_effects);
     assert_eq!(write(store, [with("a", 1, Change::Keep, sends([message(1, "b")]))]).await, [Applied]);
     assert!(store.has_effects());
+}
+
+pub async fn u9_an_erasure_needs_the_fence_and_keeps_receipts_and_other_objects(store: &dyn ObjectStore) {
+    let first = Erasure { fence: fence(0, 5), id: id("a"), after: "".into(), limit: 2 };
+    assert_eq!(
+        (store.erase(NAMESPACE, &first).await, store.erase("other", &first).await),
+        (Ok(Erased::All), Ok(Erased::OtherFence))
+    );
+    let mut receipt = Arc::from("");
+    for (key, number) in ["b", "a"].into_iter().flat_map(|key| (0..5).map(move |number| (key, number))) {
+        let outcome = |sort| CallOutcome {
+            id: format!("{sort}:{number}").into(),
+            outcome: "1".into(),
+            expiry: Expiry::After(60_000),
+        };
+        let mut ends =
+            with(key, 0, Change::Keep, Effects { outcomes: ["key", "call"].map(outcome).into(), ..Effects::default() });
+        ends.1.result = Some((number.to_string().into(), "1".into()));
+        receipt = ends.1.effects.as_ref().unwrap().receipt_id();
+        assert_eq!(write(store, [ends]).await, [Applied]);
+    }
+    let stored = async |key, number: u32| {
+        let [keyed, call] = ["key", "call"].map(|sort| Wanted::Outcome(format!("{sort}:{number}").into()));
+        let result = read(store, key, Wanted::Result(number.to_string().into())).await;
+        [result.state, read(store, key, keyed).await.state, read(store, key, call).await.state]
+    };
+    let json = |text: &str| Some(Encoded::Json(text.into()));
+    assert_eq!(store.erase(NAMESPACE, &Erasure { fence: fence(0, 4), ..first.clone() }).await, Ok(Erased::OtherFence));
+    assert_eq!(stored("a", 0).await, ["1"; 3].map(json));
+    let mut step = first;
+    for _ in 0..2 {
+        if let Erased::Until(after) = store.erase(NAMESPACE, &step).await.unwrap() {
+            step.after = after;
+        }
+    }
+    assert_eq!(store.erase(NAMESPACE, &step).await, Ok(Erased::All));
+    for number in 0..5 {
+        assert_eq!(stored("a", number).await, [None, None, json(ERASED_OUTCOME)]);
+        assert_eq!(stored("b", number).await, ["1"; 3].map(json));
+    }
+    assert_eq!(read(store, "a", Wanted::Outcome(receipt)).await.state, json("null"));
+}
+
+pub async fn u9_alarms_and_epochs_are_read_by_name(store: &dyn ObjectStore) {
+    let set = Change::Save { state: Some(Encoded::Json("1".into())), alarm: Some(Some(7)) };
+    write(store, [commit("a", 0, save("1")), commit("b", 0, set)]).await;
+    write(store, [commit("b", 0, Change::Postpone { until: 9, failures: 3 })]).await;
+    let alarm = Alarm { shard: 0, key: "b".into(), at: 7, due: 9, failures: 3 };
+    assert_eq!(store.alarms_of(NAMESPACE, &[&id("a"), &id("b"), &id("c")]).await, Ok(vec![None, Some(alarm), None]));
+    acquire(store, fence(3, 8)).await;
+    assert_eq!(
+        (store.epochs(NAMESPACE).await, store.epochs("other").await),
+        (Ok(vec![(0, 5), (3, 8)]), Ok(Vec::new()))
+    );
 }

@@ -3,6 +3,7 @@
 mod effects;
 mod marks;
 mod messages;
+mod operations;
 
 use super::{
     Acquired, Alarm, Change, Encoded, Error, Fence, Found, ObjectId, ObjectStore, RESULTS_KEPT_MS, Read, Row,

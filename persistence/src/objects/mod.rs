@@ -7,9 +7,11 @@
 mod columns;
 pub mod effects;
 pub mod entries;
+pub mod inspect;
 pub mod marks;
 mod memory;
 pub mod messages;
+pub mod operations;
 #[cfg(feature = "postgres")]
 mod postgres;
 #[cfg(feature = "sqlite")]
@@ -319,7 +321,9 @@ pub enum Error {
 
 /// See the module. Every call has a deadline.
 #[async_trait]
-pub trait ObjectStore: marks::MarkStore + entries::EntryStore + messages::MessageStore + Send + Sync + 'static {
+pub trait ObjectStore:
+    marks::MarkStore + entries::EntryStore + messages::MessageStore + operations::OperationStore + Send + Sync + 'static
+{
     /// Records the shard count of `namespace` unless it has one. Returns the recorded one.
     async fn register(&self, namespace: &str, shard_count: u32) -> Result<u32, Error>;
 
@@ -384,21 +388,39 @@ pub async fn open(url: &str) -> Result<Arc<dyn ObjectStore>, Error> {
 pub async fn open_with_timeout(url: &str, store_timeout: Duration) -> Result<Arc<dyn ObjectStore>, Error> {
     // It is of use only to a backend that may not be built in.
     let _ = store_timeout;
-    match url.split_once(':').filter(|_| !url.contains(char::is_control)) {
+    match Location::of(url)? {
         #[cfg(feature = "postgres")]
-        Some(("postgres" | "postgresql", _)) => {
-            Ok(Arc::new(postgres::PostgresObjectStore::open(url, store_timeout).await?))
-        }
+        Location::Postgres => Ok(Arc::new(postgres::PostgresObjectStore::open(url, store_timeout).await?)),
         #[cfg(feature = "sqlite")]
-        Some(("sqlite", path)) if !["", ":memory:"].contains(&path.trim_start_matches('/')) => {
-            Ok(Arc::new(sqlite::SqliteObjectStore::open(path.strip_prefix("//").unwrap_or(path)).await?))
+        Location::Sqlite(path) => Ok(Arc::new(sqlite::SqliteObjectStore::open(&path).await?)),
+    }
+}
+
+/// What the URL of a store names.
+enum Location {
+    #[cfg(feature = "postgres")]
+    Postgres,
+    /// With its file.
+    #[cfg(feature = "sqlite")]
+    Sqlite(String),
+}
+
+impl Location {
+    fn of(url: &str) -> Result<Self, Error> {
+        match url.split_once(':').filter(|_| !url.contains(char::is_control)) {
+            #[cfg(feature = "postgres")]
+            Some(("postgres" | "postgresql", _)) => Ok(Self::Postgres),
+            #[cfg(feature = "sqlite")]
+            Some(("sqlite", path)) if !["", ":memory:"].contains(&path.trim_start_matches('/')) => {
+                Ok(Self::Sqlite(path.strip_prefix("//").unwrap_or(path).to_owned()))
+            }
+            #[cfg(not(feature = "postgres"))]
+            Some(("postgres" | "postgresql", _)) => {
+                Err(Error::Invalid("this build lacks the cargo feature `postgres`".into()))
+            }
+            #[cfg(not(feature = "sqlite"))]
+            Some(("sqlite", _)) => Err(Error::Invalid("this build lacks the cargo feature `sqlite`".into())),
+            _ => Err(Error::Invalid("expected postgres://USER@HOST/DATABASE or sqlite:FILE".to_owned())),
         }
-        #[cfg(not(feature = "postgres"))]
-        Some(("postgres" | "postgresql", _)) => {
-            Err(Error::Invalid("this build lacks the cargo feature `postgres`".into()))
-        }
-        #[cfg(not(feature = "sqlite"))]
-        Some(("sqlite", _)) => Err(Error::Invalid("this build lacks the cargo feature `sqlite`".into())),
-        _ => Err(Error::Invalid("expected postgres://USER@HOST/DATABASE or sqlite:FILE".to_owned())),
     }
 }

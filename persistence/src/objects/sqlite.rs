@@ -2,8 +2,10 @@
 
 mod effects;
 mod entries;
+pub(super) mod inspect;
 mod marks;
 mod messages;
+mod operations;
 
 use super::{
     Acquired, Alarm, Change, Commit, Error, Fence, Found, ObjectStore, RESULTS_KEPT_MS, Read, SecretChange, Write,

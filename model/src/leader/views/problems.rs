@@ -1,20 +1,12 @@
 //! How the problems that hosts report are shown.
 
 use super::View;
-use crate::problem::{MAX_LISTED, ProblemStatus};
+use crate::leader::problems::listed;
+use crate::problem::ProblemStatus;
 
 impl View {
-    /// At most [`MAX_LISTED`], with those that are being retried first.
     pub(super) fn problems(&self) -> Vec<ProblemStatus> {
-        let mut all = Vec::new();
-        for (id, reported) in &self.records.problems {
-            let Some(row) = self.state.executor(*id) else { continue };
-            let listed = reported.problems.listed.iter();
-            all.extend(listed.map(|(number, problem)| (reported.retries.contains(number), &row.name, problem)));
-        }
-        all.sort_by_key(|(retrying, name, _)| (!retrying, *name));
-        let first = all.into_iter().take(MAX_LISTED);
-        first.map(|(retrying, name, problem)| ProblemStatus::new(name.clone(), problem.clone(), retrying)).collect()
+        listed(&self.records, &self.state)
     }
 
     /// One sentence for each of `listed`, and one for the rest.

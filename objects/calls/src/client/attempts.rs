@@ -68,7 +68,10 @@ impl<'a> Attempts<'a> {
         let (kind, key) = (&self.request.kind, &self.request.key);
         let cause = ended.last.words().unwrap_or_else(|| ended.attempts.to_string());
         match self.refusal.take() {
-            _ if ended.attempts.may_have_run && !matches!(self.request.wants, Wants::Query(_)) => {
+            _ if ended.attempts.may_have_run && matches!(self.request.wants, Wants::Operation(_)) => {
+                Error::OutcomeUnknown(cause)
+            }
+            _ if ended.attempts.may_have_run && !matches!(self.request.wants, Wants::Query(_) | Wants::Turn) => {
                 Error::OutcomeUnknown(format!("{kind} {key:?}: the method may have run: {cause}"))
             }
             None if matches!(ended.last, Outcome::Refused(Refusal::Overloaded { .. })) => {
@@ -182,8 +185,9 @@ impl Call for Attempts<'_> {
     fn repeats_after_unknown(&self) -> u32 {
         match self.request.wants {
             Wants::Call { .. } => 1,
-            Wants::Delivery(_) => 0,
-            Wants::Query(_) => u32::MAX,
+            // A second deletion could remove what a turn has stored after the first.
+            Wants::Delivery(_) | Wants::Operation(_) => 0,
+            Wants::Query(_) | Wants::Turn => u32::MAX,
         }
     }
 
@@ -197,7 +201,8 @@ impl Call for Attempts<'_> {
             return (Target::default(), self.client.test_network.get().cloned().map(Way::Test).ok_or_else(unassigned));
         };
         // A shard that is leaving can still be read.
-        let takes_leaving = matches!(self.request.wants, Wants::Call { holds: true, .. } | Wants::Query(_));
+        let takes_leaving =
+            matches!(self.request.wants, Wants::Call { holds: true, .. } | Wants::Query(_) | Wants::Turn);
         let (target, chosen) = self.course.get_or_insert_with(|| direct.course(self.key, takes_leaving)).locate();
         (target, chosen.map(Way::There))
     }

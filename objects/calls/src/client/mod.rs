@@ -8,7 +8,7 @@ pub use network::{Posted, TestNetwork};
 use crate::metrics::Metrics;
 use crate::owner::Owner;
 use crate::secret::{Secret, SecretSource};
-use crate::wire::{Answer, LONG_POLL, Query, Request, Wants};
+use crate::wire::{Answer, LONG_POLL, Operation, Query, Request, RunningTurn, Wants};
 use attempts::Attempts;
 use futures::future::BoxFuture;
 use leasehold_actors::extension::Reach;
@@ -118,9 +118,12 @@ impl Client {
         let wants = Wants::Call { method, args, idempotency_key, is_repeat: false, holds, trace };
         let outcome = self.send(&self.0.calls, to, wants, checked(timeout)?).await.and_then(|answer| match answer {
             Answer::Outcome(outcome) => Ok(outcome),
-            Answer::Delivered | Answer::State(_) | Answer::Entries(_) | Answer::Appended(_) => {
-                Err(Error::OutcomeUnknown("the owner has answered another request".to_owned()))
-            }
+            Answer::Delivered
+            | Answer::State(_)
+            | Answer::Entries(_)
+            | Answer::Appended(_)
+            | Answer::Operated(_)
+            | Answer::Turn(_) => Err(mixed_up()),
         });
         let label = match &outcome {
             Ok(_) => "answered",
@@ -143,6 +146,26 @@ impl Client {
         self.send(retrier, object, Wants::Query(query), checked(timeout)? + longer).await
     }
 
+    /// Has the owner of `object` carry out `operation`. Returns whether the row, the alarm or the message was there.
+    ///
+    /// # Errors
+    /// [`Error::OutcomeUnknown`] if it may have been carried out, wholly or in part. After any other, nothing has changed.
+    pub async fn operate(&self, object: ObjectId, operation: Operation, timeout: Duration) -> Result<bool, Error> {
+        limits::check_keys(&object, None)?;
+        let answer = self.send(&self.0.calls, object, Wants::Operation(operation), checked(timeout)?).await?;
+        if let Answer::Operated(was_there) = answer { Ok(was_there) } else { Err(mixed_up()) }
+    }
+
+    /// Asks the owner of `object` for the turn that has it, if that is a long one.
+    ///
+    /// # Errors
+    /// No owner has answered.
+    pub async fn running_turn(&self, object: ObjectId, timeout: Duration) -> Result<Option<RunningTurn>, Error> {
+        limits::check_keys(&object, None)?;
+        let answer = self.send(&self.0.calls, object, Wants::Turn, checked(timeout)?).await?;
+        if let Answer::Turn(turn) = answer { Ok(turn) } else { Err(mixed_up()) }
+    }
+
     /// Has the message `id` run by its receiver.
     pub(crate) async fn deliver(&self, to: ObjectId, id: i64) -> Result<(), Error> {
         self.send(&self.0.deliveries, to, Wants::Delivery(id), DELIVERY_TIMEOUT).await.map(drop)
@@ -162,6 +185,10 @@ impl Client {
             answer.map_err(|unanswered| attempts.error(&unanswered, timeout))
         })
     }
+}
+
+fn mixed_up() -> Error {
+    Error::OutcomeUnknown("the owner has answered another request".to_owned())
 }
 
 fn checked(timeout: Duration) -> Result<Duration, Error> {

@@ -1,13 +1,12 @@
 //! Has `status` show the messages that fail, and the pairs whose backlog is full (M9).
 
 use super::Outbox;
-use futures::FutureExt;
-use futures::future::RemoteHandle;
 use leasehold_actors::extension::{LeaseExt, OpenProblem};
 use leasehold_model::host_report::MAX_REASON;
-use leasehold_model::problem::{ObjectName, Problem};
+use leasehold_model::problem::Problem;
 use leasehold_objects_storage::limits::MAX_BACKLOG;
-use leasehold_objects_storage::{ObjectId, RETRIED, lock};
+use leasehold_objects_storage::problems::{Shown, name, show, spawn};
+use leasehold_objects_storage::{RETRIED, lock};
 use leasehold_persistence::objects::messages::{Note, Pair, Waiting};
 use leasehold_shards::Lease;
 use std::collections::HashMap;
@@ -22,9 +21,6 @@ const MAX_REPORTED: u32 = 256;
 const MAX_KEY_SHOWN: usize = 48;
 /// The least time between two reads of the failing ones.
 const READ_PAUSE: Duration = Duration::from_millis(500);
-
-/// A problem is shown until this is dropped, or its lease is over.
-type Shown = RemoteHandle<()>;
 
 #[derive(Default)]
 pub(super) struct Problems {
@@ -42,10 +38,6 @@ impl Problems {
     }
 }
 
-fn name(ObjectId { kind, key }: &ObjectId) -> ObjectName {
-    ObjectName { kind: kind.to_string(), key: key.to_string() }
-}
-
 /// `status` adds the command that retries it.
 fn advice(Waiting { id, pair: Pair { to, .. }, method, failures, error, .. }: &Waiting) -> String {
     const REMEDY: &str = ". Fix the cause";
@@ -56,12 +48,6 @@ fn advice(Waiting { id, pair: Pair { to, .. }, method, failures, error, .. }: &W
         error.as_deref().unwrap_or_default()
     );
     format!("{}{REMEDY}", &cause[..cause.floor_char_boundary(MAX_REASON - REMEDY.len())])
-}
-
-fn spawn(work: impl Future<Output = ()> + Send + 'static) -> Shown {
-    let (work, shown) = work.remote_handle();
-    tokio::spawn(work);
-    shown
 }
 
 impl Outbox {
@@ -143,13 +129,8 @@ impl Outbox {
         if let Some(lease) = self.storage.served(pair.shard).filter(|_| is_news) {
             let advice =
                 format!("callers are refused while {MAX_BACKLOG} or more wait for {} {:?}", pair.to.kind, pair.to.key);
-            let (problem, own) =
-                (lease.report(Problem::new("message backlog", Some(name(&pair.from)), &advice, false)), lease.clone());
-            let until_over = async move {
-                own.over().await;
-                drop(problem);
-            };
-            shown.insert(pair.clone(), (lease, spawn(until_over)));
+            let problem = show(&lease, Problem::new("message backlog", Some(name(&pair.from)), &advice, false));
+            shown.insert(pair.clone(), (lease, problem));
         }
     }
 }

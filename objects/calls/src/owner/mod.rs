@@ -1,11 +1,14 @@
 //! Carries out the requests for the objects of this process, whoever has sent them.
 
 mod follow;
+mod long_turns;
+mod operations;
 mod reads;
 mod runs;
 mod twins;
 mod waits;
 
+pub use long_turns::{LONG_TURN, LongTurn, MAX_LONG_TURNS};
 pub use runs::{Run, Runner};
 
 use crate::metrics::Metrics;
@@ -18,7 +21,9 @@ use leasehold_objects_storage::{AnyShards, Commit, Ending, Error, ObjectId, Stor
 use leasehold_persistence::objects::RESULTS_KEPT_MS;
 use leasehold_persistence::objects::effects::Expiry;
 use leasehold_persistence::objects::messages::{Message, MessageId};
+use leasehold_persistence::objects::operations::{CALL_PREFIX, ERASED_OUTCOME, KEYED_PREFIX};
 use leasehold_shards::Lease;
+use long_turns::LongTurns;
 use runs::{Completion, Runs};
 use serde::de::IgnoredAny;
 use std::sync::Arc;
@@ -37,13 +42,15 @@ pub(crate) struct Owner {
     pub runs: Runs,
     twins: Twins,
     waits: Waits,
+    long_turns: LongTurns,
     room: Arc<Semaphore>,
 }
 
 impl Owner {
     pub fn new(storage: &Arc<Storage>, shards: AnyShards, metrics: &Metrics) -> Self {
         let (waits, room) = (Waits::new(metrics.long_polls.clone()), Arc::new(Semaphore::new(MAX_OPEN)));
-        Self { storage: Arc::clone(storage), shards, runs: Runs::default(), twins: Twins::default(), waits, room }
+        let (runs, twins, long_turns) = Default::default();
+        Self { storage: Arc::clone(storage), shards, runs, twins, waits, long_turns, room }
     }
 
     /// The lease of the shard of `key`, if this process has one. It may be loading or leaving.
@@ -63,7 +70,13 @@ impl Owner {
         let own = Arc::clone(self);
         let answer = match wants {
             Wants::Query(query) => self.read(&lease, &object, &query, deadline).boxed().await,
-            Wants::Call { holds: false, .. } | Wants::Delivery(_) if is_leaving => Err(not_here()),
+            Wants::Turn => Ok(Answer::Turn(self.long_turns.of(&object, &lease))),
+            Wants::Call { holds: false, .. } | Wants::Delivery(_) | Wants::Operation(_) if is_leaving => {
+                Err(not_here())
+            }
+            Wants::Operation(operation) => {
+                self.detached(async move { own.operate(lease, object, operation, deadline).await }.boxed()).await
+            }
             Wants::Delivery(id) => {
                 self.detached(async move { own.deliver(lease, object, id, deadline).await }.boxed()).await
             }
@@ -72,8 +85,8 @@ impl Owner {
                 // A caller's key may have been used by an attempt that this caller knows nothing of.
                 let keep = is_repeat || idempotency_key.is_some();
                 let (id, expiry) = match idempotency_key {
-                    Some(key) => (format!("key:{method}:{key}"), Expiry::After(RESULTS_KEPT_MS)),
-                    None => (format!("call:{id}"), Expiry::At(expires)),
+                    Some(key) => (format!("{KEYED_PREFIX}{method}:{key}"), Expiry::After(RESULTS_KEPT_MS)),
+                    None => (format!("{CALL_PREFIX}{id}"), Expiry::At(expires)),
                 };
                 let run =
                     Run { number: 0, lease, object, method, args, keep, is_message: false, due: None, holds, trace };
@@ -100,6 +113,11 @@ impl Owner {
         if (run.keep || twin.has_waited)
             && let Some(outcome) = self.storage.outcome(lease, object, &id, self.storage.deadline()).await?
         {
+            if *outcome == *ERASED_OUTCOME {
+                return Err(Error::OutcomeUnknown(
+                    "an operator has deleted the object with the call's outcome".to_owned(),
+                ));
+            }
             return Ok(Answer::Outcome(outcome));
         }
         let ticket = self.runs.open(object, Completion::Call { id, expiry })?;

@@ -1,5 +1,6 @@
 //! The runs of methods that were given to the application, and what their commits must store.
 
+use super::operations::Progress;
 use leasehold_objects_storage::{Change, Commit, Error, ObjectId, lock};
 use leasehold_persistence::objects::effects::{CallOutcome, Effects, Expiry};
 use leasehold_persistence::objects::messages::MessageId;
@@ -34,8 +35,18 @@ pub struct Run {
     pub trace: Option<Arc<str>>,
 }
 
-/// Runs methods. Neither function may wait, or call back at once.
+/// Runs methods, and finds the turns for operations. No function may wait, or call back at once.
 pub trait Runner: Send + Sync {
+    /// Whether it takes runs. Until it does, callers wait.
+    fn takes_runs(&self) -> bool;
+
+    /// Queues an operation, which is numbered with the runs. In the object's turn it goes to
+    /// [`Calls::operate`](crate::Calls::operate), and then it ends as a run does.
+    ///
+    /// # Errors
+    /// Why it will not get its turn.
+    fn operate(&self, number: u64, lease: &Lease, object: &ObjectId) -> Result<(), Error>;
+
     /// Queues a run.
     ///
     /// # Errors
@@ -48,8 +59,13 @@ pub trait Runner: Send + Sync {
 
 /// What the commit of a run stores.
 pub(super) enum Completion {
-    Call { id: Arc<str>, expiry: Expiry },
+    Call {
+        id: Arc<str>,
+        expiry: Expiry,
+    },
     Message(MessageId),
+    /// No turn of the application commits it.
+    Operation(Arc<Progress>),
 }
 
 type Ended = Result<Arc<str>, Error>;
@@ -114,8 +130,12 @@ impl Runs {
 
     pub(super) fn open(&self, object: &ObjectId, completion: Completion) -> Result<Ticket<'_>, Error> {
         let (mut state, (ended, receiver)) = (lock(&self.0), oneshot::channel());
-        let runner =
-            state.runner.clone().ok_or_else(|| Error::Unreachable("the owner runs no methods yet".to_owned()))?;
+        let is_able = |runner: &Arc<dyn Runner>| runner.takes_runs() || matches!(completion, Completion::Operation(_));
+        let runner = state
+            .runner
+            .clone()
+            .filter(is_able)
+            .ok_or_else(|| Error::Unreachable("the owner runs no methods yet".to_owned()))?;
         state.last_number += 1;
         let (number, is_delivery) = (state.last_number, matches!(completion, Completion::Message(_)));
         if is_delivery {
@@ -139,10 +159,20 @@ impl Runs {
                     effects.outcomes.push(CallOutcome { id: id.clone(), outcome, expiry: *expiry })
                 }
                 Some(Completion::Message(id)) => effects.consumes.push(*id),
-                None => return Err(Error::TurnCancelled(format!("runs: {number} is not open, so nothing was stored"))),
+                Some(Completion::Operation(_)) | None => {
+                    return Err(Error::TurnCancelled(format!("runs: {number} is not open, so nothing was stored")));
+                }
             }
         }
         Ok(())
+    }
+
+    /// Lets an operation begin, once. Under the lock, so that one which has ended unbegun never begins.
+    pub(super) fn begin_operation(&self, object: &ObjectId, number: u64) -> Result<Arc<Progress>, Error> {
+        match lock(&self.0).open.get(&number).filter(|open| open.object == *object).map(|open| &open.completion) {
+            Some(Completion::Operation(progress)) if progress.begin() => Ok(Arc::clone(progress)),
+            Some(_) | None => Err(Error::TurnCancelled(format!("run: {number} is not an operation that waits"))),
+        }
     }
 
     /// M10: a timer to the object itself must not begin once `commit` has ended it.
@@ -176,8 +206,19 @@ impl Ticket<'_> {
     }
 
     /// Gives `run` to the runner, and waits for its end. At `deadline` it is withdrawn. `None` if the runner has gone.
-    pub async fn run(mut self, run: Run, deadline: Instant) -> Option<Ended> {
-        if let Err(refusal) = self.begin(run) {
+    pub async fn run(self, run: Run, deadline: Instant) -> Option<Ended> {
+        let begun = self.begin(run);
+        self.end(begun, deadline).await
+    }
+
+    /// The same for an operation.
+    pub async fn operate(self, lease: &Lease, object: &ObjectId, deadline: Instant) -> Option<Ended> {
+        let begun = self.runner.operate(self.number, lease, object);
+        self.end(begun, deadline).await
+    }
+
+    async fn end(mut self, begun: Result<(), Error>, deadline: Instant) -> Option<Ended> {
+        if let Err(refusal) = begun {
             return Some(Err(refusal));
         }
         if let Ok(ended) = timeout_at(deadline, &mut self.ended).await {

@@ -17,7 +17,7 @@ use super::shard::Shard;
 use crate::lock;
 use leasehold_actors::extension::LeaseExt;
 use leasehold_persistence::objects::marks::{Entry, MarkWrite, Marked, Scope, Survey, Work};
-use leasehold_persistence::objects::{Error, ObjectStore};
+use leasehold_persistence::objects::{Error, ObjectId, ObjectStore};
 use leasehold_persistence::queue::{self, KeyHash};
 use leasehold_shards::Lease;
 use rules::{History, Opening};
@@ -229,6 +229,22 @@ async fn survey(storage: &Storage, scopes: &[Scope]) -> Result<Vec<History>, Err
 }
 
 impl Storage {
+    /// Forgets the crashes of an alarm that an operator has removed, so that the object's next alarm is not stopped for them.
+    ///
+    /// # Errors
+    /// The marks may still be there.
+    pub async fn forget_crashes(self: &Arc<Self>, lease: &Lease, id: &ObjectId) -> Result<(), crate::Error> {
+        let (shard, work, kind) = (self.shard(lease), Work::Alarm, id.kind.clone());
+        let Some(history) = lock(&shard.histories.0).get(&(work, kind.clone())).cloned() else { return Ok(()) };
+        if history.borrow().entry_before(&id.key).is_some() {
+            let marks = Marks { storage: Arc::clone(self), shard, work, kind, history: history.clone() };
+            let written = marks.write(Entry::Forget(id.key.clone())).await;
+            written.map_err(|why| crate::Error::StoreUnavailable(format!("crash marks: {why}")))?;
+        }
+        history.send_modify(|history| history.forget(&id.key));
+        Ok(())
+    }
+
     /// Forgets up to `limit` watched keys whose work has not run long after it was due. Stopped ones stay.
     pub(super) async fn remove_expired_marks(&self, limit: u32) -> Result<u64, Error> {
         if !self.marks.is_usable.load(Ordering::Relaxed) {

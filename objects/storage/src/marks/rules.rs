@@ -155,6 +155,11 @@ impl History {
         }
     }
 
+    /// The key's work is gone, and its [`Entry::Forget`] is stored.
+    pub fn forget(&mut self, key: &str) {
+        self.crashes.remove(key);
+    }
+
     /// What to store for an operator's retry.
     pub fn entry_to_retry(key: &Arc<str>) -> Entry {
         Entry::Mark(key.clone(), RETRIED)

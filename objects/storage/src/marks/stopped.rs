@@ -2,12 +2,13 @@
 
 use super::Marks;
 use super::rules::History;
+use futures::FutureExt;
 use leasehold_actors::extension::{LeaseExt, OpenProblem};
 use leasehold_model::problem::{ObjectName, Problem};
 use std::sync::Arc;
 
 impl Marks {
-    /// Names `key` in the log, the metrics and `status`, until it is retried or its shard has left.
+    /// Names `key` in the log, the metrics and `status`, until it is retried or dropped, or its shard has left.
     pub(super) async fn await_retry(self, key: Arc<str>) {
         let (object, work) = (ObjectName { kind: self.kind.to_string(), key: key.to_string() }, self.work.as_str());
         let (kind, retry) = (&*self.kind, object.retry_command());
@@ -16,7 +17,9 @@ impl Marks {
         let problem = self.lease().report(Problem::new(&format!("{work} stopped"), Some(object), advice, true));
         let stopped = self.storage.metrics.alarms_stopped.get_or_create(&[("kind", self.kind.clone())]).clone();
         stopped.inc();
+        let mut history = self.history.subscribe();
         let is_retried = tokio::select! {
+            () = history.wait_for(|history| history.marks(&key) == 0).map(drop) => false,
             () = problem.retried() => self.insist(History::entry_to_retry(&key)).await,
             _ = self.lease().over() => false,
         };

@@ -2,9 +2,11 @@
 
 mod effects;
 mod entries;
+pub(super) mod inspect;
 mod late;
 mod marks;
 mod messages;
+mod operations;
 
 use super::{
     Acquired, Alarm, Change, Error, Fence, Found, ObjectStore, RESULTS_KEPT_MS, Read, SecretChange, Write, Written,

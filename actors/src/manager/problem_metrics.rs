@@ -1,0 +1,44 @@
+//! The problems that `status` lists, as a metric (U9). That list is bounded, and so are the series.
+
+use leasehold_model::problem::ProblemStatus;
+use prometheus_client::encoding::EncodeLabelSet;
+use prometheus_client::metrics::family::Family;
+use prometheus_client::metrics::gauge::Gauge;
+use prometheus_client::registry::Registry;
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, PoisonError};
+
+/// A problem that concerns no object has an empty kind and key.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, EncodeLabelSet)]
+struct Labels {
+    sort: String,
+    kind: String,
+    key: String,
+}
+
+#[derive(Debug, Clone, Default)]
+pub(super) struct ProblemMetrics {
+    gauges: Family<Labels, Gauge>,
+    shown: Arc<Mutex<BTreeMap<Labels, i64>>>,
+}
+
+impl ProblemMetrics {
+    pub fn register(registry: &mut Registry) -> Self {
+        let metrics = Self::default();
+        registry.register("leasehold_problems", "Problems that status lists", metrics.gauges.clone());
+        metrics
+    }
+
+    /// A series that goes on is never missing from a scrape, which would start its alert's wait again.
+    pub fn show(&self, listed: &[ProblemStatus]) {
+        let mut counts = BTreeMap::new();
+        for ProblemStatus { problem, .. } in listed {
+            let (kind, key) = problem.object.clone().map(|it| (it.kind, it.key)).unwrap_or_default();
+            *counts.entry(Labels { sort: problem.what.clone(), kind, key }).or_default() += 1;
+        }
+        let mut shown = self.shown.lock().unwrap_or_else(PoisonError::into_inner);
+        counts.iter().for_each(|(labels, count)| _ = self.gauges.get_or_create(labels).set(*count));
+        shown.keys().filter(|labels| !counts.contains_key(labels)).for_each(|labels| _ = self.gauges.remove(labels));
+        *shown = counts;
+    }
+}

@@ -1,0 +1,74 @@
+//! Finds the turns for an operator's commands (U9), and passes runs on to the methods.
+
+use super::{Queues, not_here};
+use crate::cache::{Cache, InUse};
+use crate::{Error, lock};
+use leasehold_objects_calls::{Run, Runner};
+use leasehold_objects_storage::{AnyShards, ObjectId};
+use leasehold_shards::Lease;
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex};
+use tokio::sync::oneshot;
+
+/// What ends each operation that waits for its turn, by its number.
+type Withdrawals = Arc<Mutex<HashMap<u64, oneshot::Sender<()>>>>;
+
+pub(crate) struct Turns {
+    shards: AnyShards,
+    cache: Arc<Cache>,
+    /// `None` until the service serves its methods.
+    queues: Option<Queues>,
+    withdrawals: Withdrawals,
+}
+
+impl Turns {
+    pub fn new(shards: &AnyShards, cache: &Arc<Cache>, queues: Option<Queues>) -> Self {
+        Self { shards: shards.clone(), cache: Arc::clone(cache), queues, withdrawals: Arc::default() }
+    }
+}
+
+impl Runner for Turns {
+    fn takes_runs(&self) -> bool {
+        self.queues.is_some()
+    }
+
+    fn operate(&self, number: u64, lease: &Lease, id: &ObjectId) -> Result<(), Error> {
+        let (shards, cache, withdrawals) =
+            (self.shards.clone(), Arc::clone(&self.cache), Arc::clone(&self.withdrawals));
+        let (object, (withdraw, withdrawn)) = (cache.object(lease, id), oneshot::channel());
+        lock(&withdrawals).insert(number, withdraw);
+        tokio::spawn(async move {
+            let ended = operate(&shards, &cache, object, number, withdrawn).await;
+            lock(&withdrawals).remove(&number);
+            cache.calls.ran(number, ended.map(|()| r#"{"result":null}"#.into()));
+        });
+        Ok(())
+    }
+
+    fn run(&self, run: Run) -> Result<(), Error> {
+        self.queues.as_ref().ok_or_else(not_here)?.run(run)
+    }
+
+    fn withdraw(&self, number: u64) {
+        lock(&self.withdrawals).remove(&number);
+        self.queues.iter().for_each(|queues| queues.withdraw(number));
+    }
+}
+
+async fn operate(
+    shards: &AnyShards,
+    cache: &Cache,
+    object: InUse,
+    number: u64,
+    withdrawn: oneshot::Receiver<()>,
+) -> Result<(), Error> {
+    let lease = &object.lease;
+    let turn = tokio::select! {
+        biased;
+        () = lease.ending() => Err(not_here()),
+        _ = withdrawn => Err(Error::Unreachable("it waited for its turn until its deadline".to_owned())),
+        turn = lease.guard(object.take_turn(&cache.metrics.waiting)) => turn.map_err(|_| not_here())?,
+    }?;
+    let _entry = shards.enter_leaving(lease.shard())?;
+    object.operate(&turn, number).await
+}

@@ -1,0 +1,129 @@
+//! Has `status` show the alarms that keep failing, and carries out an operator's retry (U9).
+//!
+//! No index has them. An owner hears of one when it fails, or when a read of the next alarms meets it. From then on it reads
+//! that row regularly, so the problem ends with the alarm, whoever clears that.
+
+use crate::problems::{self, Shown};
+use crate::{Change, Commit, Error, ObjectId, Storage, lock};
+use leasehold_actors::extension::{LeaseExt, OpenProblem};
+use leasehold_model::problem::Problem;
+use leasehold_shards::Lease;
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+use tokio::sync::Notify;
+use tokio::time::sleep;
+
+/// So many failures in a row take 15 s. Fewer may be a hiccup.
+const MIN_FAILURES: u32 = 5;
+/// How many one process reports.
+const MAX_REPORTED: usize = 256;
+const READ_PAUSE: Duration = Duration::from_millis(500);
+
+struct Failing {
+    lease: Lease,
+    /// The count of failures at the last read.
+    failures: u32,
+    /// The count at an operator's retry. It is shown again after the next failure.
+    retried_at: Option<u32>,
+    shown: Option<Shown>,
+}
+
+#[derive(Default)]
+pub(super) struct FailingAlarms {
+    known: Mutex<BTreeMap<ObjectId, Failing>>,
+    added: Notify,
+}
+
+impl FailingAlarms {
+    /// The row of `id` has this count of failures.
+    pub fn note(&self, lease: &Lease, id: impl FnOnce() -> ObjectId, failures: u32) {
+        if failures < MIN_FAILURES {
+            return;
+        }
+        let mut known = lock(&self.known);
+        known.retain(|_, it| it.lease.shard() != lease.shard() || it.lease.epoch() >= lease.epoch());
+        if known.len() < MAX_REPORTED {
+            known.entry(id()).or_insert_with(|| Failing {
+                lease: lease.clone(),
+                failures,
+                retried_at: None,
+                shown: None,
+            });
+            self.added.notify_one();
+        }
+    }
+}
+
+impl Storage {
+    /// It does not return.
+    pub(super) async fn report_failing_alarms(self: &Arc<Self>) {
+        let FailingAlarms { known, added } = &self.failing_alarms;
+        loop {
+            let ids = Vec::from_iter(lock(known).keys().cloned());
+            if ids.is_empty() {
+                added.notified().await;
+                continue;
+            }
+            match self.store.alarms_of(&self.namespace, &Vec::from_iter(&ids)).await {
+                Ok(alarms) => {
+                    ids.iter().zip(alarms).for_each(|(id, it)| self.update(id, it.map_or(0, |it| it.failures)))
+                }
+                Err(error) => tracing::debug!(%error, "failing alarms cannot be read; trying again"),
+            }
+            sleep(READ_PAUSE).await;
+        }
+    }
+
+    fn update(self: &Arc<Self>, id: &ObjectId, failures: u32) {
+        let mut known = lock(&self.failing_alarms.known);
+        let is_held = |it: &&mut Failing| self.held_under(&it.lease);
+        let Some(failing) = known.get_mut(id).filter(is_held).filter(|_| failures >= MIN_FAILURES) else {
+            known.remove(id);
+            return;
+        };
+        failing.failures = failures;
+        if failing.retried_at.take_if(|retried_at| failures > *retried_at).is_some() || failing.shown.is_none() {
+            failing.shown = Some(self.show_failing_alarm(failing.lease.clone(), id.clone()));
+        }
+    }
+
+    fn held_under(&self, lease: &Lease) -> bool {
+        lock(&self.shards).contains_key(&(lease.shard(), lease.epoch()))
+    }
+
+    fn show_failing_alarm(self: &Arc<Self>, lease: Lease, id: ObjectId) -> Shown {
+        let advice = format!(
+            "its callback has failed {MIN_FAILURES} times or more in a row, and the service's log says why. Fix the cause"
+        );
+        let problem = lease.report(Problem::new("alarm failing", Some(problems::name(&id)), &advice, true));
+        let own = Arc::clone(self);
+        problems::spawn(async move {
+            let retry = async {
+                problem.retried().await;
+                while let Err(error) = own.end_pause(&lease, &id).await {
+                    tracing::debug!(%error, "the retry of an alarm was not stored; trying again");
+                    sleep(READ_PAUSE).await;
+                }
+                tracing::info!(kind = &*id.kind, key = &*id.key, "an operator has retried a failing alarm");
+            };
+            tokio::select! {
+                () = retry => {}
+                _ = lease.over() => {}
+            }
+        })
+    }
+
+    async fn end_pause(self: &Arc<Self>, lease: &Lease, id: &ObjectId) -> Result<(), Error> {
+        let known = &self.failing_alarms.known;
+        let Some(failures) = lock(known).get(id).map(|it| it.failures) else { return Ok(()) };
+        let commit = Commit::new(id.clone(), 0, Change::Postpone { until: self.now_ms(), failures });
+        // A task of its own, since a write must run to its end.
+        let (own, under) = (Arc::clone(self), lease.clone());
+        let write = tokio::spawn(async move { own.write(&under, &commit, own.deadline()).await });
+        write.await.map_err(|why| Error::OutcomeUnknown(why.to_string()))??;
+        lock(known).entry(id.clone()).and_modify(|it| it.retried_at = Some(failures));
+        self.note_alarm(&id.kind, lease.shard(), self.now_ms());
+        Ok(())
+    }
+}

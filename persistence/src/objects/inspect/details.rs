@@ -1,0 +1,185 @@
+//! All that is stored of one object.
+
+use super::{Inspector, Summary};
+use crate::objects::entries::Place;
+use crate::objects::messages::MessageId;
+use crate::objects::operations::KEYED_PREFIX;
+use crate::objects::{Error, ObjectId};
+use serde::Deserialize;
+
+/// The most logs and maps that are read of one object.
+pub const MAX_COLLECTIONS: usize = 32;
+/// The characters that are read of an entry, or of a message's arguments.
+const MAX_VALUE_CHARS: u32 = 1000;
+/// The same for a state. A service can store no more.
+const MAX_STATE_CHARS: u32 = 4 << 20;
+
+const OF_OBJECT: &str = "namespace = $1 AND kind = $2 AND key = $3";
+const OF_LIFE: &str = "life = (SELECT life FROM lives WHERE namespace = $1 AND kind = $2 AND key = $3)";
+
+/// The row of an object.
+#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
+pub struct StoredRow {
+    /// What a list has of it.
+    #[serde(flatten)]
+    pub summary: Summary,
+    /// Its state, if that is JSON.
+    pub json: Option<String>,
+    /// Any other state, in hexadecimal.
+    pub hex: Option<String>,
+    /// How often its alarm has failed in a row.
+    pub alarm_failures: u32,
+    /// When the pause of its alarm ends.
+    pub alarm_retry_at: Option<i64>,
+}
+
+/// A log or a map that has entries.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Collection {
+    /// Its name.
+    pub name: String,
+    /// Whether it is a log.
+    pub is_log: bool,
+    /// How many entries it has, up to [`MAX_COUNTED`](super::MAX_COUNTED).
+    pub count: u64,
+    /// The last of a log, or the first of a map, in order.
+    pub entries: Vec<EntryStart>,
+}
+
+/// An entry with the start of its value.
+#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
+pub struct EntryStart {
+    place: String,
+    /// The size of the whole value.
+    pub bytes: u64,
+    /// JSON text, or the start of it.
+    pub value: String,
+}
+
+impl EntryStart {
+    /// Its number or its key.
+    #[must_use]
+    pub fn place(&self) -> Place {
+        Place(self.place.clone())
+    }
+}
+
+/// A message or a timer that an object has sent, and that waits.
+#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
+pub struct Sent {
+    /// Its id.
+    pub id: MessageId,
+    /// The receiver's kind.
+    pub to_kind: String,
+    /// The receiver's key.
+    pub to_key: String,
+    /// The method to run.
+    pub method: String,
+    /// A JSON array as text, or the start of it.
+    pub args: String,
+    /// The size of all arguments.
+    pub bytes: u64,
+    /// The time of a timer. For a message, when it was sent.
+    pub due: i64,
+    /// The name of a timer.
+    pub name: Option<String>,
+    /// How often it has failed.
+    pub failures: u32,
+    /// When its pause ends.
+    pub retry_at: Option<i64>,
+    /// Why it failed last.
+    pub error: Option<String>,
+}
+
+/// See the module. Its parts are read one after the other, so a turn may commit between them.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Details {
+    /// Its row. Results and messages may be there without one.
+    pub row: Option<StoredRow>,
+    /// Up to [`MAX_COLLECTIONS`], by name.
+    pub collections: Vec<Collection>,
+    /// Whether it has further ones.
+    pub has_more_collections: bool,
+    /// How many timers it has, and the first of them. Those that have failed come first.
+    pub timers: (u64, Vec<Sent>),
+    /// The same for its messages.
+    pub messages: (u64, Vec<Sent>),
+    /// How many results and outcomes are stored under idempotency keys.
+    pub results: u64,
+}
+
+#[derive(Deserialize)]
+struct FirstEntry {
+    name: String,
+    place: String,
+}
+
+impl Inspector {
+    /// Reads the object `id` of `shard`, with up to `limit` entries of each log and map, timers, and messages.
+    pub async fn details(&self, namespace: &str, id: &ObjectId, shard: u32, limit: u32) -> Result<Details, Error> {
+        let object = [namespace, &id.kind, &id.key];
+        let (row, results) =
+            (self.row(&object).await?, self.count(&format!("FROM results WHERE {OF_OBJECT}"), &object).await?);
+        if !self.has_table("lives").await? {
+            return Ok(Details { row, results, ..Details::default() });
+        }
+        let (collections, has_more_collections) = self.collections(object, limit).await?;
+        let timers = self.sent(&format!("{OF_LIFE} AND life IS NOT NULL"), "due_at", &object, limit).await?;
+        let of_sender = format!("{OF_OBJECT} AND shard = {shard} AND number IS NOT NULL");
+        let messages = self.sent(&of_sender, "to_kind, to_key, number", &object, limit).await?;
+        let keyed = format!("FROM outcomes WHERE {OF_OBJECT} AND id >= '{KEYED_PREFIX}' AND id < 'key;'");
+        let results = results + self.count(&keyed, &object).await?;
+        Ok(Details { row, collections, has_more_collections, timers, messages, results })
+    }
+
+    async fn row(&self, object: &[&str]) -> Result<Option<StoredRow>, Error> {
+        let fields = format!(
+            "{}, 'json', substr(CAST(state AS TEXT), 1, {MAX_STATE_CHARS}), 'hex', {}, \
+             'alarm_failures', alarm_failures, 'alarm_retry_at', {}",
+            self.summary_fields(),
+            (self.dialect.hex)(&format!("substr(bytes, 1, {MAX_STATE_CHARS})")),
+            (self.dialect.millis)("alarm_retry_at")
+        );
+        Ok(self.rows(&fields, &format!("FROM objects WHERE {OF_OBJECT}"), object).await?.pop())
+    }
+
+    /// Jumps from one log or map to the next. A place of a log begins with `l`, and one of a map with `m`.
+    async fn collections(&self, object: [&str; 3], limit: u32) -> Result<(Vec<Collection>, bool), Error> {
+        let ([namespace, kind, key], mut found) = (object, Vec::<Collection>::new());
+        let next =
+            format!("FROM stored_entries WHERE {OF_LIFE} AND (name, place) >= ($4, $5) ORDER BY name, place LIMIT 1");
+        loop {
+            let (name, place) =
+                found.last().map_or(("", ""), |last| (&*last.name, if last.is_log { "m" } else { "n" }));
+            let first = self.rows("'name', name, 'place', place", &next, &[namespace, kind, key, name, place]).await?;
+            let Some(FirstEntry { name, place }) = first.into_iter().next() else { return Ok((found, false)) };
+            if found.len() == MAX_COLLECTIONS {
+                return Ok((found, true));
+            }
+            let (is_log, parameters) = (place.starts_with('l'), [namespace, kind, key, &name]);
+            let (places, order) = if is_log { ("place < 'm'", "DESC") } else { ("place >= 'm'", "ASC") };
+            let from = format!("FROM stored_entries WHERE {OF_LIFE} AND name = $4 AND {places}");
+            let fields =
+                format!("'place', place, 'bytes', bytes, 'value', substr(CAST(value AS TEXT), 1, {MAX_VALUE_CHARS})");
+            let mut entries: Vec<EntryStart> =
+                self.rows(&fields, &format!("{from} ORDER BY place {order} LIMIT {limit}"), &parameters).await?;
+            entries.sort_by(|one, other| one.place.cmp(&other.place));
+            let count = self.count(&from, &parameters).await?;
+            found.push(Collection { name, is_log, count, entries });
+        }
+    }
+
+    async fn sent(&self, which: &str, order: &str, object: &[&str], limit: u32) -> Result<(u64, Vec<Sent>), Error> {
+        let (millis, from) = (self.dialect.millis, format!("FROM messages WHERE {which}"));
+        let fields = format!(
+            "'id', id, 'to_kind', to_kind, 'to_key', to_key, 'method', method, \
+             'args', substr(CAST(args AS TEXT), 1, {MAX_VALUE_CHARS}), 'bytes', octet_length(CAST(args AS TEXT)), \
+             'due', {}, 'name', name, 'failures', failures, 'retry_at', {}, 'error', error",
+            millis("due_at"),
+            millis("retry_at")
+        );
+        let order = format!("ORDER BY failures DESC, {order}");
+        let first = format!("FROM messages WHERE id IN (SELECT id {from} {order} LIMIT {limit}) {order}");
+        Ok((self.count(&from, object).await?, self.rows(&fields, &first, object).await?))
+    }
+}

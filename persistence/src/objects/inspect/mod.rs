@@ -1,0 +1,212 @@
+//! Reads objects for an operator (U9). It needs no shard, writes nothing, and makes no table.
+//!
+//! Both databases get the same statements, each of which returns its rows as JSON. Every answer is bounded.
+
+mod details;
+
+pub use details::{Collection, Details, EntryStart, MAX_COLLECTIONS, Sent, StoredRow};
+
+use super::{Error, Location};
+use async_trait::async_trait;
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
+use std::time::Duration;
+
+/// A count stops here, so that it takes a bounded time.
+pub const MAX_COUNTED: u64 = 1_000_000;
+/// The most namespaces that are listed.
+const MAX_NAMESPACES: u32 = 32;
+
+/// Where the SQL of the databases differs.
+pub(super) struct Dialect {
+    /// The function that makes a JSON object of names and values.
+    pub row: &'static str,
+    /// Whether the table `$1` is there.
+    pub has_table: &'static str,
+    /// A time in Unix milliseconds.
+    pub millis: fn(&str) -> String,
+    pub hex: fn(&str) -> String,
+}
+
+/// A connection that only reads.
+#[async_trait]
+pub(super) trait Source: Send + Sync {
+    fn dialect(&self) -> Dialect;
+
+    /// The rows of a statement with one column of text.
+    async fn select(&self, sql: String, parameters: &[&str]) -> Result<Vec<String>, Error>;
+}
+
+/// Which kinds or keys to list. They are ordered by their bytes.
+#[derive(Debug, Clone, Copy)]
+pub struct Selection<'a> {
+    /// What they begin with.
+    pub prefix: &'a str,
+    /// The last one of the page before. Empty at first.
+    pub after: &'a str,
+    /// The most that are listed.
+    pub limit: u32,
+}
+
+/// A kind that has objects.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct KindCount {
+    /// Its name.
+    pub kind: String,
+    /// How many, up to [`MAX_COUNTED`].
+    pub objects: u64,
+}
+
+/// An object in a list.
+#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
+pub struct Summary {
+    /// Its key.
+    pub key: String,
+    /// Its shard.
+    pub shard: u32,
+    /// The version of its row.
+    pub version: u64,
+    /// The size of its state.
+    pub bytes: u64,
+    /// When its alarm is due.
+    pub alarm: Option<i64>,
+}
+
+#[derive(Deserialize)]
+struct Single<T> {
+    value: T,
+}
+
+/// See the module.
+pub struct Inspector {
+    source: Box<dyn Source>,
+    dialect: Dialect,
+}
+
+impl Inspector {
+    /// Opens the store at `postgres://…` or `sqlite:FILE`. PostgreSQL gets `timeout` for each statement.
+    ///
+    /// # Errors
+    /// Here and below, [`Error::Invalid`] says that waiting does not help. No error quotes a password.
+    pub async fn open(url: &str, timeout: Duration) -> Result<Self, Error> {
+        let source = Self::connect(url, timeout).await?;
+        Ok(Self { dialect: source.dialect(), source })
+    }
+
+    async fn connect(url: &str, timeout: Duration) -> Result<Box<dyn Source>, Error> {
+        // It is of use only to a backend that may not be built in.
+        let _ = timeout;
+        match Location::of(url)? {
+            #[cfg(feature = "postgres")]
+            Location::Postgres => Ok(Box::new(super::postgres::inspect::Reader::open(url, timeout).await?)),
+            #[cfg(feature = "sqlite")]
+            Location::Sqlite(path) => Ok(Box::new(super::sqlite::inspect::Reader::open(&path).await?)),
+        }
+    }
+
+    /// The first namespaces, in order.
+    pub async fn namespaces(&self) -> Result<Vec<String>, Error> {
+        if !self.has_table("namespaces").await? {
+            return Ok(Vec::new());
+        }
+        self.values("namespace", &format!("FROM namespaces ORDER BY namespace LIMIT {MAX_NAMESPACES}"), &[]).await
+    }
+
+    /// The shard count of `namespace`, if a service has used that. The calls below need such a namespace.
+    pub async fn shard_count(&self, namespace: &str) -> Result<Option<u32>, Error> {
+        if !self.has_table("namespaces").await? {
+            return Ok(None);
+        }
+        Ok(self.values("shard_count", "FROM namespaces WHERE namespace = $1", &[namespace]).await?.pop())
+    }
+
+    /// The secret of `namespace`, if it has one.
+    pub async fn secret(&self, namespace: &str) -> Result<Option<String>, Error> {
+        if !self.has_table("secrets").await? {
+            return Ok(None);
+        }
+        Ok(self.values("secret", "FROM secrets WHERE namespace = $1", &[namespace]).await?.pop())
+    }
+
+    /// The kinds that have objects. It jumps from kind to kind.
+    pub async fn kinds(&self, namespace: &str, selection: Selection<'_>) -> Result<Vec<KindCount>, Error> {
+        let mut kinds = Vec::<KindCount>::new();
+        for _ in 0..selection.limit {
+            let after = kinds.last().map_or(selection.after, |last| &last.kind);
+            let (range, bounds) = Selection { after, limit: 1, ..selection }.sql("kind", 2);
+            let parameters = Vec::from_iter([namespace].into_iter().chain(bounds.iter().map(String::as_str)));
+            let from = format!("FROM objects WHERE namespace = $1 AND {range}");
+            let Some(kind) = self.values::<String>("kind", &from, &parameters).await?.pop() else { break };
+            let objects = self.count("FROM objects WHERE namespace = $1 AND kind = $2", &[namespace, &kind]).await?;
+            kinds.push(KindCount { kind, objects });
+        }
+        Ok(kinds)
+    }
+
+    /// The objects of `kind`.
+    pub async fn keys(&self, namespace: &str, kind: &str, selection: Selection<'_>) -> Result<Vec<Summary>, Error> {
+        let (range, bounds) = selection.sql("key", 3);
+        let parameters = Vec::from_iter([namespace, kind].into_iter().chain(bounds.iter().map(String::as_str)));
+        let from = format!("FROM objects WHERE namespace = $1 AND kind = $2 AND {range}");
+        self.rows(&self.summary_fields(), &from, &parameters).await
+    }
+
+    fn summary_fields(&self) -> String {
+        format!(
+            "'key', key, 'shard', shard, 'version', version, \
+             'bytes', coalesce(octet_length(CAST(state AS TEXT)), octet_length(bytes)), 'alarm', {}",
+            (self.dialect.millis)("alarm_at")
+        )
+    }
+
+    async fn has_table(&self, name: &str) -> Result<bool, Error> {
+        Ok(!self.values::<u8>("1", &format!("WHERE {}", self.dialect.has_table), &[name]).await?.is_empty())
+    }
+
+    async fn count(&self, from: &str, parameters: &[&str]) -> Result<u64, Error> {
+        let bounded = format!("FROM (SELECT 1 {from} LIMIT {MAX_COUNTED}) counted");
+        Ok(self.values("count(*)", &bounded, parameters).await?.pop().unwrap_or(0))
+    }
+
+    async fn values<T: DeserializeOwned>(&self, value: &str, from: &str, parameters: &[&str]) -> Result<Vec<T>, Error> {
+        let rows = self.rows::<Single<T>>(&format!("'value', {value}"), from, parameters).await?;
+        Ok(rows.into_iter().map(|row| row.value).collect())
+    }
+
+    /// `fields` has names and values in turn.
+    async fn rows<T: DeserializeOwned>(&self, fields: &str, from: &str, parameters: &[&str]) -> Result<Vec<T>, Error> {
+        let sql = format!("SELECT CAST({}({fields}) AS TEXT) {from}", self.dialect.row);
+        let unreadable = |why| Error::Invalid(format!("a row cannot be read: {why}"));
+        let rows = self.source.select(sql, parameters).await?;
+        rows.iter().map(|row| serde_json::from_str(row).map_err(unreadable)).collect()
+    }
+}
+
+impl Selection<'_> {
+    /// The rest of a statement on `column`, and its parameters, which are numbered from `first`.
+    fn sql(self, column: &str, first: u32) -> (String, Vec<String>) {
+        let (comparison, start) = if self.after < self.prefix { (">=", self.prefix) } else { (">", self.after) };
+        let end = prefix_end(self.prefix);
+        let below = end.as_ref().map_or_else(String::new, |_| format!("AND {column} < ${}", first + 1));
+        let sql = format!("{column} {comparison} ${first} {below} ORDER BY {column} LIMIT {}", self.limit);
+        (sql, [start.to_owned()].into_iter().chain(end).collect())
+    }
+}
+
+/// The first text after all that begin with `prefix`, if there is one.
+fn prefix_end(prefix: &str) -> Option<String> {
+    let mut letters = prefix.trim_end_matches(char::MAX).chars();
+    let next = (letters.next_back()?..=char::MAX).nth(1)?;
+    Some(format!("{}{next}", letters.as_str()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn u9_a_prefix_ends_at_the_next_character() {
+        let ends = ["", "ab", "\u{d7ff}", "a\u{10ffff}", "\u{10ffff}"].map(prefix_end);
+        assert_eq!(ends.each_ref().map(Option::as_deref), [None, Some("ac"), Some("\u{e000}"), Some("b"), None]);
+    }
+}

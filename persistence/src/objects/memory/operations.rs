@@ -1,0 +1,43 @@
+//! What an owner asks of the store in memory for its operators.
+
+use super::{MemoryObjectStore, Stored};
+use crate::objects::operations::{CALL_PREFIX, ERASED_OUTCOME, Erased, Erasure, KEYED_PREFIX, OperationStore};
+use crate::objects::{Alarm, Error, ObjectId};
+use async_trait::async_trait;
+
+#[async_trait]
+impl OperationStore for MemoryObjectStore {
+    /// It needs one step.
+    async fn erase(&self, namespace: &str, Erasure { fence, id, .. }: &Erasure) -> Result<Erased, Error> {
+        self.within(namespace, |it| {
+            if !fence.is_confirmed_by(it.fences.get(&fence.shard)) {
+                return Erased::OtherFence;
+            }
+            it.results.retain(|(object, _), _| object != id);
+            it.effects.outcomes.retain(|(object, call), (outcome, _)| {
+                if object == id && call.starts_with(CALL_PREFIX) {
+                    *outcome = ERASED_OUTCOME.into();
+                }
+                object != id || !call.starts_with(KEYED_PREFIX)
+            });
+            Erased::All
+        })
+    }
+
+    async fn alarms_of(&self, namespace: &str, ids: &[&ObjectId]) -> Result<Vec<Option<Alarm>>, Error> {
+        let alarm = |id: &ObjectId, Stored { shard, row, retry }: &Stored| {
+            row.alarm.map(|at| Alarm {
+                shard: *shard,
+                key: id.key.clone(),
+                at,
+                due: at.max(retry.0),
+                failures: retry.1,
+            })
+        };
+        self.within(namespace, |it| ids.iter().map(|id| alarm(id, it.objects.get(id)?)).collect())
+    }
+
+    async fn epochs(&self, namespace: &str) -> Result<Vec<(u32, u64)>, Error> {
+        self.within(namespace, |it| it.fences.values().map(|fence| (fence.shard, fence.epoch)).collect())
+    }
+}

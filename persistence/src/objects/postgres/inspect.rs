@@ -1,0 +1,42 @@
+//! Runs the statements of an [`Inspector`](crate::objects::inspect::Inspector) on PostgreSQL.
+
+use super::{SCHEMA, TIMEOUTS};
+use crate::objects::Error;
+use crate::objects::inspect::{Dialect, Source};
+use crate::postgres::{Pool, Purpose, Server, Setup, Timeouts};
+use async_trait::async_trait;
+use sqlx::{AssertSqlSafe, Row, query};
+use std::sync::Arc;
+use std::time::Duration;
+
+pub(in crate::objects) struct Reader(Pool);
+
+impl Reader {
+    /// A statement may take `timeout`.
+    pub async fn open(url: &str, timeout: Duration) -> Result<Self, Error> {
+        let timeouts = Timeouts { statement: timeout, silence: timeout.max(TIMEOUTS.silence), ..TIMEOUTS };
+        let setup =
+            Setup { application: "leasehold-operator".into(), schema: &SCHEMA, timeouts, always_replicate: false };
+        let server = Arc::new(Server::new(url, None, setup)?);
+        let (first, _) = server.connect_pair().await?;
+        Ok(Self(Pool::open(&server, 1, Purpose::Lookups, first).await?))
+    }
+}
+
+#[async_trait]
+impl Source for Reader {
+    fn dialect(&self) -> Dialect {
+        Dialect {
+            row: "json_build_object",
+            has_table: "EXISTS (SELECT FROM pg_tables WHERE schemaname = 'leasehold_objects' AND tablename::text = $1)",
+            millis: |column| format!("(extract(epoch FROM {column}) * 1000)::bigint"),
+            hex: |bytes| format!("encode({bytes}, 'hex')"),
+        }
+    }
+
+    async fn select(&self, sql: String, parameters: &[&str]) -> Result<Vec<String>, Error> {
+        let statement = parameters.iter().fold(query(AssertSqlSafe(sql)), |statement, it| statement.bind(*it));
+        let rows = self.0.read(statement).await?;
+        rows.iter().map(|row| row.try_get(0).map_err(|error| Error::Invalid(error.to_string()))).collect()
+    }
+}

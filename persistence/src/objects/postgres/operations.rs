@@ -1,0 +1,53 @@
+//! What an owner asks of PostgreSQL for its operators.
+
+use super::{PostgresObjectStore, each, fenced};
+use crate::objects::operations::{ERASED_OUTCOME, Erased, Erasure, OperationStore};
+use crate::objects::{Alarm, Error, ObjectId, columns};
+use async_trait::async_trait;
+use sqlx::query_as;
+
+const ERASE: &str = concat!(
+    include_str!("erase.sql"),
+    "SELECT EXISTS (TABLE fence), (SELECT count(*) FROM erased_results), NULL::text"
+);
+const ERASE_WITH_OUTCOMES: &str = concat!(include_str!("erase.sql"), include_str!("erase_outcomes.sql"));
+
+#[async_trait]
+impl OperationStore for PostgresObjectStore {
+    async fn erase(&self, namespace: &str, erasure: &Erasure) -> Result<Erased, Error> {
+        let Erasure { fence, id, after, limit } = erasure;
+        let about = |sql| fenced(sql, namespace, &[fence]).bind(&*id.kind).bind(&*id.key).bind(i64::from(*limit));
+        let mut rows: Vec<(bool, i64, Option<String>)> = if self.is_there(&self.effects).await? {
+            let statement = about(ERASE_WITH_OUTCOMES).bind(&**after).bind(ERASED_OUTCOME);
+            self.run_on(&self.effects, &self.writers, statement, 0).await?
+        } else {
+            self.run(&self.writers, about(ERASE)).await?
+        };
+        Ok(match rows.pop() {
+            Some((true, most, last)) => erasure.answer(most.unsigned_abs(), last.map(Into::into)),
+            Some((false, ..)) | None => Erased::OtherFence,
+        })
+    }
+
+    async fn alarms_of(&self, namespace: &str, ids: &[&ObjectId]) -> Result<Vec<Option<Alarm>>, Error> {
+        const ALARMS: &str = "SELECT n, shard, g.key, (extract(epoch FROM alarm_at) * 1000)::bigint, \
+                 (extract(epoch FROM greatest(alarm_at, alarm_retry_at)) * 1000)::bigint, alarm_failures \
+             FROM unnest($2::text[], $3::text[]) WITH ORDINALITY AS g (kind, key, n), LATERAL ( \
+                 SELECT shard, alarm_at, alarm_retry_at, alarm_failures FROM objects \
+                 WHERE namespace = $1 AND kind = g.kind AND key = g.key LIMIT 1 \
+             ) o WHERE alarm_at IS NOT NULL";
+        let statement = query_as(ALARMS).bind(namespace).bind(each(ids, |it| &*it.kind)).bind(each(ids, |it| &*it.key));
+        let rows: Vec<(i64, i32, String, i64, i64, i32)> = self.run(&self.readers, statement).await?;
+        let mut alarms = vec![None; ids.len()];
+        for (number, shard, key, at, due, failures) in rows {
+            alarms[number.unsigned_abs() as usize - 1] = Some(columns::alarm((shard, key, at, due, failures)));
+        }
+        Ok(alarms)
+    }
+
+    async fn epochs(&self, namespace: &str) -> Result<Vec<(u32, u64)>, Error> {
+        let statement = query_as("SELECT shard, epoch FROM shards WHERE namespace = $1 ORDER BY shard").bind(namespace);
+        let rows: Vec<(i32, i64)> = self.run(&self.readers, statement).await?;
+        Ok(rows.into_iter().map(|(shard, epoch)| (shard.cast_unsigned(), epoch.cast_unsigned())).collect())
+    }
+}

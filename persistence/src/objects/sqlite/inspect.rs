@@ -1,0 +1,48 @@
+//! Runs the statements of an [`Inspector`](crate::objects::inspect::Inspector) on SQLite.
+
+use super::{APPLICATION_ID, BUSY_TIMEOUT, FORMAT, Session};
+use crate::objects::Error;
+use crate::objects::inspect::{Dialect, Source};
+use async_trait::async_trait;
+use sqlx::sqlite::SqliteConnectOptions;
+use sqlx::{AssertSqlSafe, ConnectOptions, query_as, query_scalar};
+use tokio::sync::Mutex;
+
+pub(in crate::objects) struct Reader(Session);
+
+impl Reader {
+    pub async fn open(path: &str) -> Result<Self, Error> {
+        let invalid = |why: &dyn std::fmt::Display| Error::Invalid(format!("{path}: {why}"));
+        let file = std::fs::canonicalize(path).map_err(|error| invalid(&error))?;
+        if !file.is_file() {
+            return Err(invalid(&"it is not a file"));
+        }
+        let options = SqliteConnectOptions::new().filename(file).busy_timeout(BUSY_TIMEOUT).read_only(true);
+        let options = options.disable_statement_logging();
+        let session = Session { options, begin: "BEGIN", connection: Mutex::default(), failures: 0.into() };
+        let ask = query_as("SELECT * FROM pragma_application_id, pragma_user_version");
+        match session.transaction((), |db, ()| Box::pin(ask.fetch_one(db))).await? {
+            (APPLICATION_ID, FORMAT) => Ok(Self(session)),
+            (APPLICATION_ID, newer) => Err(invalid(&format!("it has format {newer}; use a newer build"))),
+            _ => Err(invalid(&"it is not a database of objects")),
+        }
+    }
+}
+
+#[async_trait]
+impl Source for Reader {
+    fn dialect(&self) -> Dialect {
+        Dialect {
+            row: "json_object",
+            has_table: "EXISTS (SELECT 1 FROM sqlite_schema WHERE name = $1)",
+            millis: str::to_owned,
+            hex: |bytes| format!("iif({bytes} IS NULL, NULL, lower(hex({bytes})))"),
+        }
+    }
+
+    async fn select(&self, sql: String, parameters: &[&str]) -> Result<Vec<String>, Error> {
+        let statement = query_scalar(AssertSqlSafe(sql));
+        let statement = parameters.iter().fold(statement, |statement, it| statement.bind((*it).to_owned()));
+        self.0.transaction((), |db, ()| Box::pin(statement.fetch_all(db))).await
+    }
+}

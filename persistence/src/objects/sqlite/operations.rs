@@ -1,0 +1,67 @@
+//! What an owner asks of SQLite for its operators.
+
+use super::{SqliteObjectStore, recorded};
+use crate::objects::operations::{ERASED_OUTCOME, Erased, Erasure, OperationStore};
+use crate::objects::{Alarm, Error, ObjectId, columns};
+use async_trait::async_trait;
+use sqlx::sqlite::SqliteConnection;
+use sqlx::{query, query_as, query_scalar};
+
+async fn erase(
+    db: &mut SqliteConnection,
+    &(namespace, erasure, has_effects): &(&str, &Erasure, bool),
+) -> sqlx::Result<Erased> {
+    const RESULTS: &str = "DELETE FROM results WHERE rowid IN \
+         (SELECT rowid FROM results WHERE namespace = ?1 AND kind = ?2 AND key = ?3 LIMIT ?4)";
+    // `;` is the character after `:`.
+    const OUTCOMES: &str = "DELETE FROM outcomes WHERE rowid IN (SELECT rowid FROM outcomes \
+         WHERE namespace = ?1 AND kind = ?2 AND key = ?3 AND id >= 'key:' AND id < 'key;' LIMIT ?4)";
+    const BLANK: &str = "UPDATE outcomes SET outcome = ?6 WHERE rowid IN (SELECT rowid FROM outcomes \
+         WHERE namespace = ?1 AND kind = ?2 AND key = ?3 AND id > max(?5, 'call:') AND id < 'call;' AND outcome <> ?6 \
+         ORDER BY id LIMIT ?4) RETURNING id";
+    let Erasure { fence, id, after, limit } = erasure;
+    if !fence.is_confirmed_by(recorded(db, namespace, fence.shard).await?.as_ref()) {
+        return Ok(Erased::OtherFence);
+    }
+    let about = |sql: &'static str| query(sql).bind(namespace).bind(&*id.kind).bind(&*id.key).bind(limit);
+    let results = about(RESULTS).execute(&mut *db).await?.rows_affected();
+    if !has_effects {
+        return Ok(erasure.answer(results, None));
+    }
+    let outcomes = about(OUTCOMES).execute(&mut *db).await?.rows_affected();
+    let blank = query_scalar(BLANK).bind(namespace).bind(&*id.kind).bind(&*id.key).bind(limit);
+    let blanked: Vec<String> = blank.bind(&**after).bind(ERASED_OUTCOME).fetch_all(db).await?;
+    Ok(erasure.answer(results.max(outcomes).max(blanked.len() as u64), blanked.into_iter().max().map(Into::into)))
+}
+
+async fn alarms_of(
+    db: &mut SqliteConnection,
+    &(namespace, ids): &(&str, &[&ObjectId]),
+) -> sqlx::Result<Vec<Option<Alarm>>> {
+    const ALARM: &str = "SELECT shard, key, alarm_at, max(alarm_at, coalesce(alarm_retry_at, 0)), alarm_failures \
+         FROM objects WHERE namespace = ? AND kind = ? AND key = ? AND +alarm_at IS NOT NULL";
+    let mut alarms = Vec::new();
+    for id in ids {
+        let select = query_as(ALARM).bind(namespace).bind(&*id.kind).bind(&*id.key);
+        alarms.push(select.fetch_optional(&mut *db).await?.map(columns::alarm));
+    }
+    Ok(alarms)
+}
+
+#[async_trait]
+impl OperationStore for SqliteObjectStore {
+    async fn erase(&self, namespace: &str, erasure: &Erasure) -> Result<Erased, Error> {
+        let has_effects = self.can_use_effects().await?;
+        self.writer.transaction((namespace, erasure, has_effects), |db, it| Box::pin(erase(db, it))).await
+    }
+
+    async fn alarms_of(&self, namespace: &str, ids: &[&ObjectId]) -> Result<Vec<Option<Alarm>>, Error> {
+        self.reader.transaction((namespace, ids), |db, it| Box::pin(alarms_of(db, it))).await
+    }
+
+    async fn epochs(&self, namespace: &str) -> Result<Vec<(u32, u64)>, Error> {
+        let select = query_as("SELECT shard, epoch FROM shards WHERE namespace = ? ORDER BY shard");
+        let select = select.bind(namespace.to_owned());
+        self.reader.transaction((), |db, ()| Box::pin(select.fetch_all(db))).await
+    }
+}

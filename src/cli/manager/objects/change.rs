@@ -1,0 +1,59 @@
+//! `shard-manager objects delete` and `drop`. The object's owner carries them out.
+
+use super::ObjectArgs;
+use super::namespace::owners;
+use super::text::line;
+use crate::cli::config::ConfigOptions;
+use crate::cli::{Exit, Failure, show};
+use leasehold_objects_calls::{Operation, SecretSource};
+use leasehold_objects_storage::{Error, Settings, problems};
+use serde_json::json;
+
+/// The characters that are shown of what an owner says.
+const MAX_REASON: usize = 1000;
+
+pub(super) async fn run(object: ObjectArgs, operation: Operation, options: &ConfigOptions) -> Result<Exit, Failure> {
+    let (id, over_https) = (object.id()?, object.calls_over_https);
+    let (name, namespace) = (problems::name(&id), object.namespace.open(options).await?);
+    let (ask, status) = namespace.cluster().await?;
+    let mut settings = Settings::new(ask.store()?.to_owned());
+    settings.namespace = Some(namespace.name.clone());
+    let owners = owners(ask, &status, SecretSource::Store(settings), over_https).await?;
+    let what = match operation {
+        Operation::Delete => name.to_string(),
+        Operation::DropAlarm => format!("the alarm of {name}"),
+        Operation::DropMessage(id) => format!("message {id} of {name}"),
+    };
+    let deletes = operation == Operation::Delete;
+    let done = if deletes { "deleted" } else { "dropped" };
+    let found = owners.operate(id, operation, ask.timeout).await.map_err(|error| failure(&what, done, &error))?;
+    show(&json!({ "kind": name.kind, "key": name.key, "found": found }), namespace.ask.json, || {
+        match (found, operation) {
+            (true, _) => format!("{what} is {done}"),
+            (false, Operation::Delete) => format!("{what} had no row; any stored results are deleted"),
+            (false, Operation::DropAlarm) => format!("{name} has no alarm"),
+            (false, Operation::DropMessage(id)) => {
+                format!("{name} has no message {id}: it has run or is gone, or another object has sent it")
+            }
+        }
+    })?;
+    Ok(if found || deletes { Exit::Fine } else { Exit::Failed })
+}
+
+/// Only exit code 75 leaves open whether something has changed.
+fn failure(what: &str, done: &str, error: &Error) -> Failure {
+    let why = line(&error.to_string(), MAX_REASON);
+    if matches!(error, Error::OutcomeUnknown(_)) {
+        return Failure::new(Exit::TryAgain, format!("{what} may have been {done}: {why}; run the command again"));
+    }
+    let exit = if matches!(error, Error::Unreachable(_) | Error::StoreUnavailable(_) | Error::Overloaded(_)) {
+        Exit::NobodyAnswers
+    } else if matches!(error, Error::BadSecret(_)) {
+        Exit::BadConfiguration
+    } else if matches!(error, Error::InvalidField(_)) {
+        Exit::Usage
+    } else {
+        Exit::Failed
+    };
+    Failure::new(exit, format!("{what} is not {done}: {why}"))
+}

@@ -1,0 +1,126 @@
+//! `shard-manager objects`. Reads come from the database, and changes go through the object's owner (U9).
+
+mod change;
+mod list;
+mod namespace;
+mod retry;
+mod show;
+mod text;
+
+use super::Change;
+use crate::cli::config::ConfigOptions;
+use crate::cli::{Exit, Failure, number, say};
+use leasehold_model::problem::ObjectName;
+use leasehold_objects_calls::{Operation, stored_secret};
+use leasehold_objects_storage::{Error, ObjectId, Settings, limits};
+use leasehold_persistence::objects::postgres_script;
+use namespace::NamespaceArgs;
+use std::io::{self, Write};
+
+/// One object, and where it is.
+#[derive(Debug, clap::Args)]
+pub(super) struct ObjectArgs {
+    /// The object's kind
+    kind: String,
+    /// The object's key
+    key: String,
+    /// Executors serve HTTPS at their addresses, as with the option calls_over_https
+    #[arg(long)]
+    calls_over_https: bool,
+    #[command(flatten)]
+    namespace: NamespaceArgs,
+}
+
+impl ObjectArgs {
+    fn id(&self) -> Result<ObjectId, Failure> {
+        let id = ObjectId { kind: self.kind.as_str().into(), key: self.key.as_str().into() };
+        limits::check_name("kind", &id.kind).and(limits::check_keys(&id, None)).map_err(usage)?;
+        Ok(id)
+    }
+}
+
+fn usage(error: Error) -> Failure {
+    Failure::new(Exit::Usage, error.to_string())
+}
+
+#[derive(Debug, clap::Subcommand)]
+pub(super) enum ObjectsCommand {
+    /// List the objects of a kind; without one, the kinds with their counts
+    List(list::ListArgs),
+    /// Show an object's state, alarm, entries, timers, messages, owner and running turn; exit code 1 if there is nothing
+    Show {
+        #[command(flatten)]
+        object: ObjectArgs,
+        /// The most entries of each log and map, timers, and messages
+        #[arg(long, default_value = "10", value_parser = number(1_u32, 1000))]
+        limit: u32,
+    },
+    /// Delete an object with its alarm, entries, timers and stored results. Messages that it has sent still arrive
+    Delete(ObjectArgs),
+    /// Remove an object's alarm, or a message or timer that it has sent, without running it
+    #[command(group = clap::ArgGroup::new("dropped").required(true))]
+    Drop {
+        #[command(flatten)]
+        object: ObjectArgs,
+        /// The message or timer with this id, as `status` and `objects show` give it
+        #[arg(long, value_name = "ID", group = "dropped", value_parser = number(1_i64, i64::MAX))]
+        message: Option<i64>,
+        /// The alarm
+        #[arg(long, group = "dropped")]
+        alarm: bool,
+    },
+    /// Run an object's stopped or failing alarm, or its failing messages and timers, again now
+    Retry {
+        /// The object's kind
+        kind: String,
+        /// The object's key
+        key: String,
+        #[command(flatten)]
+        ask: Change,
+    },
+    /// Print the SQL that adds to PostgreSQL the tables that are made at first use, for a service that may not create them
+    Schema,
+    /// Print the secret with which methods are called, for a worker's secret_file. It is made if there is none
+    Secret {
+        /// The database of the objects: postgres://USER@HOST/DATABASE or sqlite:FILE
+        #[arg(long, value_name = "URL")]
+        store: String,
+        /// The namespace of the objects, which is the cluster's name unless the service sets another
+        #[arg(long, default_value = "leasehold")]
+        namespace: String,
+        /// Make a new one. Executors stop accepting the old one within 10 seconds
+        #[arg(long)]
+        replace: bool,
+    },
+}
+
+pub(super) async fn run(command: ObjectsCommand, options: &ConfigOptions) -> Result<Exit, Failure> {
+    match command {
+        ObjectsCommand::List(list) => list::run(list, options).await?,
+        ObjectsCommand::Show { object, limit } => return show::run(object, limit, options).await,
+        ObjectsCommand::Delete(object) => return change::run(object, Operation::Delete, options).await,
+        ObjectsCommand::Drop { object, message, alarm: _ } => {
+            return change::run(object, message.map_or(Operation::DropAlarm, Operation::DropMessage), options).await;
+        }
+        ObjectsCommand::Retry { kind, key, ask } => {
+            retry::run(&ObjectName { kind, key }, &ask.find(options).await?).await?
+        }
+        ObjectsCommand::Schema => say(&postgres_script())?,
+        ObjectsCommand::Secret { store, namespace, replace } => {
+            let secret = stored_secret(Settings::new(store), &namespace, replace).await.map_err(|error| {
+                let exit =
+                    if matches!(error, Error::StoreUnavailable(_)) { Exit::TryAgain } else { Exit::BadConfiguration };
+                Failure::new(exit, error.to_string())
+            });
+            let (is_new, secret) = secret?;
+            if is_new && !replace {
+                drop(writeln!(
+                    io::stderr(),
+                    "the namespace {namespace:?} had no secret, so this one is new; if yours is another, give --namespace"
+                ));
+            }
+            say(&secret)?;
+        }
+    }
+    Ok(Exit::Fine)
+}

@@ -1,0 +1,109 @@
+//! Finds the database and the namespace that a command means, and the way to the owners of its objects.
+
+use super::text::quoted;
+use crate::cli::config::ConfigOptions;
+use crate::cli::manager::{Ask, Asked};
+use crate::cli::{Exit, Failure};
+use leasehold_actors::extension::Reach;
+use leasehold_model::status::{ClusterStatus, Detail};
+use leasehold_model::{ShardCount, ShardId, routing};
+use leasehold_objects_calls::{Client, SecretSource};
+use leasehold_persistence::objects::Error as StoreError;
+use leasehold_persistence::objects::inspect::Inspector;
+use leasehold_rpc::channel::Dialer;
+use leasehold_rpc::manager::Manager;
+
+/// Where the objects are.
+#[derive(Debug, clap::Args)]
+pub(super) struct NamespaceArgs {
+    /// The namespace of the objects [default: --name, or the only one in the database, or the cluster's name]
+    #[arg(long)]
+    namespace: Option<String>,
+    #[command(flatten)]
+    ask: Ask,
+}
+
+/// A namespace that a service has used.
+pub(super) struct Namespace {
+    pub name: String,
+    pub inspector: Inspector,
+    pub ask: Asked,
+    shard_count: ShardCount,
+}
+
+impl NamespaceArgs {
+    /// It asks a manager only if nothing else tells which namespace is meant.
+    pub async fn open(self, options: &ConfigOptions) -> Result<Namespace, Failure> {
+        let ask = self.ask.find(options).await?;
+        let inspector = Inspector::open(ask.store()?, ask.timeout).await.map_err(unread)?;
+        let known = inspector.namespaces().await.map_err(unread)?;
+        let listed = Vec::from_iter(known.iter().map(|it| quoted(it))).join(", ");
+        let name = match (self.namespace.or_else(|| ask.cluster().map(ToString::to_string)), &known[..]) {
+            (_, []) => {
+                return Err(Failure::new(Exit::BadConfiguration, "--store: no service keeps objects in this database"));
+            }
+            (Some(name), _) => name,
+            (None, [only]) => only.clone(),
+            (None, _) => {
+                let unclear = |_| {
+                    Failure::new(Exit::Usage, format!("the database has the namespaces {listed}; give --namespace"))
+                };
+                status(&ask).await.map_err(unclear)?.cluster.to_string()
+            }
+        };
+        let Some(count) = inspector.shard_count(&name).await.map_err(unread)? else {
+            let why = format!("the database has no namespace {}, but {listed}; give --namespace", quoted(&name));
+            return Err(Failure::new(Exit::BadConfiguration, why));
+        };
+        Ok(Namespace { name, inspector, shard_count: ShardCount::new(count)?, ask })
+    }
+}
+
+async fn status(ask: &Asked) -> Result<ClusterStatus, Failure> {
+    ask.answer(ask.manager().status(Detail::Brief)).await
+}
+
+/// The database was not read.
+pub(super) fn unread(error: StoreError) -> Failure {
+    let exit = match error {
+        StoreError::Invalid(_) => Exit::BadConfiguration,
+        StoreError::Unavailable(_) | StoreError::Unknown(_) => Exit::NobodyAnswers,
+    };
+    Failure::new(exit, format!("the database of objects: {error}"))
+}
+
+impl Namespace {
+    pub fn shard_of(&self, key: &str) -> ShardId {
+        routing::shard_of_key(key, self.shard_count)
+    }
+
+    /// The managers, and what they say of the cluster.
+    pub async fn cluster(&self) -> Result<(&Asked, ClusterStatus), Failure> {
+        let ask = &self.ask;
+        let status = status(ask).await?;
+        if status.shard_count != self.shard_count {
+            let why = format!(
+                "the cluster {} has {} shards, and the namespace {} belongs to one with {}; check --store and --manager",
+                status.cluster,
+                status.shard_count.get(),
+                quoted(&self.name),
+                self.shard_count.get()
+            );
+            return Err(Failure::new(Exit::BadConfiguration, why));
+        }
+        Ok((ask, status))
+    }
+}
+
+/// Reaches the owners of the cluster that has this `status`, as a worker does.
+pub(super) async fn owners(
+    ask: &Asked,
+    status: &ClusterStatus,
+    secret: SecretSource,
+    over_https: bool,
+) -> Result<Client, Failure> {
+    let services = if over_https { Dialer::tcp().secured(ask.dialer.security()) } else { Dialer::tcp() };
+    let (cluster, managers) = (status.cluster.clone(), (ask.dialer.clone(), ask.managers.clone()));
+    let client = Client::for_worker(Reach { cluster, managers, gateways: ask.dialer.clone(), services }, secret).await;
+    client.map_err(|error| Failure::new(Exit::BadConfiguration, error.to_string()))
+}

@@ -1,0 +1,98 @@
+//! One object for programs. Stored JSON is passed on as it is, so that no number loses digits.
+
+use super::Shown;
+use leasehold_persistence::objects::inspect::{Collection, EntryStart, Sent};
+use serde::Serialize;
+use serde_json::value::RawValue;
+use serde_json::{Value, json};
+
+/// Fields, and stored JSON beside them.
+#[derive(Serialize)]
+struct WithValue<'a> {
+    #[serde(flatten)]
+    fields: Value,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    value: Option<&'a RawValue>,
+    /// The text, if that is cut or is no JSON.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    start: Option<&'a str>,
+}
+
+#[derive(Serialize)]
+struct Listed<'a> {
+    #[serde(flatten)]
+    fields: Value,
+    items: Vec<WithValue<'a>>,
+}
+
+#[derive(Serialize)]
+struct Document<'a> {
+    #[serde(flatten)]
+    fields: Value,
+    state: Option<WithValue<'a>>,
+    entries: Vec<Listed<'a>>,
+    timers: Listed<'a>,
+    messages: Listed<'a>,
+}
+
+/// `text` is the start of a value of so many `bytes`.
+fn with_value(mut fields: Value, text: Option<&str>, bytes: u64) -> WithValue<'_> {
+    fields["bytes"] = bytes.into();
+    let value = text.filter(|it| it.len() as u64 == bytes).and_then(|it| serde_json::from_str(it).ok());
+    WithValue { fields, value, start: text.filter(|_| value.is_none()) }
+}
+
+fn entry(entry: &EntryStart) -> WithValue<'_> {
+    let place = entry.place();
+    let fields =
+        place.as_number().map_or_else(|| json!({ "key": place.as_key() }), |number| json!({ "number": number }));
+    with_value(fields, Some(&entry.value), entry.bytes)
+}
+
+fn collection(Collection { name, is_log, count, entries }: &Collection) -> Listed<'_> {
+    let fields = json!({ "name": name, "form": if *is_log { "log" } else { "map" }, "count": count });
+    Listed { fields, items: entries.iter().map(entry).collect() }
+}
+
+/// An id is text, because it has more digits than many programs keep of a number.
+fn message(
+    Sent { id, to_kind, to_key, method, args, bytes, due, name, failures, retry_at, error }: &Sent,
+) -> WithValue<'_> {
+    let fields = json!({
+        "id": id.to_string(), "kind": to_kind, "key": to_key, "method": method, "due_ms": due, "name": name,
+        "failures": failures, "retry_ms": retry_at, "error": error,
+    });
+    with_value(fields, Some(args), *bytes)
+}
+
+fn sent((count, first): &(u64, Vec<Sent>)) -> Listed<'_> {
+    Listed { fields: json!({ "count": count }), items: first.iter().map(message).collect() }
+}
+
+pub(super) fn of<'a>(Shown { namespace, id, shard, stored, live }: &'a Shown<'_>) -> impl Serialize + 'a {
+    let (row, known) = (stored.row.as_ref(), live.as_ref().ok());
+    let alarm = row.and_then(|row| {
+        Some(json!({ "at_ms": row.summary.alarm?, "failures": row.alarm_failures, "retry_ms": row.alarm_retry_at }))
+    });
+    let owner = known.and_then(|it| {
+        let owner = it.shard.owner.as_ref()?;
+        Some(json!({ "name": owner.name, "address": owner.address, "epoch": it.shard.epoch, "state": it.shard.state }))
+    });
+    let turn = live.as_ref().and_then(|it| it.turn.as_ref());
+    let fields = json!({
+        "namespace": namespace, "kind": &*id.kind, "key": &*id.key, "shard": shard,
+        "version": row.map_or(0, |row| row.summary.version), "alarm": alarm,
+        "more_entries": stored.has_more_collections, "results": stored.results,
+        "owner": owner, "owner_unknown": live.as_ref().err(), "turn": turn.ok(), "turn_unknown": turn.err(),
+        "problems": known.map(|it| &it.problems),
+    });
+    let state = row.map(|row| {
+        with_value(
+            row.hex.as_ref().map_or_else(|| json!({}), |hex| json!({ "hex": hex })),
+            row.json.as_deref(),
+            row.summary.bytes,
+        )
+    });
+    let entries = stored.collections.iter().map(collection).collect();
+    Document { fields, state, entries, timers: sent(&stored.timers), messages: sent(&stored.messages) }
+}

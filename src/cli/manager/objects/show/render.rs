@@ -1,0 +1,106 @@
+//! One object for people.
+
+use super::{Live, Shown};
+use crate::cli::manager::objects::text::{count, line, quoted};
+use crate::cli::status::when;
+use leasehold_objects_calls::RunningTurn;
+use leasehold_persistence::objects::inspect::{Collection, MAX_COLLECTIONS, Sent, StoredRow};
+
+/// The characters that are shown of a state, of an entry or arguments, and of an error.
+const MAX_STATE: usize = 2000;
+const MAX_VALUE: usize = 200;
+const MAX_ERROR: usize = 500;
+
+fn field(name: &str, value: &str) -> String {
+    format!("{name:<9} {value}")
+}
+
+pub(super) fn text(Shown { namespace, id, shard, stored, live }: &Shown<'_>) -> String {
+    let mut lines = vec![format!("{} {} in namespace {}, shard {shard}", id.kind, quoted(&id.key), quoted(namespace))];
+    match &stored.row {
+        Some(stored) => lines.extend(row(stored)),
+        None => lines.push(field("state", "none is stored")),
+    }
+    match live {
+        Ok(live) => lines.extend(cluster(live)),
+        Err(why) => lines.push(field("owner", &format!("unknown: {}", line(why, MAX_ERROR)))),
+    }
+    lines.push(field("results", &count(stored.results)));
+    lines.extend(stored.collections.iter().flat_map(collection));
+    lines.extend(
+        stored.has_more_collections.then(|| format!("\nit has more than these {MAX_COLLECTIONS} logs and maps")),
+    );
+    lines.extend(sent("timers", "due", &stored.timers));
+    lines.extend(sent("messages", "sent", &stored.messages));
+    lines.join("\n")
+}
+
+fn row(StoredRow { summary, json, hex, alarm_failures, alarm_retry_at }: &StoredRow) -> [String; 3] {
+    let text = json.as_deref().or(hex.as_deref()).unwrap_or_default();
+    let form = if hex.is_some() { "hex " } else { "" };
+    let is_cut = text.chars().nth(MAX_STATE).is_some();
+    let size = if is_cut { format!(" ({} bytes; --json has all)", summary.bytes) } else { String::new() };
+    let alarm =
+        summary.alarm.map_or_else(|| "none".to_owned(), |at| when(at) + &failed(*alarm_failures, *alarm_retry_at));
+    let state = format!("{form}{}{size}", line(text, MAX_STATE));
+    [field("state", &state), field("version", &summary.version.to_string()), field("alarm", &alarm)]
+}
+
+fn failed(failures: u32, retry_at: Option<i64>) -> String {
+    let next = retry_at.map(|at| format!(", next attempt {}", when(at))).unwrap_or_default();
+    if failures == 0 { String::new() } else { format!("; failures: {failures}{next}") }
+}
+
+fn cluster(Live { shard, problems, turn }: &Live) -> Vec<String> {
+    let owner = shard.owner.as_ref().map_or_else(
+        || format!("none; see `shard-manager explain {}`", shard.shard),
+        |owner| format!("{} ({}), epoch {}, {}", owner.name, owner.address, shard.epoch, shard.state),
+    );
+    let turn = match turn {
+        Ok(None) => "none has run for a second or more".to_owned(),
+        Ok(Some(RunningTurn { ms, waiting, method })) => {
+            let what =
+                method.as_deref().map_or_else(|| "a block".to_owned(), |name| format!("the method {}", quoted(name)));
+            format!("{what} has run for {} s; waiting turns: {waiting}", ms / 1000)
+        }
+        Err(why) => format!("unknown: {}", line(why, MAX_ERROR)),
+    };
+    let problems = problems
+        .iter()
+        .map(|it| field("problem", &line(&format!("{}: {}", it.problem.what, it.problem.advice), MAX_ERROR)));
+    [field("owner", &owner), field("turn", &turn)].into_iter().chain(problems).collect()
+}
+
+/// The first line of a list, of which `shown` follow.
+fn heading(name: &str, all: u64, which: &str, shown: usize) -> String {
+    let part = if all > shown as u64 { format!(", the {which} {shown}") } else { String::new() };
+    format!("\n{name} ({}{part})", count(all))
+}
+
+fn collection(Collection { name, is_log, count, entries }: &Collection) -> Vec<String> {
+    let (form, which) = if *is_log { ("log", "last") } else { ("map", "first") };
+    let mut lines = vec![heading(&format!("{form} {}", quoted(name)), *count, which, entries.len())];
+    for entry in entries {
+        let place = entry.place();
+        let at =
+            place.as_number().map_or_else(|| quoted(place.as_key().unwrap_or_default()), |number| number.to_string());
+        lines.push(format!("  {at}  {}", line(&entry.value, MAX_VALUE)));
+    }
+    lines
+}
+
+fn sent(title: &str, time: &str, (all, first): &(u64, Vec<Sent>)) -> Vec<String> {
+    let mut lines = Vec::from_iter((*all > 0).then(|| heading(title, *all, "first", first.len())));
+    for Sent { id, to_kind, to_key, method, args, due, name, failures, retry_at, error, .. } in first {
+        let name = name.as_ref().map(|name| format!(", name {}", quoted(name))).unwrap_or_default();
+        let (method, to_kind, to_key) = (quoted(method), quoted(to_kind), quoted(to_key));
+        lines.push(format!(
+            "  id {id}: {method} of {to_kind} {to_key}, {time} {}{name}{}",
+            when(*due),
+            failed(*failures, *retry_at)
+        ));
+        lines.push(format!("    arguments: {}", line(args, MAX_VALUE)));
+        lines.extend(error.iter().map(|error| format!("    error: {}", line(error, MAX_ERROR))));
+    }
+    lines
+}
