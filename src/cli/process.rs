@@ -54,7 +54,11 @@ fn filter(text: &str) -> Result<Targets, Failure> {
 /// Exit code 64 when the filter cannot be read, 1 when logging was started before.
 pub fn init_logging(options: &LogOptions, configured: Log) -> Result<(), Failure> {
     let said = options.filter.as_deref().filter(|text| !text.is_empty());
-    let filter = filter(said.unwrap_or(configured.level.as_str()))?;
+    let mut filter = filter(said.unwrap_or(configured.level.as_str()))?;
+    if said.is_none() && configured.level == LogLevel::Info {
+        // PostgreSQL notes each table that exists already.
+        filter = filter.with_target("sqlx::postgres::notice", LevelFilter::WARN);
+    }
     let json = match (options.log_format, configured.format) {
         (Some(format), _) => format == LogFormat::Json,
         (None, format) => format == leasehold_config::LogFormat::Json,

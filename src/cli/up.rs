@@ -4,7 +4,7 @@ use super::config::{ConfigOptions, show_values};
 use super::{Exit, Failure, LogOptions, Signals, init_logging};
 use crate::unit::StopTimes;
 use crate::up::{Options, Plan, Unit};
-use leasehold_config::{ShownValue, show_duration};
+use leasehold_config::{ShownValue, Source, show_duration};
 use std::collections::BTreeSet;
 
 #[derive(Debug, Clone, clap::Args)]
@@ -55,6 +55,10 @@ fn shown(plan: &Plan) -> Vec<ShownValue> {
     let mut shown = plan.manager.render_show();
     let known = BTreeSet::from_iter(shown.iter().map(|it| it.key.clone()));
     shown.extend(plan.gateway.render_show().into_iter().filter(|it| !known.contains(&it.key)));
+    let profile = Source::Profile("up").to_string();
+    for value in shown.iter_mut().filter(|it| it.source == profile) {
+        value.source = plan.origin(&value.key).unwrap_or(&profile).to_owned();
+    }
     let StopTimes { drain, grace, notice, kill, cut, .. } = plan.times;
     let time = |key, time, note| (key, show_duration(time), "a share of --stop-within", note);
     let own = [

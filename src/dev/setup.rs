@@ -91,14 +91,17 @@ impl Setup {
             let http = self.port.map_or(http, |port| SocketAddr::new(http.ip(), port));
             let fixed = [("route.managers", manager), ("listen.grpc", grpc), ("listen.http", http)];
             let fixed = fixed.map(|(key, address)| (key, address.to_string()));
-            let loaded = self.load(plan, &[("listen.api", api.to_string())], &fixed)?;
+            let api = (self.keyless || self.program.is_some()).then(|| ("listen.api", api.to_string()));
+            let loaded = self.load(plan, api.as_slice(), &fixed)?;
             let public = self.program.as_ref().map(|_| Public {
                 security: Security::default(),
                 health_path: "/readyz".to_owned(),
                 not_ready: Arc::new(|| None),
                 executor: Arc::new(|| None),
             });
-            Ok((GatewayProcess::launch_for(public, &loaded, &self.security).await?, loaded))
+            let gateway = GatewayProcess::launch_for(public, &loaded, &self.security).await?;
+            loaded.warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
+            Ok((gateway, loaded))
         };
         match start([7490, 7491, 7493].map(port)).await {
             Err(_) => start([ANY_PORT; 3]).await,

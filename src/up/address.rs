@@ -3,6 +3,7 @@
 use crate::cli::{Exit, Failure};
 use futures::future::join_all;
 use leasehold_model::Address;
+use leasehold_model::witness::List;
 use leasehold_rpc::platform::Platform;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, UdpSocket};
 use std::time::Duration;
@@ -49,7 +50,13 @@ pub(crate) fn peers(listed: &[String], port: u16) -> Result<Vec<Address>, Failur
         let wrong = |_| Failure::new(Exit::Usage, format!("--peers: {text:?}; expected HOST or HOST:PORT"));
         if has_port { Address::new(text) } else { join(host, port) }.map_err(wrong)
     };
-    listed.iter().filter(|text| !text.trim().is_empty()).map(peer).collect()
+    let peers: Vec<_> = listed.iter().filter(|text| !text.trim().is_empty()).map(peer).collect::<Result<_, _>>()?;
+    match List::try_from(peers.clone()) {
+        Err(wrong) if !peers.is_empty() => {
+            Err(Failure::new(Exit::Usage, format!("--peers: {}; expected {}", wrong.value, wrong.accepted)))
+        }
+        Ok(_) | Err(_) => Ok(peers),
+    }
 }
 
 /// The address from which this machine would send to `target`. Nothing is sent.
@@ -199,7 +206,10 @@ mod tests {
         let read = listed("a, b:1,fd00::1,[fd00::2],[fd00::3]:2,");
         let read = Vec::from_iter(read.iter().map(Address::as_str));
         assert_eq!(read, ["a:7470", "b:1", "[fd00::1]:7470", "[fd00::2]:7470", "[fd00::3]:2"]);
-        assert!(peers(&["http://a".to_owned()], 1).unwrap_err().message.contains("--peers"));
+        for wrong in [&["http://a"][..], &["a", "b"], &["a", "b", "a:1"]] {
+            let wrong = Vec::from_iter(wrong.iter().map(ToString::to_string));
+            assert!(peers(&wrong, 1).unwrap_err().message.starts_with("--peers: "), "{wrong:?}");
+        }
     }
 
     #[tokio::test]

@@ -25,15 +25,15 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tempfile::TempDir;
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep, sleep_until, timeout_at};
+use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 
 /// U6: what `status` says of a cluster without `--peers`.
 const NO_PEERS: &str = "every unit is a manager, since --peers is not set: shards go out of service within a lease when \
     the database is away, each unit's manager keeps database sessions, and an asynchronous failover of the database can \
     give a shard two owners; see docs/run/deployment.md";
 /// How often a stopping manager asks whether an executor still needs it.
-const LEAVING_POLL: Duration = Duration::from_millis(250);
-/// How long it stays for that while no leader answers.
+const LEADER_POLL: Duration = Duration::from_millis(250);
+/// How long a unit waits for a leader that does not answer, at its start and at its stop.
 const LEADER_PATIENCE: Duration = Duration::from_secs(2);
 
 /// A unit that runs.
@@ -73,6 +73,8 @@ impl Unit {
                 let notes = Vec::from_iter(plan.manager.witnesses.is_none().then(|| NO_PEERS.to_owned()));
                 unit.manager = Some(ReplicaProcess::launch_with_notes(&plan.manager, &security, &notes).await?);
             }
+            // The gateway and the application would warn of an election that takes a moment.
+            timeout(LEADER_PATIENCE, leader_answers(&unit.managers)).await.ok();
             let dialer = service_dialer(&plan.gateway, &gateway_security)?.unwrap_or_else(Dialer::tcp);
             let launch = plan.launch(dialer).map(|launch| Application::start(launch, unit._folder.path(), &children));
             unit.application = launch.transpose()?;
@@ -150,13 +152,19 @@ impl Unit {
     }
 }
 
+async fn leader_answers(managers: &Managers) {
+    while managers.status(Detail::Brief).await.is_err() {
+        sleep(LEADER_POLL / 5).await;
+    }
+}
+
 /// Waits while an executor hands shards over, for which it needs a leader, and with witnesses most of them.
 async fn others_have_left(managers: &Managers) {
     let is_leaving = |it: &ExecutorStatus| it.draining && it.lease_remaining_ms > 0 && it.owned + it.releasing > 0;
     // The second look in a row gives the last executor the time to deregister.
     let (mut calm_looks, mut answered) = (0, Instant::now());
     while calm_looks < 2 && answered.elapsed() < LEADER_PATIENCE {
-        sleep(LEAVING_POLL).await;
+        sleep(LEADER_POLL).await;
         match managers.status(Detail::Brief).await {
             Ok(status) => {
                 calm_looks = if status.executors.iter().any(is_leaving) { 0 } else { calm_looks + 1 };

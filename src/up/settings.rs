@@ -168,6 +168,21 @@ impl Plan {
         })
     }
 
+    /// The option from which the default of `key` follows, unless it is a constant.
+    pub(crate) fn origin(&self, key: &str) -> Option<&'static str> {
+        Some(match key {
+            "store.url" if self.options.store.as_ref().is_none_or(String::is_empty) => "DATABASE_URL",
+            "store.url" => "--store or LEASEHOLD_STORE",
+            "listen.grpc" | "listen.http" | "listen.api" | "leadership.address" => "the address, and --cluster-port",
+            "route.managers" if self.place.peers.is_empty() => "this unit's manager",
+            "route.managers" | "witness.managers" => "--peers",
+            "route.stop_grace" => "--stop-within",
+            "route.token_file" => "the cluster's secret; not for the public port",
+            "cluster.join_token_file" | "admin.token_file" => "the cluster's secret",
+            _ => return None,
+        })
+    }
+
     /// Where the application listens, and where others dial it.
     pub(crate) fn application_port(&self) -> (SocketAddr, Address) {
         self.place.port(APPLICATION)
