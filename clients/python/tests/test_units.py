@@ -2,11 +2,9 @@
 
 import asyncio
 import json
-import re
 import sys
 import traceback
 from contextlib import asynccontextmanager
-from pathlib import Path
 
 import leasehold
 import pytest
@@ -76,10 +74,11 @@ def u1_a_worker_takes_only_the_options_of_a_worker(variable):
 
 
 @pytest.mark.parametrize("begin", [leasehold.join, leasehold.connect])
-def u1_without_the_variable_the_error_says_how_to_start(begin, monkeypatch):
+async def u1_without_the_variable_the_error_says_how_to_start(begin, monkeypatch):
     monkeypatch.delenv("LEASEHOLD_JOIN")
     with pytest.raises(leasehold.InvalidOption, match="give managers.*shard-manager up.*shard-manager dev"):
-        begin(kinds=[])
+        async with begin(kinds=[]):
+            pass
 
 
 @pytest.mark.parametrize("text", [json.dumps(GIVEN)[:-1], '"hunter2"', json.dumps(GIVEN | {"grace_ms": "hunter2"})])
@@ -143,9 +142,8 @@ async def u4_join_returns_before_the_unit_has_admitted_the_process(monkeypatch):
         assert (shards.shard_count, shards.ready) == (16, False)
 
 
-async def u1_a_test_joins_a_pretend_cluster_with_the_variable_that_the_manual_gives(monkeypatch):
-    manual = (Path(__file__).parents[3] / "docs/python.md").read_text()
-    monkeypatch.setenv("LEASEHOLD_JOIN", re.search(r"""environ\["LEASEHOLD_JOIN"\] = '(.*)'""", manual)[1])
+async def u1_a_test_imports_a_program_that_is_meant_for_up_and_joins_a_pretend_cluster(monkeypatch):
+    monkeypatch.delenv("LEASEHOLD_JOIN")
     shards = leasehold.join()
     visits = shards.objects("visits", initial=int)
     with without_manager(shards):

@@ -20,6 +20,9 @@ DEFAULT_MAX_PREPARING = 8
 PACKAGE_OPTIONS = ("socket", "cache_objects", "cache_bytes", "cache_idle_ms")
 # `shard-manager up` and `dev` set it to a JSON object of options, in the holder's form.
 JOIN_VARIABLE = "LEASEHOLD_JOIN"
+NO_CLUSTER = (
+    "give managers or via, or start this program by `shard-manager up -- COMMAND` or `shard-manager dev -- COMMAND`"
+)
 
 
 class Options(TypedDict, total=False):
@@ -177,6 +180,9 @@ _DURATIONS = [name for name, kind in _TYPES.items() if kind == float | None]
 def for_holder(given: Mapping[str, object], handler: object) -> dict[str, Any]:
     """Checks the options' names and types, and fills in the package's defaults. The holder checks the ranges."""
     checked = _checked(given, _EXECUTOR_TYPES)
+    if checked.keys().isdisjoint(("managers", "via", "address", "name")) and not os.environ.get(JOIN_VARIABLE):
+        # A test imports a program that is meant for `up`. It may declare objects, and only joining fails.
+        return {"name": "test", "store": "", **checked}
     inherited = _inherited(checked)
     defaults = {
         # Two services may both be `main.py`, so a unit must know that nobody chose this name.
@@ -200,10 +206,7 @@ def _inherited(checked: Mapping[str, object]) -> dict[str, Any]:
     if "managers" in checked or "via" in checked:
         return {}
     if not (text := os.environ.get(JOIN_VARIABLE)):
-        raise InvalidOption(
-            "give managers or via, or start this program by `shard-manager up -- COMMAND` or "
-            "`shard-manager dev -- COMMAND`"
-        )
+        raise InvalidOption(NO_CLUSTER)
     # The text may hold a password, so no error quotes it or has it as its context.
     try:
         options = json.loads(text)

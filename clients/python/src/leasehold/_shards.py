@@ -26,7 +26,7 @@ from ._objects.kind import Kind, checked_kinds
 from ._objects.link import StoreLink
 from ._objects.runtime import Runtime
 from ._objects.store import Store
-from ._options import PACKAGE_OPTIONS, Addresses, Options, for_holder, in_our_names
+from ._options import NO_CLUSTER, PACKAGE_OPTIONS, Addresses, Options, for_holder, in_our_names
 
 S = TypeVar("S")
 T = TypeVar("T")
@@ -72,6 +72,8 @@ def join(
     checked = for_holder({"managers": managers, **options}, handler)
 
     def connect(member: Member, store: Store) -> Link:
+        if "managers" not in checked and "via" not in checked:
+            raise InvalidOption(NO_CLUSTER)
         told = {name: value for name, value in checked.items() if name not in PACKAGE_OPTIONS}
         told["grace_ms"] = holders_grace_ms(checked, flushes=member.service.has("on_revoked"))
         second = StoreLink(store) if "store" in checked else None
