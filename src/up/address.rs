@@ -59,10 +59,14 @@ pub(crate) fn peers(listed: &[String], port: u16) -> Result<Vec<Address>, Failur
     }
 }
 
+/// Every interface, in the family of `ip`. Servers differ in whether `::` also takes IPv4.
+fn any_like(ip: IpAddr) -> IpAddr {
+    if ip.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() }
+}
+
 /// The address from which this machine would send to `target`. Nothing is sent.
 fn source_towards(target: IpAddr) -> Option<IpAddr> {
-    let any: IpAddr = if target.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
-    let socket = UdpSocket::bind((any, 0)).ok()?;
+    let socket = UdpSocket::bind((any_like(target), 0)).ok()?;
     socket.connect((target, 9)).ok()?;
     let is_link_local = |ip: &IpAddr| matches!(ip, IpAddr::V6(ip) if ip.is_unicast_link_local());
     Some(socket.local_addr().ok()?.ip()).filter(|ip| !is_link_local(ip) && !ip.is_unspecified())
@@ -153,9 +157,13 @@ impl Place {
         // Debian gives a machine's own name a loopback address, and NAT gives it one of another machine.
         let (ips, is_literal) = (resolve(&host).await, host == "localhost" || host.parse::<IpAddr>().is_ok());
         let own = ips.iter().copied().find(|ip| is_own(*ip) && (is_literal || !ip.is_loopback()));
-        let has_ipv4 = ips.iter().any(IpAddr::is_ipv4) || source_towards(FAR_AWAY[0]).is_some();
-        let any = || if has_ipv4 { Ipv4Addr::UNSPECIFIED.into() } else { everywhere() };
-        Ok(Self { ip: own.unwrap_or_else(any), host, port, peers, listed })
+        let ip = match (own, ips.iter().min()) {
+            (Some(own), _) => own,
+            (None, Some(other)) if !other.is_loopback() => any_like(*other),
+            // A new pod's name is not known yet.
+            (None, _) => any_like(find_interface(database).await.unwrap_or(Ipv4Addr::LOCALHOST.into())),
+        };
+        Ok(Self { host, ip, port, peers, listed })
     }
 
     /// U6: without `--peers`, every unit does.
