@@ -41,6 +41,9 @@ class Handler(leasehold.Handler):
         await asyncio.sleep(float(os.environ.get("APP_FLUSH_S", "0")))
         print(f"flushed shard {lease.shard}", flush=True)
 
+    async def on_lost(self, lease, why):
+        print(f"lost shard {lease.shard}: {why}", flush=True)
+
 
 async def visit(request):
     async with visits.open(request.path_params["name"]) as count:

@@ -25,7 +25,6 @@ def has_manager(unit):
     return unit.must_run() or passes(unit.address("manager_http"), "/livez")
 
 
-@pytest.mark.short
 def test_u6_the_listed_units_are_the_managers_and_witnesses_and_no_other_is(units):
     peers = listed(3)
     witnesses = [units.up(f"listed-{number}", **it) for number, it in enumerate(peers)]
@@ -33,8 +32,9 @@ def test_u6_the_listed_units_are_the_managers_and_witnesses_and_no_other_is(unit
     assert visit(unit.public, "ann") == 1
     assert all(has_manager(it.await_ready()) for it in witnesses) and not has_manager(unit)
     wait_for("three managers", lambda: len(units.report("status")["managers"]) == 3, 0.2)
-    status = units.admin("status")
-    assert "witness" in status and "--peers" not in status
+    status = units.report("status")
+    # The lease of witnesses is 6 s, and that of the profile is 12 s.
+    assert status["notes"] == [] and 0 < status["executors"][0]["lease_remaining_ms"] <= 6000
 
 
 def test_u6_a_listed_unit_whose_name_is_answered_waits(units):

@@ -87,7 +87,7 @@ def test_u2_grpc_asks_for_tokens(pair):
 
 
 def test_u2_commands_find_the_leader_and_their_token_from_store_and_name(pair):
-    assert "2 executors" in pair.admin("status")
+    assert "All 16 shards are served" in pair.admin("status")
     pair.admin("rebalance", "resume")
     variables = ("env", f"DATABASE_URL={pair.store}", f"LEASEHOLD_NAME={pair.name}", pair.bin / "shard-manager")
     status = json.loads(run(*variables, "status", "--json"))
@@ -105,4 +105,4 @@ def test_u6_without_peers_every_unit_is_a_manager_and_status_says_what_that_cost
     status = pair.report("status")
     assert len(status["managers"]) == 2
     [note] = [str(it) for it in status["notes"] if "--peers" in str(it)]
-    assert all(word in note for word in ("ride", "sessions", "asynchronous")), note
+    assert all(word in note for word in ("database is away", "sessions", "asynchronous")), note

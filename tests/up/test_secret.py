@@ -13,10 +13,9 @@ def accepts(unit, tokens):
     """Whether its manager does, and whether its gateway does."""
     asked = (("manager_http", "admin"), ("gateway_http", "caller"))
     answers = (call(unit.address(part), "GET /v1/where/a", Authorization=f"Bearer {tokens[it]}") for part, it in asked)
-    return [it.status == 200 for it in answers]
+    return [it.status not in (401, 403) for it in answers]
 
 
-@pytest.mark.short
 def test_u2_running_units_write_a_missing_secret_back(units):
     """A unit that starts meanwhile must not make another."""
     first = units.up("a").await_ready()

@@ -12,6 +12,8 @@ from testbed.paths import ROOT
 from testbed.ports import free_port
 
 MANUAL = (ROOT / "docs/reference/up.md").read_text()
+# The keys that follow from the flags, and from the secret.
+DERIVED = re.compile(r"cluster\.name|store\.url|listen\..*|.*token_file|leadership\.address|.*\.managers|route\.stop_grace")
 
 
 def shown(units, *words, **variables):
@@ -114,7 +116,8 @@ def test_u1_a_bad_setting_is_named_and_starts_nothing(units, words, variables, n
 @pytest.mark.short
 def test_u2_the_settings_of_up_are_those_of_the_manual(units):
     def of_profile(*words):
-        return {key: value for key, (value, source) in shown(units, *words).items() if source == "profile up"}
+        profile = {key: value for key, (value, source) in shown(units, *words).items() if source == "profile up"}
+        return {key: value for key, value in profile.items() if not DERIVED.fullmatch(key)}
 
     always, with_peers = (
         dict(re.findall(r"(?m)^\| `([\w.]+)` \| `(.*?)` \|", it))
@@ -122,5 +125,5 @@ def test_u2_the_settings_of_up_are_those_of_the_manual(units):
     )
     peers = ("--peers", "127.0.0.1:1", "--cluster-port", 1)
     assert always and of_profile() == always
-    assert with_peers and of_profile(*peers).items() >= (always | with_peers).items()
+    assert with_peers and of_profile(*peers) == always | with_peers
     assert "127.0.0.1:1" in shown(units, *peers)["witness.managers"][0]

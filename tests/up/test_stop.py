@@ -3,14 +3,12 @@
 import signal
 import time
 
-import pytest
 from programs import APP, KEY, key_of, visit
 
 from testbed.calls import answer, send
 from testbed.waiting import wait_for
 
 
-@pytest.mark.short
 def test_u5_readiness_goes_first_while_the_rest_of_the_unit_works_on(units):
     unit = units.up("a", "--stop-within", "15s", *KEY, *APP, APP_FLUSH_S=1).await_ready()
     other = units.up("b", *KEY, *APP)
