@@ -95,7 +95,7 @@ class Callers:
         self.begin(self.call, item, f"POST /stock/{item}", {"count": 1})
 
     def look(self, item: str) -> Call:
-        return self.call(item, f"GET /stock/{item}")
+        return self.call(item, f"GET /owned/{item}/stock")
 
     def shop(self, user: str) -> None:
         """Puts tea into the cart if that is empty, and otherwise buys it."""

@@ -1,6 +1,6 @@
 """Releases of the example `shop` for `make demo-up`. The last argument names one.
 
-`extended` adds a socket that lives at its key's owner, and notes that a handler buffers and takes 5 s to flush.
+`extended` adds a read and a socket at the key's owner, and notes that a handler buffers and takes 5 s to flush.
 `crashes` and `never-listens` join the cluster, and then do what they say.
 """
 
@@ -38,6 +38,12 @@ class Notes(leasehold.Handler):
 @app.post("/owned/{key}/notes")
 async def note(key: str, request: Request) -> None:
     request.state.entry.state.append(key)
+
+
+@app.get("/owned/{key}/stock")
+async def show_stock(key: str) -> int:
+    """From the owner's memory. The shop's own route reads by `at`, which asks the database."""
+    return await stock.read(key)
 
 
 @app.websocket("/owned/{key}/stock")
