@@ -180,6 +180,7 @@ demo-bank: $(if $(BIN),,protoc) ## three languages move money between objects th
 	target/python/bin/python -B tests/demos/demo_bank.py $(if $(SHORT),--short)
 
 .PHONY: test-up demo-up
+verify: test-up
 test-up: $(if $(BIN),,protoc) ## `up` and `dev` with real applications (root); SHORT=1 needs no root, and is part of `make test`
 	@scripts/install.sh $(POSTGRES) pgbouncer:/usr/sbin/pgbouncer iproute2:ip && scripts/python-env.sh && scripts/node-env.sh
 	$(if $(BIN),,$(BUILD) $(if $(SHORT),,--example visits-up))

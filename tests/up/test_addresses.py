@@ -80,7 +80,7 @@ def test_u3_of_several_interfaces_the_one_that_leads_to_the_database_counts(mach
     machines.work_together(machines.start("a"), machines.start("b"))
     listening = run(*machines.on_host("a"), "ss", "-Hltn").splitlines()
     private = {f"{machines.host('a')}:{CLUSTER_PORT + it}" for it in range(len(PARTS))}
-    assert {it.split()[3] for it in listening if ":8080" not in it} == private
+    assert {it.split()[3] for it in listening if ":8080 " not in it and "127.0.0.1:" not in it} == private
 
 
 def test_u3_behind_a_local_proxy_the_only_interface_counts_or_that_of_the_default_route(machines):

@@ -63,7 +63,7 @@ def test_u1_a_request_without_a_key_goes_elsewhere_while_the_units_application_i
 @pytest.mark.parametrize(
     ("variables", "advice"),
     [
-        pytest.param({"APP_PORT": free_port()}, "PORT", marks=pytest.mark.short, id="ignores PORT"),
+        pytest.param({"APP_PORT": free_port()}, "PORT", id="ignores PORT"),
         pytest.param({"APP_HOST": "127.0.0.1", "LEASEHOLD_ADDRESS": "127.0.0.2"}, "HOST", id="ignores HOST"),
     ],
 )

@@ -41,7 +41,7 @@ def test_u6_a_listed_unit_whose_name_is_answered_waits(units):
     [peer] = listed(1)
     first = units.up("first", *KEY, *APP, **peer).await_ready()
     second = units.up("second", *KEY, *APP, **peer)
-    second.await_output("answered by another")
+    second.await_output("another process answers")
     assert not poll(lambda: second.must_run() or second.is_ready() or second.children(), patience=2)
     assert visit(first.public, "ann") == 1
     units.stop("first")

@@ -93,7 +93,7 @@ def test_u2_commands_find_the_leader_and_their_token_from_store_and_name(pair):
     status = json.loads(run(*variables, "status", "--json"))
     assert (status["cluster"], status["security"], status["problems"]) == ("shop", [], [])
     unknown = pair.attempt("shard-manager", "status", "--store", pair.store, "--name", "shpo")
-    assert unknown.returncode != 0 and "shpo" in unknown.stderr
+    assert unknown.returncode == 64 and "in this database: shop" in unknown.stderr
 
 
 def test_u2_no_log_has_the_secret_or_a_token(pair):

@@ -1,9 +1,12 @@
 """The secret, from which all tokens derive."""
 
+import ssl
+
 import pytest
 from programs import APP, KEY, visit
 
-from testbed.calls import call
+from testbed.calls import call, passes
+from testbed.commands import output
 from testbed.waiting import wait_for
 
 SECRET = "0123456789abcdef-chosen"
@@ -61,3 +64,26 @@ def test_u2_a_secret_from_the_variable_is_stored_and_another_is_refused(units):
     other = units.up("b", LEASEHOLD_SECRET=SECRET.upper())
     assert "LEASEHOLD_SECRET" in other.refusal(78)
     assert SECRET not in other.output().lower()
+
+
+def test_u2_tls_protects_the_other_ports_and_reaches_the_application(units):
+    for words in (("ca",), ("cert", "unit", "127.0.0.1")):
+        output(units.attempt("shard-manager", "tls", *words))
+    files = {"ca_file": "ca.pem", "cert_file": "unit.pem", "key_file": "unit.key"}
+    tls = [f"--set=tls.{key}=certs/{file}" for key, file in files.items()] + ["--set=tls.client_auth=required"]
+    units.command_flags = lambda: tls
+    both = [units.up(name, *tls, *KEY, *APP) for name in "ab"]
+    units.await_start(*both)
+    assert [visit(it.public, "ann") for it in both] == [1, 2]
+    context = ssl.create_default_context(cafile=units.folder / "certs/ca.pem")
+    for address in map(both[0].address, ("manager_http", "gateway_http")):
+        assert passes(address, "/livez", context) and not passes(address, "/livez")
+
+
+def test_u2_the_public_port_asks_for_a_token_of_the_user_but_not_on_its_health_path(units):
+    output(units.attempt("shard-manager", "token", "caller.token"))
+    token = (units.folder / "caller.token").read_text().strip()
+    unit = units.up("a", "--set", "route.token_file=caller.token", *KEY, *APP).await_ready()
+    for path in ("/visits/ann", "/about"):
+        assert call(unit.public, f"GET {path}").status == 401
+        assert call(unit.public, f"GET {path}", Authorization=f"Bearer {token}").status == 200

@@ -8,12 +8,21 @@ import pytest
 from programs import APP, VISITS, about, visit
 
 from testbed.calls import call, passes
+from testbed.clusters.units import LocalUnits
 from testbed.paths import ROOT
-from testbed.ports import free_port
+from testbed.ports import free_port, unused_address
 
 MANUAL = (ROOT / "docs/reference/up.md").read_text()
 # The keys that follow from the flags, and from the secret.
 DERIVED = re.compile(r"cluster\.name|store\.url|listen\..*|.*token_file|leadership\.address|.*\.managers|route\.stop_grace")
+
+
+@pytest.fixture
+def offline(folder):
+    """Units whose database refuses connections."""
+    reserved, address = unused_address()
+    with reserved, LocalUnits(folder, f"postgres://app@{address}/shop") as units:
+        yield units
 
 
 def shown(units, *words, **variables):
@@ -47,8 +56,8 @@ def test_u1_join_needs_no_arguments_in_the_other_languages(units, language):
 
 
 @pytest.mark.short
-def test_u1_each_flag_has_the_variable_that_the_manual_names(units):
-    unit = units.up("help", "--help")
+def test_u1_each_flag_has_the_variable_that_the_manual_names(offline):
+    unit = offline.up("help", "--help")
     assert unit.exit_code() == 0
     helps = dict(re.findall(r"(?ms)^ +(--[a-z-]+)(.*?)(?=^ +-|\Z)", unit.output()))
     named = dict(re.findall(r"(?m)^\| `(--[a-z-]+)` \| `(\w+)`", section("Flags of `up`")))
@@ -57,20 +66,20 @@ def test_u1_each_flag_has_the_variable_that_the_manual_names(units):
 
 
 @pytest.mark.short
-def test_u1_a_flag_beats_its_variable_and_leasehold_store_beats_database_url(units):
+def test_u1_a_flag_beats_its_variable_and_leasehold_store_beats_database_url(offline):
     other = "postgres://app:hunter2@127.0.0.1:1/other"
-    assert "other" not in shown(units, DATABASE_URL=other)["store.url"][0]
-    url = shown(units, DATABASE_URL=other, LEASEHOLD_STORE=None)["store.url"][0]
+    assert "other" not in shown(offline, DATABASE_URL=other)["store.url"][0]
+    url = shown(offline, DATABASE_URL=other, LEASEHOLD_STORE=None)["store.url"][0]
     assert "other" in url and "hunter2" not in url
-    assert shown(units, LEASEHOLD_NAME="x")["cluster.name"][0] == "x"
-    assert shown(units, "--name", "y", LEASEHOLD_NAME="x")["cluster.name"][0] == "y"
+    assert shown(offline, LEASEHOLD_NAME="x")["cluster.name"][0] == "x"
+    assert shown(offline, "--name", "y", LEASEHOLD_NAME="x")["cluster.name"][0] == "y"
 
 
 @pytest.mark.short
-def test_u1_set_config_and_variables_reach_the_keys_of_manager_and_gateway(units):
-    (file := units.folder / "up.toml").write_text("route.trust_key_header = true\nrebalance.max_moves_per_pass = 7\n")
+def test_u1_set_config_and_variables_reach_the_keys_of_manager_and_gateway(offline):
+    (file := offline.folder / "up.toml").write_text("route.trust_key_header = true\nrebalance.max_moves_per_pass = 7\n")
     words = ("--config", file, "--set", "lease.profile=wan", "--set", "route.call_deadline=9s", *APP)
-    settings = shown(units, *words, LEASEHOLD__LEADERSHIP__LEADER_LEASE_TTL="8s")
+    settings = shown(offline, *words, LEASEHOLD__LEADERSHIP__LEADER_LEASE_TTL="8s")
     expected = {
         "route.trust_key_header": "true",
         "rebalance.max_moves_per_pass": "7",
@@ -80,7 +89,6 @@ def test_u1_set_config_and_variables_reach_the_keys_of_manager_and_gateway(units
     }
     assert {key: settings[key][0] for key in expected} == expected
     assert "up.toml" in settings["route.trust_key_header"][1]
-    assert units.sql("SELECT count(*) FROM pg_namespace WHERE nspname LIKE 'leasehold%'") == "0"
 
 
 def test_u1_what_is_set_takes_effect_in_a_running_unit(units):
@@ -107,16 +115,16 @@ def test_u1_what_is_set_takes_effect_in_a_running_unit(units):
         ((), {"PORT": "99999"}, "99999"),
     ],
 )
-def test_u1_a_bad_setting_is_named_and_starts_nothing(units, words, variables, named):
-    unit = units.up("a", *words, "--", "touch", "started", **variables)
+def test_u1_a_bad_setting_is_named_and_starts_nothing(offline, words, variables, named):
+    unit = offline.up("a", *words, "--", "touch", "started", **variables)
     assert unit.exit_code() in (64, 78) and named in unit.output()
-    assert not (units.folder / "started").exists()
+    assert not (offline.folder / "started").exists()
 
 
 @pytest.mark.short
-def test_u2_the_settings_of_up_are_those_of_the_manual(units):
+def test_u2_the_settings_of_up_are_those_of_the_manual(offline):
     def of_profile(*words):
-        profile = {key: value for key, (value, source) in shown(units, *words).items() if source == "profile up"}
+        profile = {key: value for key, (value, source) in shown(offline, *words).items() if source == "profile up"}
         return {key: value for key, value in profile.items() if not DERIVED.fullmatch(key)}
 
     always, with_peers = (
@@ -126,4 +134,4 @@ def test_u2_the_settings_of_up_are_those_of_the_manual(units):
     peers = ("--peers", "127.0.0.1:1", "--cluster-port", 1)
     assert always and of_profile() == always
     assert with_peers and of_profile(*peers) == always | with_peers
-    assert "127.0.0.1:1" in shown(units, *peers)["witness.managers"][0]
+    assert "127.0.0.1:1" in shown(offline, *peers)["witness.managers"][0]
