@@ -348,7 +348,7 @@ test-release: ## try what `make release` has built, outside the checkout
 test-workflows: ## check the hosted workflows with actionlint
 	tests/release/workflows.sh
 
-test-kubernetes: ## the manual's steps, rollouts and lost pods on a real kubelet, judged by callers (root)
+test-kubernetes: ## the manual's steps, rollouts and lost pods on a real kubelet, judged by callers (root); ONLY=units for `up`
 	tests/kubernetes/run.sh
 
 package: protoc ## build the Debian package in target/dist; ARCH=arm64 for another architecture
@@ -381,15 +381,17 @@ target/release-tests/wheels: clients/python/requirements-dev.txt
 	  --python-version=3.11 --constraint $< --dest $@.new fastapi uvicorn xxhash
 	mv $@.new $@
 
-test-manual: package wheel target/release-tests/debian target/release-tests/wheels ## run the manual's commands on fresh Debian machines (root)
+test-manual: package wheel target/release-tests/debian target/release-tests/wheels ## run the manual's commands on fresh Debian machines (root); ONLY=units for `dev` and `up`
 	@scripts/install.sh $(CONTAINERS)
 	@scripts/conda-tool.sh grpcurl:grpcurl
-	$(ISOLATED) tests/release/manual.py
+	$(ISOLATED) tests/release/manual.py $(ONLY)
 
-test-image: image target/release-tests/debian ## run the image under Compose (root)
-	@scripts/install.sh $(CONTAINERS) qemu-user-static:qemu-aarch64-static
+UNITS_ONLY = $(filter units,$(ONLY))
+test-image: $(if $(UNITS_ONLY),,image) wheel target/release-tests/debian target/release-tests/wheels ## run our image, and a service's own with `up`, under Compose (root); ONLY=units for the latter
+	@scripts/install.sh $(CONTAINERS) qemu-user-static:qemu-aarch64-static haproxy:/usr/sbin/haproxy
 	@scripts/conda-tool.sh docker-compose:$(CURDIR)/target/tools/bin/docker-compose
-	$(ISOLATED) tests/release/image.py $(or $(ARCH),amd64 arm64)
+	$(if $(UNITS_ONLY),,$(ISOLATED) tests/release/image.py $(or $(ARCH),amd64 arm64))
+	$(ISOLATED) tests/release/image_units.py
 
 test-chart: ## validate the Helm chart and the plain manifests against a real API server (root)
 	@scripts/install.sh $(YAML) etcd-server:etcd openssl:openssl iproute2:ip

@@ -1,4 +1,4 @@
-"""Callers of the gateways' Service. They never retry, so every failure shows."""
+"""Callers of a Service. They never retry, so every failure shows."""
 
 import contextlib
 import http.client
@@ -16,7 +16,7 @@ from typing import Any
 
 from cluster import shell, step
 
-from testbed.calls import BROKEN
+from testbed.calls import BROKEN, call, connect
 from testbed.checks import Failed, expect, say
 from testbed.waiting import eventually
 
@@ -27,11 +27,17 @@ PAUSE_S = 0.5
 CALL_TIMEOUT_S = 35
 
 
+def full_name(service: str) -> str:
+    namespace = shell("kubectl config view --minify --output=jsonpath={..namespace}")
+    return f"{service}.{namespace}.svc.cluster.local"
+
+
 class Gateway:
+    """The Service of the chart's gateways."""
+
     def __init__(self) -> None:
         step("> caller.token")
-        namespace = shell("kubectl config view --minify --output=jsonpath={..namespace}")
-        self._host = f"{SERVICE}.{namespace}.svc.cluster.local"
+        self._host = full_name(SERVICE)
         self._tls = ssl.create_default_context(cafile="ca.crt")
         self._headers = {"Authorization": f"Bearer {Path('caller.token').read_text().strip()}"}
 
@@ -52,6 +58,27 @@ class Gateway:
         expect(response.status == 200, f"{path}: {response.status} {body}")
         return json.loads(body) if body.startswith("{") else body
 
+    def visit(self, key: str) -> str:
+        return self.call(f"/visits/{key}", "POST")["pod"]
+
+
+class Units:
+    """The Service of deploy/up."""
+
+    def __init__(self) -> None:
+        self._host = full_name("visits")
+
+    def call(self, key: str) -> Any:
+        try:
+            answer = call(connect(self._host, timeout=CALL_TIMEOUT_S), f"POST /{key}")
+        except BROKEN as error:
+            raise Failed(f"{key}: {error!r}") from error
+        expect(answer.status == 200, f"{key}: {answer.status} {answer.text}")
+        return answer.value
+
+    def visit(self, key: str) -> str:
+        return self.call(key)["pod"]
+
 
 @dataclass
 class Visitor:
@@ -62,10 +89,10 @@ class Visitor:
     answered_at: list[float] = field(default_factory=list)
     failures: list[str] = field(default_factory=list)
 
-    def visit(self, gateway: Gateway, ended: threading.Event) -> None:
+    def visit(self, service: Gateway | Units, ended: threading.Event) -> None:
         while not ended.wait(PAUSE_S):
             try:
-                self.pod = gateway.call(f"/visits/{self.key}", "POST")["pod"]
+                self.pod = service.visit(self.key)
                 self.answered_at.append(time.monotonic())
             except Failed as error:
                 self.failures.append(f"{time.strftime('%T')}, last served by {self.pod}: {error}")
@@ -86,12 +113,12 @@ def await_answers(visitors: list[Visitor]) -> None:
 
 
 @contextlib.contextmanager
-def calls(may_fail_at: str | None = None) -> Iterator[list[Visitor]]:
+def calls(may_fail_at: str | None = None, service: Units | None = None) -> Iterator[list[Visitor]]:
     """Calls the example from before the block until after it. Only the keys of the pod `may_fail_at` may fail."""
-    gateway, ended = Gateway(), threading.Event()
+    called, ended = service or Gateway(), threading.Event()
     visitors = [Visitor(f"visitor-{index}") for index in range(VISITORS)]
     with ThreadPoolExecutor(VISITORS) as pool:
-        running = [pool.submit(visitor.visit, gateway, ended) for visitor in visitors]
+        running = [pool.submit(visitor.visit, called, ended) for visitor in visitors]
         try:
             await_answers(visitors)
             protected = [visitor for visitor in visitors if visitor.pod != may_fail_at]

@@ -22,10 +22,14 @@ def leasehold_image() -> None:
 
 
 @pytest.fixture(scope="session")
-def example_image() -> None:
+def python_image() -> None:
     os.environ["BUILDAH_LAYERS"] = "true"  # Later builds reuse layers, as Docker's do.
     base = Path(__file__).with_name("python.Containerfile")
     shell('buildah build --layers=false --file="$FILE" --tag=python:3.11-slim "$TOOLS/python"', FILE=base)
+
+
+@pytest.fixture(scope="session")
+def example_image(python_image: None) -> None:
     step("docker build")
 
 

@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
-# `make test-kubernetes`: runs docs/kubernetes.md and the chart's layouts on a real kubelet. ONLY="WORD …" chooses the
-# scenarios with one of these words in their name. BIN names a folder of binaries to use instead of a debug build.
+# `make test-kubernetes`: runs docs/kubernetes.md, the chart's layouts and deploy/up on a real kubelet. ONLY="WORD …"
+# chooses the scenarios with one of these words in their name, as ONLY=units does those of deploy/up.
+# BIN names a folder of binaries to use instead of a debug build.
 set -euo pipefail
 umask 022
 bin=${BIN:+$(realpath -e "$BIN")}

@@ -2,6 +2,7 @@
 
 import os
 import subprocess
+from functools import partial
 
 from support import artifact
 
@@ -37,9 +38,22 @@ def start_podman(check):
     check.on_failure(show_logs)
 
 
+def compose_shell(check, folder):
+    """A shell in `folder`, whose `docker compose` uses this podman."""
+    os.environ["DOCKER_HOST"] = f"unix://{check.folder}/podman.sock"
+    check.start("podman", "system", "service", "--time=0", os.environ["DOCKER_HOST"])
+
+    def shell(script):
+        return run("bash", "-ec", script.replace("docker compose", "docker-compose"), cwd=folder)
+
+    eventually(lambda: shell("docker compose ls"))
+    return shell
+
+
 def remove_containers():
     for container in podman("ps", "--all", "--quiet").split():
-        podman("rm", "--force", "--time=0", container)
+        # This fails at the moment when a container restarts.
+        eventually(partial(podman, "rm", "--force", "--ignore", "--time=0", container))
 
 
 def show_logs():

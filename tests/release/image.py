@@ -7,14 +7,13 @@ import sys
 from pathlib import Path
 
 import notices
-from containers import DEBIAN, podman, start_podman
+from containers import DEBIAN, compose_shell, podman, start_podman
 from support import artifact, main
 
 from testbed.checks import expect, refused, say
 from testbed.commands import run
 from testbed.pages import blocks, run_block
 from testbed.paths import ROOT, VERSION
-from testbed.waiting import eventually
 
 IMAGE = f"localhost/leasehold:{VERSION}"
 EMULATORS = {"amd64": "/usr/bin/qemu-x86_64-static", "arm64": "/usr/bin/qemu-aarch64-static"}
@@ -55,14 +54,8 @@ def import_etcd(check):
 
 def check_compose(check):
     say("Compose, as docs/installation.md says")
-    socket = f"unix://{check.folder}/podman.sock"
-    check.start("podman", "system", "service", "--time=0", socket)
-    os.environ.update(DOCKER_HOST=socket, COMPOSE_FILE=f"{ROOT}/deploy/compose/compose.yaml", ETCD_IMAGE=import_etcd(check))
-
-    def shell(script):
-        return run("bash", "-ec", script.replace("docker compose", "docker-compose"), cwd=check.folder)
-
-    eventually(lambda: shell("docker compose ps"))
+    os.environ.update(COMPOSE_FILE=f"{ROOT}/deploy/compose/compose.yaml", ETCD_IMAGE=import_etcd(check))
+    shell = compose_shell(check, check.folder)
     [start] = [block for block in blocks("docs/installation.md") if "docker compose up" in block[1]]
     run_block(shell, *start)
 

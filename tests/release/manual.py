@@ -1,21 +1,24 @@
-"""`make test-manual`: runs the manual's code blocks, as written, on fresh Debian machines."""
+"""`make test-manual`: runs the manual's code blocks, as written, on fresh Debian machines.
+
+The argument `units` runs only the quickstart and the deployment guide.
+"""
 
 import re
 import shlex
 import shutil
+import sys
 
 from containers import Host, remove_containers, start_podman
-from support import main
+from support import WHEELS, main, run_sample, wheel
 
-from testbed.checks import expect, say
-from testbed.pages import blocks, blocks_in, run_block
-from testbed.paths import ROOT, VERSION
+from testbed.checks import expect, refused, say
+from testbed.pages import block, blocks, blocks_in, run_block
+from testbed.paths import ROOT
 from testbed.waiting import eventually
 
 SERVERS = ("shard-manager dev\n", "python3 examples/bridge/")
-DEPLOYMENT, BACKUP, AGENTS = "run/deployment.md", "run/backup.md", "agents/deployment.md"
-OPERATIONS, SECURITY = "operations.md", "security.md"
-WHEELS = ROOT / "target/release-tests/wheels"
+SEPARATE, BACKUP, AGENTS = "run/separate-processes.md", "run/backup.md", "agents/deployment.md"
+DEPLOYMENT, OPERATIONS, SECURITY = "run/deployment.md", "operations.md", "security.md"
 
 
 def one_machine(machine, pages):
@@ -93,10 +96,9 @@ def agents_on_one_machine(machine):
 
 def offer_wheels(machines):
     """The machines reach no registry, so pip finds the other packages in a folder."""
-    [wheel] = (ROOT / "target/dist").glob(f"leasehold-{VERSION}-*linux*.whl")
     for folder in (machines.first.shared, machines.first.shared / "CHECKOUT/target/dist"):
         folder.mkdir(parents=True, exist_ok=True)
-        shutil.copy(wheel, folder)
+        shutil.copy(wheel(), folder)
     shutil.copytree(WHEELS, machines.first.shared / "wheels")
     for machine in machines.all:
         machine.variables += "export PIP_NO_INDEX=1 PIP_FIND_LINKS=/shared/wheels\n"
@@ -104,20 +106,65 @@ def offer_wheels(machines):
 
 def quickstart(machine):
     say("start/quickstart.md")
-    (_, install), (_, server), (_, program), *steps = blocks("docs/start/quickstart.md")
+    (_, install), (_, program), (_, server), (_, call), (_, kill) = blocks("docs/start/quickstart.md")
+
+    def shell(script):
+        return machine.shell(f". venv/bin/activate\n{script}")
+
     machine.shell(install)
-    machine.shell(f"systemd-run --same-dir --slice=manual venv/bin/{server}")
     (machine.shared / "visits.py").write_text(program)
-    for language, text in steps:
-        run_block(lambda script: machine.shell(f". venv/bin/activate\n{script}"), language, text)
-    machine.shell("kill $(cat 8082.pid); systemctl stop manual.slice")
+    shell(f"systemd-run --same-dir --slice=manual --setenv=PATH {server}")
+    run_sample(shell, "console", call)
+    [owner] = re.findall(r"owned by (\S+)", shell("shard-manager explain alice"))
+    run_sample(shell, "console", kill.replace("executor-1", owner))
+    machine.shell("systemctl stop manual.slice")
+
+
+def units_under_systemd(machines):
+    first = machines.first
+
+    def expect_visit(number, visits):
+        eventually(lambda: first.shell(f"curl -fs 10.0.0.{number}:8080/readyz"))
+        first_words = f'{{"visits":{visits},'
+        answer = first.shell(f"curl -s 10.0.0.{number}:8080/alice")
+        expect(answer.startswith(first_words), f"visit {visits} was answered with {answer}")
+
+    def manager(command):
+        return first.shell(f"set -a; . /etc/visits.env; /opt/visits/bin/shard-manager {command}")
+
+    first.shell("systemctl start postgresql")
+    machines.follow(SEPARATE, "1. PostgreSQL")
+    (first.shared / "visits.py").write_text(block("README.md", "leasehold.join()"))
+    shutil.copy(ROOT / "deploy/up/visits.service", first.shared)
+    for machine in machines.all:
+        machine.variables += "DATABASE_URL=postgres://leasehold:change-me@10.0.0.1/leasehold\n"
+    machines.follow(DEPLOYMENT, "systemd", part=slice(1, None))
+    for number in (1, 2, 3):
+        expect_visit(number, number)
+    eventually(lambda: manager("status"))
+
+    say("a unit restarts")
+    machines.all[1].shell("systemctl stop visits; test $(systemctl show --value --property=Result visits) = success")
+    expect_visit(1, 4)
+    machines.all[1].shell("systemctl start visits")
+    expect_visit(2, 5)
+
+    say("the database is away, and the units keep their shards")
+    eventually(lambda: manager("status | grep '^restart *yes'"))
+    before = manager("shards")
+    first.shell("systemctl stop postgresql; sleep 15; curl -fs 10.0.0.3:8080/readyz")
+    refused("riding through", lambda: manager("status"))
+    first.shell("systemctl start postgresql")
+    eventually(lambda: manager("status"))
+    expect(manager("shards") == before, "shards have moved")
+    expect_visit(3, 6)
 
 
 def objects_on_postgres(machines):
     first = machines.first
     first.shell("systemctl start postgresql")
-    machines.follow(DEPLOYMENT, "Three machines", "1. PostgreSQL", "2. Managers", "3. Gateways", "4. Your service")
-    machines.follow(DEPLOYMENT, "5. Start", "6. Check", "7. Try an outage")
+    machines.follow(SEPARATE, "Three machines", "1. PostgreSQL", "2. Managers", "3. Gateways", "4. Your service")
+    machines.follow(SEPARATE, "5. Start", "6. Check", "7. Try an outage")
     machines.follow(OPERATIONS, "See what is where", "Drain an executor", "Rolling restart")
 
     first.shell("shard-manager quota set earlier --capacity 5")
@@ -130,7 +177,7 @@ def objects_on_postgres(machines):
     say("the objects' database is lost")
     machines.each("systemctl stop visits")
     first.shell("runuser -u postgres -- psql -c 'DROP DATABASE visits' -c 'DROP ROLE visits'")
-    machines.follow(DEPLOYMENT, "4. Your service", part=slice(1))
+    machines.follow(SEPARATE, "4. Your service", part=slice(1))
     machines.follow(BACKUP, "Restore objects", part=slice(1))
     machines.each("systemctl start visits")
     eventually(lambda: first.shell("shard-manager status"))
@@ -144,7 +191,7 @@ def objects_on_postgres(machines):
 def agents_on_etcd(machines):
     first, counter = machines.first, "curl -sX POST http://10.0.0.2:7491/v1/agents/counter/hello"
     first.shell("systemctl start postgresql")
-    machines.follow(DEPLOYMENT, "Three machines", "1. PostgreSQL", "2. Managers", "etcd for the managers")
+    machines.follow(SEPARATE, "Three machines", "1. PostgreSQL", "2. Managers", "etcd for the managers")
     machines.follow(AGENTS, "Set it up", "Restart")
 
     say("etcd is down for longer than a lease")
@@ -175,10 +222,15 @@ def check_manual(check):
     machines = Machines(check, ran)
     offer_wheels(machines)
     quickstart(machines.all[1])
+    units_under_systemd(machines)
+    if sys.argv[1:] == ["units"]:
+        return
+    machines = Machines(check, ran)
+    offer_wheels(machines)
     agents_on_one_machine(machines.first)
     objects_on_postgres(machines)
     agents_on_etcd(Machines(check, ran))
-    for page in (DEPLOYMENT, OPERATIONS, BACKUP, SECURITY, AGENTS):
+    for page in (SEPARATE, OPERATIONS, BACKUP, SECURITY, AGENTS):
         for _, text in blocks(f"docs/{page}"):
             expect((page, text) in ran, f"{page}: this check does not run the block\n{text}")
 

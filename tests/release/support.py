@@ -2,6 +2,7 @@
 
 import contextlib
 import json
+import re
 import subprocess
 import sys
 import tempfile
@@ -9,14 +10,32 @@ from pathlib import Path
 
 from testbed.checks import Failed, expect, say
 from testbed.commands import run
+from testbed.pages import run_block
 from testbed.paths import ROOT, VERSION
 from testbed.processes import Child, Group
 from testbed.script import exit_on_signals
+
+# What the manual's service installs beside our wheel.
+WHEELS = ROOT / "target/release-tests/wheels"
 
 
 def artifact(extension, arch=None):
     """The package or image in target/dist."""
     return ROOT / f"target/dist/leasehold_{VERSION}_{arch or run('dpkg', '--print-architecture').strip()}.{extension}"
+
+
+def wheel():
+    [found] = (ROOT / "target/dist").glob(f"leasehold-{VERSION}-*linux*.whl")
+    return found
+
+
+def run_sample(shell, language, text):
+    """Runs a block whose answers have a process id, which varies."""
+
+    def without_pid(answer):
+        return re.sub(r'"pid":\d+', '"pid":0', answer)
+
+    run_block(lambda script: without_pid(shell(script)), language, without_pid(text))
 
 
 class Check(contextlib.ExitStack):
