@@ -144,6 +144,7 @@ impl Given {
             };
         };
         store.connect_timeout = connect_timeout;
+        store.makes_secret = self.unit.is_some();
         store.namespace.clone_from(&self.namespace);
         store.store_timeout = self.store_timeout_ms.map_or(store.store_timeout, Duration::from_millis);
         Ok(Some(store))

@@ -19,7 +19,11 @@ pub fn connect(store: impl Into<String>) -> Options {
 /// In a process that was started otherwise, awaiting it fails.
 pub fn connect_from_env() -> Options {
     match options_from_env() {
-        Ok(options) => connect(options.store),
+        Ok(options) => {
+            let mut options = connect(options.store);
+            options.settings.makes_secret = true;
+            options
+        }
         Err(why) => Options { refusal: Some(why), ..connect("") },
     }
 }

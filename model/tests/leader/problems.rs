@@ -1,9 +1,10 @@
 use super::world::{World, settings};
 use leasehold_model::ManagerId;
-use leasehold_model::leader::{Effect, Event};
+use leasehold_model::leader::{Effect, Event, Note};
 use leasehold_model::problem::{MAX_LISTED, ObjectName, Problem, Problems};
 use leasehold_model::protocol::Renewal;
 use std::sync::Arc;
+use std::time::Duration;
 
 fn cart(number: u64) -> ObjectName {
     ObjectName { kind: "cart".to_owned(), key: format!("k{number}") }
@@ -65,4 +66,21 @@ fn k7_a_status_lists_a_bounded_number_of_problems_and_forgets_those_of_a_host_th
     assert!(status.troubles[MAX_LISTED].contains("10 more"), "{:?}", status.troubles);
     w.deregister(1);
     assert_eq!(w.full_status().problems.len(), 2);
+}
+
+#[test]
+fn u9_the_metric_hears_of_problems_once_a_second_and_of_their_end_at_once() {
+    let noted = |w: &World| {
+        let count =
+            |effect: &Effect| if let Effect::Note(Note::Problems(listed)) = effect { Some(listed.len()) } else { None };
+        Vec::from_iter(w.other.iter().filter_map(count))
+    };
+    let mut w = two_executors();
+    report(&mut w, 1, [7]);
+    report(&mut w, 1, [7, 8]);
+    assert_eq!(noted(&w), [1]);
+    w.pass_time(Duration::from_secs(1));
+    report(&mut w, 1, [7, 8]);
+    w.deregister(1);
+    assert_eq!(noted(&w), [1, 2, 0]);
 }

@@ -54,6 +54,9 @@ impl Calls {
     #[must_use]
     pub fn start(storage: &Arc<Storage>, shards: &AnyShards) -> Arc<Self> {
         let (metrics, secret) = (Metrics::default(), Arc::new(Secret::of_executor(storage)));
+        if storage.makes_secret() {
+            tokio::spawn(Arc::clone(&secret).make());
+        }
         metrics.register(&mut shards.metrics());
         let owner = Arc::new(Owner::new(storage, shards.clone(), &metrics));
         let client = Client::new(Some(Arc::clone(&owner)), shards.reach(), Arc::clone(&secret), metrics.clone());

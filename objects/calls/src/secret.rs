@@ -63,6 +63,13 @@ impl Secret {
         self.key_within(if is_doubted { READ_PAUSE } else { fresh }, true).await
     }
 
+    /// Makes the secret unless there is one. If that fails, the first call makes it.
+    pub async fn make(self: Arc<Self>) {
+        if let Err(error) = self.key(false).await {
+            tracing::info!(%error, "the secret of calls was not made, so `objects show` may not see running turns");
+        }
+    }
+
     pub fn proof(key: &Key, body: &[u8]) -> String {
         BASE64.encode(hmac::sign(key, body))
     }

@@ -24,6 +24,8 @@ pub struct Settings {
     pub connect_timeout: Duration,
     /// How long a load or a commit may take.
     pub store_timeout: Duration,
+    /// Whether the secret of calls is made at the start, with its tables, and not at the first call. `objects show` needs it.
+    pub makes_secret: bool,
 }
 
 impl Settings {
@@ -31,7 +33,7 @@ impl Settings {
     #[must_use]
     pub const fn new(store: String) -> Self {
         let (connect_timeout, store_timeout) = (Duration::from_secs(60), objects::DEFAULT_STORE_TIMEOUT);
-        Self { store, namespace: None, connect_timeout, store_timeout }
+        Self { store, namespace: None, connect_timeout, store_timeout, makes_secret: false }
     }
 
     /// Connects, and creates the tables if there are none.
@@ -110,7 +112,7 @@ impl Database {
                  {count}; join that cluster, or choose another namespace"
             )));
         }
-        let storage = Storage::start(store, namespace.into(), settings.store_timeout, shards);
+        let storage = Storage::start(store, namespace.into(), &settings, shards);
         if looks_for_restores {
             tokio::spawn(select(Arc::clone(&storage).look_for_restores().boxed(), shards.left()));
         }

@@ -71,6 +71,7 @@ pub struct Storage {
     store: Arc<dyn ObjectStore>,
     namespace: Arc<str>,
     timeout: Duration,
+    makes_secret: bool,
     /// By shard and epoch, until the lease is over.
     shards: Mutex<BTreeMap<(u32, u64), Arc<Shard>>>,
     acquisitions: Batches<Fence>,
@@ -96,7 +97,7 @@ pub struct Storage {
 }
 
 impl Storage {
-    fn start(store: Arc<dyn ObjectStore>, namespace: Arc<str>, timeout: Duration, shards: &AnyShards) -> Arc<Self> {
+    fn start(store: Arc<dyn ObjectStore>, namespace: Arc<str>, settings: &Settings, shards: &AnyShards) -> Arc<Self> {
         let storage = Arc::new(Self {
             acquisitions: Batches::start(&store, &namespace),
             reads: Batches::start(&store, &namespace),
@@ -108,7 +109,8 @@ impl Storage {
             slow_names: Semaphore::new(slow::MAX_NAMED),
             store,
             namespace,
-            timeout,
+            timeout: settings.store_timeout,
+            makes_secret: settings.makes_secret,
             shards: Mutex::default(),
             room: Semaphore::new(request::MAX_BYTES),
             schedules: Mutex::default(),
@@ -143,6 +145,12 @@ impl Storage {
     #[must_use]
     pub const fn timeout(&self) -> Duration {
         self.timeout
+    }
+
+    /// See [`Settings::makes_secret`].
+    #[must_use]
+    pub const fn makes_secret(&self) -> bool {
+        self.makes_secret
     }
 
     /// The store, and the namespace in it.

@@ -44,7 +44,8 @@ impl Owner {
         };
         let (kind, key) = (&*object.kind, &*object.key);
         match &done {
-            Ok(was_there) => tracing::info!(kind, key, ?operation, was_there, "an operator's command is carried out"),
+            // A warning, because a holder logs nothing lower by default, and this is the only record of it.
+            Ok(was_there) => tracing::warn!(kind, key, ?operation, was_there, "an operator's command is carried out"),
             Err(Error::OutcomeUnknown(why)) => {
                 tracing::warn!(kind, key, ?operation, why, "an operator's command may be carried out")
             }
