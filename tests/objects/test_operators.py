@@ -307,11 +307,12 @@ def test_u9_status_names_a_database_that_stays_away_also_while_nothing_is_writte
 
 
 @pytest.mark.only("sqlite", "rust")  # The holder runs the same code.
-def test_u9_an_executor_with_another_file_logs_that_and_those_with_the_same_do_not(fresh: Cluster) -> None:
-    same = [fresh.boot(), fresh.app()]
-    same[1].holds(SHARDS // 2)
+def test_u9_an_executor_with_another_file_is_named_in_the_log_and_one_with_the_same_is_not(fresh: Cluster) -> None:
+    fresh.boot()
     other = fresh.app(store=f"sqlite:{fresh.folder}/other.db")
-    for app in (other, same[1]):
-        wait_for(f"the error of {app.name}", lambda it=app: "its `store` or" in it.log.read_text(), 0.5, patience=200)
-    [error] = re.findall("its `store` or.*", same[1].log.read_text())
+    other.holds(SHARDS // 2)
+    last = fresh.app()
+    for app in (other, last):
+        wait_for(f"the error of {app.name}", lambda it=app: "its `store` or" in it.log.read_text(), 0.5)
+    [error] = re.findall("its `store` or.*", last.log.read_text())
     assert f"{other.name} " in error
