@@ -74,7 +74,7 @@ async fn values(store: &dyn ObjectStore, read: PageRead) -> String {
 }
 
 async fn read(store: &dyn ObjectStore, key: &str, wanted: Wanted) -> Row {
-    let read = Read { fence: fence(0, 5), id: id(key), wanted, max_bytes: 100 };
+    let read = Read { fence: fence(0, 5), id: id(key), wanted, max_bytes: 200 };
     let Found::Row(row) = store.read(NAMESPACE, &[&read]).await.unwrap().remove(0) else { panic!("{read:?}") };
     row
 }
