@@ -16,7 +16,8 @@ from testbed.ports import free_port
 from testbed.processes import Child
 from testbed.waiting import poll, wait_for
 
-BREAKPOINT_S = 8
+# Longer than the packages wait for a stalled event loop (`stall_timeout`).
+BREAKPOINT_S = 12
 
 
 class Dev(Cluster):
