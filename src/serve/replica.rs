@@ -129,8 +129,7 @@ impl ReplicaProcess {
             stage: Stage::on_this_thread(),
             metrics: ElectionMetrics::register(&mut registry, Arc::new(HolderClock)),
         };
-        let elected = elect_on_own_thread(parts);
-        let (election, standing, ended) = elected
+        let (election, standing, ended) = elect_on_own_thread(parts)
             .map_err(|error| Failure::new(Exit::Failed, format!("cannot start the election's thread: {error}")))?;
         let signs = Arc::<Signs>::default();
         let introduced = introduce(standing.clone(), Arc::clone(&signs));
