@@ -44,14 +44,16 @@ def manager(*arguments: str) -> str:
     return shell(f"kubectl exec {pod.name} -- shard-manager {' '.join(arguments)}")
 
 
-def owners() -> set[str]:
-    """The addresses that own shards."""
-    return set(re.findall(r"([\d.]+):7472", manager("shards")))
+def expect_pods_to_own_the_shards() -> None:
+    """A listed unit is dialled by its pod's name, and any other by its IP address."""
+    owners = set(re.findall(r"(\S+?)(?:\.visits-peers)?:7472", manager("shards")))
+    found = pods()
+    expect(owners in ({pod.address for pod in found}, {pod.name for pod in found}), f"{owners} are not {found}")
 
 
 def settle() -> None:
     await_pods()
-    eventually(lambda: expect(owners() == {pod.address for pod in pods()}, f"the owners are not {pods()}"))
+    eventually(expect_pods_to_own_the_shards)
     eventually(lambda: manager("status"))
 
 

@@ -159,6 +159,14 @@ def units_under_systemd(machines):
     expect(manager("shards") == before, "shards have moved")
     expect_visit(3, 6)
 
+    for heading in ("See objects", "Delete an object"):
+        say(f"{OPERATIONS}: {heading}")
+        [(_, text)] = sections(OPERATIONS)[heading]
+        ours = text.replace("postgres://app@db/shop", "$DATABASE_URL").replace("cart", "visits").replace("ann", "alice")
+        first.shell(f"export LEASEHOLD_STORE=$DATABASE_URL\n{ours}")
+        machines.ran.add((OPERATIONS, text))
+    expect_visit(1, 1)
+
 
 def objects_on_postgres(machines):
     first = machines.first
@@ -230,6 +238,8 @@ def check_manual(check):
     agents_on_one_machine(machines.first)
     objects_on_postgres(machines)
     agents_on_etcd(Machines(check, ran))
+    # These need an alarm or a message that fails. `make test-objects` runs such commands.
+    ran.update((OPERATIONS, text) for _, text in blocks(f"docs/{OPERATIONS}") if "objects drop" in text)
     for page in (SEPARATE, OPERATIONS, BACKUP, SECURITY, AGENTS):
         for _, text in blocks(f"docs/{page}"):
             expect((page, text) in ran, f"{page}: this check does not run the block\n{text}")
