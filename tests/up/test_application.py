@@ -6,7 +6,7 @@ import signal
 from pathlib import Path
 
 import pytest
-from programs import APP, KEY, about, key_in, visit
+from programs import APP, KEY, about, key_in, key_of, visit
 
 from testbed.calls import call
 from testbed.clusters.units import LocalUnits
@@ -18,7 +18,6 @@ from testbed.waiting import poll, wait_for
 COMMAND = shlex.join(map(str, APP[1:]))
 
 
-@pytest.mark.short
 def test_u4_an_application_that_ends_is_restarted_with_a_back_off_and_its_output_is_passed_on(units):
     unit = units.up("a", "--", "sh", "-c", "date +%s.%N >>starts; echo to-stdout; echo to-stderr >&2")
     wait_for("six starts", lambda: unit.must_run() or unit.output().count("to-stderr\n") >= 6)
@@ -46,6 +45,14 @@ def test_u4_the_manager_outlives_its_application_so_a_poison_shard_is_parked(uni
     wait_for("the shard to be parked", lambda: "shard 3 is parked" in units.run("status").stdout, 1, patience=180)
     assert visit(a.await_ready().public, key_in({4}, units.shards)) == 1
     assert "parked" in call(b.await_ready().public, f"GET /visits/{key_in({3}, units.shards)}").text
+
+
+def test_u1_an_open_that_fails_for_lack_of_a_key_names_the_flag(units):
+    a, b = (units.up(name, *APP) for name in "ab")
+    a.await_ready()
+    units.await_balance(2)
+    answer = call(a.public, f"GET /visits/{key_of(units, b)}", Leasehold_Timeout="5s")
+    assert answer.status >= 400 and "--key" in answer.text
 
 
 def test_u1_a_request_without_a_key_goes_elsewhere_while_the_units_application_is_down(units):
@@ -131,7 +138,6 @@ def test_u4_the_child_of_a_killed_wrapper_does_not_block_the_restart(units):
     assert about(unit)["pid"] != first.pid and visit(unit.public, "ann") == 1
 
 
-@pytest.mark.short
 def test_u1_a_worker_calls_objects_and_has_no_public_port(pair):
     with LocalUnits(pair.folder, pair.store) as workers:
         worker = workers.up("worker", "--worker", "--stop-within", "5s", *APP, "worker", APP_STAYS_S=600)

@@ -3,7 +3,7 @@
 import json
 
 import pytest
-from programs import APP, about, key_of
+from programs import about, key_of
 
 from testbed.calls import call
 from testbed.commands import run
@@ -19,14 +19,6 @@ def test_u1_a_request_goes_to_its_keys_owner_and_without_a_key_to_the_units_own_
         own = unit.application().pid
         assert {about(unit)["pid"] for _ in range(20)} == {own}
         assert {about(it, f"/about?who={key_of(pair, unit)}")["pid"] for it in pair.units.values()} == {own}
-
-
-def test_u1_an_open_that_fails_for_lack_of_a_key_names_the_flag(units):
-    a, b = (units.up(name, *APP) for name in "ab")
-    a.await_ready()
-    units.await_balance(2)
-    answer = call(a.public, f"GET /visits/{key_of(units, b)}", Leasehold_Timeout="5s")
-    assert answer.status >= 400 and "--key" in answer.text
 
 
 def test_u2_the_public_port_serves_nothing_of_ours_but_the_health_path(pair):

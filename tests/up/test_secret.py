@@ -2,7 +2,6 @@
 
 import ssl
 
-import pytest
 from programs import APP, KEY, visit
 
 from testbed.calls import call, passes
@@ -57,7 +56,6 @@ def test_u2_a_replaced_secret_reaches_every_unit_and_fails_no_call(units):
     assert all(new == old for old, new in zip(before, units.assignments(), strict=True) if new["address"] in kept)
 
 
-@pytest.mark.short
 def test_u2_a_secret_from_the_variable_is_stored_and_another_is_refused(units):
     units.up("a", LEASEHOLD_SECRET=SECRET).await_ready()
     assert units.tokens()["secret"] == SECRET
