@@ -170,6 +170,12 @@ impl Change {
             return Err(Failure::new(Exit::Usage, "--reason: at most 256 characters are accepted"));
         }
         let (asked, user) = (self.ask.find(options).await?, std::env::var("USER").ok());
+        // If there is no status, the change itself reports why.
+        if asked.cluster.is_some()
+            && let Ok(status) = asked.answer(asked.manager().status(Detail::Brief)).await
+        {
+            asked.check_cluster(&status)?;
+        }
         Ok(Asked { dialer: asked.dialer.audited(user.as_deref(), self.reason.as_deref()), ..asked })
     }
 }
@@ -186,11 +192,19 @@ struct Asked {
     _tokens: Option<TempDir>,
 }
 
+/// Stands for the managers of a cluster that has none. It is never dialled.
+const NO_UNIT: &str = "no-unit.invalid:1";
+
 impl Ask {
     async fn find(self, options: &ConfigOptions) -> Result<Asked, Failure> {
         let cluster::Cluster { store, name, managers, secret } = self.cluster.clone().find().await?;
-        let is_found = self.managers.told()?.is_empty() && !managers.is_empty();
-        let managers = if is_found { managers } else { self.managers.find(ManagerConfig::BINARY, options)? };
+        // The default address may be another cluster's, so a cluster of units is never looked for there.
+        let is_found = self.managers.told()?.is_empty() && (!managers.is_empty() || secret.is_some());
+        let managers = match is_found {
+            true if managers.is_empty() => vec![Address::new(NO_UNIT)?],
+            true => managers,
+            false => self.managers.find(ManagerConfig::BINARY, options)?,
+        };
         let (mut security, mut _tokens) = (options.security(ManagerConfig::BINARY)?, None);
         if let Some((secret, name)) = secret.zip(name.as_ref()) {
             let failed = |error| Failure::new(Exit::Failed, format!("cannot make a temporary folder: {error}"));
@@ -217,12 +231,23 @@ impl Asked {
         self.cluster.as_ref()
     }
 
+    /// Refuses the status of another cluster than `--name`.
+    fn check_cluster(&self, status: &ClusterStatus) -> Result<(), Failure> {
+        let Some(name) = self.cluster.as_ref().filter(|name| **name != status.cluster) else { return Ok(()) };
+        let why = format!("{} belongs to the cluster {}, and --name is {name}", named(&self.managers), status.cluster);
+        Err(Failure::new(Exit::BadConfiguration, why))
+    }
+
     fn manager(&self) -> Managers {
         Managers::dial(self.dialer.clone(), &self.managers).deadline(self.timeout.min(WITHIN_MOST))
     }
 
     /// Awaits the managers' answer; says of whom it was asked, and whether there can be a manager at all, when there is none.
     async fn answer<T>(&self, call: impl Future<Output = Result<T, CallError>>) -> Result<T, Failure> {
+        if let (Some(name), NO_UNIT) = (&self.cluster, self.managers[0].as_str()) {
+            let why = format!("no unit of {name} runs, as far as the database knows; start one, or give --manager");
+            return Err(Failure::new(Exit::NobodyAnswers, why));
+        }
         let began = Instant::now();
         let error = match call.await {
             Ok(answer) => return Ok(answer),
@@ -367,8 +392,10 @@ async fn status(ask: &Asked, gateways: &[Address], options: &ConfigOptions) -> R
     let manager = ask.manager();
     let report = match ask.answer(manager.status(Detail::Full)).await {
         Ok(report) => report,
+        Err(failure) if ask.store.is_some() => return Err(failure),
         Err(failure) => return Err(explain_silence(failure, options).await),
     };
+    ask.check_cluster(&report)?;
     let security = security_status::gather(&ask.dialer, &manager.preferred(), &report, gateways).await;
     let text = || render_status(&report) + &security_status::render(&security);
     show(&Status { report: &report, security: &security }, ask.json, text)?;

@@ -5,6 +5,8 @@ use crate::cli::{Exit, Failure};
 use crate::serve::bind;
 use crate::unit::{Application, Children, Launch, Status, StopTimes};
 use leasehold_actors::manager::ManagerHandle;
+use leasehold_gateway::probe_service;
+use leasehold_model::error::CallError;
 use leasehold_model::unit::JoinOptions;
 use leasehold_model::{Address, ExecutorName};
 use leasehold_rpc::channel::Dialer;
@@ -29,6 +31,7 @@ pub(crate) struct Program {
 /// One of its processes.
 pub(super) struct Copy {
     pub application: Application,
+    dialer: Dialer,
     _folder: TempDir,
 }
 
@@ -58,7 +61,7 @@ pub(super) async fn start(
             folder.map_err(|error| Failure::new(Exit::Failed, format!("cannot make a temporary folder: {error}")))?;
         let application = Application::start(launch, folder.path(), &children)?;
         tokio::spawn(vouch(application.status(), manager.clone()));
-        started.insert(name, Copy { application, _folder: folder });
+        started.insert(name, Copy { application, dialer: dialer.clone(), _folder: folder });
     }
     Ok(started)
 }
@@ -73,6 +76,15 @@ async fn vouch(status: watch::Receiver<Status>, manager: ManagerHandle) {
 }
 
 impl Copy {
+    /// Kills it if it answers no probe. At a breakpoint it could not stop in order, and Ctrl-C would take half a minute.
+    pub async fn kill_if_paused(&self) {
+        let Some(member) = self.application.status().borrow().serving() else { return };
+        if let Err(CallError::Unknown(why)) = probe_service(&self.dialer, &member).await {
+            tracing::warn!(executor = %member.name, why, "it seems to stand at a breakpoint, and is killed");
+            self.application.kill();
+        }
+    }
+
     /// Waits until it is ready. There is no deadline, since it may stand at a breakpoint, and the log says what is missing.
     pub async fn ready(&self, name: &ExecutorName) -> Result<(), Failure> {
         let mut status = self.application.status();

@@ -32,6 +32,8 @@ use leasehold_rpc::security::Security;
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
@@ -60,6 +62,7 @@ pub struct Cluster {
     security: Security,
     /// What a worker of the application connects with.
     worker: Option<JoinOptions>,
+    has_started: Arc<AtomicBool>,
 }
 
 enum Slot {
@@ -122,10 +125,11 @@ impl Cluster {
         let types = resolve_uses(&AgentTypes::new(shipped()).with_uses(&setup.uses));
         let types = types.map_err(|why| Failure::new(Exit::Usage, format!("--uses {why}")))?;
         let (manager, name) = setup.manager(plan).await?;
-        let (gateway, loaded) = setup.gateway(plan, manager.grpc).await?;
+        let has_started = Arc::default();
+        let (gateway, loaded) = setup.gateway(plan, manager.grpc, &has_started).await?;
         let worker = setup.program.as_ref().map(|program| join_options(&loaded, name.as_str(), &program.store));
         let (executors, security) = (BTreeMap::new(), setup.security.clone());
-        let mut cluster = Self { manager, gateway, executors, types, security, worker };
+        let mut cluster = Self { manager, gateway, executors, types, security, worker, has_started };
         for name in (1..=plan.executors).map(executor_name) {
             let config = Box::new(setup.executor(plan, &name, cluster.manager.grpc)?);
             cluster.executors.insert(name.clone(), Slot::Agents { config, running: None });
@@ -142,13 +146,18 @@ impl Cluster {
         Ok(cluster)
     }
 
-    /// Waits until each copy of the application has settled. It fails if one ends before that.
-    pub(crate) async fn application_ready(&self) -> Result<(), Failure> {
-        let copies = self.executors.iter().filter_map(|(name, slot)| match slot {
-            Slot::Application(copy) => Some(copy.ready(name)),
+    fn copies(&self) -> impl Iterator<Item = (&ExecutorName, &copies::Copy)> {
+        self.executors.iter().filter_map(|(name, slot)| match slot {
+            Slot::Application(copy) => Some((name, copy)),
             Slot::Agents { .. } => None,
-        });
-        try_join_all(copies).await.map(drop)
+        })
+    }
+
+    /// Waits until each copy of the application has settled, and lets the health path say so. It fails if one ends first.
+    pub(crate) async fn application_ready(&self) -> Result<(), Failure> {
+        try_join_all(self.copies().map(|(name, copy)| copy.ready(name))).await?;
+        self.has_started.store(true, Ordering::Release);
+        Ok(())
     }
 
     async fn wait_until_served(&self, executors: usize) -> Result<(), Failure> {
@@ -240,6 +249,7 @@ impl Cluster {
 
     /// Ends everything in order: callers first, then executors, then the manager.
     pub async fn stop(self) {
+        join_all(self.copies().map(|(_, copy)| copy.kill_if_paused())).await;
         self.gateway.stop().await;
         join_all(self.executors.into_values().map(Slot::stop)).await;
         self.manager.stop().await;

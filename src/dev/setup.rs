@@ -11,6 +11,7 @@ use leasehold_model::{ClusterName, ExecutorName};
 use leasehold_rpc::security::Security;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 #[derive(Default)]
 pub(crate) struct Setup {
@@ -86,6 +87,7 @@ impl Setup {
         &self,
         plan: &Plan,
         manager: SocketAddr,
+        has_started: &Arc<AtomicBool>,
     ) -> Result<(GatewayProcess, Loaded<GatewayConfig>), Failure> {
         let start = async |[grpc, http, api]: [SocketAddr; 3]| {
             let http = self.port.map_or(http, |port| SocketAddr::new(http.ip(), port));
@@ -93,10 +95,13 @@ impl Setup {
             let fixed = fixed.map(|(key, address)| (key, address.to_string()));
             let api = (self.keyless || self.program.is_some()).then(|| ("listen.api", api.to_string()));
             let loaded = self.load(plan, api.as_slice(), &fixed)?;
+            let has_started = Arc::clone(has_started);
+            let not_ready =
+                move || (!has_started.load(Ordering::Acquire)).then(|| "the application is starting".to_owned());
             let public = self.program.as_ref().map(|_| Public {
                 security: Security::default(),
                 health_path: "/readyz".to_owned(),
-                not_ready: Arc::new(|| None),
+                not_ready: Arc::new(not_ready),
                 executor: Arc::new(|| None),
             });
             let gateway = GatewayProcess::launch_for(public, &loaded, &self.security).await?;

@@ -1,6 +1,6 @@
 //! Keeps one application running (U4).
 
-use super::child::{Child, Children};
+use super::child::{Child, Children, KillOnDrop};
 use super::link::Link;
 use super::{ServiceCheck, StopTimes};
 use crate::cli::{Exit, Failure};
@@ -71,7 +71,8 @@ impl Status {
                     .to_owned()
             }
             (None, _) => format!(
-                "the application has not joined{last_exit}; it must reach the database, and call join() without managers"
+                "the application has not joined{last_exit}; it must call join() without managers, and reach the database. \
+                 In Python it joins through ShardMiddleware, or in `async with`"
             ),
             (Some(_), Some(obstacle)) => obstacle.clone(),
             (Some(report), None) if report.settled => return None,
@@ -232,7 +233,7 @@ impl Supervisor {
         let child = self.children.spawn(&self.command, &self.variables);
         let child =
             child.map_err(|error| Failure::new(Exit::Failed, format!("cannot start the application: {error}")))?;
-        let pid = child.pid.as_raw_pid();
+        let (pid, _killed_if_dropped) = (child.pid.as_raw_pid(), KillOnDrop(child.clone()));
         tracing::info!(pid, "the application is started");
         self.status.send_modify(|status| status.is_running = true);
         let (signal, exit) = tokio::select! {
@@ -260,7 +261,6 @@ impl Supervisor {
                 waited = ?self.times.kill,
                 "the application has not ended, and is killed; shorten its drain and grace, or raise --stop-within"
             );
-            child.signal_group(Signal::KILL);
         }
     }
 }

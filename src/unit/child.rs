@@ -116,6 +116,17 @@ impl Child {
     }
 }
 
+/// Kills what is left of a child's group, so that a forced stop leaves nothing behind.
+pub(super) struct KillOnDrop(pub Child);
+
+impl Drop for KillOnDrop {
+    fn drop(&mut self) {
+        if !self.0.exit.initialized() || process::test_kill_process_group(self.0.pid).is_ok() {
+            self.0.signal_group(Signal::KILL);
+        }
+    }
+}
+
 /// All children of this process, which must start none in another way. It lives on the main thread, because a child is told
 /// when the thread that started it ends.
 #[derive(Clone)]

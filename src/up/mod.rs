@@ -143,7 +143,8 @@ impl Unit {
             tracing::warn!("requests have outlasted --stop-within; their connections are cut");
         }
         let Some(manager) = self.manager else { return };
-        if gives_notice && timeout_at(began + cut, others_have_left(&self.managers)).await.is_err() {
+        let has_time = gives_notice && Instant::now() + 2 * LEADER_POLL < began + cut;
+        if has_time && timeout_at(began + cut, others_have_left(&self.managers)).await.is_err() {
             tracing::warn!("other executors are still handing shards over, but --stop-within is nearly over");
         }
         if timeout_at(began + end - (end - cut) / 5, manager.stop()).await.is_err() {

@@ -32,6 +32,9 @@ const WRITE_BACK_PATIENCE: Duration = Duration::from_secs(10);
 /// Within this time every unit has read the database, and its own token files.
 const ROTATION_STEP: Duration = Duration::from_secs(10);
 
+/// So long after a secret was replaced, units that reach the database accept its tokens.
+pub(crate) const ACCEPTED_AFTER: Duration = Duration::from_secs(5);
+
 /// The values of `cluster` in the database of `--store`.
 pub(crate) fn values(store: &str, cluster: &ClusterName) -> Result<ClusterValues, Failure> {
     let ttl = Ttl::from_duration(SESSION_TTL).expect("it is within the range");
@@ -153,7 +156,7 @@ async fn stored_or(values: &ClusterValues, own: &Secret) -> Result<Secret, Error
 }
 
 /// For a unit that has no secret of its own: waits for the database, and makes one if the cluster is new.
-async fn first_secret(values: &ClusterValues) -> Result<Secret, Failure> {
+async fn first_secret(values: &ClusterValues, cluster: &ClusterName) -> Result<Secret, Failure> {
     let (began, new, mut missed_since) = (Instant::now(), Secret(random_token()), None);
     loop {
         let attempt = async {
@@ -166,7 +169,11 @@ async fn first_secret(values: &ClusterValues) -> Result<Secret, Failure> {
             stored_or(values, &new).await
         };
         match attempt.await {
-            Ok(secret) => return Ok(secret),
+            Ok(secret) => {
+                (secret == new)
+                    .then(|| tracing::info!(%cluster, "the database has no cluster of this name; making a new one"));
+                return Ok(secret);
+            }
             Err(error) if matches!(error, Error::Incompatible(_)) || began.elapsed() >= DATABASE_PATIENCE => {
                 return Err(store_failure(error));
             }
@@ -185,7 +192,7 @@ impl Keeper {
         folder: &Path,
     ) -> Result<Self, Failure> {
         let secret = match local.read()? {
-            None => first_secret(&values).await?,
+            None => first_secret(&values, cluster).await?,
             Some(own) => stored_or(&values, &own).await.unwrap_or_else(|error| {
                 tracing::warn!(%error, "starting without the database, with this unit's own copy of the secret");
                 own

@@ -49,7 +49,13 @@ impl ClusterArgs {
         let name = self.name.clone().unwrap_or_else(default_name);
         let clusters = match secret::values(store, &name)?.find_clusters(secret::VALUE).await {
             Ok(clusters) => clusters,
-            Err(error) => return of_unit(&name, known)?.ok_or_else(|| secret::store_failure(error)),
+            Err(error) => {
+                let Failure { exit, message } = secret::store_failure(error);
+                let advice =
+                    "to ask units with --peers, set LEASEHOLD_PEERS, and LEASEHOLD_SECRET or LEASEHOLD_STATE_DIR";
+                let message = if exit == Exit::TryAgain { format!("{message}; {advice}") } else { message };
+                return of_unit(&name, known)?.ok_or(Failure { exit, message });
+            }
         };
         let Some(FoundCluster { name, value, managers }) = self.choose(clusters)? else { return Ok(known) };
         Ok(Cluster { name: Some(ClusterName::new(name)?), managers, secret: value.map(Secret), ..known })
@@ -109,6 +115,8 @@ pub(super) async fn tokens(TokensArgs { cluster, replace, json }: TokensArgs) ->
             return Err(Failure::new(Exit::TryAgain, "somebody else has just replaced the secret"));
         }
         secret = Secret(new);
+        // The next command would be refused before that.
+        tokio::time::sleep(secret::ACCEPTED_AFTER).await;
     }
     let mut all = BTreeMap::from(secret::TOKENS.map(|(_, token)| (token, secret.token(&name, token))));
     all.insert("secret", secret.0);

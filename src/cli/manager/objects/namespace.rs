@@ -60,7 +60,8 @@ impl NamespaceArgs {
 }
 
 async fn status(ask: &Asked) -> Result<ClusterStatus, Failure> {
-    ask.answer(ask.manager().status(Detail::Brief)).await
+    let status = ask.answer(ask.manager().status(Detail::Brief)).await?;
+    ask.check_cluster(&status).map(|()| status)
 }
 
 /// The database was not read.

@@ -14,7 +14,12 @@ const POLL: Duration = Duration::from_millis(50);
 pub(super) async fn run(object: &ObjectName, ask: &Asked) -> Result<(), Failure> {
     let (manager, deadline) = (ask.manager(), Instant::now() + ask.timeout);
     let leader = ask.answer(manager.status(Detail::Brief)).await?.manager;
-    ask.answer(manager.retry_object(object.clone())).await?;
+    ask.answer(manager.retry_object(object.clone())).await.map_err(|mut failure| {
+        if failure.exit == Exit::Usage {
+            failure.message += "; for a message or a timer, give its sender";
+        }
+        failure
+    })?;
     let why = loop {
         let status = ask.answer(manager.status(Detail::Brief)).await?;
         match status.problems.iter().find(|it| it.problem.can_retry && it.problem.object.as_ref() == Some(object)) {
