@@ -70,10 +70,14 @@ impl Status {
                 "the application waits for a leader; check the database, and that units reach each other at --address"
                     .to_owned()
             }
-            (None, _) => format!(
-                "the application has not joined{last_exit}; it must call join() without managers, and reach the database. \
+            (None, _) if self.last_exit.is_some() => {
+                format!("the application has not joined{last_exit}; see its output")
+            }
+            (None, _) => {
+                "the application has not joined; it must call join() without managers, and reach the database. \
                  In Python it joins through ShardMiddleware, or in `async with`"
-            ),
+                    .to_owned()
+            }
             (Some(_), Some(obstacle)) => obstacle.clone(),
             (Some(report), None) if report.settled => return None,
             (Some(_), None) => {

@@ -13,6 +13,7 @@ from test_new_tables import tables
 from testbed.calls import answer
 from testbed.commands import attempt, output
 from testbed.paths import BIN
+from testbed.processes import Child
 from testbed.waiting import PATIENCE, wait_for
 
 FINE, FAILED, USAGE, NOBODY_ANSWERS, TRY_AGAIN, BAD_CONFIGURATION = 0, 1, 64, 69, 75, 78
@@ -27,8 +28,8 @@ def objects(cluster: Cluster, *words: object, timeout: float = PATIENCE / 2) -> 
     return attempt(*command(cluster, words, timeout))
 
 
-def begin(cluster: Cluster, *words: str) -> subprocess.Popen[bytes]:
-    return cluster.resources.enter_context(subprocess.Popen(command(cluster, words, PATIENCE)))
+def begin(cluster: Cluster, *words: str) -> Child:
+    return Child(cluster, "operator", command(cluster, words, PATIENCE))
 
 
 def report(cluster: Cluster, *words: object) -> Any:
@@ -107,7 +108,7 @@ def test_u9_delete_waits_for_the_turn_and_one_that_gives_up_never_runs(shared: C
         deletion = begin(shared, "delete", "counter", key)
         app.reports("waiting_turns", 1)
         behind = app.enqueue(key, add=10)
-    assert (answer(running).value["n"], deletion.wait(PATIENCE), answer(behind).value["n"]) == (3, FINE, 10)
+    assert (answer(running).value["n"], deletion.exit_code(), answer(behind).value["n"]) == (3, FINE, 10)
 
 
 def test_u9_the_messages_of_a_deleted_object_still_arrive(shared: Cluster) -> None:

@@ -3,6 +3,7 @@
 import json
 import re
 import select
+import signal
 import time
 
 import pytest
@@ -121,3 +122,26 @@ def test_u8_a_breakpoint_costs_neither_the_turn_nor_the_shards(dev, language, ho
     assert answer(under_way).value["visits"] == 2
     assert call(dev.address, request).value["visits"] == 3
     assert not poll(lambda: dev.report("shards") != before, 0.5, patience=2)
+
+
+@pytest.mark.parametrize("is_forced", [False, True])
+def test_u8_ctrl_c_ends_an_application_that_stands_at_a_breakpoint(dev, is_forced):
+    dev.start("--copies", "1", *KEY, *APP)
+    [application] = dev.adopt_children(dev.process)
+    application.freeze()
+    dev.process.signal(signal.SIGINT)
+    if is_forced:
+        # A Ctrl-C within a second of the first counts as the same.
+        time.sleep(1.5)
+        dev.process.signal(signal.SIGINT)
+    assert dev.process.exit_code() == int(is_forced)
+    assert application.has_ended(within=30)
+    assert "--stop-within" not in dev.process.log.read_text()
+
+
+def test_u2_a_command_for_a_named_cluster_changes_no_other(dev):
+    dev.start(*KEY, *APP)
+    for words in (["status"], ["drain", "executor-1"]):
+        refused = dev.run(*words, "--name", "shop")
+        assert refused.returncode == 78 and "belongs to the cluster leasehold" in refused.stderr, refused.stderr
+    assert not any(it["draining"] for it in dev.report("status")["executors"])

@@ -42,6 +42,7 @@ def test_u2_a_replaced_secret_reaches_every_unit_and_fails_no_call(units):
     units.await_start(*both)
     old, before, counts = units.tokens(), units.assignments(), []
     units.admin("tokens", "--replace")
+    wait_for("the new admin token to be accepted", lambda: units.run("rebalance", "resume").returncode == 0)
     new = units.tokens()
     assert not set(old.values()) & set(new.values())
 
@@ -85,3 +86,10 @@ def test_u2_the_public_port_asks_for_a_token_of_the_user_but_not_on_its_health_p
     for path in ("/visits/ann", "/about"):
         assert call(unit.public, f"GET {path}").status == 401
         assert call(unit.public, f"GET {path}", Authorization=f"Bearer {token}").status == 200
+
+
+def test_u2_commands_say_that_no_unit_runs_and_ask_no_default_address(units):
+    units.up("a").await_ready()
+    units.stop("a")
+    refused = units.run("status")
+    assert refused.returncode == 69 and "no unit of shop runs" in refused.stderr, refused.stderr
