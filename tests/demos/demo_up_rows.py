@@ -189,6 +189,7 @@ def all_stopped(trial: Trial) -> None:
     trial.stop(*units)
     stored = shop.database.sql("SELECT key FROM notes").split()
     trial.expect(f"each of {len(notes)} notes was flushed once", sorted(stored) == sorted(notes))
+    trial.expect("each application ended by itself", not any("and is killed" in it.output() for it in units))
 
     started = time.monotonic()
     shop.await_rotation(*[shop.start(it.name, *EXTENDED) for it in units])

@@ -129,6 +129,12 @@ impl Course<'_> {
         })
     }
 
+    /// Whether the table names no executor at all.
+    #[must_use]
+    pub fn finds_nobody(&self) -> bool {
+        self.owners().is_some_and(|owners| owners.routing.table.owners.is_empty())
+    }
+
     /// Asks a manager for the table, and does not wait for it.
     pub fn refresh(&self) {
         self.direct.router.refresh();

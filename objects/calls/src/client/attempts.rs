@@ -217,6 +217,12 @@ impl Call for Attempts<'_> {
 
     fn repeat(&mut self, outcome: &Outcome, history: &History, _: Duration) -> Repeat {
         self.may_have_run = history.may_have_run;
+        // U5: the whole service is stopping, and its server would wait for this call until it is killed.
+        if self.course.as_ref().is_some_and(Course::finds_nobody)
+            && self.client.local.as_ref().is_some_and(|it| it.has_left())
+        {
+            return Repeat::Never;
+        }
         let helps = match &self.refusal {
             None => !matches!(outcome, Outcome::Refused(Refusal::ShardParked { .. } | Refusal::UnknownMethod { .. })),
             Some(Error::Unreachable(_) | Error::OutcomeUnknown(_)) => true,

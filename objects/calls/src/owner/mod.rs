@@ -53,6 +53,11 @@ impl Owner {
         Self { storage: Arc::clone(storage), shards, runs, twins, waits, long_turns, room }
     }
 
+    /// Whether this process has left the cluster.
+    pub fn has_left(&self) -> bool {
+        tokio::task::unconstrained(self.shards.left()).now_or_never().is_some()
+    }
+
     /// The lease of the shard of `key`, if this process has one. It may be loading or leaving.
     pub fn lease(&self, key: &str) -> Option<Lease> {
         self.shards.lease(self.shards.shard_of(key)).filter(|lease| !lease.valid_for().is_zero())
