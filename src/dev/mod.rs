@@ -67,7 +67,7 @@ pub struct Cluster {
 
 enum Slot {
     Agents { config: Box<Loaded<ExecutorConfig>>, running: Option<ExecutorThread> },
-    Application(copies::Copy),
+    Application(Box<copies::Copy>),
 }
 
 impl Slot {
@@ -141,14 +141,14 @@ impl Cluster {
         if let Some(options) = &cluster.worker {
             let dialer = service_dialer(&loaded, &setup.security)?.unwrap_or_else(Dialer::tcp);
             let copies = copies::start(&setup, options, &cluster.manager.handle, &dialer).await?;
-            cluster.executors.extend(copies.into_iter().map(|(name, copy)| (name, Slot::Application(copy))));
+            cluster.executors.extend(copies.into_iter().map(|(name, copy)| (name, Slot::Application(Box::new(copy)))));
         }
         Ok(cluster)
     }
 
     fn copies(&self) -> impl Iterator<Item = (&ExecutorName, &copies::Copy)> {
         self.executors.iter().filter_map(|(name, slot)| match slot {
-            Slot::Application(copy) => Some((name, copy)),
+            Slot::Application(copy) => Some((name, &**copy)),
             Slot::Agents { .. } => None,
         })
     }

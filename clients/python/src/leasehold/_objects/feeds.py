@@ -228,11 +228,19 @@ class Follower(AsyncGenerator[tuple[Cursor, V], None]):
         return self._entries.__anext__()
 
     def asend(self, value: None, /) -> Coroutine[Any, Any, tuple[Cursor, V]]:
-        """As of any asynchronous generator."""
+        """Gives the next entry, as `anext` does.
+
+        Args:
+            value: Always `None`.
+        """
         return self._entries.asend(value)
 
     def athrow(self, /, *error: Any) -> Coroutine[Any, Any, tuple[Cursor, V]]:
-        """As of any asynchronous generator."""
+        """Raises an exception in the generator, which ends it.
+
+        Args:
+            *error: The exception, as for any asynchronous generator.
+        """
         return self._entries.athrow(*error)
 
     def aclose(self) -> Coroutine[Any, Any, None]:
