@@ -84,8 +84,10 @@ def test_u8_an_executor_that_ends_by_itself_is_restarted_and_one_that_dev_killed
     dev.start("--copies", 3, "--shards", 6, *KEY, *APP)
     commands.output(dev.control("kill", "executor-3"))
     wait_for("the others", lambda: dev.executors() == {"executor-1": 3, "executor-2": 3}, 0.2)
+    earlier = {it["id"] for it in dev.report("executors")}
     dev.adopt(pid := dev.pid_of(dev.key_of("executor-1"))).kill()
-    wait_for("the restart", lambda: dev.executors().get("executor-1") and dev.pid_of(dev.key_of("executor-1")) != pid)
+    wait_for("the restart", lambda: any(it["id"] not in earlier and it["owned"] == 3 for it in dev.report("executors")))
+    assert dev.pid_of(dev.key_of("executor-1")) != pid
     assert not poll(lambda: "executor-3" in dev.executors(), 0.5, patience=2)
 
 
