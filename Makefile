@@ -201,8 +201,8 @@ test-apps: ## Hocuspocus, Socket.IO and an MCP server behind the gateway, restar
 	target/apps/python/bin/python -B -m pytest -q tests/apps $(if $(SHORT),-m short)
 
 .PHONY: api test-api test-upgrade
-# The last release, 0.1.2. b1b0871 is 0.1.1, and b796a97 is 0.1.0.
-LAST_RELEASE = ef044e5
+# The last release, 0.1.3. ef044e5 is 0.1.2, b1b0871 is 0.1.1, and b796a97 is 0.1.0.
+LAST_RELEASE = 23515d3
 api: protoc ## rewrite the lists of the public API in api/
 	CARGO="$(CARGO)" scripts/api.sh write
 

@@ -1,6 +1,6 @@
 apiVersion: v2
 name: leasehold
 description: Shard ownership by leases with fencing epochs
-version: 0.1.3
-appVersion: 0.1.3
+version: 0.1.4
+appVersion: 0.1.4
 kubeVersion: ">=1.30.0-0"
