@@ -111,3 +111,8 @@ async def a_request_that_a_gateway_routed_by_another_key_does_not_run_and_a_dire
                 answer = await client.get(f"/carts/{in_path}", headers=headers)
                 assert answer.status_code == (200 if in_path == in_header else 400)
             assert (await client.get(f"/carts/{mine}", headers={"leasehold-key": theirs})).json() == mine
+
+
+@pytest.mark.parametrize("name", ["leasehold-key", "x-room"])
+def a_key_header_that_is_repeated_unchanged_is_one_key(name):
+    assert key_from_header(name)({"headers": [(name.encode(), b"a")] * 2}) == "a"

@@ -13,9 +13,9 @@ class BadKey(ValueError):
 
 
 def header_values(scope: Scope, name: str) -> list[bytes]:
-    """`name` is in lower case."""
+    """Its different values: a proxy may repeat a header unchanged. `name` is in lower case."""
     wanted = name.encode()
-    return [value for found, value in scope.get("headers", ()) if found == wanted]
+    return list({value: None for found, value in scope.get("headers", ()) if found == wanted})
 
 
 def one_key(field: str, values: list[bytes], *, decode: bool = True) -> str | None:
