@@ -60,6 +60,7 @@ class TestShards(Generic[S]):
         kinds: Iterable[Kind[Any]] = (),
         grace: float = 10,
         timeout: float = 30,
+        strict_idempotency: bool = False,
     ) -> None: ...
     @overload
     def __init__(
@@ -70,6 +71,7 @@ class TestShards(Generic[S]):
         kinds: Iterable[Kind[Any]] = (),
         grace: float = 10,
         timeout: float = 30,
+        strict_idempotency: bool = False,
     ) -> None: ...
     def __init__(
         self,
@@ -79,6 +81,7 @@ class TestShards(Generic[S]):
         kinds: Iterable[Kind[Any]] = (),
         grace: float = 10,
         timeout: float = 30,
+        strict_idempotency: bool = False,
     ) -> None:
         """Makes a process without shards, which joins in an `async with`.
 
@@ -88,6 +91,7 @@ class TestShards(Generic[S]):
             kinds: The kinds of object that it serves and calls, as in `join`.
             grace: How many seconds a hand-over waits for calls, tasks and `on_revoked`.
             timeout: How many seconds a step may take.
+            strict_idempotency: Refuses a call that reuses an idempotency key with other arguments, as in `join`.
         """
         handler = checked_handler(handler)
         if not 1 <= shard_count <= 65_536:
@@ -95,6 +99,7 @@ class TestShards(Generic[S]):
         options = {"name": "test", "store": "memory", "grace_ms": grace * 1000}
         flushes = callback(handler, "on_revoked") is not None
         self._holder = PretendHolder(shard_count, holders_grace_ms(options, flushes=flushes))
+        self._holder.database.strict_idempotency = strict_idempotency
         self.shards: Shards[S] = Shards(handler, options, self._holder.attach)
         """The shards to give to the code under test."""
         self.shards._serve(kinds)
@@ -319,7 +324,8 @@ def without_manager(shards: Shards[S], shard_count: int | None = None) -> Iterat
     if shards._executor.in_use:
         raise ValueError("shards have joined already; use without_manager before the application starts")
     count = shards._options.get("shard_count", 16) if shard_count is None else shard_count
-    test = TestShards(shards.handler, count, grace=shards._options.get("grace_ms", 10_000) / 1000)
+    grace, is_strict = shards._options.get("grace_ms", 10_000) / 1000, shards._options.get("strict_idempotency", False)
+    test = TestShards(shards.handler, count, grace=grace, strict_idempotency=is_strict)
     # A worker or another test may have had the kinds since `join`.
     shards._serve(shards._kinds)
     test.shards, connect = shards, shards._connect

@@ -11,6 +11,8 @@ from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any
 
 from .._core.channel import Message
+from .._core.errors import LeaseholdError, LeaseOver, QuotaError
+from .._core.not_mine import NotMine
 from .block import Base, Block, TurnAccess
 from .change import Change
 from .errors import NotRun, ObjectError, Rejected
@@ -25,7 +27,9 @@ log = logging.getLogger("leasehold")
 
 MAX_ERROR_CHARS = 2000
 # When one of these leaves a method, its turn has failed, and not the method's own code.
-REFUSALS = ("INVALID_FIELD", "INVALID_STATE", "OVERLOADED", "STORE_UNAVAILABLE", "TURN_CANCELLED", "UNSUPPORTED")
+REFUSALS = ("INVALID_FIELD", "INVALID_STATE", "TURN_CANCELLED", "UNSUPPORTED")
+# These say "try again", and the holder knows them.
+PASSING = ("BACKLOG_FULL", "OVERLOADED", "STORE_UNAVAILABLE", "UNREACHABLE")
 
 
 class Run:
@@ -107,18 +111,29 @@ class Run:
     def _raised(self, access: TurnAccess, error: Exception) -> None:
         if isinstance(error, Rejected):
             self.outcome = json.dumps({"rejected": {"code": _cut(error.code), "message": _cut(error.message)}})
-        elif (
-            type(error) is ObjectError
-            and error.code in REFUSALS
-            or isinstance(error, NotRun)
-            and error.code == "INVALID_FIELD"
-        ):
-            self.failure = error
+        elif refusal := _refusal_for(error):
+            self.failure = refusal
         else:
             log.error("%s failed on %s", self.method, access.cached, exc_info=error)
             self.is_error = True
             message = f"{error.code}: {error}" if isinstance(error, ObjectError) else str(error)
             self.outcome = json.dumps({"error": {"name": type(error).__name__, "message": _cut(message)}})
+
+
+def _refusal_for(error: Exception) -> ObjectError | None:
+    """The refusal, if a method that ends with `error` has no outcome. No idempotency key then keeps it."""
+    if isinstance(error, ExceptionGroup):
+        refusals = [_refusal_for(it) for it in error.exceptions]
+        return refusals[0] if all(refusals) else None
+    if not isinstance(error, LeaseholdError) or isinstance(error, Rejected):
+        return None
+    if error.code in PASSING or type(error) is ObjectError and error.code in REFUSALS:
+        return ObjectError(error.code, error.message)
+    if isinstance(error, NotMine | LeaseOver) or error.code == "SHARDING_NOT_READY":
+        return ObjectError("UNREACHABLE", error.message)
+    if isinstance(error, QuotaError) and error.retry_after is not None:
+        return ObjectError("OVERLOADED", error.message)
+    return error if isinstance(error, NotRun) and error.code == "INVALID_FIELD" else None
 
 
 def _cut(text: str) -> str:

@@ -2,13 +2,24 @@
 
 from __future__ import annotations
 
+import json
+import logging
+from decimal import Decimal
+
 from .._core.assignment import Assignment
 from .._core.channel import Message, failure
 from .runner import PASSING, Runner, not_served
 from .tables import Name, Tables, name_in
 
+log = logging.getLogger("leasehold")
+
 # How long a call that was withdrawn at its deadline waits to hear that it has not run.
 MARGIN_S = 0.1
+
+
+def _json_value(text: str) -> object:
+    """Numbers are wrapped, because Python takes `true` for 1."""
+    return json.loads(text, parse_int=lambda it: (Decimal(it),), parse_float=lambda it: (Decimal(it),))
 
 
 class Calls:
@@ -20,6 +31,8 @@ class Calls:
         self.open: dict[PretendCall, None] = {}
         # The idempotency keys that have a run.
         self.running: set[tuple[Name, str, str]] = set()
+        # The methods whose idempotency keys were reused with other arguments.
+        self.warned: set[str] = set()
 
     def receive(self, line: Message) -> None:
         call = PretendCall(self, line)
@@ -56,12 +69,25 @@ class PretendCall:
             return
         outcome = self._outcome if self._id is None else calls.tables.result(*self._id)
         if outcome is not None:
-            self._answer({"type": "outcome", "outcome": outcome})
+            self._repeat(outcome)
             return
         if self._id is not None:
             calls.running.add(self._id)
         self._tried = held
         self._run = calls.runner.start(self, line, held.epoch, {"keep": self._may_have_run or self._id is not None})
+
+    def _repeat(self, outcome: str) -> None:
+        calls, line = self._calls, self._line
+        if self._id is not None and _json_value(calls.tables.arguments[self._id]) != _json_value(line["args"]):
+            method = f"{line['kind']}.{line['method']}"
+            why = f"{method}: the idempotency key was used before with other arguments"
+            if calls.tables.strict_idempotency:
+                self._fail("INVALID_ARGUMENT", why)
+                return
+            if method not in calls.warned:
+                calls.warned.add(method)
+                log.warning("%s, so the call gets the first outcome. strict_idempotency refuses such calls", why)
+        self._answer({"type": "outcome", "outcome": outcome})
 
     def is_wanted(self) -> bool:
         return True
@@ -70,6 +96,7 @@ class PretendCall:
         self._outcome = outcome
         if self._id is not None:
             self._calls.tables.keep_result(*self._id, outcome)
+            self._calls.tables.arguments[self._id] = self._line["args"]
 
     def ran(self, line: Message) -> None:
         self._run = None

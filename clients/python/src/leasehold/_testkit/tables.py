@@ -45,6 +45,9 @@ class Tables:
         self.rows: dict[Name, Message] = {}
         self.alarms: dict[Name, int] = {}
         self._lives: dict[Name, Life] = {}
+        # The arguments of the call that stored each result, as JSON text.
+        self.arguments: dict[tuple[Name, str, str], str] = {}
+        self.strict_idempotency = False
         self._life_ids = itertools.count(1)
         self._results: dict[tuple[Name, str | None, str], tuple[str, int]] = {}
 
