@@ -161,3 +161,13 @@ async def k7_the_holder_hears_whether_the_callback_ran_to_its_end():
         await moving
         await until(lambda: len(shop.sent("alarm_done")) == 3)
         assert [line["finished"] for line in shop.sent("alarm_done")] == [True, True, False]
+
+
+async def a_failed_alarm_tells_the_holder_its_error_in_bounded_utf8():
+    async def fail(_):
+        raise ValueError("\ud800" + "x" * 2000)
+
+    async with opened(on_alarm=fail) as shop:
+        await shop.assign(alarm=shop.carts.now())
+        await shop.test.advance()
+        assert shop.sent("alarm_done")[0]["error"] == "ValueError: ?".ljust(1000, "x")

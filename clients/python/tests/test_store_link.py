@@ -5,10 +5,11 @@ import json
 import os
 from contextlib import asynccontextmanager
 
+import leasehold
 import pytest
 from carts import fails, started
 from leasehold._objects import channel as store_channel
-from support import PATIENCE_S, forever, joined, until
+from support import PATIENCE_S, forever, join, joined, scripted, until
 
 
 @asynccontextmanager
@@ -119,3 +120,54 @@ async def a_commit_waits_for_its_own_holder_in_a_bounded_queue_and_then_fails_as
         with fails("STORE_UNAVAILABLE", "no connection"):
             await adding
         assert (await counters.read("a"), second.sent("commit")) == (0, [])
+
+
+async def k13_a_commit_names_the_stamp_of_the_row_that_its_block_began_with():
+    async def block():
+        async with counters.open("b") as counter:
+            counter.state += 1
+            await gate.wait()
+
+    async with connected() as (_, second, counters):
+        gate, adding = asyncio.Event(), asyncio.gather(add(counters), block())
+        old = await second.request("commit")
+        second.send({"type": "committed", "to": old["line"], "version": 1, "stamp": "committed"})
+        await answer_load(second, 2, version=0, stamp="before")
+        again = asyncio.create_task(add(counters))
+        new = await second.request("commit", 2)
+        second.send({"type": "committed", "to": new["line"], "version": 2})
+        await again
+        await counters.read("b")
+        second.send({"type": "drop_cache", "drop": 1})
+        await second.request("cache_dropped")
+        await asyncio.gather(counters.read("b"), answer_load(second, 3, version=0, stamp="after"))
+        gate.set()
+        late = await second.request("commit", 3)
+        second.send({"type": "error", "to": late["line"], "code": "VERSION_CONFLICT", "message": ""})
+        with fails("VERSION_CONFLICT"):
+            await adding
+        assert [it.get("base") for it in (old, new, late)] == [None, "committed", "before"]
+
+
+async def k13_a_drop_in_the_leases_answer_empties_the_cache_once_and_repeats_a_load_under_way():
+    async with connected() as (holder, second, counters):
+        reading = asyncio.create_task(counters.read("b"))
+        await second.request("load", 2)
+        holder.say(own=dict.fromkeys(range(16), 7), drop=1)
+        await holder.claim()
+        assert not any(it.loaded for it in counters._runtime.store.cache.objects.values())
+        await answer_load(second, 2, version=1, json="1")
+        await answer_load(second, 3, version=1, json="2")
+        assert await reading == 2
+        holder.say(own=dict.fromkeys(range(16), 7), drop=1)
+        await holder.claim()
+        assert await counters.read("b") == 2
+
+
+async def strict_idempotency_is_sent_only_if_set_and_needs_the_holders_feature():
+    async with joined(strict_idempotency=False) as (holder, _):
+        assert "strict_idempotency" not in holder.lines[0]["options"]
+    async with scripted() as holder:
+        with pytest.raises(leasehold.InvalidOption, match="lacks the feature"):
+            await join(holder, strict_idempotency=True).__aenter__()
+        assert holder.lines[0]["options"]["strict_idempotency"] is True

@@ -134,6 +134,11 @@ class Options(TypedDict, total=False):
     """How long a load or a commit may take: 0.1 to 3,600, by default 10."""
     calls_over_https: bool | None
     """Whether executors serve HTTPS at their addresses. Calls of methods then use the TLS options. Default: `False`."""
+    strict_idempotency: bool | None
+    """Refuses a call that reuses an idempotency key with other arguments.
+
+    Otherwise it gets the first outcome, and the owner logs a warning. Default: `False`.
+    """
     cache_objects: int | None
     """The most objects in memory, by default 100,000. Objects in use always stay."""
     cache_bytes: int | None

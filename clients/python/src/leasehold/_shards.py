@@ -6,6 +6,7 @@ from collections.abc import Callable, Iterable
 from typing import Any, Generic, Self, TypeVar, Unpack, overload
 
 from ._core.assignment import Assignment
+from ._core.caller import Latest
 from ._core.clock import now
 from ._core.errors import InvalidOption, reason_text
 from ._core.executor import Connector, Executor
@@ -76,6 +77,8 @@ def join(
             raise InvalidOption(NO_CLUSTER)
         told = {name: value for name, value in checked.items() if name not in PACKAGE_OPTIONS}
         told["grace_ms"] = holders_grace_ms(checked, flushes=member.service.has("on_revoked"))
+        if not told.get("strict_idempotency"):
+            told.pop("strict_idempotency", None)  # An older holder does not know it.
         second = StoreLink(store) if "store" in checked else None
         return Link(member, told, sidecar=checked.get("socket"), second=second, rename_options=in_our_names)
 
@@ -102,6 +105,9 @@ class HandlerService:
 
     def kinds(self) -> list[str]:
         return self._shards._objects.kind_names()
+
+    def drop_cache(self, number: int) -> None:
+        self._shards._objects.store.catch_up_with_drop(number)
 
 
 class Shards(Generic[S]):
@@ -182,6 +188,7 @@ class Shards(Generic[S]):
             key: Decides the shard. Behind a gateway, it must be the key that the request was routed by.
             patience: How many seconds to wait while the shard is loading, moving or without an owner.
         """
+        Latest.caller = now()
         return Entry(self._executor, self._executor.membership.shard_of(key), patience)
 
     def enter_shard(self, shard: int, patience: float = 0.0) -> Entry[S]:
@@ -191,6 +198,7 @@ class Shards(Generic[S]):
             shard: From 0 to `shard_count - 1`.
             patience: How many seconds to wait while the shard is loading, moving or without an owner.
         """
+        Latest.caller = now()
         return Entry(self._executor, shard, patience)
 
     def new_key(self) -> str:

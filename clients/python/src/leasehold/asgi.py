@@ -5,7 +5,8 @@ from collections.abc import Callable
 from typing import Any
 from urllib.parse import unquote
 
-from ._core.caller import current
+from ._core.caller import Latest, current
+from ._core.clock import now
 from ._core.errors import milliseconds
 from ._core.interface import Lifecycle
 from ._core.not_mine import NotMine, no_shard
@@ -31,7 +32,7 @@ MAX_GATEWAY_PATIENCE_S = 0.5
 
 
 def key_from_header(name: str = "Leasehold-Key", *, decode: bool = True) -> KeyFunction:
-    """Takes the key from a header. A request that has it twice gets 400.
+    """Takes the key from a header. A request that has it with different values gets 400.
 
     Args:
         name: The header. A gateway sets `Leasehold-Key` wherever it found the key, in percent-encoded UTF-8.
@@ -171,6 +172,7 @@ class ShardMiddleware:
             if calls.is_call(scope) and "store" in self._shards._options:
                 await calls.serve(scope, receive, reply, self._shards._objects.requests.serve)
             else:
+                Latest.caller = now()
                 # A gateway can send a long body elsewhere only before it is read, so do not let `new_key` refuse it later.
                 if not membership.serves_any and {MEMBER_HEADER, b"expect"} <= names and b"leasehold-key" not in names:
                     raise no_shard("this process serves no shard now")

@@ -38,6 +38,9 @@ class Service(Protocol):
     def lease_of(self, assignment: Assignment) -> Any:
         """Makes the handle for a new assignment."""
 
+    def drop_cache(self, number: int) -> None:
+        """Forgets the cached objects, unless that was done for the holder's `drop_cache` with this number."""
+
     def kinds(self) -> list[str]:
         """The names of the kinds of object that it has declared so far."""
 

@@ -15,6 +15,8 @@ class Latest:
     """When this process last admitted a call and last refused one, in whatever context."""
 
     entry = refusal = 0.0
+    # When a request, a call, a block or a read last came that was no background work.
+    caller = 0.0
 
 
 class Caller:

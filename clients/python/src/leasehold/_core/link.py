@@ -188,6 +188,8 @@ class Link:
         async with asyncio.timeout(HELLO_TIMEOUT_S):
             while (greeting := await self._read(reader))["type"] != "hello":
                 pass
+        if self._options.get("strict_idempotency") and "strict_idempotency" not in greeting.get("features", ()):
+            raise InvalidOption("the holder lacks the feature 'strict_idempotency'; upgrade shard-executor")
         member.connected(greeting, write)
         while True:
             if self._process is not None:

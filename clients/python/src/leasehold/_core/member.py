@@ -60,7 +60,7 @@ class Member:
         self.writer = ""
         self.id: str | None = None
         self.ready = self.settled = False
-        self._seen = 0
+        self._seen = self._drop = 0
         self._own: dict[int, int] = {}
         self._own_as_sent: dict[str, int] = {}
         self._leaving: dict[int, int] = {}
@@ -135,7 +135,7 @@ class Member:
     def forget_holder(self) -> None:
         self._lapse()
         self.ledger.lose_all()
-        self._seen = 0
+        self._seen = self._drop = 0
         self._take_sets({})
 
     def receive(self, message: Message) -> None:
@@ -190,6 +190,9 @@ class Member:
             self.watch, self.stall.watch_due = self.loop.call_later(pause, self._watch_deadline), now() + pause
 
     def _apply(self, answer: Message) -> None:
+        if answer.get("drop", 0) > self._drop:
+            self._drop = answer["drop"]
+            self.service.drop_cache(self._drop)
         # Only `resumed` revives what ran out before the answer was read.
         self.check_time()
         if self.stall.asking and not answer.get("left"):

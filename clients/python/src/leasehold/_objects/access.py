@@ -6,6 +6,7 @@ import asyncio
 import logging
 from base64 import b64decode
 from collections.abc import Callable
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from .._core.channel import Message
@@ -15,6 +16,7 @@ from .cache import NO_LOGS
 from .change import Change
 from .definition import Definition
 from .errors import ObjectError, object_error
+from .scheduler import Job
 
 if TYPE_CHECKING:
     from .store import Store
@@ -28,6 +30,8 @@ ROW_IS_UNCHANGED = ("STORE_UNAVAILABLE", "OVERLOADED", "INVALID_FIELD", "INVALID
 DATABASE_IS_AWAY = ("STORE_UNAVAILABLE", "OUTCOME_UNKNOWN")
 # A turn that has waited for this part of `store_timeout` fails with a request. Those who came just after it then do too.
 WAITED_ENOUGH = 0.9
+# A caller who has waited so long for a key goes before its background work.
+OVERTAKE_S = 0.1
 
 
 class ShardLeft(Exception):
@@ -44,12 +48,14 @@ class Access:
     task: asyncio.Task[object] | None = None
     # The name of the method that has its turn. `None` for a block.
     method: str | None = None
+    # The background work that it belongs to. `None` for a caller.
+    job: Job | None = None
     _queued = False
     _arrived = 0.0
     # When the turn began that was last logged as long.
     _logged: float | None = None
-    # The version that its commit expects. The object may be loaded again while a block runs (K12).
-    _version = 0
+    # The version and the stamp that its commit expects. The object may be loaded again while a block runs (K12).
+    _base: tuple[int, str | None] = (0, None)
     _woken: asyncio.Future[None] | None = None
     _load_failure: Message | None = None
     # The commit that is under way, its answer to come, and whether the turn goes on afterwards.
@@ -76,6 +82,8 @@ class Access:
     def wake(self) -> None:
         if self._woken is not None and not self._woken.done():
             self._woken.set_result(None)
+        elif self.job is not None:
+            self.job.wake()
 
     def cancel(self) -> None:
         """Cancels the block or callback, if one runs."""
@@ -110,6 +118,8 @@ class Access:
         if cached.turns:
             self.store.waiting_turns += 1
             cached.turns[0]._log_if_long()
+            if self.job is None and (ahead := cached.turns[0].job) is not None:
+                ahead.set_urgent(True)
         cached.turns.append(self)
 
     async def take_turn(self) -> None:
@@ -129,7 +139,23 @@ class Access:
         # The holder answers in order, so a load's answer is never older than the cached state.
         if cached.loading or not cached.loaded:
             await self.load()
-        self.store.long_turns.running[self], self._version = now(), cached.version
+        self.store.long_turns.running[self], self._base = now(), (cached.version, cached.stamp)
+
+    def is_current(self) -> bool:
+        """Whether the cache still has the row that `take_turn` found."""
+        return self.cached.loaded and self._base == (self.cached.version, self.cached.stamp)
+
+    async def take_turn_to_run(self) -> None:
+        """Like `take_turn`, and returns when a method or a callback may begin at once."""
+        while True:
+            await self.take_turn()
+            await self.assignment.confirm()
+            self.check()
+            if self.job is not None and not self.job.may_run():
+                del self.store.long_turns.running[self]
+                await self.job.wait()
+            elif self.is_current():
+                return
 
     def _has_waited_enough(self) -> bool:
         """K3: whether the database was away for all the time that a turn gives it."""
@@ -149,8 +175,20 @@ class Access:
             turns.remove(self)
             self.store.long_turns.running.pop(self, None)
             self.store.waiting_turns -= bool(turns)
-            if was_first and turns:
-                turns[0].wake()
+            if was_first:
+                self.pass_turn()
+
+    def pass_turn(self) -> None:
+        """Follows each turn. Callers overtake only after one of background work, so that neither side starves."""
+        turns = self.cached.turns
+        if self.job is not None:
+            self.job.set_urgent(False)
+            long_ago = now() - OVERTAKE_S
+            turns.sort(key=lambda it: it.job is not None or it._arrived > long_ago)
+        if turns:
+            if turns[0].job is not None:
+                turns[0].job.set_urgent(any(it.job is None for it in turns))
+            turns[0].wake()
 
     async def load(self) -> None:
         """Joins the load that is under way, or begins one. Only the turn's owner may load what is loaded already."""
@@ -158,17 +196,18 @@ class Access:
         while True:
             if not cached.loading:
                 cached.loading = True
-                self._ask("load", {}, self._loaded)
+                self._ask("load", {}, partial(self._loaded, self.store.cache.drops))
             await self.listen()
             if self._load_failure is not None:
                 raise self._read_error(self._load_failure)
             if cached.loaded and not cached.loading:
                 return
 
-    def _loaded(self, answer: Message) -> None:
+    def _loaded(self, drops: int, answer: Message) -> None:
         cached, failed = self.cached, answer["type"] == "error"
         cached.loading = False
-        if not failed:
+        # A row that was asked for before the cache was dropped may be stale, so it is loaded again.
+        if not failed and drops == self.store.cache.drops:
             self._take_row(answer)
         for listener in cached.listeners:
             listener._load_failure = answer if failed else None
@@ -177,7 +216,7 @@ class Access:
     def _take_row(self, row: Message) -> None:
         cached, packed = self.cached, row.get("bytes")
         self.store.cache.set_data(cached, row.get("json") if packed is None else b64decode(packed))
-        cached.version, cached.alarm = row["version"], row.get("alarm")
+        cached.version, cached.stamp, cached.alarm = row["version"], row.get("stamp"), row.get("alarm")
         cached.logs = row.get("logs", NO_LOGS)
         cached.loaded, cached.encoded_here = True, False
 
@@ -221,7 +260,9 @@ class Access:
         self._commit = (change, outcome, keeps_turn)
         self.assignment.begin_work()
         line = self._line("commit")
-        line["version"] = self._version
+        line["version"], stamp = self._base
+        if stamp is not None:
+            line["base"] = stamp
         size = change.add_fields(line)
         self.store.channel.ask(line, self._committed, self.assignment, size=size, needs=change.needs())
         if (answer := await outcome)["type"] == "error":
@@ -243,7 +284,7 @@ class Access:
         """K5: after an unknown outcome nothing is served before a load, which the holder answers once it knows."""
         cached, cache = self.cached, self.store.cache
         if answer["type"] != "error":
-            cached.version = answer["version"]
+            cached.version, cached.stamp = answer["version"], answer.get("stamp")
             if change.deletes or change.data is not None:
                 cache.set_data(cached, change.data)
                 cached.encoded_here = True

@@ -6,6 +6,7 @@ import asyncio
 import logging
 from contextlib import closing
 from dataclasses import dataclass
+from traceback import format_exception_only
 from typing import TYPE_CHECKING
 
 from .._core.callbacks import call
@@ -19,6 +20,7 @@ from .block import last_turn
 from .change import Change
 from .definition import Definition
 from .requests import in_alarm
+from .scheduler import Job
 
 if TYPE_CHECKING:
     from .store import Store
@@ -27,6 +29,7 @@ log = logging.getLogger("leasehold")
 
 # How long an alarm waits for its shard, which comes on the other connection and may have to load.
 SHARD_PATIENCE_S = 1.0
+MAX_ERROR_CHARS = 1000
 
 
 @dataclass(slots=True)
@@ -35,6 +38,7 @@ class _Outcome:
     finished: bool = False
     # The holder then gets no answer, so the alarm keeps its crash mark.
     ends_process: bool = False
+    error: str = ""
 
 
 class Alarms:
@@ -65,7 +69,7 @@ class Alarms:
             del self._running[kind, key, epoch]
         if not outcome.ends_process:
             done = {"type": "alarm_done", "kind": kind.name, "key": key, "epoch": epoch, "finished": outcome.finished}
-            self._store.channel.tell(done | {"failed": True} if failed else done)
+            self._store.channel.tell(done | {"failed": True, "error": outcome.error} if failed else done)
 
     async def _serving(self, key: str, epoch: int) -> HeldShard | None:
         membership = self._store.membership
@@ -84,6 +88,8 @@ class Alarms:
         except (Exception, asyncio.CancelledError) as error:
             if not assignment.ending or not _is_interruption(error):
                 log.exception("the alarm of %s %r failed, and will run again", kind.name, key)
+            described = "".join(format_exception_only(error)).strip()
+            outcome.error = described[:MAX_ERROR_CHARS].encode(errors="replace").decode()
             return not assignment.ending
         finally:
             assignment.end_work()
@@ -98,18 +104,19 @@ def _is_interruption(error: BaseException) -> bool:
 
 async def _run(access: Access, due: int, outcome: _Outcome) -> None:
     cached = access.cached
-    await access.take_turn()
+    job = access.job = Job(access.store.scheduler, cached.kind)
+    await access.take_turn_to_run()
     if cached.alarm != due:
         await access.load()  # Either the line is stale, or somebody has repaired the row.
+        await access.take_turn_to_run()
     if cached.alarm != due:
         return
-    access.check()
     access.leave_queue()
     sets_before = cached.alarm_sets
     assert cached.kind.on_alarm is not None
     access.task = asyncio.current_task()
     try:
-        await call(cached.kind.on_alarm, cached.key)
+        await job.run(call(cached.kind.on_alarm, cached.key))
     except Exception:
         outcome.finished = not access.assignment.ending
         raise

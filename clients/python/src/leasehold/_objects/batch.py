@@ -16,6 +16,7 @@ from .change import Change
 from .definition import Definition, Encoded
 from .errors import ObjectError
 from .run import Run
+from .scheduler import Job
 
 if TYPE_CHECKING:
     from .store import Store
@@ -66,6 +67,7 @@ class Batch(TurnAccess):
         super().__init__(store, assignment, kind, first.line["key"], stays=True)
         # Those that have not begun, by number.
         self._waiting = {first.line["run"]: first}
+        self.job = Job(store.scheduler, first.method) if "message" in first.line else None
         self._is_async = first.method._is_async
         self._takes_more = not self._is_async
         # How many of the next runs get a commit of their own.
@@ -118,13 +120,13 @@ class Batch(TurnAccess):
         failure = not_here()
         try:
             while self._waiting:
-                await self.take_turn()
-                await self.assignment.confirm()
-                self.check()
+                await self.take_turn_to_run()
                 self._takes_more = False
                 await self._next_commit()
                 # The next commit is a new turn, which goes to the end of the list.
                 self.store.long_turns.running.pop(self, None)
+                if self._waiting:
+                    self.pass_turn()
         except ShardLeft:
             pass
         except ObjectError as error:
@@ -175,7 +177,8 @@ class Batch(TurnAccess):
         try:
             if self._is_async:
                 begun.append(self._waiting.popitem()[1])
-                await begun[0].attempt_async(self, self._load)
+                attempt = begun[0].attempt_async(self, self._load)
+                await (attempt if self.job is None else self.job.run(attempt))
                 base.add(begun[0])
             else:
                 self._run_plain(base, begun)
@@ -186,7 +189,7 @@ class Batch(TurnAccess):
         return base.change
 
     def _run_plain(self, base: Uncommitted, begun: list[Run]) -> None:
-        most, until = 1 if self._alone else MAX_RUNS, now() + SLICE_S
+        most, began = 1 if self._alone else MAX_RUNS, now()
         self._alone = max(self._alone - 1, 0)
         for number, run in list(self._waiting.items())[:most]:
             run.attempt(self, base, self._load)
@@ -195,8 +198,10 @@ class Batch(TurnAccess):
             except OverflowError:
                 break
             begun.append(self._waiting.pop(number))
-            if base.change.deletes or base.size > MAX_OUTCOMES or now() > until:
+            if base.change.deletes or base.size > MAX_OUTCOMES or now() > began + SLICE_S:
                 break
+        if self.job is not None:
+            self.job.charge(began)
         self._count_sharing()
 
     def _answer(self, begun: list[Run], failure: ObjectError | None) -> None:

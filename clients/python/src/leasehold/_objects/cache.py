@@ -42,6 +42,7 @@ class Cached:
         "shared",
         "sharing",
         "size",
+        "stamp",
         "turns",
         "undecodable",
         "used_at",
@@ -57,6 +58,8 @@ class Cached:
         # The last number of each log.
         self.logs = NO_LOGS
         self.version = self.size = self.pins = 0
+        # The holder's name for the history that `version` belongs to. An older holder gives none.
+        self.stamp: str | None = None
         # How many turns have assigned to the alarm, or may have.
         self.alarm_sets = 0
         self.used_at = 0.0
@@ -135,7 +138,7 @@ class Cache:
         self.membership = membership
         self._max_objects, self._max_bytes, self._max_idle = max_objects, max_bytes, max_idle
         self.objects: dict[tuple[Definition, str], Cached] = {}
-        self.bytes = self.evictions = 0
+        self.bytes = self.evictions = self.drops = 0
         self._shards: dict[HeldShard, CachedShard] = {}
         self._unpinned: OrderedDict[Cached, None] = OrderedDict()
         self._timer: asyncio.TimerHandle | None = None
@@ -181,6 +184,7 @@ class Cache:
 
     def drop_rows(self) -> None:
         """K12: has every object loaded again. One that is in use keeps its data, since a block may run on it."""
+        self.drops += 1
         for cached in list(self._unpinned):
             self._drop(cached)
         for cached in self.objects.values():

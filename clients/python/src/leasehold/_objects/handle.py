@@ -16,6 +16,7 @@ from .errors import ObjectError
 from .opening import TurnContext
 from .remote import RemoteObject
 from .requests import Binding
+from .scheduler import note_activity
 from .turn import Turn
 
 log = logging.getLogger("leasehold")
@@ -53,6 +54,7 @@ class Objects(Generic[T]):
     async def read(self, key: str) -> T:
         """A copy of the committed state, or the initial one if there is no row. It waits for no turn."""
         store = self._runtime.store
+        note_activity()
         try:
             cached = store.cache.objects.get((self._kind, key)) if isinstance(key, str) else None
             if cached is not None and cached.loaded and not cached.undecodable and not cached.shard.assignment.ending:

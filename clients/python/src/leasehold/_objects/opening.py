@@ -12,6 +12,7 @@ from .block import MAX_WAITING_TURNS, Block, TurnAccess, refuse_inside_turn
 from .change import Change
 from .definition import MAX_IDEMPOTENCY_KEY_BYTES, Definition, check_key
 from .errors import ObjectError
+from .scheduler import note_activity
 from .turn import Turn, begin_turn, change_of
 
 if TYPE_CHECKING:
@@ -57,12 +58,16 @@ class TurnContext(Generic[T]):
             await store.wait_after_stall()
         assignment, is_held = store.admit(self._key)
         access = self._access = TurnAccess(store, assignment, self._kind, self._key, is_held)
+        access.job = note_activity()
         try:
             if len(access.cached.turns) + access.cached.sharing > MAX_WAITING_TURNS:
                 raise ObjectError("OVERLOADED", f"{access.cached}: {MAX_WAITING_TURNS} turns wait already")
             await access.take_turn()
-            if self._idempotency_key is not None:
+            while self._idempotency_key is not None:
                 self._first_result = await access.stored_result(self._idempotency_key)
+                if access.is_current():
+                    break
+                await access.take_turn()  # The cache was dropped meanwhile.
             self._begin()
         except BaseException:
             access.close()

@@ -13,6 +13,7 @@ from .._core.clock import now
 from .channel import ANSWER_MARGIN_S, StoreChannel
 from .errors import NotRun, remote_error
 from .pacer import Pacer
+from .scheduler import note_activity
 
 if TYPE_CHECKING:
     from .store import Store
@@ -92,6 +93,7 @@ class Requests:
     async def ask(self, line: Message) -> Message:
         """On any event loop."""
         self._check_open()
+        note_activity()
         if self.place.is_loop_thread():
             return checked(await self.exchange(line))
         return checked(
@@ -100,6 +102,7 @@ class Requests:
 
     def ask_blocking(self, line: Message) -> Message:
         self._check_open()
+        note_activity()
         if self.place.is_loop_thread():
             raise RuntimeError("a blocking call would block the event loop; await the call instead")
         answer = asyncio.run_coroutine_threadsafe(self.exchange(line), self.place.loop)

@@ -6,8 +6,9 @@ import asyncio
 from collections.abc import Coroutine
 from typing import TYPE_CHECKING, Any
 
-from .._core.caller import without_caller
+from .._core.caller import Latest, without_caller
 from .._core.channel import Message
+from .._core.clock import now
 from .._core.interface import HeldShard
 from .._core.tasks import start_task
 from .batch import Batch, not_here
@@ -48,7 +49,11 @@ class Runs:
             )
             raise ObjectError("UNKNOWN_METHOD", f"the owner's release lacks {what}")
         assignment, cached = self._admit(line, kind), store.cache.objects.get((kind, key))
-        run, batch = Run(line, method), cached.turns[-1] if cached is not None and cached.turns else None
+        run, is_call = Run(line, method), "message" not in line
+        if is_call:
+            Latest.caller = now()
+        # Calls share no commit with messages, so that they can overtake those.
+        batch = next((it for it in reversed(cached.turns) if (it.job is None) == is_call), None) if cached else None
         if not isinstance(batch, Batch) or not batch.take(run):
             batch = Batch(store, assignment, kind, run)
             batch.join_queue()

@@ -18,6 +18,7 @@ from .long_turns import LongTurns
 from .pacer import Pacer
 from .requests import Requests
 from .runs import Runs
+from .scheduler import Scheduler
 
 DEFAULTS = {
     "store_timeout_ms": 10_000,
@@ -45,12 +46,15 @@ class Store:
         self.channel = StoreChannel(
             options["store_timeout_ms"] / 1000, membership.defer_after_stall, lambda: membership.ended
         )
+        self.scheduler = Scheduler()
         self.alarms = Alarms(self)
         self.runs = Runs(self)
         self.long_turns = LongTurns(self.channel)
         self.pacer = Pacer()
         self.requests = Requests(membership, self.channel, self.pacer)
         self.waiting_turns = 0
+        # The last `drop_cache` of this connection.
+        self._drop = 0
         # The clock of alarms and timers. The testkit replaces it.
         self.unix_ms: Callable[[], int] = lambda: time.time_ns() // 1_000_000
 
@@ -62,6 +66,7 @@ class Store:
             self.long_turns.start()
 
     def disconnected(self) -> None:
+        self._drop = 0
         self.channel.disconnect()
         self.runs.forget_all()
         self.long_turns.stop()
@@ -78,8 +83,14 @@ class Store:
         elif message["type"] == "alarm":
             self.alarms.receive(message)
         elif message["type"] == "drop_cache":
+            self._drop = message["drop"]
             self.cache.drop_rows()
             self.channel.tell({"type": "cache_dropped", "drop": message["drop"]})
+
+    def catch_up_with_drop(self, number: int) -> None:
+        """K13: after a stall, the answer that renews the lease may be read before the line `drop_cache`."""
+        if number > self._drop:
+            self.cache.drop_rows()
 
     async def wait_after_stall(self) -> None:
         """Comes before `admit`, which cannot wait for the holder's answer."""
