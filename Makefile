@@ -420,7 +420,7 @@ screenshots: page-tools ## take the pictures of the page in docs/images
 	node tests/page/screenshots.mjs
 
 # The TypeScript package. BIN names a folder of binaries to use instead of building them.
-.PHONY: lint-node test-node test-node-cluster test-node-dev npm test-npm test-rooms test-chat
+.PHONY: lint-node test-node test-node-cluster test-node-bursts test-node-dev npm test-npm test-rooms test-chat
 NODE_TEST = scripts/node-env.sh node --test --test-reporter=spec
 lint-node: ## tsc and Biome on the TypeScript package, its examples and its tests; part of `make lint`
 	scripts/lint-node.sh
@@ -431,6 +431,9 @@ test-node: ## the unit tests of the TypeScript package; part of `make test`
 
 test-node-cluster: $(if $(BIN),,build-tests) ## the TypeScript package in a cluster: uploads through moves, a frozen holder, bundles, the examples of objects, a worker
 	$(NODE_TEST) clients/typescript/e2e/cluster.test.mjs clients/typescript/e2e/objects.test.mjs clients/typescript/e2e/calls.test.mjs
+
+test-node-bursts: $(if $(BIN),,build-tests) ## a TypeScript executor answers calls under 2,000 timers that block (3 minutes)
+	$(NODE_TEST) clients/typescript/e2e/bursts.test.mjs
 
 test-node-dev: $(if $(BIN),,build-tests) ## TypeScript under `dev -- COMMAND`: the chat, a worker, and a breakpoint of 8 s
 	$(NODE_TEST) clients/typescript/e2e/dev.test.mjs

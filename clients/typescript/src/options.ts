@@ -27,6 +27,11 @@ export interface JoinOptions<State = undefined> extends CacheOptions {
   /** How long a load or a commit of an object may take, 100 to 3,600,000. Default: 10,000. */
   storeTimeoutMs?: number;
   /**
+   * Refuses a call that reuses an idempotency key with other arguments, as `INVALID_ARGUMENT`. Default: it gets the first
+   * outcome, and the owner logs one warning for the method.
+   */
+  strictIdempotency?: boolean;
+  /**
    * The `host:port` at which gateways and callers reach this executor. Your own server must listen there. An executor
    * without callers sets only `name`.
    */
@@ -192,6 +197,7 @@ const KINDS: Record<Exclude<keyof JoinOptions<unknown>, "handler"> | "managers",
   clockAllowancePpm: COUNT,
   identityFile: TEXT,
   storeTimeoutMs: COUNT,
+  strictIdempotency: FLAG,
   cacheObjects: COUNT,
   cacheBytes: COUNT,
   cacheIdleMs: COUNT,
@@ -227,6 +233,8 @@ export function joinOptions<S>(first: unknown, second: unknown): Resolved<JoinOp
     ...inherited,
     ...own,
   };
+  // An older holder does not know this option.
+  if (!wire.strict_idempotency) delete wire.strict_idempotency;
   if (!wire.address && !wire.name) throw invalid("address: expected host:port, or a name if there are no callers");
   if (options.kinds?.length && !wire.store) throw invalid('store: kinds need this option, such as "sqlite:objects.db"');
   return { options, wire };

@@ -41,6 +41,8 @@ export interface TestOptions extends CacheOptions {
   timeoutMs?: number;
   /** Where the package reports problems. Default: `console`. */
   logger?: Logger;
+  /** Refuses a call that reuses an idempotency key with other arguments, as the option of `join` does. */
+  strictIdempotency?: boolean;
 }
 
 /**
@@ -73,7 +75,7 @@ export class TestShards<State = undefined> {
    * @param shardCount How many shards the cluster has.
    */
   constructor(handler?: Handler<State>, shardCount = 16, options: TestOptions = {}) {
-    const { graceMs = 10_000, timeoutMs = 60_000, logger = console } = options;
+    const { graceMs = 10_000, timeoutMs = 60_000, logger = console, strictIdempotency = false } = options;
     checkHandler(handler);
     checkCacheOptions(options);
     if (!Number.isInteger(shardCount) || shardCount < 1 || shardCount > 65_536) {
@@ -84,7 +86,11 @@ export class TestShards<State = undefined> {
     const clock = (): number => bootClock() + this.#sleptMs;
     const parts = assemble({ name: "test", handler, logger, clock, objects, kinds: definitionsIn(options.kinds) });
     const { member, shards } = parts;
-    this.#holder = new TestHolder(parts.objects as ObjectsLayer, (key) => this.#heldFor(key), logger);
+    this.#holder = new TestHolder(parts.objects as ObjectsLayer, {
+      heldFor: (key) => this.#heldFor(key),
+      logger,
+      strictIdempotency,
+    });
     this.#member = member;
     this.#graceMs = graceMs;
     this.#timeoutMs = timeoutMs;

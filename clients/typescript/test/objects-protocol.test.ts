@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { type TestContext, test } from "node:test";
-import { type JoinOptions, type KindOptions, NotMine, OutcomeUnknown } from "leasehold";
-import { add, type Counter } from "./objects.js";
+import { type JoinOptions, join, type KindOptions, NotMine, OutcomeUnknown } from "leasehold";
+import { add, type Counter, slowTurn } from "./objects.js";
 import { turns } from "./serving.js";
 import { gate, LONG_MS, recorder, ScriptedHolder, until } from "./support.js";
 
@@ -143,7 +143,8 @@ test("K7: an alarm that differs from the cache is loaded again, and a new connec
   assert.deepEqual([stale.epoch, stale.finished], [5, false]);
   open();
   const { alarm, json } = await expect("commit", failure("STORE_UNAVAILABLE"));
-  const { failed, finished } = await expect("alarm_done");
+  const { failed, finished, error } = await expect("alarm_done");
+  assert.equal(error, "ObjectError: db.invalid is away");
   assert.deepEqual([alarm, json, failed, finished, onAlarm.mock.callCount()], [null, undefined, true, true, 1]);
 });
 
@@ -161,4 +162,46 @@ test("K10: the largest state is read, also if it is all escapes and long numbers
   const json = JSON.stringify({ count: 2 ** 60, extra: `9007199254740993${'"'.repeat(2 * 1024 * 1024 - 30)}` });
   const [state] = await Promise.all([objects.read("a"), expect("load", { ...ROW, json })]);
   assert.ok(JSON.stringify(state) === json);
+});
+
+test("K13: a commit names the stamp of the row that its block began with", async (t) => {
+  const { objects, expect, send } = await scripted(t);
+  const first = objects.open("a", add);
+  await expect("load", { type: "object", version: 0, stamp: "absent" });
+  assert.equal((await expect("commit", { type: "committed", version: 1, stamp: "old" })).base, "absent");
+  await first;
+  const { done, finish } = await slowTurn(objects);
+  send({ type: "drop_cache", drop: 1 });
+  await expect("cache_dropped");
+  await Promise.all([objects.read("a"), expect("load", { ...ROW, version: 1, stamp: "new" })]);
+  finish();
+  assert.equal((await expect("commit", failure("VERSION_CONFLICT"))).base, "old");
+  await assert.rejects(done, { code: "VERSION_CONFLICT" });
+});
+
+test("K13: a drop in the lease's answer empties the cache once, and outdates the answers under way", async (t) => {
+  const { holder, objects, expect, send, load } = await scripted(t);
+  await load();
+  const [read, written] = [objects.read("b"), objects.open("a", add)];
+  const [loading, commit] = [await expect("load"), await expect("commit")];
+  await holder.answer({ own: { 0: 7 }, drop: 1 });
+  send({ ...ROW, json: '{"count":99}', to: loading.line });
+  send({ type: "committed", version: 5, to: commit.line });
+  await expect("load", ROW);
+  assert.deepEqual([await read, await written, await load()], [{ count: 1 }, 2, { count: 1 }]);
+  await holder.answer({ own: { 0: 7 }, drop: 1 });
+  await objects.read("a");
+  await holder.answer({ own: { 0: 7 }, drop: 2 });
+  await load();
+});
+
+test("M11: strictIdempotency is sent only if it is set, and then needs the holder's feature", async (t) => {
+  const { holder } = await scripted(t, { strictIdempotency: false });
+  assert.doesNotMatch(holder.text, /strict_idempotency/);
+  const options = { name: "b", strictIdempotency: true, logger: recorder().logger };
+  const [older, newer] = [await new ScriptedHolder().listen(t), await new ScriptedHolder().listen(t)];
+  await assert.rejects(join("m:1", { ...options, socket: older.path }), { code: "UNSUPPORTED" });
+  newer.greeting.features = ["strict_idempotency"];
+  await newer.join(options);
+  assert.equal((await newer.line("hello")).options.strict_idempotency, true);
 });

@@ -50,7 +50,7 @@ test("M5: a batch ends before a timer, after a delete, at a turn's limits, at 25
     turn.state++;
   });
   const adds = Array.from({ length: 257 }, (_, at) => run(at + 10, "add", [1]));
-  const timer = run(2, "add", [1], { due: 1, message: true });
+  const timer = run(2, "add", [1], { due: 1 });
   send(run(1, "add", [1]), timer, run(3, "drop"), run(4, "fill"), run(5, "fill"), run(6, "slow"), ...adds);
   const commits = [];
   for (const size of [1, 2, 1, 2, 256, 1]) {
@@ -66,13 +66,12 @@ test("M2, M9: an unchanged run is committed only to keep its outcome or consume 
   kind.method("fail", () => assert.fail());
   send(run(1, "peek"), run(2, "fail", [], { message: true }));
   await ran(2);
-  send(
-    run(3, "fail", [], { keep: true }),
-    run(4, "add", [-1], { message: true }),
-    run(5, "peek", [], { message: true }),
-  );
+  send(run(3, "fail", [], { keep: true }));
+  assert.equal((await expect("commit", COMMITTED)).runs[0].run, 3);
+  await ran(1);
+  send(run(4, "add", [-1], { message: true }), run(5, "peek", [], { message: true }));
   const { runs, json, entries } = await expect("commit");
-  assert.deepEqual([runs.map(({ run }: { run: number }) => run), json, entries], [[3, 4, 5], undefined, undefined]);
+  assert.deepEqual([runs.map(({ run }: { run: number }) => run), json, entries], [[4, 5], undefined, undefined]);
 });
 
 test("M2: a run is refused under another epoch, or when it is withdrawn before it has begun", async (t) => {
@@ -223,4 +222,18 @@ test("M3: a call says whether its request holds a shard, and that request cannot
   await holder.answer({ own: {} });
   open();
   assert.equal((await refused).status, 500);
+});
+
+test("M15: a caller passes the key's messages, which keep their order through a refusal and a withdrawal", async (t) => {
+  const { send, expect, run, ran } = await scripted(t);
+  const idsIn = ({ runs }: { runs?: { run: number }[] }) => runs?.map(({ run }) => run);
+  send(...[1, 2, 3, 4].map((id) => run(id, "add", [1], { message: true })));
+  const shared = await expect("commit");
+  assert.deepEqual(idsIn(shared), [1, 2, 3, 4]);
+  send(run(5, "add", [1]), { type: "withdraw", run: 3 }, { ...failure("BACKLOG_FULL"), to: shared.line });
+  assert.deepEqual(await ran(1), { 3: "WITHDRAWN" });
+  for (const [at, id] of [1, 5, 2, 4].entries()) {
+    assert.deepEqual(idsIn(await expect("commit", COMMITTED)), [id]);
+    assert.deepEqual(await ran(1), { [id]: result(at + 1) });
+  }
 });

@@ -111,6 +111,8 @@ export interface StallWait {
 export interface SecondConnection {
   /** Connects unless it is connected. It is called at each answer of a holder that has joined. */
   open(): void;
+  /** An answer that is about to be applied has this `drop`. */
+  onDrop(drop: number): void;
   /** The membership has ended. */
   close(): void;
 }

@@ -110,10 +110,17 @@ export class Link<S, L> {
       throw new LeaseholdError(message.code, this.#inUserTerms(message.message));
     }
     if (message.type === "hello") {
+      if (this.#wire.strict_idempotency && !message.features?.includes("strict_idempotency")) {
+        throw new LeaseholdError(
+          "UNSUPPORTED",
+          "strictIdempotency: the holder lacks this feature; upgrade shard-executor",
+        );
+      }
       this.#greeted = true;
       this.#left = false;
       this.#member.requests.connect((line) => connection.write(line));
     }
+    if (message.type === "shards" && message.drop) this.#second?.onDrop(message.drop);
     this.#member.receive(message);
     if (message.type !== "shards" || this.#outcome) return;
     this.#watch();

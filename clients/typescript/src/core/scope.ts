@@ -29,6 +29,8 @@ const STRAY_HOLDING: Context = { scope: undefined };
  */
 const latest = { tick: 0, entry: 0, refusal: 0, strayEntries: new Map<number, number>() };
 
+let callers = 0;
+
 export class Scope {
   /** Once it is true, the request cannot be refused. */
   entered = false;
@@ -49,6 +51,7 @@ export class Scope {
   /** The application gets the request now. */
   begin(): void {
     this.#began = ++latest.tick;
+    callers++;
   }
 
   /** F1: whether work outside this scope may have entered a shard for the request, which is now refused `shard`. */
@@ -99,8 +102,19 @@ export function currentScope(): Scope | undefined {
   return contexts.getStore()?.scope;
 }
 
+/** Notes that somebody waits for this process, unless the running code is itself part of a turn, an entry or an alarm. */
+export function noteCaller(): void {
+  if (currentScope() || !(holdsShard() || blockAssignment())) callers++;
+}
+
+/** It rises while callers are active. */
+export function callerCount(): number {
+  return callers;
+}
+
 /** Notes that `shard` has admitted a call of `scope`. */
 export function noteEntry(shard: number, scope: Scope | undefined): void {
+  noteCaller();
   if (latest.tick === 0) return;
   latest.entry = ++latest.tick;
   if (scope ? scope.isOver : !isBackground(contexts.getStore())) latest.strayEntries.set(shard, latest.entry);
@@ -108,6 +122,7 @@ export function noteEntry(shard: number, scope: Scope | undefined): void {
 
 /** Notes that `scope` has begun work in some other process, so that it cannot be refused either. */
 export function noteCall(scope: Scope | undefined): void {
+  noteCaller();
   if (scope) scope.entered = true;
   if (latest.tick > 0) latest.entry = ++latest.tick;
 }

@@ -16,6 +16,7 @@ export interface Hello {
   holder: string;
   grace_ms: number;
   resumes?: boolean;
+  features?: string[];
 }
 
 export interface Answer {
@@ -35,6 +36,8 @@ export interface Answer {
   ready?: boolean;
   settled?: boolean;
   left?: boolean;
+  /** The number of the holder's latest `drop_cache`. */
+  drop?: number;
 }
 
 export interface Failure {

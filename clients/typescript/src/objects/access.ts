@@ -4,6 +4,7 @@ import { currentScope, unscoped } from "../core/scope.js";
 import { ObjectError } from "./errors.js";
 import type { CachedObject, Row } from "./object.js";
 import type { Run } from "./run.js";
+import type { Job } from "./scheduler.js";
 import type { Change } from "./wire.js";
 
 /** A turn that has run this long is logged when another has to wait for it. */
@@ -76,6 +77,23 @@ export class Access {
     });
   }
 
+  /**
+   * Waits until background work may ask for the turn. A message also waits for the key's earlier ones, whose batch may
+   * run it meanwhile. The row is loaded first, so that the work can begin when it is admitted.
+   */
+  async waitInBackground(job: Job): Promise<void> {
+    const { object, run } = this;
+    if (run) object.backlog ??= [];
+    const earlier = run && object.backlog && this.#join(object.backlog);
+    if (!object.row) {
+      run?.trace?.step("load");
+      await this.wait(object.load());
+      if (run?.stage === "waiting" && object.shard.runtime.scheduler.hasWaitingJobs) run.trace?.step("wait");
+    }
+    if (earlier !== undefined) await this.wait(earlier);
+    if (run?.stage !== "answered") await this.wait(job.admission());
+  }
+
   /** Waits for the object's turn, and for its row. */
   takeTurn(): Row | Promise<Row> {
     const waiting = this.#joinQueue();
@@ -96,15 +114,8 @@ export class Access {
 
   /** Passes the turn on, or leaves the queue. */
   leaveTurn(): void {
-    const { queue, shard } = this.object;
-    const place = queue.indexOf(this);
-    if (place < 0) return;
-    queue.splice(place, 1);
     this.began = Infinity;
-    const [first] = queue;
-    if (!first) return;
-    shard.runtime.metrics.waitingTurns--;
-    if (place === 0) first.#onTurn?.();
+    this.#leave(this.object.queue);
   }
 
   /** Once it is sent, a commit is awaited whatever becomes of the shard. */
@@ -122,6 +133,7 @@ export class Access {
   end(): void {
     const { object } = this;
     this.leaveTurn();
+    if (object.backlog) this.#leave(object.backlog);
     object.shard.accesses.delete(this);
     object.unpin();
     object.shard.held.endCall();
@@ -131,15 +143,29 @@ export class Access {
   #joinQueue(): Promise<void> | undefined {
     const { queue, shard } = this.object;
     const [first] = queue;
-    queue.push(this);
     this.#arrived = shard.runtime.steadyClock();
-    if (!first) return undefined;
-    first.#logIfLong();
-    shard.runtime.metrics.waitingTurns++;
-    const turn = new Promise<void>((resolve) => {
+    if (first) first.#logIfLong();
+    const turn = this.#join(queue);
+    return turn === undefined ? undefined : this.wait(turn);
+  }
+
+  /** Waits until it is the first of `queue`. Returns nothing if it is. */
+  #join(queue: Access[]): Promise<void> | undefined {
+    if (queue.push(this) === 1) return undefined;
+    this.object.shard.runtime.metrics.waitingTurns++;
+    return new Promise((resolve) => {
       this.#onTurn = resolve;
     });
-    return this.wait(turn);
+  }
+
+  #leave(queue: Access[]): void {
+    const place = queue.indexOf(this);
+    if (place < 0) return;
+    queue.splice(place, 1);
+    const [first] = queue;
+    if (!first) return;
+    this.object.shard.runtime.metrics.waitingTurns--;
+    if (place === 0) first.#onTurn?.();
   }
 
   #logIfLong(): void {

@@ -8,10 +8,12 @@ import { Access } from "./access.js";
 import type { KindOptions } from "./api.js";
 import { hasCode } from "./errors.js";
 import type { Runtime } from "./runtime.js";
+import type { Job } from "./scheduler.js";
 import type { AlarmOutcome, DueAlarm } from "./wire.js";
 
 /** An alarm may arrive before its shard is loaded here. After this long it is given back, and comes again. */
 const SHARD_WITHIN_MS = 1000;
+const MAX_ERROR_LENGTH = 1000;
 
 type Callback = NonNullable<KindOptions<unknown>["onAlarm"]>;
 
@@ -52,23 +54,27 @@ export class Alarms {
   }
 
   async #attempt(due: DueAlarm): Promise<AlarmOutcome> {
-    const { stall, logger } = this.#runtime;
+    const { stall, logger, scheduler } = this.#runtime;
     const callback = this.#kinds.get(due.kind)?.callback;
     const held = await this.#heldFor(due);
     while (held && stall.mustWait()) await stall.decided;
     if (!callback || !held?.admits) return { finished: false };
     const access = new Access(this.#runtime.objectsOf(held).object(due.kind, due.key));
     const progress: Progress = { called: false, returned: false };
+    const job = scheduler.job(`alarms of ${due.kind}`);
     try {
-      await run(access, due, callback, progress);
+      await run(access, job, due, callback, progress);
       return { finished: progress.returned };
     } catch (error) {
       const stays = held.check() && held.admits;
       if (stays || !(error instanceof NotMine || hasCode(error, "TURN_CANCELLED"))) {
         logger.error(`leasehold: the alarm of ${due.kind} ${JSON.stringify(due.key)} failed: ${inspect(error)}`);
       }
-      return stays ? { finished: progress.called, failed: true } : { finished: progress.returned };
+      return stays
+        ? { finished: progress.called, failed: true, error: summaryOf(error) }
+        : { finished: progress.returned };
     } finally {
+      job.end();
       access.end();
     }
   }
@@ -85,8 +91,15 @@ export class Alarms {
   }
 }
 
-async function run(access: Access, { key, alarm }: DueAlarm, callback: Callback, progress: Progress): Promise<void> {
+async function run(
+  access: Access,
+  job: Job,
+  { key, alarm }: DueAlarm,
+  callback: Callback,
+  progress: Progress,
+): Promise<void> {
   const { object } = access;
+  await access.waitInBackground(job);
   // The alarm may have been cleared since the holder read it, or the row repaired since it was cached.
   if ((await access.takeTurn()).alarm !== alarm && (await access.wait(object.load())).alarm !== alarm) return;
   access.check();
@@ -94,9 +107,14 @@ async function run(access: Access, { key, alarm }: DueAlarm, callback: Callback,
   access.leaveTurn();
   access.until = "half the grace";
   progress.called = true;
-  await access.wait(Promise.resolve(holding(() => callback(key, access.signal))));
+  await access.wait(Promise.resolve(job.run(true, () => holding(() => callback(key, access.signal)))));
   progress.returned = true;
   access.until = "the lease's end";
   const row = await access.takeTurn();
   if (row.alarm === alarm && !object.alarmAssigned) await access.commit({ alarm: null }, { ...row, alarm: null });
+}
+
+function summaryOf(error: unknown): string {
+  const text = error instanceof Error ? `${error.name}: ${error.message}` : inspect(error);
+  return text.slice(0, MAX_ERROR_LENGTH).toWellFormed();
 }

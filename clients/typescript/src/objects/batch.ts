@@ -1,4 +1,4 @@
-/** The runs of one key that share a commit (M5). They keep their places in the key's queue until they are answered. */
+/** The runs of one key that share a commit (M5). They keep their places in the key's queues until they are answered. */
 
 import type { Access } from "./access.js";
 import { changeBetween, type Effect } from "./draft.js";
@@ -30,6 +30,8 @@ export class Batch {
   #alarmAssigned = false;
   #outcomesLength = 0;
   #isFull = false;
+  /** How many of the parts are messages or timers. Only the first of them is in the key's queue. */
+  #messages = 0;
 
   constructor(access: Access, row: Row) {
     this.#access = access;
@@ -57,12 +59,10 @@ export class Batch {
   }
 
   #addWaiting(until: number): void {
-    const { queue, shard } = this.#access.object;
     while (!this.#isFull && performance.now() < until) {
-      const access = queue[this.#parts.length];
+      const access = this.#nextToShare();
       const run = access?.run;
-      // The commit of an earlier turn may cancel a timer.
-      if (!run || !mayShare(run) || run.line.due !== undefined || !(shard.held.admits || run.line.holds)) return;
+      if (!run) return;
       const attempt = run.attempt(access, this.#next) as Attempt;
       const writes = attempt.effect?.writes;
       if (writes && this.#writes && !this.#writes.hasRoomFor(writes)) {
@@ -73,10 +73,20 @@ export class Batch {
     }
   }
 
+  /** Callers come first. A message that the scheduler has admitted brings along those behind it. */
+  #nextToShare(): Access | undefined {
+    const { queue, backlog } = this.#access.object;
+    const queued = queue[this.#parts.length - Math.max(0, this.#messages - 1)];
+    if (queued && mayFollow(queued)) return queued;
+    const message = this.#messages > 0 ? backlog?.[this.#messages] : undefined;
+    return message && mayFollow(message) ? message : undefined;
+  }
+
   #add(run: Run, attempt: Attempt): void {
     const { effect, verdict } = attempt;
     const changes = effect !== undefined && this.#apply(effect);
     this.#parts.push({ run, attempt, changes });
+    if (run.job) this.#messages++;
     if ("outcome" in verdict) this.#outcomesLength += verdict.outcome.length;
     this.#isFull ||= this.#parts.length >= MAX_RUNS || this.#outcomesLength > MAX_OUTCOMES_LENGTH;
     run.trace?.step("commit");
@@ -124,4 +134,10 @@ export class Batch {
 
 function mayShare({ method, isAlone }: Run): boolean {
   return !method.isAsync && !isAlone;
+}
+
+function mayFollow({ run, object }: Access): boolean {
+  // The commit of an earlier turn may cancel a timer.
+  if (!run || !mayShare(run) || run.line.due !== undefined) return false;
+  return object.shard.held.admits || Boolean(run.line.holds);
 }

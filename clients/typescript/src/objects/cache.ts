@@ -11,6 +11,8 @@ export class Cache {
   count = 0;
   bytes = 0;
   evictions = 0;
+  /** How often all rows were dropped. The answer to a request from before a drop must not be cached. */
+  drops = 0;
   readonly #limits: Required<CacheOptions>;
   readonly #clock: Clock;
   /** By kind and key. */
@@ -44,6 +46,7 @@ export class Cache {
 
   /** Has every object loaded again (K12). */
   dropRows(): void {
+    this.drops++;
     for (const objects of this.#objects.values()) for (const object of objects.values()) object.unload();
   }
 

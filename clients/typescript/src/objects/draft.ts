@@ -139,10 +139,10 @@ export class Draft<T> implements Turn<T, AnyEntries>, EntrySource {
   finish(): Effect {
     this.close();
     const row = this.#row;
-    const { version } = row;
+    const { version, stamp } = row;
     const writes = this.#writes?.isEmpty ? undefined : this.#writes;
     if (this.#deleted) {
-      const next = { version, state: undefined, alarm: null, logs: undefined };
+      const next = { version, stamp, state: undefined, alarm: null, logs: undefined };
       return { next, writes, alarmAssigned: false, deletes: true };
     }
     const alarm = encodeAlarm(this.#alarm);
@@ -152,7 +152,7 @@ export class Draft<T> implements Turn<T, AnyEntries>, EntrySource {
     if (isCreated || !isSame(after, this.#before)) {
       state = this.#encoding.rowFor(this.key, this.state, after, this.#unknown);
     }
-    const next = { version, state, alarm, logs: writes ? writes.logs : row.logs };
+    const next = { version, stamp, state, alarm, logs: writes ? writes.logs : row.logs };
     return { next, writes, alarmAssigned: this.#alarmAssigned, deletes: false };
   }
 

@@ -31,6 +31,8 @@ export class ObjectsLayer implements Endpoint {
   readonly #caller: Caller;
   readonly #kinds = new Set<string>();
   readonly #onDeclared: (kind: string) => void;
+  /** The number of the latest drop of the cache. */
+  #dropped = 0;
 
   constructor(membership: Membership, setup: ObjectsSetup, onDeclared: (kind: string) => void) {
     const runtime = new Runtime(membership, setup);
@@ -75,6 +77,8 @@ export class ObjectsLayer implements Endpoint {
   }
 
   connect(write: Write, features: readonly Feature[]): void {
+    // Another holder numbers its drops anew.
+    this.#dropped = 0;
     this.store.connect(write, features);
     this.#alarms.onConnected();
     if (features.includes("operations")) this.#longTurns.start();
@@ -93,13 +97,23 @@ export class ObjectsLayer implements Endpoint {
     this.#runs.onDisconnected();
   }
 
+  /** After a stall, the lease may be renewed before `drop_cache` is read. Nothing stale must be served between the two. */
+  catchUpWith(drop: number): void {
+    if (drop > this.#dropped) this.#dropCache(drop);
+  }
+
+  #dropCache(drop: number): void {
+    this.#dropped = drop;
+    this.cache.dropRows();
+  }
+
   receive(line: Exclude<Incoming, Greeting>): void {
     if (line.type === "run") this.#runs.onRun(line);
     else if (line.type === "operation") this.#runs.onOperation(line);
     else if (line.type === "withdraw") this.#runs.onWithdraw(line.run);
     else if (line.type === "alarm") this.#alarms.onDue(line);
     else if (line.type === "drop_cache") {
-      this.cache.dropRows();
+      this.#dropCache(line.drop);
       this.store.tell({ type: "cache_dropped", drop: line.drop });
     } else this.store.receive(line);
   }

@@ -32,6 +32,10 @@ export class ObjectsLink implements SecondConnection {
     void this.#channel.closed.then((error) => this.#onClosed(error));
   }
 
+  onDrop(drop: number): void {
+    this.#objects.catchUpWith(drop);
+  }
+
   close(): void {
     this.#channel?.close();
     this.#objects.close();

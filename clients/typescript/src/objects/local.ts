@@ -1,7 +1,7 @@
 /** The objects of one kind whose shards are served here. */
 
 import type { HeldShard, Membership, OpenCall, StallWait } from "../core/interface.js";
-import { blockAssignment, currentScope, inBlock } from "../core/scope.js";
+import { blockAssignment, currentScope, inBlock, noteCaller } from "../core/scope.js";
 import type { Awaitable } from "../core/service.js";
 import { Access } from "./access.js";
 import type { KindOptions, Objects, OpenOptions, Turn, WatchOptions } from "./api.js";
@@ -128,6 +128,7 @@ export class LocalKind<T> implements Objects<T> {
   /** Checks the key and the lease (K2). A running block may read its own shard during a hand-over. */
   #find(key: string): CachedObject | undefined {
     const membership = this.#membership;
+    noteCaller();
     // The key of a cached object has been checked and hashed.
     const cached = this.runtime.cache.find(this.#name, key);
     if (!cached) checkKey("key", key);
@@ -190,7 +191,8 @@ export class LocalKind<T> implements Objects<T> {
 }
 
 export function queueFor(object: CachedObject, run?: Run): Access {
-  if (object.queue.length <= MAX_WAITING_TURNS) return new Access(object, run);
+  const queue = run?.job ? object.backlog : object.queue;
+  if ((queue?.length ?? 0) <= MAX_WAITING_TURNS) return new Access(object, run);
   throw new ObjectError("OVERLOADED", `${MAX_WAITING_TURNS} turns wait for this key already`);
 }
 

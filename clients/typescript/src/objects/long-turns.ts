@@ -39,8 +39,9 @@ export class LongTurns {
     for (const { accesses } of this.#runtime.shards.values()) {
       for (const { began, object, run } of accesses) {
         const ms = Math.floor(now - began);
-        if (ms >= LONG_MS)
-          turns.push({ ...object.address, ms, waiting: object.queue.length - 1, method: run?.line.method });
+        if (ms < LONG_MS) continue;
+        const waiting = new Set([...object.queue, ...(object.backlog ?? [])]).size - 1;
+        turns.push({ ...object.address, ms, waiting, method: run?.line.method });
       }
     }
     return turns.sort((a, b) => b.ms - a.ms).slice(0, MAX_TURNS);

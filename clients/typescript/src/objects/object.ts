@@ -11,6 +11,8 @@ import type { LogNumbers } from "./writes.js";
 /** An absent row has no state. */
 export interface Row {
   readonly version: WireInteger;
+  /** Tells this version from an equal one in another history of the database (K13). Older holders give none. */
+  readonly stamp: string | undefined;
   readonly state: Encoded | undefined;
   readonly alarm: number | null;
   readonly logs: LogNumbers | undefined;
@@ -21,6 +23,8 @@ export class CachedObject {
   readonly address: Address;
   /** The first has the turn, and the others wait for it. */
   readonly queue: Access[] = [];
+  /** Its messages and timers. Only the first may join `queue`, so a caller waits for one of them at most. */
+  backlog: Access[] | undefined;
   /** Each is called when `row` changes. */
   watchers: Set<() => void> | undefined;
   /** Unset until it is loaded, and while the database may differ from it. */
@@ -112,9 +116,16 @@ export class CachedObject {
   /** `next` is the row after `change`, with the version before it. Only the holder of the turn may call this. */
   async commit(change: Change, next: Row): Promise<void> {
     const { cache } = this.shard.runtime;
+    const { drops } = cache;
     try {
-      const { version } = await this.#ask({ type: "commit", ...this.address, version: next.version, ...change });
-      this.#set({ version, state: next.state, alarm: next.alarm, logs: next.logs });
+      const { version, stamp } = await this.#ask({
+        type: "commit",
+        ...this.address,
+        version: next.version,
+        base: next.stamp,
+        ...change,
+      });
+      this.#set(drops === cache.drops ? { ...next, version, stamp } : undefined);
       cache.trim();
     } catch (error) {
       // The holder answers the next load only when this write has landed or cannot land (K5).
@@ -125,8 +136,12 @@ export class CachedObject {
 
   /** Lets the holder carry out the operation `run`. Only the holder of the turn may call this. */
   async operate(run: number): Promise<void> {
+    const { cache } = this.shard.runtime;
+    const { drops } = cache;
     try {
-      this.#adopt(await this.#ask({ type: "operate", run, ...this.address }));
+      const answer = await this.#ask({ type: "operate", run, ...this.address });
+      if (drops === cache.drops) this.#adopt(answer);
+      else this.#set(undefined);
     } catch (error) {
       this.#set(undefined);
       throw error;
@@ -134,14 +149,23 @@ export class CachedObject {
   }
 
   async #fetch(): Promise<Row> {
-    const { store } = this.shard.runtime;
+    const { store, cache, stall } = this.shard.runtime;
     if (!store.connected) await store.reconnection();
-    return this.#adopt(await this.#ask({ type: "load", ...this.address }));
+    const { drops } = cache;
+    const answer = await this.#ask({ type: "load", ...this.address });
+    while (stall.mustWait()) await stall.decided;
+    return drops === cache.drops ? this.#adopt(answer) : this.#fetch();
   }
 
   #adopt(answer: Answers["load"]): Row {
     const logs = answer.logs && new Map(Object.entries(answer.logs));
-    const row = { version: answer.version, state: stateIn(answer), alarm: answer.alarm ?? null, logs };
+    const row = {
+      version: answer.version,
+      stamp: answer.stamp,
+      state: stateIn(answer),
+      alarm: answer.alarm ?? null,
+      logs,
+    };
     this.#set(row);
     this.shard.runtime.cache.trim();
     return row;

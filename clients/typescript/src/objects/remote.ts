@@ -1,5 +1,6 @@
 /** One object as any process sees it: through its owner, and without holding a shard (M7). */
 
+import { noteCaller } from "../core/scope.js";
 import { MAX_U32 } from "../core/wire.js";
 import type { Appended, CallOptions, FollowOptions, WatchOptions } from "./api.js";
 import { DEFAULT_TIMEOUT_MS } from "./caller.js";
@@ -124,6 +125,7 @@ export class RemoteObject<T, E = AnyEntries> {
   }
 
   #target(): Target {
+    noteCaller();
     const { timeoutMs = DEFAULT_TIMEOUT_MS } = this.#options;
     return { kind: this.#kind.name, key: checkKey("key", this.key), timeout_ms: timeoutMs };
   }

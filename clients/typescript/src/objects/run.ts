@@ -10,6 +10,7 @@ import { hasCode, ObjectError, Rejected } from "./errors.js";
 import type { LocalKind } from "./local.js";
 import type { TurnCounts } from "./metrics.js";
 import type { Row } from "./object.js";
+import type { Job } from "./scheduler.js";
 import type { RunTrace } from "./traces.js";
 import type { Refusal, RunLine, Verdict } from "./wire.js";
 
@@ -40,6 +41,8 @@ export class Run {
   readonly kind: LocalKind<unknown>;
   readonly method: MethodDefinition;
   readonly trace: RunTrace | undefined;
+  /** Set for a message or a timer. */
+  readonly job: Job | undefined;
   /** Set once its shard has admitted it. */
   access: Access | undefined;
   /** From `begun` on, only its batch answers it. */
@@ -56,6 +59,7 @@ export class Run {
     this.kind = kind;
     this.method = method;
     this.trace = trace;
+    this.job = line.message ? kind.runtime.scheduler.job(method.fullName) : undefined;
     this.#args = args;
     this.#reply = reply;
   }
@@ -78,6 +82,7 @@ export class Run {
     this.kind.turns[outcome]++;
     this.#reply(this, verdict);
     this.trace?.end(verdict, failure);
+    this.job?.end();
     this.access?.end();
     if (!failure || "code" in verdict) return;
     const what = `${this.method.fullName} of ${JSON.stringify(this.line.key)}`;
@@ -86,6 +91,10 @@ export class Run {
 
   /** Runs the method on its own copy of `row`. Only an async method gives a promise. */
   attempt(access: Access, row: Row): Attempt | Promise<Attempt> {
+    return this.job ? this.job.run(this.method.isAsync, () => this.#attempt(access, row)) : this.#attempt(access, row);
+  }
+
+  #attempt(access: Access, row: Row): Attempt | Promise<Attempt> {
     const { line, method, trace } = this;
     this.stage = "begun";
     access.until = "half the grace";

@@ -1,6 +1,6 @@
 /** Admits the holder's `run` and `operation` lines, and queues each as a turn of its key. */
 
-import { unscoped } from "../core/scope.js";
+import { noteCaller, unscoped } from "../core/scope.js";
 import { Batch } from "./batch.js";
 import type { KindDefinition } from "./definition.js";
 import { hasCode, NotRun } from "./errors.js";
@@ -77,6 +77,9 @@ export class Runs {
       const access = run.kind.admitRun(run);
       if (!access) return run.interrupt(notMine(run, "it is not served here"));
       run.access = access;
+      if (run.job) await access.waitInBackground(run.job);
+      else noteCaller();
+      if (!isWaiting(run)) return;
       // Even a turn that is free is awaited, so that the lines which came with this one join its batch.
       let row = await access.takeTurn();
       while (isWaiting(run)) {

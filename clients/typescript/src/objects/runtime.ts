@@ -7,6 +7,7 @@ import type { CacheOptions } from "./api.js";
 import { Cache } from "./cache.js";
 import { Metrics } from "./metrics.js";
 import { Pacer } from "./pacer.js";
+import { Scheduler } from "./scheduler.js";
 import { ShardObjects } from "./shard.js";
 import { Store } from "./store.js";
 
@@ -26,6 +27,7 @@ export class Runtime {
   readonly cache: Cache;
   readonly metrics: Metrics;
   readonly pacer = new Pacer();
+  readonly scheduler = new Scheduler();
   readonly wallClock: () => number;
   readonly steadyClock: Clock;
   /** The assignments that have had objects, until their leases are over. */

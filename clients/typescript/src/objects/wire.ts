@@ -4,7 +4,7 @@ import type { Failure, Hello, WireInteger } from "../core/wire.js";
 
 /** What a holder can do beyond rows and alarms. */
 export type Feature = "entries" | "calls" | "messages" | "follow" | "operations";
-export type Greeting = Hello & { features?: Feature[] };
+export type Greeting = Omit<Hello, "features"> & { features?: Feature[] };
 
 export interface Address {
   kind: string;
@@ -73,7 +73,7 @@ export interface Change extends WireState {
   runs?: { run: number; outcome: string }[];
 }
 
-export type Commit = { type: "commit"; version: WireInteger } & Address & Change;
+export type Commit = { type: "commit"; version: WireInteger; base?: string } & Address & Change;
 /** Database work for an object of this executor. */
 export type LocalQuestion =
   | Commit
@@ -120,14 +120,23 @@ export interface AlarmOutcome {
   finished: boolean;
   /** The alarm must be repeated after a pause. */
   failed?: true;
+  /** With `failed`: the type and text of what was thrown. */
+  error?: string;
 }
 export type Outgoing = (Question | Notice) & { line: number };
 
 export interface Answers {
-  load: { type: "object"; to: number; version: WireInteger; alarm?: number; logs?: Record<string, number> } & WireState;
+  load: {
+    type: "object";
+    to: number;
+    version: WireInteger;
+    stamp?: string;
+    alarm?: number;
+    logs?: Record<string, number>;
+  } & WireState;
   operate: Answers["load"];
   result: { type: "result"; to: number; result?: string };
-  commit: { type: "committed"; to: number; version: WireInteger };
+  commit: { type: "committed"; to: number; version: WireInteger; stamp?: string };
   entries: { type: "entries"; to: number; entries: EntryChange[] };
   call: { type: "outcome"; to: number; outcome: string };
   read: { type: "state"; to: number; tag: string } & WireState;

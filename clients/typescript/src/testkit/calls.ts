@@ -2,7 +2,9 @@
 
 import { setTimeout as sleep } from "node:timers/promises";
 import type { HeldShard } from "../core/interface.js";
+import type { Logger } from "../core/service.js";
 import { within } from "../core/waiting.js";
+import { canonical } from "../objects/outline.js";
 import type { Call, Verdict } from "../objects/wire.js";
 import { idOf, type TestDatabase } from "./database.js";
 import { isPassing, type Job, type Runner } from "./runner.js";
@@ -15,12 +17,16 @@ export interface CallsSetup {
   readonly runner: Runner;
   readonly heldFor: (key: string) => HeldShard | undefined;
   readonly isClosed: () => boolean;
+  readonly logger: Logger;
+  readonly strictIdempotency: boolean;
 }
 
 export class Calls {
   readonly #setup: CallsSetup;
   /** The idempotency keys that have a run. */
   readonly #running = new Set<string>();
+  /** The methods for which a reused key has been logged. */
+  readonly #warned = new Set<string>();
 
   constructor(setup: CallsSetup) {
     this.#setup = setup;
@@ -37,12 +43,12 @@ export class Calls {
       isWanted: () => true,
       onCommitted(outcome) {
         committed = outcome;
-        if (id) database.keep(id, outcome);
+        if (id) database.keep(id, outcome, args);
       },
     };
     for (; ; await sleep(TRY_AGAIN_MS)) {
       const outcome = id ? database.result(id) : committed;
-      if (outcome !== undefined) return { outcome };
+      if (outcome !== undefined) return (id && this.#checkReuse(call, id)) || { outcome };
       const hasTwin = id !== undefined && this.#running.has(id);
       if (performance.now() >= deadline || isClosed()) return hasTwin ? UNKNOWN : unreachable(key);
       const held = heldFor(key);
@@ -50,6 +56,20 @@ export class Calls {
       const verdict = await this.#attempt(job, held, id, deadline);
       if (verdict === UNKNOWN || !isPassing(verdict)) return verdict;
     }
+  }
+
+  /** Returns the refusal, if the outcome under `id` is for other arguments and must not be given. */
+  #checkReuse({ kind, key, method, args }: Call, id: string): Verdict | undefined {
+    const { database, logger, strictIdempotency } = this.#setup;
+    if (canonical(JSON.parse(database.argumentsOf(id) ?? args)) === canonical(JSON.parse(args))) return undefined;
+    const name = `${kind}.${method}`;
+    const message = `${name} of ${JSON.stringify(key)}: the idempotency key was used before with other arguments`;
+    if (strictIdempotency) return { code: "INVALID_ARGUMENT", message };
+    if (!this.#warned.has(name)) {
+      logger.warn(`leasehold: ${message}, so the call gets the first outcome. The option strictIdempotency refuses it`);
+    }
+    this.#warned.add(name);
+    return undefined;
   }
 
   async #attempt(job: Job, held: HeldShard, id: string | undefined, deadline: number): Promise<Verdict> {

@@ -33,7 +33,7 @@ export class TestDatabase {
   /** Unix milliseconds. Only `advance` moves it. */
   now = Date.now();
   readonly #rows = new Map<string, Row>();
-  readonly #results = new Map<string, { result: string | undefined; until: number }>();
+  readonly #results = new Map<string, { result: string | undefined; args?: string; until: number }>();
   #lives = 0;
 
   rows(): Iterable<Row> {
@@ -49,8 +49,13 @@ export class TestDatabase {
     return stored && stored.until > this.now ? stored.result : undefined;
   }
 
-  keep(id: string, result: string | undefined): void {
-    this.#results.set(id, { result, until: this.now + KEEP_RESULTS_MS });
+  /** Those of the call whose outcome is kept under `id`. */
+  argumentsOf(id: string): string | undefined {
+    return this.#results.get(id)?.args;
+  }
+
+  keep(id: string, result: string | undefined, args?: string): void {
+    this.#results.set(id, { result, args, until: this.now + KEEP_RESULTS_MS });
   }
 
   retryAfter(last: Retry | undefined): Retry {

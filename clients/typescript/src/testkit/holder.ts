@@ -4,12 +4,11 @@ import { setImmediate as nextIteration, setTimeout as sleep } from "node:timers/
 import type { LeaseholdError } from "../core/errors.js";
 import type { HeldShard } from "../core/interface.js";
 import { unscoped } from "../core/scope.js";
-import type { Logger } from "../core/service.js";
 import { Changes } from "../core/waiting.js";
 import type { Failure } from "../core/wire.js";
 import type { ObjectsLayer } from "../objects/layer.js";
 import type { Address, Answer, Call, Commit, LocalQuestion, Outgoing, Reading } from "../objects/wire.js";
-import { Calls, TRY_AGAIN_MS, unreachable } from "./calls.js";
+import { Calls, type CallsSetup, TRY_AGAIN_MS, unreachable } from "./calls.js";
 import { idOf, TestDatabase } from "./database.js";
 import { Outbox } from "./outbox.js";
 import { answerReading } from "./reads.js";
@@ -31,7 +30,8 @@ export class TestHolder {
   readonly #done = new Changes();
   #isWaking = false;
 
-  constructor(objects: ObjectsLayer, heldFor: (key: string) => HeldShard | undefined, logger: Logger) {
+  constructor(objects: ObjectsLayer, setup: Pick<CallsSetup, "heldFor" | "logger" | "strictIdempotency">) {
+    const { heldFor, logger } = setup;
     const { database } = this;
     const runner = new Runner(objects);
     const onDone = (): void => {
@@ -41,7 +41,7 @@ export class TestHolder {
     this.#objects = objects;
     this.#heldFor = heldFor;
     this.#runner = runner;
-    this.#calls = new Calls({ database, runner, heldFor, isClosed: () => objects.store.closed });
+    this.#calls = new Calls({ ...setup, database, runner, isClosed: () => objects.store.closed });
     this.#outbox = new Outbox({ database, runner, heldFor, logger, onDone });
     const write = (line: Outgoing): boolean => {
       unscoped(() => setImmediate(() => this.#receive(line)));

@@ -1,0 +1,58 @@
+/** Measures how long async work blocks the event loop after its first `await`. */
+
+import v8 from "node:v8";
+
+const METER = Symbol("leasehold.meter");
+type Tagged = Promise<unknown> & { [METER]?: Meter };
+
+/** Its hooks slow every promise of the process down, so they are installed only while a meter is open. */
+export class Meter {
+  static #open = 0;
+  static #removeHooks: (() => void) | undefined;
+  /** The meter whose work is running, and since when. */
+  static #current: Meter | undefined;
+  static #since = 0;
+  #report: ((ms: number) => void) | undefined;
+
+  /** `report` gets the length of each step between two awaits. One `close` must follow. */
+  constructor(report: (ms: number) => void) {
+    this.#report = report;
+    // Bun has no such hooks.
+    if (Meter.#open++ === 0 && !process.versions.bun) Meter.#installHooks();
+  }
+
+  /** Runs `work`, and follows the promises that it makes. */
+  follow<T>(work: () => T): T {
+    const outer = Meter.#current;
+    Meter.#current = this;
+    try {
+      return work();
+    } finally {
+      Meter.#current = outer;
+    }
+  }
+
+  close(): void {
+    this.#report = undefined;
+    if (--Meter.#open > 0) return;
+    Meter.#removeHooks?.();
+    Meter.#current = undefined;
+  }
+
+  static #installHooks(): void {
+    Meter.#removeHooks = v8.promiseHooks.createHook({
+      init(promise: Tagged) {
+        if (Meter.#current) promise[METER] = Meter.#current;
+      },
+      before(promise: Tagged) {
+        Meter.#current = promise[METER];
+        if (Meter.#current) Meter.#since = performance.now();
+      },
+      after() {
+        const meter = Meter.#current;
+        Meter.#current = undefined;
+        if (meter) meter.#report?.(performance.now() - Meter.#since);
+      },
+    }) as () => void;
+  }
+}
