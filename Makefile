@@ -458,11 +458,17 @@ test-chat: chat-tools ## nine tabs in Chromium chat through nginx, with no gatew
 	$(NODE_TEST) clients/typescript/e2e/chat.test.mjs
 
 # The Python package. BIN names a folder of binaries to use instead of building them.
-.PHONY: test-python wheel test-wheel
+.PHONY: test-python test-python-newest wheel test-wheel
 test-python: ## the unit tests of the Python package; part of `make test`
 	@scripts/python-env.sh
 	target/python/bin/python -B -m pytest --quiet clients/python
 	target/python/bin/python -B -m pytest --quiet tests/selftest/test_rules.py
+
+test-python-newest: ## the same on Python 3.14, which micromamba fetches if it is missing; ONLY=WORD for some
+	@TOOLS=$(CURDIR)/target/python3.14 scripts/conda-tool.sh python=3.14:python3.14
+	@PATH="$(CURDIR)/target/python3.14/bin:$$PATH" python3.14 -m venv --without-pip target/python-newest-base
+	@PATH="$(CURDIR)/target/python-newest-base/bin:$$PATH" scripts/python-env.sh target/python-newest
+	target/python-newest/bin/python -B -m pytest --quiet clients/python $(if $(ONLY),-k '$(ONLY)')
 
 wheel: $(if $(BIN),,protoc) ## build the Python wheel with both binaries in target/dist
 	CARGO="$(CARGO)" scripts/wheel.sh "$(BIN)"

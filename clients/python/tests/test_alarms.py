@@ -171,3 +171,11 @@ async def a_failed_alarm_tells_the_holder_its_error_in_bounded_utf8():
         await shop.assign(alarm=shop.carts.now())
         await shop.test.advance()
         assert shop.sent("alarm_done")[0]["error"] == "ValueError: ?".ljust(1000, "x")
+
+
+async def an_alarm_without_on_alarm_gets_one_warning(caplog):
+    async with opened() as shop:
+        for key in "ab":
+            await shop.assign(key, alarm=shop.carts.now())
+    [warning] = caplog.messages
+    assert "on_alarm" in warning

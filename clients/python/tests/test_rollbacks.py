@@ -2,11 +2,14 @@
 
 import copy
 import json
-from collections import Counter, defaultdict
+import re
+from collections import defaultdict
 from contextlib import asynccontextmanager
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field, make_dataclass, replace
 from datetime import datetime
 from enum import StrEnum
+from itertools import pairwise
+from pathlib import Path
 from typing import Any, Literal
 from uuid import uuid4
 from zoneinfo import ZoneInfo
@@ -374,6 +377,21 @@ async def k11_a_migration_serves_plain_json_too_and_must_return_the_row():
             await shop.add()
 
 
+async def k11_the_manuals_rename_loses_no_write_while_two_releases_take_turns():
+    page, scope = (Path(__file__).parents[3] / "docs/build/object-types.md").read_text(), {}
+    exec(re.search(r"def rename\([^`]+", page)[0], scope)  # noqa: S102
+    releases = re.findall(r"\| `(name|title)` \| `(.+)` \|", page)
+    row = {"name": ""}
+    for pair in pairwise(releases):
+        for name, migrate in pair * 2:
+            cart = make_dataclass("Cart", [(name, str, "")])
+            async with stored(cart, row, migrate=eval(migrate, scope), strict=True) as shop:
+                async with shop.carts.open("a") as turn:
+                    setattr(turn.state, name, getattr(turn.state, name) + "x")
+                row = shop.stored()
+    assert row == {"title": "x" * 8}
+
+
 class Deposit(BaseModel):
     amount: int
 
@@ -415,9 +433,8 @@ class Bank:
         (Account(log=[Withdrawal(amount=5)]), "state.log[0]"),  # It encodes as the state before it.
         (Account(deposits=[Fee(amount=1, reason="")]), "state.deposits[0]"),
         (Account(anything={"a": Deposit(amount=1)}), "state.anything['a']"),
-        (Account(anything={Colour.RED: 1}), "this Colour would be read back as str"),
+        (Account(anything=defaultdict(list, a=[(1, 2)])), "this tuple would be read back as list"),
         (Bank(Account(log=[Withdrawal(amount=5)]), counts={}), "state.account.log[0]"),
-        (Bank(counts=Counter("a")), "state.counts"),
     ],
 )
 async def k10_a_state_that_would_be_read_back_as_another_type_is_refused(state, text):
@@ -431,10 +448,6 @@ async def k10_a_value_that_decoding_would_change_is_refused_also_in_the_initial_
     class Login(BaseModel):
         password: SecretStr = SecretStr("x")
 
-    async with opened(Bank) as shop:
-        with fails("INVALID_STATE", "state.name"):
-            async with shop.carts.open("a") as bank:
-                bank.state.name = " x"
     async with opened(Login) as shop:
         with fails("INVALID_STATE", "state.password"):
             await shop.assign()

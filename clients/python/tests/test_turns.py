@@ -173,8 +173,9 @@ async def k4_delete_wins_over_every_change_but_the_result():
     async with opened() as shop:
         await shop.assign(state={"n": 5}, alarm=shop.carts.now())
         async with shop.carts.open("a", idempotency_key="1") as cart:
+            cart.state, cart.alarm = object(), shop.carts.now()
             cart.delete()
-            cart.state, cart.alarm, cart.result = object(), shop.carts.now(), "gone"
+            cart.result = "gone"
         async with shop.carts.open("a", idempotency_key="1") as cart:
             assert (cart.state, cart.alarm, cart.result, shop.row()) == ({}, None, "gone", None)
         assert await shop.add() == 1

@@ -154,6 +154,7 @@ class Shards(Generic[S]):
         migrate: Callable[[Any], object] | None = None,
         strict: bool = False,
         store_initial: bool = False,
+        strict_values: bool = False,
     ) -> Objects[T]:
         """Declares a kind of object, once, before or after joining. It needs `store`. Raises `InvalidOption`.
 
@@ -170,10 +171,20 @@ class Shards(Generic[S]):
             strict: Refuses a turn that would lose such a field. Otherwise the loss is logged once.
             store_initial: The first turn of a new object stores it, even unchanged. Set it if `initial` makes an id
                 or reads the clock.
+            strict_values: Refuses to write a value that breaks a constraint in a dataclass, a `TypedDict` or a
+                parameter's default. Otherwise that is logged once.
         """
         self._check_store()
         declared = Definition(
-            kind, initial, codec, on_alarm, max_alarms, migrate=migrate, strict=strict, store_initial=store_initial
+            kind,
+            initial,
+            codec,
+            on_alarm,
+            max_alarms,
+            migrate=migrate,
+            strict=strict,
+            store_initial=store_initial,
+            strict_values=strict_values,
         )
         self._declare(declared)
         return Objects(self._objects, declared)

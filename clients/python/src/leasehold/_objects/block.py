@@ -12,6 +12,7 @@ from .change import Change
 from .definition import Encoded
 from .draft import Draft
 from .errors import ObjectError
+from .origins import Origins
 from .outline import Node
 
 MAX_WAITING_TURNS = 1024
@@ -78,11 +79,13 @@ class TurnAccess(Access):
 class Block:
     """What stands behind a `Turn`."""
 
-    __slots__ = ("_before", "_unknown", "access", "base", "draft", "due", "is_over", "spare")
+    __slots__ = ("_before", "_unknown", "access", "base", "deletes", "draft", "due", "is_over", "origins", "spare")
 
     def __init__(self, access: TurnAccess, base: Base) -> None:
         self.access, self.base, self.is_over = access, base, False
         self.draft: Draft | None = None
+        self.origins: Origins | None = None
+        self.deletes = False
         # The time of the timer that began the turn, and whether that or a message did.
         self.due: int | None = None
         self.spare = False
@@ -105,6 +108,11 @@ class Block:
             self.draft = Draft()
         return self.draft
 
+    def refuse_after_delete(self, what: str) -> None:
+        if self.deletes and not self.is_over:
+            why = " cannot be stored after delete() in the same turn; to begin anew, send this object a message"
+            raise self.access.cached.kind.invalid(self.access.cached.key, what, why)
+
     def deletion(self) -> Change:
         if self.draft is not None:
             self.draft.keep_messages()
@@ -115,7 +123,7 @@ class Block:
         base, kind, key = self.base, self.access.cached.kind, self.access.cached.key
         change, data = Change(draft=self.draft), kind.encode(key, state)
         if alarm is not None:
-            change.alarm = None if alarm[0] is None else kind.encode_time(key, "alarm", alarm[0])
+            change.alarm = None if alarm[0] is None else kind.encode_alarm(key, alarm[0])
             change.sets_alarm = change.alarm is not None or base.alarm is not None
         needs_row = base.data is None and (
             change.sets_alarm or kind.store_initial or self.draft and self.draft.needs_row()

@@ -1,5 +1,7 @@
 """M1, M2: one call of a method, as its caller sees it."""
 
+from collections.abc import Iterator
+from contextlib import contextmanager
 from typing import Any
 
 from .._core.caller import noted
@@ -10,23 +12,36 @@ from .errors import MethodError, NotRun, ObjectError, Rejected
 from .json import BadValue, from_json
 from .requests import Requests, note_call, timeout_ms
 from .tracing import call_span
-from .values import Values, bounded_json
+from .values import Values, bounded
 
 
-def method_line(kind: str, key: str, method: str, arguments: list[Any]) -> Message:
-    """What a call and a message have in common. `arguments` are JSON values."""
+def method_line(kind: str, key: str, method: str, arguments: list[str]) -> Message:
+    """What a call and a message have in common. `arguments` are JSON texts."""
     check_argument("key", key, MAX_KEY_BYTES)
     try:
-        return {"kind": kind, "key": key, "method": method, "args": bounded_json(arguments)}
+        return {"kind": kind, "key": key, "method": method, "args": bounded(f"[{','.join(arguments)}]")}
     except BadValue as error:
-        raise bad_argument(f"{kind}.{method}: arguments{error.path}: {error}") from error
+        raise bad_argument(f"{kind}.{method}: arguments: {error}") from error
 
 
 def check_argument(field: str, key: object, limit: int) -> None:
     try:
         check_key(field, key, limit)
     except ObjectError as error:
-        raise noted(NotRun(error.code, error.message, error.message)) from None
+        raise _not_run(error) from None
+
+
+@contextmanager
+def before_sending() -> Iterator[None]:
+    """Around the checks of a call or a read, which has not run if they fail."""
+    try:
+        yield
+    except ObjectError as error:
+        raise _not_run(error) from None
+
+
+def _not_run(error: ObjectError) -> NotRun:
+    return noted(NotRun(error.code, error.message, error.message))
 
 
 def bad_argument(why: str) -> NotRun:

@@ -8,9 +8,25 @@ from datetime import date, datetime, time
 from decimal import Decimal
 from enum import Enum
 from types import NoneType, UnionType
-from typing import Any, Generic, Literal, NewType, TypeVar, Union, get_args, get_origin, get_type_hints, is_typeddict
+from typing import (
+    Annotated,
+    Any,
+    Generic,
+    Literal,
+    NewType,
+    NotRequired,
+    Required,
+    TypeVar,
+    Union,
+    get_args,
+    get_origin,
+    get_type_hints,
+    is_typeddict,
+)
 from uuid import UUID
 
+from .constraints import Constraint, is_constraint, with_field
+from .hints import alias_value, is_alias
 from .json import BadValue
 from .read_back import ReadBack
 from .records import record_of
@@ -35,6 +51,9 @@ class RecordCodec(Codec[Any]):
 
     has_models: bool
     """Pydantic does not check assignments, so a changed state may encode as it did before."""
+    has_records: bool
+    check: Convert | None
+    """Raises `BadValue` for a decoded value that breaks a constraint which `decode` does not check."""
 
 
 class UnknownField(BadValue):
@@ -46,9 +65,13 @@ class Deriving:
     """What the codecs of one state share while they are made."""
 
     skips_unknown: bool
-    # The dataclasses that were met so far, since one may contain itself.
-    known: dict[type, Codec[Any]] = dataclasses.field(default_factory=dict)
+    # Whether `encode` also checks constraints, and the fields of a TypedDict.
+    checks: bool = False
+    # The classes and the aliases that were met so far, since one may contain itself.
+    known: dict[object, Codec[Any]] = dataclasses.field(default_factory=dict)
     has_models: bool = False
+    has_dataclasses: bool = False
+    has_checks: bool = False
 
 
 def codec_of(state: object) -> Codec[Any] | None:
@@ -73,15 +96,21 @@ def codec_for(hint: Any) -> RecordCodec:
         except UnknownField:
             return lenient.decode(row)
 
-    return RecordCodec(exact.encode, decode, deriving.has_models)
+    checking = Deriving(skips_unknown=False, checks=True)
+    check, has_records = _derive(hint, checking).encode, deriving.has_models or deriving.has_dataclasses
+    return RecordCodec(exact.encode, decode, deriving.has_models, has_records, check if checking.has_checks else None)
 
 
 def _derive(hint: Any, deriving: Deriving) -> Codec[Any]:
     origin, arguments = get_origin(hint) or hint, get_args(hint)
     if hint in (Any, object):
         return _instance_of(object)
+    if is_alias(hint):
+        return deriving.known.get(hint) or _alias(hint, deriving)
+    if origin in (Annotated, Required, NotRequired):
+        return _annotated(hint, _derive(arguments[0], deriving), deriving)
     if is_typeddict(hint):
-        return _instance_of(dict)
+        return (deriving.known.get(hint) or _typed_dict(hint, deriving)) if deriving.checks else _instance_of(dict)
     if isinstance(hint, NewType):
         return _derive(hint.__supertype__, deriving)
     if origin is Literal:
@@ -94,13 +123,57 @@ def _derive(hint: Any, deriving: Deriving) -> Codec[Any]:
         return _collection(origin, _derive(arguments[0] if arguments else Any, deriving))
     if origin is dict:
         key, value = arguments or (str, Any)
-        return _dict(_text(int, str, int) if key is int else _derive(key, deriving), _derive(value, deriving))
+        return _dict(_key(key, deriving), _derive(value, deriving))
     if isinstance(hint, type) and dataclasses.is_dataclass(hint):
         return deriving.known.get(hint) or _dataclass(hint, deriving)
     if hasattr(hint, "model_validate_json"):
         deriving.has_models = True
         return _model(hint)
     return _scalar(hint)
+
+
+def _alias(hint: Any, deriving: Deriving) -> Codec[Any]:
+    deriving.known[hint] = Codec(lambda it: codec.encode(it), lambda it: codec.decode(it))
+    codec: Codec[Any] = _derive(alias_value(hint), deriving)
+    return codec
+
+
+def _annotated(hint: Any, codec: Codec[Any], deriving: Deriving) -> Codec[Any]:
+    if not deriving.checks or not any(map(is_constraint, get_args(hint)[1:])):
+        return codec
+    deriving.has_checks, constraint = True, Constraint(hint)
+
+    def encode(value: object) -> object:
+        encoded = codec.encode(value)
+        constraint.check(value)
+        return encoded
+
+    return Codec(encode, codec.decode)
+
+
+def _typed_dict(cls: Any, deriving: Deriving) -> Codec[Any]:
+    def check(value: Any) -> object:
+        for name, part in _expect(dict, value).items():
+            if name in fields:
+                _part(".{}", name, fields[name].encode, part)
+        return value
+
+    fields: dict[str, Codec[Any]] = {}
+    deriving.has_checks, deriving.known[cls] = True, Codec(check, check)
+    # A TypedDict is stored as the JSON that it is, so it may name types that are unknown here. Those have no check.
+    with suppress(TypeError, NameError):
+        for name, hint in get_type_hints(cls, include_extras=True).items():
+            with suppress(TypeError, NameError):
+                fields[name] = _derive(hint, dataclasses.replace(deriving, known=dict(deriving.known)))
+    return deriving.known[cls]
+
+
+def _key(hint: Any, deriving: Deriving) -> Codec[Any]:
+    if is_alias(hint):
+        return _key(alias_value(hint), deriving)
+    if get_origin(hint) is Annotated:
+        return _annotated(hint, _key(get_args(hint)[0], deriving), deriving)
+    return _text(int, str, int) if hint is int else _derive(hint, deriving)
 
 
 def _scalar(hint: Any) -> Codec[Any]:
@@ -185,7 +258,7 @@ def _union(hint: Any, choices: list[Codec[Any]], deriving: Deriving) -> Codec[An
     def encode(value: object) -> Any:
         encoded = first((it.encode for it in choices), value)
         try:
-            ReadBack(exact=False).check(value, decode(encoded))
+            ReadBack().check(value, decode(encoded))
         except BadValue as error:
             raise BadValue(f"it would be read as another member of {hint}, or as another value") from error
         return encoded
@@ -267,10 +340,12 @@ def _dataclass(cls: Any, deriving: Deriving) -> Codec[Any]:
         return state
 
     deriving.known[cls] = Codec(encode, decode)
-    hints = get_type_hints(cls, localns={cls.__name__: cls} | _inner_classes(cls))
+    deriving.has_dataclasses = True
+    checks = deriving.checks and not hasattr(cls, "__pydantic_fields__")  # Pydantic's dataclasses check themselves.
+    hints = get_type_hints(cls, localns={cls.__name__: cls} | _inner_classes(cls), include_extras=checks)
     for field in dataclasses.fields(cls):
         try:
-            fields[field.name] = _derive(hints[field.name], deriving)
+            fields[field.name] = _derive(with_field(hints[field.name], field.default if checks else None), deriving)
         except TypeError as error:
             raise TypeError(f"{cls.__name__}.{field.name}: {error}") from None
     return deriving.known[cls]

@@ -5,16 +5,15 @@ import logging
 import re
 from collections.abc import Callable
 from datetime import UTC, datetime, timedelta
-from itertools import islice
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from .._core.errors import InvalidOption
-from .carry import Carry
 from .codec import Codec, RecordCodec, codec_of
 from .errors import ObjectError
 from .json import SURROGATE, BadValue, from_json, size_of, to_json
-from .outline import Node, find_unknown, outline
-from .read_back import ReadBack
+from .outline import Node, unknown_fields
+from .rules import Rules, parser
 
 if TYPE_CHECKING:
     from .method import Method
@@ -28,8 +27,6 @@ NAME = re.compile(r"[A-Za-z0-9._-]{1,128}")
 MAX_KEY_BYTES, MAX_IDEMPOTENCY_KEY_BYTES = 1024, 256
 MAX_STATE_BYTES, MAX_RESULT_BYTES = 4 * 1024 * 1024, 1024 * 1024
 MAX_ALARMS = 4096
-# How many fields a kind warns of, and how many of them one message names.
-MAX_WARNINGS, MAX_NAMED_FIELDS = 64, 8
 UNIX_EPOCH, MILLISECOND = datetime(1970, 1, 1, tzinfo=UTC), timedelta(milliseconds=1)
 LAST_TIME = datetime.max.replace(tzinfo=UTC)
 OUTCOMES = ("committed", "unchanged", "repeated", "failed", "refused")
@@ -49,6 +46,7 @@ class Definition:
         migrate: Callable[[Any], object] | None,
         strict: bool,
         store_initial: bool,
+        strict_values: bool,
     ) -> None:
         if not isinstance(name, str) or not NAME.fullmatch(name):
             raise InvalidOption(f"kind must be 1 to 128 letters, digits, '.', '_' or '-', not {name!r}")
@@ -60,19 +58,17 @@ class Definition:
             raise InvalidOption("on_alarm must be a function that takes a key")
         if type(max_alarms) is not int or not 1 <= max_alarms <= MAX_ALARMS:
             raise InvalidOption(f"max_alarms must be a whole number from 1 to {MAX_ALARMS}, not {max_alarms!r}")
-        if migrate is not None and (not callable(migrate) or inspect.iscoroutinefunction(migrate)):
-            raise InvalidOption("migrate must be a plain function that takes a stored JSON value and returns one")
-        for option, value in (("strict", strict), ("store_initial", store_initial)):
+        self._parse = parser(migrate)
+        for option, value in (("strict", strict), ("store_initial", store_initial), ("strict_values", strict_values)):
             if not isinstance(value, bool):
                 raise InvalidOption(f"{option} must be True or False, not {value!r}")
         self.name, self._initial, self.on_alarm, self.max_alarms = name, initial, on_alarm, max_alarms
         self.codec = codec or _find_codec(initial)
         self.has_records = isinstance(self.codec, RecordCodec)
         self.has_models = isinstance(self.codec, RecordCodec) and self.codec.has_models
-        self._migrate, self._strict, self.store_initial = migrate, strict, store_initial
-        self._parse: Callable[[str], Any] = from_json if migrate is None else self._migrated
+        self._migrate, self.store_initial = migrate, store_initial
+        self.rules = Rules(name, strict=strict, strict_values=strict_values)
         self._first_initial: Encoded | None = None
-        self._warned: set[tuple[str, str]] = set()
         self.turns = dict.fromkeys(OUTCOMES, 0)
         self.methods: dict[str, Method[*tuple[Any, ...], Any]] = {}
 
@@ -104,86 +100,53 @@ class Definition:
         """The outline of a state that was just decoded from `row` and encodes as `data`, if `row` has more fields."""
         assert isinstance(data, str) and isinstance(row, str)
         try:
-            before = outline(state, from_json(data))
-            find_unknown(before, self._parse(row))
+            return unknown_fields(state, from_json(data), self._parse(row))
         except Exception as error:
             raise self._failed(key, "state", "decoded", error) from error
-        return before if any(it.unknown for it in before.walk()) else None
 
     def row_for(self, key: str, state: object, data: Encoded, unknown: Node | None) -> Encoded:
         """What to store for a state that encodes as `data`. Raises if it must not be stored."""
         self._check_size(key, "state", data, MAX_STATE_BYTES)
         if self.has_records:
-            self.check_read_back(key, state, data)
+            self.check_read_back(key, state, data, is_written=True)
             return data if unknown is None else self._carry(key, state, data, unknown)
         if self.codec is not None or self._migrate is not None:
             self.decode(key, data)  # No turn could repair a row that its codec refuses.
         return data
 
-    def check_read_back(self, key: str, state: object, data: Encoded, exact: bool = True) -> None:
-        comparison, read = ReadBack(exact), self.decode(key, data)
+    def check_read_back(self, key: str, state: object, data: Encoded, *, is_written: bool = False) -> None:
+        assert isinstance(self.codec, RecordCodec)
+        read = self.decode(key, data)
         try:
-            comparison.check(state, read)
+            self.rules.check_read_back(key, state, read)
+            if is_written:
+                self.rules.check_constraints(key, "state", self.codec, read)
         except Exception as error:
             raise self._failed(key, "state", "encoded", error) from error
-        for name in comparison.excluded:
-            if self._is_news("excluded", name):
-                log.warning("%s %r: %s is excluded, so its value is not stored", self.name, key, name)
 
     def _carry(self, key: str, state: object, data: Encoded, before: Node) -> Encoded:
-        def reads_the_same(row: str) -> bool:
-            try:
-                ReadBack().check(state, self.decode(key, row))
-            except (BadValue, ObjectError):
-                return False
-            return True
-
         assert isinstance(data, str)
         try:
-            carry = Carry(before, outline(state, from_json(data)))
-            row = carry.encode(reads_the_same)
+            row = self.rules.carry(key, state, data, before, partial(self.decode, key))
         except (BadValue, RecursionError) as error:
             raise self._failed(key, "state", "encoded", error) from error
         self._check_size(key, "state", row, MAX_STATE_BYTES)
-        if carry.lost:
-            self._report_loss(key, carry.lost)
         return row
-
-    def _report_loss(self, key: str, lost: list[tuple[Node, str]]) -> None:
-        paths = {f"{record.pattern}.{name}": f"{record.path}.{name:.64}" for record, name in lost}
-        due = (path for pattern, path in paths.items() if self._strict or self._is_news("lost", pattern))
-        named = ", ".join(islice(due, MAX_NAMED_FIELDS))
-        why = "its record was replaced or cannot be recognised; change records in place, or give list items an id"
-        if self._strict:
-            raise self.invalid(key, "state", f" would lose a field that this code does not know ({named}): {why}")
-        if named:
-            message = (
-                "%s %r: a turn drops a field that this code does not know (%s): %s. strict=True refuses such turns"
-            )
-            log.warning(message, self.name, key, named, why)
 
     def _check_initial(self, key: str, state: object, data: Encoded) -> None:
         if self.has_records:
-            self.check_read_back(key, state, data, exact=False)
+            self.check_read_back(key, state, data)
         if self._first_initial is None:
             self._first_initial = data
-        elif not self.store_initial and self._is_news("initial", ""):
+        elif not self.store_initial and self.rules.is_news("initial"):
             message = "%s: initial gives different values, so an unchanged new object does too; set store_initial=True"
             log.warning(message, self.name)
 
-    def _migrated(self, text: str) -> Any:
-        assert self._migrate is not None
-        migrated = self._migrate(row := from_json(text))
-        if migrated is None and row is not None:
-            raise BadValue("migrate returned None; it must return the row")
-        return migrated
-
-    def _is_news(self, topic: str, name: str) -> bool:
-        """Whether this is yet to be warned of. It then counts as done."""
-        is_news = (topic, name) not in self._warned and len(self._warned) < MAX_WARNINGS
-        if is_news:
-            self._warned.add((topic, name))
-        return is_news
+    def encode_alarm(self, key: str, time: object) -> int:
+        alarm = self.encode_time(key, "alarm", time)
+        if self.on_alarm is None and self.rules.is_news("alarm"):
+            log.warning("%s %r: an alarm is set, but it cannot run here: the kind has no on_alarm", self.name, key)
+        return alarm
 
     def encode_result(self, key: str, result: object) -> str:
         try:

@@ -5,7 +5,9 @@ from typing import Any, Generic, TypeVar, overload
 from .._core.channel import Message
 from .block import Block
 from .draft import MAX_CHANGES
+from .origins import Origins
 from .ranges import Named, check_number
+from .rules import Migrate
 
 P = TypeVar("P", int, str)
 V = TypeVar("V")
@@ -19,9 +21,9 @@ class Entries(Generic[P, V]):
 
     __slots__ = ("_block", "_named", "_of")
 
-    def __init__(self, block: Block, form: str, name: str, of: Any) -> None:
+    def __init__(self, block: Block, form: str, name: str, of: Any, migrate: Migrate | None = None) -> None:
         self._block: Block = block
-        self._named, self._of = Named(block.access.cached, form, name, of), (form, name)
+        self._named, self._of = Named(block.access.cached, form, name, of, migrate), (form, name)
 
     @overload
     async def get(self, position: P, /) -> V | None: ...
@@ -35,7 +37,7 @@ class Entries(Generic[P, V]):
         else:
             found = await self._block.access.entries(only)
             text = found[0][1] if found else None
-        return default if text is None else self._named.decode(position, text)
+        return default if text is None else self._decode(position, text)
 
     async def page(
         self, *, after: P | None = None, before: P | None = None, limit: int = 100, reverse: bool = False
@@ -49,7 +51,7 @@ class Entries(Generic[P, V]):
             reverse: Begins with the last.
         """
         found = await self._read(self._named.range(after, before, limit) | {"reverse": bool(reverse)})
-        return [(position, self._named.decode(position, text)) for position, text in found]
+        return [(position, self._decode(position, text)) for position, text in found]
 
     def delete(self, position: P, /) -> None:
         """Removes the entry with this number or key, if there is one."""
@@ -70,6 +72,22 @@ class Entries(Generic[P, V]):
             self._change(position, None)
         return len(found)
 
+    def _decode(self, position: P, text: str) -> Any:
+        block, named = self._block, self._named
+        value = named.decode(position, text)
+        if named.values.has_records:
+            block.origins = block.origins or Origins()
+            block.origins.note_read((self._of, position), value, text, named.unknown_fields(position, value, text))
+        return value
+
+    def _put(self, position: P, value: object) -> None:
+        cached, origins, place = self._block.access.cached, self._block.origins, (self._of, position)
+        self._block.refuse_after_delete("entry")
+        unknown = origins.unknown_fields(place, value) if origins and self._named.values.has_records else None
+        self._change(position, self._named.encode(position, value, cached.kind.rules, cached.key, unknown))
+        if origins is not None:
+            origins.note_change(place, unknown)
+
     def _own_changes(self) -> dict[Any, str | None]:
         return self._block.open_draft().entries.get(self._of, {})
 
@@ -84,6 +102,8 @@ class Entries(Generic[P, V]):
             self._block.open_draft().change(self._of, position, text)
         except OverflowError as error:
             raise self._named.invalid(f"{position!r:.64}]: {error}") from None
+        if text is None and self._block.origins is not None:
+            self._block.origins.note_change((self._of, position), None)
 
 
 class Map(Entries[str, V]):
@@ -91,13 +111,13 @@ class Map(Entries[str, V]):
 
     __slots__ = ()
 
-    def __init__(self, block: Block, name: str, of: Any) -> None:
-        super().__init__(block, "map", name, of)
+    def __init__(self, block: Block, name: str, of: Any, migrate: Migrate | None = None) -> None:
+        super().__init__(block, "map", name, of, migrate)
 
     def put(self, key: str, value: V, /) -> None:
         """Stores `value`, of up to 1 MiB, under `key`."""
         self._named.check(key)
-        self._change(key, self._named.encode(key, value))
+        self._put(key, value)
 
 
 class Log(Entries[int, V]):
@@ -105,8 +125,8 @@ class Log(Entries[int, V]):
 
     __slots__ = ()
 
-    def __init__(self, block: Block, name: str, of: Any) -> None:
-        super().__init__(block, "log", name, of)
+    def __init__(self, block: Block, name: str, of: Any, migrate: Migrate | None = None) -> None:
+        super().__init__(block, "log", name, of, migrate)
 
     @property
     def last(self) -> int:
@@ -119,13 +139,13 @@ class Log(Entries[int, V]):
         number = self.last + 1
         if number == 1 and len(self._block.base.logs.keys() | self._block.open_draft().logs.keys()) >= MAX_LOGS:
             raise self._named.invalid(f"1]: an object may have {MAX_LOGS} logs at most")
-        self._change(number, self._named.encode(number, value))
+        self._put(number, value)
         return number
 
     def put(self, number: int, value: V, /) -> None:
         """Replaces the entry with this number, which `append` has given. Followers do not hear of it."""
         check_number("number", number, 1, self.last)
-        self._change(number, self._named.encode(number, value))
+        self._put(number, value)
 
     def _may_have(self, position: int) -> bool:
         return 1 <= position <= self.last

@@ -179,7 +179,7 @@ class Following:
 
     def _feed(self) -> AbstractContextManager[LogFeed]:
         requests, line, named = self._requests, self._line, self._named
-        name = (line["kind"], line["key"], named.name, named.values)
+        name = (line["kind"], line["key"], named.name, named.values, named.migrate)
         return _shared(requests, name, lambda: LogFeed(requests, line, named))
 
     async def check(self) -> None:

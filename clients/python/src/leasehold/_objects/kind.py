@@ -63,6 +63,7 @@ class Kind(Objects[T]):
         migrate: Callable[[Any], object] | None = None,
         strict: bool = False,
         store_initial: bool = False,
+        strict_values: bool = False,
     ) -> None:
         """Takes the options of [`Shards.objects`][leasehold.Shards.objects]. Raises `InvalidOption`.
 
@@ -75,9 +76,19 @@ class Kind(Objects[T]):
             migrate: Gets each row as JSON before it is decoded, to rename or remove fields.
             strict: Whether a turn that would lose an unknown field is refused.
             store_initial: Whether a new object's first turn stores it, even unchanged.
+            strict_values: Refuses to write a value that breaks a constraint in a dataclass, a `TypedDict` or a
+                parameter's default. Otherwise that is logged once.
         """
         definition = Definition(
-            name, initial, codec, on_alarm, max_alarms, migrate=migrate, strict=strict, store_initial=store_initial
+            name,
+            initial,
+            codec,
+            on_alarm,
+            max_alarms,
+            migrate=migrate,
+            strict=strict,
+            store_initial=store_initial,
+            strict_values=strict_values,
         )
         super().__init__(Unbound(name), definition)
 

@@ -5,21 +5,29 @@ from __future__ import annotations
 import inspect
 from collections.abc import Callable
 from functools import cached_property
-from types import SimpleNamespace
-from typing import TYPE_CHECKING, Any, Generic, TypeVar, TypeVarTuple, get_type_hints
+from typing import TYPE_CHECKING, Any, Generic, TypeVar, TypeVarTuple
 
 from .._core.channel import Message
 from .._core.errors import InvalidOption
 from .calls import Call, bad_argument, method_line
+from .constraints import is_field
 from .definition import NAME, Definition
+from .hints import annotations_of, parameters_of, resolved
 from .json import BadValue, from_json
 from .requests import DEFAULT_TIMEOUT_S, Requests
-from .values import Values
+from .values import Values, converted
 
 Arguments = TypeVarTuple("Arguments")
 R = TypeVar("R")
 
 POSITIONAL = (inspect.Parameter.POSITIONAL_ONLY, inspect.Parameter.POSITIONAL_OR_KEYWORD)
+
+
+def _default(default: Any) -> Any:
+    """Python would pass a `Field(5)` itself, and not its 5."""
+    return (
+        default.get_default(call_default_factory=True) if is_field(default) and not default.is_required() else default
+    )
 
 
 class Method(Generic[*Arguments, R]):
@@ -35,10 +43,12 @@ class Method(Generic[*Arguments, R]):
         """Its name in calls and in stored messages."""
         self.function = function
         """The plain function, which another method can run within its own turn."""
-        parameters = list(inspect.signature(function).parameters.values())
+        parameters = parameters_of(function)
         if not parameters or any(it.kind not in POSITIONAL for it in parameters):
             raise InvalidOption(f"{self}: a method takes a turn, and then only positional parameters")
         self._parameters = [it.name for it in parameters[1:]]
+        self._defaults = [it.default for it in parameters[1:]]
+        self._has_fields = any(map(is_field, self._defaults))
         self._required = sum(it.default is it.empty for it in parameters[1:])
         self._is_async = inspect.iscoroutinefunction(function)
 
@@ -91,38 +101,53 @@ class Method(Generic[*Arguments, R]):
     def _types(self) -> tuple[list[Values], Values]:
         """Of the parameters and of the result. They are read late, since they may name a later class."""
         function = inspect.unwrap(self.function)
-        annotations, scope = getattr(function, "__annotations__", {}), getattr(function, "__globals__", {})
+        annotations, scope = annotations_of(function), getattr(function, "__globals__", {})
 
-        def values(name: str) -> Values:
+        def values(name: str, default: object = None) -> Values:
             try:
-                one: Any = SimpleNamespace(__annotations__={name: annotations.get(name, Any)})
-                return Values(get_type_hints(one, scope, include_extras=True)[name])
+                return Values(resolved(annotations.get(name, Any), scope, extras=True), default)
             except (TypeError, NameError) as error:
                 raise InvalidOption(f"{self}: the type of {name}: {error}") from error
 
-        return [values(name) for name in self._parameters], values("return")
+        return list(map(values, self._parameters, self._defaults)), values("return")
 
     def _line(self, key: str, arguments: tuple[object, ...]) -> Message:
-        return method_line(self._kind.name, key, self.name, self._converted(Values.to_plain, arguments))
+        def encode(values: Values, argument: object, name: str) -> str:
+            return values.encode(argument, self._kind.rules, key, f"{self.name}({name})")
 
-    def _arguments(self, text: str) -> list[Any]:
+        for at in range(len(arguments), len(self._defaults)) if self._has_fields else ():
+            if is_field(default := self._defaults[at]) and default.is_required():
+                raise bad_argument(f"{self}: the argument {self._parameters[at]} is missing")
+        return method_line(self._kind.name, key, self.name, self._converted(encode, arguments))
+
+    def _arguments(self, run: Message) -> list[Any]:
+        def decode(values: Values, plain: object, name: str) -> Any:
+            argument = values.from_plain(plain)
+            # A caller may lack this definition. A message is stored already, and must be delivered.
+            if "message" not in run:
+                values.check_constraints(argument, self._kind.rules, run["key"], f"{self.name}({name})")
+            return argument
+
         try:
-            return self._converted(Values.from_plain, from_json(text))
+            given = self._converted(decode, from_json(run["args"]))
+            return (
+                given + [converted(_default, it) for it in self._defaults[len(given) :]] if self._has_fields else given
+            )
         except (ValueError, RecursionError) as error:
             raise bad_argument(f"{self}: the arguments cannot be read: {error}") from error
 
-    def _converted(self, convert: Callable[[Values, object], Any], arguments: Any) -> list[Any]:
-        names, converted = self._parameters, []
+    def _converted(self, convert: Callable[[Values, object, str], Any], arguments: Any) -> list[Any]:
+        names, results = self._parameters, []
         if len(arguments) < self._required:
             raise bad_argument(f"{self}: the argument {names[len(arguments)]} is missing")
         if len(arguments) > len(names):
             raise bad_argument(f"{self} takes {len(names)} arguments ({', '.join(names)}), not {len(arguments)}")
         for name, values, argument in zip(names, self._types[0], arguments, strict=False):
             try:
-                converted.append(convert(values, argument))
+                results.append(convert(values, argument, name))
             except BadValue as error:
                 raise bad_argument(f"{self}: {name}{error.path}: {error}") from error
-        return converted
+        return results
 
     if not TYPE_CHECKING:  # A type checker must go on refusing it.
 

@@ -1,4 +1,4 @@
-"""K11: the containers of an encoded state, and the fields that its row has beyond them."""
+"""K11: the containers of an encoded state or entry, and the fields that its row has beyond them."""
 
 from __future__ import annotations
 
@@ -60,7 +60,15 @@ def _sources(source: Any, value: Any) -> dict[Any, Any]:
     return dict(zip(value, source.values(), strict=True)) if is_renamed else source
 
 
-def find_unknown(node: Node, row: Any) -> None:
+def unknown_fields(source: Any, value: Any, row: Any, name: str = "state") -> Node | None:
+    """The outline of `source`, which was just decoded from `row` and encodes as `value`, if `row` has more fields."""
+    if value == row:
+        return None
+    _find_unknown(before := outline(source, value, name, name), row)
+    return before if any(it.unknown for it in before.walk()) else None
+
+
+def _find_unknown(node: Node, row: Any) -> None:
     """Fills in `unknown`. The state was decoded from `row`."""
     record = record_of(node.source)
     left: Any = record.after_hooks(row) if record else row
@@ -69,7 +77,7 @@ def find_unknown(node: Node, row: Any) -> None:
             known = record.attributes if record else ()
             node.unknown = {key: row[key] for key in left if key in row and key not in node.value and key not in known}
         for key, part in node.parts.items():
-            find_unknown(part, left.get(key))
+            _find_unknown(part, left.get(key))
     elif isinstance(node.value, list) and isinstance(left, list) and node.parts:
         _find_in_items(node, left)
 
@@ -88,7 +96,7 @@ def _find_in_items(node: Node, row: list[Any]) -> None:
         if not (candidates := places[_without(columns, changed)]):
             node.unknown |= {".".join(path): None for path in columns if path not in known}
         elif part := node.parts.get(candidates.popleft()):
-            find_unknown(part, item)
+            _find_unknown(part, item)
 
 
 def _without(columns: Columns, paths: set[Path]) -> object:

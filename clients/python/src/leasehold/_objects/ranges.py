@@ -1,5 +1,6 @@
 """What a turn's logs and maps have in common with those that are read from afar: names, positions and ranges."""
 
+from functools import partial
 from typing import Any
 
 from .._core.channel import Message
@@ -7,7 +8,9 @@ from .definition import MAX_KEY_BYTES, check_key, check_name
 from .draft import Position
 from .errors import ObjectError
 from .json import BadValue
-from .values import values_of
+from .outline import Node
+from .rules import Migrate, Rules, parser
+from .values import bounded, converted, values_of
 
 MAX_NUMBER = 2**63 - 1
 MAX_PAGE = 1000
@@ -16,12 +19,13 @@ MAX_PAGE = 1000
 class Named:
     """One log or map of one object, with the type of its entries."""
 
-    __slots__ = ("form", "name", "owner", "values")
+    __slots__ = ("_parse", "form", "migrate", "name", "owner", "values")
 
-    def __init__(self, owner: object, form: str, name: str, of: Any) -> None:
+    def __init__(self, owner: object, form: str, name: str, of: Any, migrate: Migrate | None) -> None:
         """`owner` names the object in errors."""
         check_name(form, name)
         self.owner, self.form, self.name = owner, form, name
+        self.migrate, self._parse = migrate, parser(migrate)
         try:
             self.values = values_of(of)
         except (TypeError, NameError) as error:
@@ -46,15 +50,26 @@ class Named:
                 fields[field] = _not_negative(bound)
         return fields
 
-    def encode(self, position: Position, value: object) -> str:
+    def encode(self, position: Position, value: object, rules: Rules, key: str, unknown: Node | None) -> str:
+        """`unknown` is what `unknown_fields` gave for the entry that `value` was made from."""
         try:
-            return self.values.encode(value)
+            text = self.values.encode(value, rules, key, f"{self.name}[]", self._parse)
+            if unknown is None:
+                return text
+            decode = partial(self.values.decode, parse=self._parse)
+            return bounded(converted(rules.carry, key, value, text, unknown, decode))
         except BadValue as error:
             raise self.invalid(f"{position!r:.64}]{error.path} cannot be encoded: {error}") from error
 
     def decode(self, position: Position, text: str) -> Any:
         try:
-            return self.values.decode(text)
+            return self.values.decode(text, self._parse)
+        except BadValue as error:
+            raise self.invalid(f"{position!r:.64}]{error.path} cannot be decoded: {error}") from error
+
+    def unknown_fields(self, position: Position, value: object, text: str) -> Node | None:
+        try:
+            return self.values.unknown_fields(value, text, self._parse, f"{self.name}[]")
         except BadValue as error:
             raise self.invalid(f"{position!r:.64}]{error.path} cannot be decoded: {error}") from error
 

@@ -1,4 +1,4 @@
-"""K10: compares a state with what its row would be read back as."""
+"""K10: compares a value with what its JSON would be read back as."""
 
 from collections import deque
 from collections.abc import Iterable
@@ -11,23 +11,20 @@ from .json import BadValue
 from .records import Record, record_of
 
 SCALARS = frozenset((str, int, float, bool, type(None)))
-# An annotation decides between these, as when 0 is assigned to a float.
-NUMBERS = (int, float, Decimal)
+CONTAINERS = (dict, list, tuple, deque, set | frozenset)
 
 
 class ReadBack:
-    """One comparison. `==` will not do: it takes an enum for its value, and a class may define it freely."""
+    """One comparison. `==` will not do: it names no field, and a class may define it freely."""
 
-    def __init__(self, exact: bool = True) -> None:
-        """Unless `exact`, a value that is no record may come back as an equal one of another type."""
-        self._exact = exact
+    def __init__(self) -> None:
         self.excluded: list[str] = []
         """The fields that differ because the user has excluded them, as `Class.field`."""
 
     def check(self, meant: Any, read: Any, owner: Record | None = None) -> None:
         """Raises `BadValue` with the path of the first difference."""
         cls = type(meant)
-        if cls is not type(read):
+        if cls is not type(read) and not _are_like_containers(meant, read):
             if self._may_stand_for(meant, read, owner):
                 return
             raise BadValue(f"this {cls.__name__} would be read back as {type(read).__name__}")
@@ -46,8 +43,7 @@ class ReadBack:
     def _may_stand_for(self, meant: Any, read: Any, owner: Record | None) -> bool:
         if isinstance(meant, Enum) and owner is not None and owner.config.get("use_enum_values"):
             return bool(meant.value == read)
-        are_numbers = type(meant) in NUMBERS and type(read) in NUMBERS
-        return (are_numbers or not self._exact and record_of(meant) is None) and meant == read
+        return record_of(meant) is None and (meant == read) is True
 
     def _members(self, meant: Iterable[Any], read: Iterable[Any], owner: Record | None) -> None:
         """Both have equal members."""
@@ -67,6 +63,7 @@ class ReadBack:
                 raise error.within(step.format(name)) from None
 
     def _fields(self, record: Record, meant: Any, read: Any) -> None:
+        changed: dict[str, BadValue] = {}
         for name in record.fields:
             one, other = getattr(meant, name, None), getattr(read, name, None)
             if type(one) in SCALARS and type(one) is type(other) and one == other:
@@ -74,11 +71,37 @@ class ReadBack:
             try:
                 self.check(one, other, record)
             except BadValue as error:
-                if not record.excludes(name, one):
-                    raise error.within(f".{name}") from None
-                self.excluded.append(f"{type(meant).__name__}.{name}")
+                if record.excludes(name, one):
+                    self.excluded.append(f"{type(meant).__name__}.{name}")
+                else:
+                    changed[name] = error.within(f".{name}")
+        if changed:
+            self._check_normalised(record, meant, read, changed)
         if extra := getattr(meant, "__pydantic_extra__", None):
             self.check(extra, read.__pydantic_extra__, record)
+
+    def _check_normalised(self, record: Record, meant: Any, read: Any, changed: dict[str, BadValue]) -> None:
+        """A change is no loss if the class makes it without JSON too, and does not make it again at each load."""
+        settled = {name: getattr(read, name, None) for name in record.fields}
+        for values in (settled | {name: getattr(meant, name, None) for name in changed}, settled):
+            built = record.build(type(meant), values)
+            for name, error in changed.items():
+                # To compare an unchanged part again, at each level, would take exponential time.
+                if built is None or values is not settled and _is_unchanged(getattr(built, name, None), values[name]):
+                    raise error
+                try:
+                    self.check(getattr(built, name, None), settled[name], record)
+                except BadValue:
+                    raise error from None
+
+
+def _is_unchanged(built: object, given: object) -> bool:
+    return type(built) is type(given) and (built == given) is True
+
+
+def _are_like_containers(meant: object, read: object) -> bool:
+    """Such as a `Counter` and a `dict`. Their parts decide."""
+    return record_of(meant) is None and any(isinstance(meant, it) and isinstance(read, it) for it in CONTAINERS)
 
 
 def _is_equal(meant: Any, read: Any) -> bool:

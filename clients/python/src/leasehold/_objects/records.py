@@ -2,11 +2,12 @@
 
 import copy
 import dataclasses
-import inspect
 from collections.abc import Callable
 from functools import lru_cache
 from types import SimpleNamespace
 from typing import Any
+
+from .hints import parameters_of
 
 MAX_CLASSES = 1024
 # What a validator gets if it asks for Pydantic's `ValidationInfo`.
@@ -29,6 +30,17 @@ class Record:
         info = self.fields.get(name)
         condition = getattr(info, "exclude_if", None)
         return bool(getattr(info, "exclude", False) or condition and condition(value))
+
+    def build(self, cls: Any, values: dict[str, Any]) -> object:
+        """What the class itself makes of these attributes, without JSON in between. `None` if it refuses them."""
+        try:
+            values = copy.deepcopy(values)
+            if hasattr(cls, "__pydantic_root_model__"):
+                by_key = {[*_keys_read(self.fields[name]), name][0]: value for name, value in values.items()}
+                return cls.model_validate(values["root"] if cls.__pydantic_root_model__ else by_key)
+            return cls(**{it.name: values[it.name] for it in dataclasses.fields(cls) if it.init})
+        except Exception:  # noqa: BLE001 - the caller reports the difference that this was to explain
+            return None
 
     def after_hooks(self, row: object) -> object:
         """What the model's own migrations leave of `row`. If one cannot run outside Pydantic, that is all of it."""
@@ -80,7 +92,7 @@ def _hand_on(row: object, *_: object) -> None:
 
 def _run(mode: str, hook: Callable[..., Any], row: object) -> object:
     arguments = [row, _hand_on] if mode == "wrap" else [row]
-    required = [it for it in inspect.signature(hook).parameters.values() if it.default is it.empty]
+    required = [it for it in parameters_of(hook) if it.default is it.empty]
     try:
         return hook(*arguments, *[VALIDATION_INFO] * (len(required) > len(arguments)))
     except _Reached as reached:

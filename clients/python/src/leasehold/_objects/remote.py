@@ -7,12 +7,13 @@ from typing import Any, Generic, TypeVar, overload
 
 from .._core.channel import Message
 from . import feeds
-from .calls import Call, check_argument, method_line
-from .definition import MAX_KEY_BYTES, Definition, Encoded, check_key, check_name
+from .calls import Call, bad_argument, before_sending, check_argument, method_line
+from .definition import MAX_KEY_BYTES, Definition, Encoded, check_name
 from .feeds import Follower, Following
+from .json import BadValue
 from .ranges import MAX_PAGE, Named, check_number
 from .requests import DEFAULT_TIMEOUT_S, Requests, timeout_ms
-from .values import values_of
+from .values import bounded_json, values_of
 
 T = TypeVar("T")
 P = TypeVar("P", int, str)
@@ -52,30 +53,34 @@ class RemoteObject(Generic[T]):
         return feeds.watch(self._requests(), self._line("read", DEFAULT_TIMEOUT_S), self._decode)
 
     @overload
-    def log(self, name: str) -> RemoteLog[Any]: ...
+    def log(self, name: str, *, migrate: Callable[[Any], object] | None = None) -> RemoteLog[Any]: ...
     @overload
-    def log(self, name: str, of: type[V]) -> RemoteLog[V]: ...
-    def log(self, name: str, of: Any = Any) -> RemoteLog[Any]:
+    def log(self, name: str, of: type[V], *, migrate: Callable[[Any], object] | None = None) -> RemoteLog[V]: ...
+    def log(self, name: str, of: Any = Any, *, migrate: Callable[[Any], object] | None = None) -> RemoteLog[Any]:
         """One of its logs, whose entries have the type `of`.
 
         Args:
             name: The log's name.
             of: Such as a dataclass. Default: any JSON value.
+            migrate: Gets each entry as JSON before it is decoded, old or new, to rename or remove fields.
         """
-        return RemoteLog(self, Named(self, "log", name, of))
+        with before_sending():
+            return RemoteLog(self, Named(self, "log", name, of, migrate))
 
     @overload
-    def map(self, name: str) -> RemoteMap[Any]: ...
+    def map(self, name: str, *, migrate: Callable[[Any], object] | None = None) -> RemoteMap[Any]: ...
     @overload
-    def map(self, name: str, of: type[V]) -> RemoteMap[V]: ...
-    def map(self, name: str, of: Any = Any) -> RemoteMap[Any]:
+    def map(self, name: str, of: type[V], *, migrate: Callable[[Any], object] | None = None) -> RemoteMap[V]: ...
+    def map(self, name: str, of: Any = Any, *, migrate: Callable[[Any], object] | None = None) -> RemoteMap[Any]:
         """One of its maps, whose entries have the type `of`.
 
         Args:
             name: The map's name.
             of: Such as a dataclass. Default: any JSON value.
+            migrate: Gets each entry as JSON before it is decoded, old or new, to rename or remove fields.
         """
-        return RemoteMap(self, Named(self, "map", name, of))
+        with before_sending():
+            return RemoteMap(self, Named(self, "map", name, of, migrate))
 
     async def call(
         self, method: str, /, *arguments: object, idempotency_key: str | None = None, timeout: float = DEFAULT_TIMEOUT_S
@@ -104,8 +109,14 @@ class RemoteObject(Generic[T]):
         return self._call(method, arguments).with_options(idempotency_key, timeout).run_blocking()
 
     def _call(self, method: str, arguments: tuple[object, ...]) -> Call:
-        check_name("method", method)
-        return Call(self._requests(), method_line(self._kind.name, self._key, method, list(arguments)), values_of(Any))
+        with before_sending():
+            check_name("method", method)
+        texts: list[str] = []
+        try:
+            texts.extend(map(bounded_json, arguments))
+        except BadValue as error:
+            raise bad_argument(f"{self._kind.name}.{method}: arguments[{len(texts)}]{error.path}: {error}") from error
+        return Call(self._requests(), method_line(self._kind.name, self._key, method, texts), values_of(Any))
 
     def _line(self, request: str, timeout: float) -> Message:
         return {"type": request, "kind": self._kind.name, "key": self._key, "timeout_ms": timeout_ms(timeout)}
@@ -124,12 +135,12 @@ class RemoteEntries(Generic[P, V]):
 
     async def get(self, position: P, /, *, timeout: float = DEFAULT_TIMEOUT_S) -> V | None:
         """The entry with this number or key, or `None`."""
-        answer = await self._object._requests().ask(self._line(self._named.only(position), timeout))
+        answer = await self._object._requests().ask(self._line(self._only(position), timeout))
         return next((value for _, value in self._decoded(answer)), None)
 
     def get_blocking(self, position: P, /, *, timeout: float = DEFAULT_TIMEOUT_S) -> V | None:
         """Like `get`."""
-        answer = self._object._requests().ask_blocking(self._line(self._named.only(position), timeout))
+        answer = self._object._requests().ask_blocking(self._line(self._only(position), timeout))
         return next((value for _, value in self._decoded(answer)), None)
 
     async def page(
@@ -150,7 +161,7 @@ class RemoteEntries(Generic[P, V]):
             reverse: Begins with the last.
             timeout: For how many seconds it waits for the owner.
         """
-        line = self._line(self._named.range(after, before, limit) | {"reverse": bool(reverse)}, timeout)
+        line = self._line(self._range(after, before, limit) | {"reverse": bool(reverse)}, timeout)
         return self._decoded(await self._object._requests().ask(line))
 
     def page_blocking(
@@ -163,8 +174,16 @@ class RemoteEntries(Generic[P, V]):
         timeout: float = DEFAULT_TIMEOUT_S,
     ) -> list[tuple[P, V]]:
         """Like `page`."""
-        line = self._line(self._named.range(after, before, limit) | {"reverse": bool(reverse)}, timeout)
+        line = self._line(self._range(after, before, limit) | {"reverse": bool(reverse)}, timeout)
         return self._decoded(self._object._requests().ask_blocking(line))
+
+    def _only(self, position: P) -> Message:
+        with before_sending():
+            return self._named.only(position)
+
+    def _range(self, after: P | None, before: P | None, limit: int) -> Message:
+        with before_sending():
+            return self._named.range(after, before, limit)
 
     def _line(self, fields: Message, timeout: float) -> Message:
         return self._object._line("page", timeout) | fields
@@ -193,8 +212,9 @@ class RemoteLog(RemoteEntries[int, V]):
         """
         after = None if after == "" else after
         if after is not None:
-            check_key("after", after, MAX_CURSOR_BYTES)
+            check_argument("after", after, MAX_CURSOR_BYTES)
         if last is not None:
-            check_number("last", last, 0, MAX_PAGE)
+            with before_sending():
+                check_number("last", last, 0, MAX_PAGE)
         line = self._object._line("follow", DEFAULT_TIMEOUT_S) | {"log": self._named.name}
         return Follower(Following(self._object._requests(), line, self._named, (after, last)))

@@ -40,7 +40,7 @@ class Run:
     def __init__(self, line: Message, method: Method[*tuple[Any, ...], Any]) -> None:
         """Raises `ObjectError` if the arguments do not fit."""
         self.line, self.method = line, method
-        self._arguments: list[Any] | None = method._arguments(line["args"])
+        self._arguments: list[Any] | None = method._arguments(line)
         self.trace = RunTrace.of(line)
         # What the last attempt gave: a refusal, or else an outcome, with a change if the method has returned.
         self.failure: ObjectError | None = None
@@ -75,7 +75,7 @@ class Run:
     def _take_arguments(self) -> list[Any]:
         """The method may change them, so another attempt decodes them again."""
         arguments, self._arguments = self._arguments, None
-        return self.method._arguments(self.line["args"]) if arguments is None else arguments
+        return self.method._arguments(self.line) if arguments is None else arguments
 
     @contextmanager
     def _turn(self, access: TurnAccess, base: Base, load: tuple[int, int] | None) -> Iterator[Turn[Any] | None]:
@@ -102,11 +102,13 @@ class Run:
             block.is_over, self._result = True, None
 
     def _returned(self, access: TurnAccess) -> str:
+        method, cached = self.method, access.cached
         try:
-            return f'{{"result":{self.method._types[1].encode(self._result)}}}'
+            text = method._types[1].encode(self._result, cached.kind.rules, cached.key, f"{method.name}()")
+            return f'{{"result":{text}}}'
         except BadValue as error:
             rest = f"{error.path} of {self.method} cannot be encoded: {error}"
-            raise access.cached.kind.invalid(access.cached.key, "result", rest) from error
+            raise cached.kind.invalid(cached.key, "result", rest) from error
 
     def _raised(self, access: TurnAccess, error: Exception) -> None:
         if isinstance(error, Rejected):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from datetime import datetime, timedelta
 from typing import TYPE_CHECKING, Any, Generic, TypeVar, TypeVarTuple, overload
 
@@ -25,18 +26,28 @@ MAX_TIMER_NAME_BYTES = 256
 class Turn(Generic[T]):
     """An object within a method, or within `async with objects.open(key)`. Later changes to it are not stored."""
 
-    __slots__ = ("_alarm", "_block", "_deletes", "_sets_alarm", "repeated", "result", "state")
+    __slots__ = ("_alarm", "_block", "_deletes", "_sets_alarm", "_state", "repeated", "result")
 
     _block: Block
 
     def __init__(self, state: T, alarm: datetime | None) -> None:
-        self.state = state
-        """This turn's own copy of the state. Change it, or assign another."""
+        self._state = state
         self.result: Any = None
         """In `open`: a JSON value of up to 1 MiB, stored under the idempotency key. A method returns its own."""
         self.repeated = False
         """Whether the idempotency key was used before. `result` is then the first one, and nothing is stored."""
         self._alarm, self._sets_alarm, self._deletes = alarm, False, False
+
+    @property
+    def state(self) -> T:
+        """This turn's own copy of the state. Change it, or assign another."""
+        return self._state
+
+    @state.setter
+    def state(self, state: T) -> None:
+        if self._deletes:
+            self._block.refuse_after_delete("state")
+        self._state = state
 
     @property
     def key(self) -> str:
@@ -50,6 +61,8 @@ class Turn(Generic[T]):
 
     @alarm.setter
     def alarm(self, time: datetime | None) -> None:
+        if self._deletes and time is not None:
+            self._block.refuse_after_delete("alarm")
         self._alarm, self._sets_alarm = time, True
 
     @property
@@ -64,35 +77,39 @@ class Turn(Generic[T]):
     def delete(self) -> None:
         """Removes the row, the alarm, the entries and the timers when the turn commits.
 
-        Of the turn's other changes, only its result and its messages are stored.
+        Of the turn's other changes, only its result and its messages are stored. To assign a state or an alarm
+        afterwards, or to add an entry or a timer, raises `ObjectError`.
         """
-        self._deletes = True
+        if hasattr(self, "_block"):  # A unit test may make a turn of its own.
+            self._deletes = self._block.deletes = True
 
     @overload
-    def log(self, name: str) -> Log[Any]: ...
+    def log(self, name: str, *, migrate: Callable[[Any], object] | None = None) -> Log[Any]: ...
     @overload
-    def log(self, name: str, of: type[V]) -> Log[V]: ...
-    def log(self, name: str, of: Any = Any) -> Log[Any]:
+    def log(self, name: str, of: type[V], *, migrate: Callable[[Any], object] | None = None) -> Log[V]: ...
+    def log(self, name: str, of: Any = Any, *, migrate: Callable[[Any], object] | None = None) -> Log[Any]:
         """One of the object's logs: entries that are numbered from 1.
 
         Args:
             name: 1 to 128 letters, digits, `.`, `_` or `-`. An object has 100 logs at most.
             of: The type of its entries, such as a dataclass. Default: any JSON value.
+            migrate: Gets each entry as JSON before it is decoded, old or new, to rename or remove fields.
         """
-        return Log(self._block, name, of)
+        return Log(self._block, name, of, migrate)
 
     @overload
-    def map(self, name: str) -> Map[Any]: ...
+    def map(self, name: str, *, migrate: Callable[[Any], object] | None = None) -> Map[Any]: ...
     @overload
-    def map(self, name: str, of: type[V]) -> Map[V]: ...
-    def map(self, name: str, of: Any = Any) -> Map[Any]:
+    def map(self, name: str, of: type[V], *, migrate: Callable[[Any], object] | None = None) -> Map[V]: ...
+    def map(self, name: str, of: Any = Any, *, migrate: Callable[[Any], object] | None = None) -> Map[Any]:
         """One of the object's maps: entries in the order of their keys.
 
         Args:
             name: 1 to 128 letters, digits, `.`, `_` or `-`.
             of: The type of its entries, such as a dataclass. Default: any JSON value.
+            migrate: Gets each entry as JSON before it is decoded, old or new, to rename or remove fields.
         """
-        return Map(self._block, name, of)
+        return Map(self._block, name, of, migrate)
 
     def send(
         self,
@@ -128,6 +145,7 @@ class Turn(Generic[T]):
             except OverflowError:
                 raise cached.kind.invalid(cached.key, "after", " must give a time from 1970 to 9999") from None
         if at is not None:
+            block.refuse_after_delete("timer")
             send["at"] = cached.kind.encode_time(cached.key, "at", at)
         if name is not None:
             check_key("name", name, MAX_TIMER_NAME_BYTES)
@@ -167,4 +185,4 @@ def change_of(turn: Turn[Any]) -> Change:
     """K4: what a turn that has ended must store."""
     if turn._deletes:
         return turn._block.deletion()
-    return turn._block.change(turn.state, (turn.alarm,) if turn._sets_alarm else None)
+    return turn._block.change(turn._state, (turn.alarm,) if turn._sets_alarm else None)

@@ -1,57 +1,86 @@
 """Arguments, results and entries: JSON that is checked against the user's types."""
 
 import sys
+from collections.abc import Callable
 from functools import lru_cache
-from types import SimpleNamespace
-from typing import Any, get_type_hints
+from typing import Any, TypeVar
 
 from .codec import codec_for
+from .constraints import with_field
+from .hints import has_extras, resolved
 from .json import BadValue, from_json, size_of, to_json
+from .outline import Node, unknown_fields
+from .read_back import SCALARS
+from .rules import Rules
 
 MAX_VALUE_BYTES = 1024 * 1024
 MAX_TYPES = 1024
+
+R = TypeVar("R")
+Parse = Callable[[str], Any]
 
 
 class Values:
     """The values of one type. Each method raises `BadValue`."""
 
-    def __init__(self, hint: Any) -> None:
-        """Raises `TypeError` or `NameError` if the type has no JSON form."""
-        plain = _without_annotations(hint)
-        self._codec = None if plain is Any else codec_for(plain)
+    def __init__(self, hint: Any, default: object = None) -> None:
+        """`default` is that of a parameter. Raises `TypeError` or `NameError` if the type has no JSON form."""
         # Whoever writes constraints such as `Annotated[int, Field(gt=0)]` has imported Pydantic.
-        pydantic: Any = sys.modules.get("pydantic") if plain != hint else None
+        pydantic: Any = sys.modules.get("pydantic") if has_extras(hint) else None
         self._constraints = pydantic and pydantic.TypeAdapter(hint)
-
-    def to_plain(self, value: object) -> Any:
-        return value if self._codec is None else _converted(self._codec.encode, value)
+        rest = with_field(resolved(hint, extras=not pydantic), default)
+        self._codec = codec_for(rest)
+        self.has_records = self._codec.has_records
+        # For these, `to_json` has checked all that a reader would.
+        self._is_plain = not pydantic and rest in (Any, *SCALARS)
 
     def from_plain(self, plain: object) -> Any:
-        value = plain if self._codec is None else _converted(self._codec.decode, plain)
-        return value if self._constraints is None else _converted(self._constraints.validate_python, value)
+        return self._constrained(converted(self._codec.decode, plain))
 
-    def encode(self, value: object) -> str:
-        return bounded_json(self.to_plain(value))
+    def decode(self, text: str, parse: Parse = from_json) -> Any:
+        return self.from_plain(converted(parse, text))
 
-    def decode(self, text: str) -> Any:
-        return self.from_plain(_converted(from_json, text))
+    def encode(self, value: object, rules: Rules, key: str, what: str, parse: Parse = from_json) -> str:
+        """Refuses what a reader would refuse, or would read as something else."""
+        text = bounded_json(converted(self._codec.encode, value))
+        if not self._is_plain:
+            read = converted(self._codec.decode, converted(parse, text))
+            converted(rules.check_read_back, key, value, read)
+            self.check_constraints(read, rules, key, what)
+            self._constrained(read)
+        elif parse is not from_json:
+            self.decode(text, parse)
+        return text
 
+    def check_constraints(self, read: object, rules: Rules, key: str, what: str) -> None:
+        if self._codec.check is not None:
+            converted(rules.check_constraints, key, what, self._codec, read)
 
-def _without_annotations(hint: Any) -> Any:
-    holder: Any = SimpleNamespace(__annotations__={"value": hint})
-    return get_type_hints(holder)["value"]
+    def unknown_fields(self, value: object, text: str, parse: Parse, what: str) -> Node | None:
+        """`value` was just decoded from `text`."""
+        try:
+            known = converted(to_json, converted(self._codec.encode, value))
+        except BadValue:
+            return None  # It can still be read. To put it back raises this error.
+        return None if known == text else converted(unknown_fields, value, from_json(known), parse(text), what)
+
+    def _constrained(self, value: object) -> Any:
+        return value if self._constraints is None else converted(self._constraints.validate_python, value)
 
 
 def bounded_json(plain: object) -> str:
-    text: str = _converted(to_json, plain)
+    return bounded(converted(to_json, plain))
+
+
+def bounded(text: str) -> str:
     if (size := size_of(text)) > MAX_VALUE_BYTES:
         raise BadValue(f"it has {size} bytes; the limit is {MAX_VALUE_BYTES}")
     return text
 
 
-def _converted(convert: Any, value: object) -> Any:
+def converted(convert: Callable[..., R], *arguments: object) -> R:
     try:
-        return convert(value)
+        return convert(*arguments)
     except BadValue:
         raise
     except Exception as error:  # A user's class may raise anything.

@@ -1,0 +1,105 @@
+"""M14: what a kind demands of each typed value that is written: a state, an argument, a result or an entry."""
+
+import inspect
+import logging
+import re
+from collections.abc import Callable
+from itertools import islice
+from typing import Any
+
+from .._core.errors import InvalidOption
+from .carry import Carry
+from .codec import RecordCodec
+from .errors import ObjectError
+from .json import BadValue, from_json
+from .outline import Node, outline
+from .read_back import ReadBack
+
+log = logging.getLogger("leasehold")
+
+# How many warnings a kind gives on one topic, and how many fields one message names.
+MAX_WARNINGS, MAX_NAMED_FIELDS = 64, 8
+INDEX = re.compile(r"\[[^\]]*\]")
+
+Migrate = Callable[[Any], object]
+
+
+class Rules:
+    """A method raises `BadValue` to refuse a value. `key` and `what` only name the object and the value in warnings."""
+
+    def __init__(self, kind: str, *, strict: bool, strict_values: bool) -> None:
+        self._kind, self._strict, self._strict_values = kind, strict, strict_values
+        self._warned: dict[str, set[str]] = {}
+
+    def check_read_back(self, key: str, value: object, read: object) -> None:
+        """`read` is what a reader would get for `value`."""
+        comparison = ReadBack()
+        comparison.check(value, read)
+        for name in comparison.excluded:
+            if self.is_news("excluded", name):
+                log.warning("%s %r: %s is excluded, so its value is not stored", self._kind, key, name)
+
+    def check_constraints(self, key: str, what: str, codec: RecordCodec, read: object) -> None:
+        """Checks what decoding does not. Rows may break these constraints already, so to refuse is an option."""
+        try:
+            if codec.check is not None:
+                codec.check(read)
+        except BadValue as error:
+            if self._strict_values:
+                raise
+            if self.is_news("constraint", what + INDEX.sub("[]", error.path)):
+                message = "%s %r: %s%s breaks its constraint: %s. strict_values=True refuses such values"
+                log.warning(message, self._kind, key, what, error.path, error)
+
+    def carry(self, key: str, value: object, text: str, before: Node, decode: Callable[[str], object]) -> str:
+        """Adds the unknown fields of `before` to `text`, which encodes `value`."""
+
+        def reads_the_same(row: str) -> bool:
+            try:
+                ReadBack().check(value, decode(row))
+            except (BadValue, ObjectError):
+                return False
+            return True
+
+        carry = Carry(before, outline(value, from_json(text), before.path, before.pattern))
+        row = carry.encode(reads_the_same)
+        if carry.lost:
+            self._report_loss(key, carry.lost)
+        return row
+
+    def _report_loss(self, key: str, lost: list[tuple[Node, str]]) -> None:
+        paths = {f"{record.pattern}.{name}": f"{record.path}.{name:.64}" for record, name in lost}
+        due = (path for pattern, path in paths.items() if self._strict or self.is_news("lost", pattern))
+        named = ", ".join(islice(due, MAX_NAMED_FIELDS))
+        why = "its record was replaced or cannot be recognised; change records in place, or give list items an id"
+        if self._strict:
+            raise BadValue(f"it would lose a field that this code does not know ({named}): {why}")
+        if named:
+            message = (
+                "%s %r: a turn drops a field that this code does not know (%s): %s. strict=True refuses such turns"
+            )
+            log.warning(message, self._kind, key, named, why)
+
+    def is_news(self, topic: str, name: str = "") -> bool:
+        """Whether this is yet to be warned of. It then counts as done."""
+        warned = self._warned.setdefault(topic, set())
+        is_news = name not in warned and len(warned) < MAX_WARNINGS
+        if is_news:
+            warned.add(name)
+        return is_news
+
+
+def parser(migrate: Migrate | None) -> Callable[[str], Any]:
+    """Turns stored text into the JSON value that is decoded. Raises `InvalidOption`."""
+    if migrate is None:
+        return from_json
+    if not callable(migrate) or inspect.iscoroutinefunction(migrate):
+        raise InvalidOption("migrate must be a plain function that takes a stored JSON value and returns one")
+
+    def parse(text: str) -> Any:
+        migrated = migrate(row := from_json(text))
+        if migrated is None and row is not None:
+            raise BadValue("migrate returned None; it must return the row")
+        return migrated
+
+    return parse

@@ -1,0 +1,242 @@
+"""M14: states, arguments, results, messages and entries follow one set of rules."""
+
+from collections import Counter, defaultdict, namedtuple
+from dataclasses import dataclass, field, make_dataclass, replace
+from enum import Enum, IntEnum, StrEnum
+from typing import TypedDict
+
+import pytest
+from leasehold import Kind, NotRun, ObjectError
+from pydantic import BaseModel, Field, PositiveInt, SecretStr, field_validator
+from rooms import MINUTE, note, opened, raises, rooms, run
+
+Colour, Level, Size = StrEnum("Colour", "red"), IntEnum("Level", "low"), Enum("Size", {"small": "s"})
+
+
+class Deposit(BaseModel):
+    amount: PositiveInt
+
+
+class Withdrawal(BaseModel):
+    amount: int
+
+
+class Model(BaseModel):
+    step: Deposit | Withdrawal | None = None
+    token: SecretStr | None = None
+    user_id: int = Field(0, serialization_alias="userId")
+    size: Size | None = None
+    mail: str = Field("", alias="Mail")
+    doubled: int = 0
+    _lower = field_validator("mail")(lambda it: it.lower())
+    _double = field_validator("doubled")(lambda it: 2 * it)
+
+
+@dataclass
+class Sum:
+    own: int = 0
+    parts: list["Sum"] = field(default_factory=list)
+    total: int = 0
+
+    def __post_init__(self):
+        self.total = self.own + sum(it.total for it in self.parts)
+
+
+@dataclass
+class Item:
+    count: PositiveInt
+
+
+class Counted(TypedDict):
+    count: PositiveInt
+
+
+def changed(record, **fields):
+    vars(record).update(fields)
+    return record
+
+
+async def carried(way, hint, value, **options):
+    """What arrives if `value` is written twice. If that is refused, nothing may be committed."""
+    kind, got = Kind("k", initial=make_dataclass("State", [("it", hint | None, None)]), **options), []
+
+    @kind.method
+    def take(_, it: hint) -> None:
+        got.append(it)
+
+    @kind.method
+    def give(_) -> hint:
+        return value
+
+    async def write(key):
+        if way == "argument":
+            await take.call(key, value)
+        elif way == "result":
+            got.append(await give.call(key, idempotency_key="1"))
+        else:
+            async with kind.open(key) as turn:
+                if way == "state":
+                    turn.state.it = value
+                elif way == "entry":
+                    turn.log("l", hint).append(value)
+                else:
+                    turn.send(take, key, value)
+            await shop.test.deliver()
+            got.append((await kind.read(key)).it or await kind.at(key).log("l", hint).get(1))
+
+    async with opened(kind) as shop:
+        try:
+            await write("a")
+        except ObjectError:
+            assert not shop.sent("commit")
+            raise
+        await write("b")
+    return got[0]
+
+
+every_way = pytest.mark.parametrize("way", ["state", "argument", "result", "message", "entry"])
+
+
+@every_way
+@pytest.mark.parametrize(
+    ("value", "text"),
+    [
+        (Model(step=Withdrawal(amount=30)), "read back as Deposit"),
+        (Model(token="abc"), "token"),
+        (Model(user_id=7), "user_id"),
+        (Model(doubled=1), "doubled"),
+        (changed(Deposit(amount=1), amount=0), "greater than 0"),
+    ],
+)
+async def m14_a_value_that_would_change_or_be_unreadable_is_refused(way, value, text):
+    with pytest.raises(ObjectError, match=text):
+        await carried(way, type(value), value)
+
+
+@every_way
+@pytest.mark.parametrize(
+    ("hint", "value", "read"),
+    [
+        (dict[str, int], Counter("aa"), {"a": 2}),
+        (dict[str, Item], defaultdict(None, a=Item(1)), {"a": Item(1)}),
+        (tuple[str, int], namedtuple("Pair", "x y")(Colour.red, Level.low), ("red", 1)),
+        (Sum, Sum(1, [changed(Sum(), own=2)]), Sum(1, [Sum(2)])),
+        (Model, changed(Model(), size="s", mail="A"), Model(size=Size.small, Mail="a")),
+    ],
+)
+async def k10_an_equal_value_and_a_field_that_its_class_derives_are_no_loss(way, hint, value, read, caplog):
+    assert (await carried(way, hint, value, strict_values=True), caplog.messages) == (read, [])
+
+
+@every_way
+@pytest.mark.parametrize(("hint", "value"), [(list[Item], [Item(-1)]), (Counted, {"count": -1})])
+async def m14_a_constraint_outside_a_model_gets_one_warning_or_is_enforced(way, hint, value, caplog):
+    assert await carried(way, hint, value) == value
+    [warning] = caplog.messages
+    assert ".count" in warning and "strict_values" in warning
+    with pytest.raises(ObjectError, match="greater than 0"):
+        await carried(way, hint, value, strict_values=True)
+
+
+async def m14_a_sender_checks_the_constraint_that_its_receiver_will():
+    with raises(NotRun, "INVALID_ARGUMENT", "greater than 0"):
+        await carried("message", PositiveInt, 0)
+
+
+async def m14_strict_values_refuse_new_calls_and_still_read_and_deliver_what_is_stored():
+    kind, older = Kind("k", initial=lambda: Item(-1), strict_values=True), Kind("k", initial=int)
+    unchecked, got = older.method(name="take")(lambda _, count: None), []
+
+    @kind.method
+    def take(_, count: int = Field(gt=0), more: int = Field(5)) -> None:
+        got.append((count, more))
+
+    async with opened(kind) as shop:
+        for call in (take.call("a", -1), take.call("a"), kind.at("a").call("take", -1)):
+            with raises(NotRun, "INVALID_ARGUMENT", "count"):
+                await call
+        await run(lambda it: it.send(unchecked, "a", -1))
+        await shop.test.deliver()
+        assert got == [(-1, 5)]
+
+
+@pytest.mark.parametrize(
+    ("edit", "gifts"),
+    [
+        (lambda items, a, b: items.put("a", changed(a, count=2)), {"a": True, "b": None}),
+        (lambda items, a, b: [items.put("a", replace(a, count=it)) for it in (2, 3)], {"a": True, "b": None}),
+        (lambda items, a, b: (items.put("a", b), items.put("b", a)), {"a": None, "b": True}),
+        (lambda items, a, b: (items.delete("a"), items.put("a", Item(1))), {"a": None, "b": None}),
+    ],
+)
+async def k11_the_unknown_fields_of_an_entry_follow_it(edit, gifts):
+    async with opened():
+        await run(lambda it: it.map("m").put("a", {"count": 1, "gift": True}) or it.map("m").put("b", {"count": 1}))
+        async with rooms.open("a") as turn:
+            edit(turn.map("m", Item), *dict(await turn.map("m", Item).page()).values())
+        assert {key: it.get("gift") for key, it in await rooms.at("a").map("m").page()} == gifts
+
+
+async def k11_an_entry_that_would_lose_a_field_is_logged_or_refused(caplog):
+    async def replace_item(kind):
+        async with kind.open("a") as turn:
+            turn.log("l").append([{"count": 1, "gift": True}])
+            await turn.log("l", list[Item]).get(1)
+            turn.log("l", list[Item]).put(1, [Item(2)])
+
+    async with opened(strict := Kind("k", initial=int, strict=True), lenient := Kind("l", initial=int)):
+        with raises(ObjectError, "INVALID_STATE", "[0].gift"):
+            await replace_item(strict)
+        await replace_item(lenient)
+        assert "[0].gift" in caplog.text
+
+
+async def m14_migrate_serves_every_reader_of_a_log_and_a_put_stores_its_outcome():
+    def migrate(row):
+        return {"count" if name == "n" else name: value for name, value in row.items()}
+
+    async with opened():
+        await run(lambda it: it.log("l").append({"n": 1, "gift": True}))
+        migrated = rooms.at("a").log("l", Item, migrate=migrate)
+        follower = migrated.follow()
+        assert await migrated.get(1) == (await anext(follower))[1] == Item(1)
+        await follower.aclose()
+        async with rooms.open("a") as turn:
+            log = turn.log("l", Item, migrate=migrate)
+            log.put(1, await log.get(1))
+        assert await rooms.at("a").log("l").get(1) == {"count": 1, "gift": True}
+
+
+@pytest.mark.parametrize(
+    "write",
+    [
+        lambda it: it.log("l").append(1),
+        lambda it: it.map("m").put("k", 1),
+        lambda it: it.send(note, "b", 1, after=MINUTE),
+        lambda it: setattr(it, "state", [1]),
+        lambda it: setattr(it, "alarm", it.now()),
+    ],
+)
+async def what_a_delete_would_throw_away_is_refused_at_once(write):
+    async with opened() as shop:
+        async with rooms.open("a") as turn:
+            turn.delete()
+            with raises(ObjectError, "INVALID_STATE", "after delete()"):
+                write(turn)
+            turn.alarm = None
+            turn.send(note, "a", "anew")
+        await shop.test.deliver()
+        assert await rooms.read("a") == ["anew"]
+
+
+async def m1_a_bad_name_or_range_of_a_remote_request_is_not_run():
+    async with opened():
+        at = rooms.at("a")
+        for ask in (
+            lambda: at.call(""),
+            lambda: at.log(""),
+            lambda: at.map("m").get(""),
+            lambda: at.log("l").page(limit=0),
+        ):
+            with raises(NotRun, "INVALID_FIELD"):
+                await ask()
