@@ -19,6 +19,7 @@ export type {
   CacheOptions,
   CallOptions,
   Codec,
+  EntryOptions,
   FollowOptions,
   KindOptions,
   Objects,

@@ -3,8 +3,15 @@
 import type { IncomingMessage, Server } from "node:http";
 import { createRequire } from "node:module";
 import { json } from "node:stream/consumers";
+import { getRequestListener, type HttpBindings } from "@hono/node-server";
 import express from "express";
 import Fastify from "fastify";
+import { Hono } from "hono";
+
+declare global {
+  /** Hono's types name it, and those of Node.js 20 lack it. */
+  type CloseEvent = Event;
+}
 
 const express4: typeof express = createRequire(import.meta.url)("express4");
 
@@ -32,6 +39,12 @@ export const FRAMEWORKS: Record<string, Mount> = {
     Fastify({ serverFactory: (handler) => server.on("request", handler) })
       .post("/", (request) => endpoint(request, request.body))
       .ready(),
+  Hono: (server, endpoint) => {
+    const app = new Hono<{ Bindings: HttpBindings }>().post("/", async (c) =>
+      c.text(JSON.stringify(await endpoint(c.env.incoming, await c.req.json())) ?? ""),
+    );
+    server.on("request", getRequestListener(app.fetch));
+  },
 };
 export const POST = { method: "POST", headers: { "content-type": "application/json" } };
 

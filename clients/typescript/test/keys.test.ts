@@ -83,3 +83,11 @@ test("a request that a gateway has routed by another key does not run, and a dir
   assert.equal((await call(path, routedBy(mine))).body, mine);
   assert.equal((await call(path, { headers: { "leasehold-key": theirs } })).body, mine);
 });
+
+test("F9: a key header that is repeated unchanged is one key", async (t) => {
+  for (const name of ["Leasehold-Key", "X-Tenant"]) {
+    const { server, url, middleware, mine } = await serving(t, { key: keyFromHeader(name) });
+    server.on("request", (request, response) => response.end(middleware.entry(request).key));
+    assert.deepEqual(await send(url, "/", Array(2).fill([name, mine])), [200, mine]);
+  }
+});

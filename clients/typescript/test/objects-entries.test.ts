@@ -53,7 +53,7 @@ test("M6: keys are ordered by UTF-8, and a log and a map may share a name", asyn
 test("M6: a new object under a deleted one's key inherits nothing", async () => {
   const { inTurn, box } = await boxes();
   await inTurn((turn) => [turn.log("l").append("old"), turn.map("m").put("k", "old")]);
-  await inTurn((turn) => [turn.delete(), turn.log("l").append("dropped")]);
+  await inTurn((turn) => [turn.log("l").append("dropped"), turn.delete()]);
   await inTurn((turn) => turn.log("l").append("new"));
   assert.deepEqual([await box.log("l").page(), await box.map("m").page()], [[[1, "new"]], []]);
 });

@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { type TestContext, test } from "node:test";
-import { ObjectError, type ObjectErrorCode } from "leasehold";
+import { ObjectError, type ObjectErrorCode, Rejected } from "leasehold";
 import { FRAMEWORKS, POST } from "./frameworks.js";
 import { add, type Counter, slowTurn } from "./objects.js";
 import { assertFailed, assertRefused, SHORT_GRACE, serving } from "./serving.js";
@@ -38,6 +38,13 @@ for (const [name, mount] of Object.entries(FRAMEWORKS)) {
     }
     const { status, body } = await call("/", POST, '[""]');
     assert.deepEqual([status, JSON.parse(body).field], [400, "key"]);
+  });
+
+  test(`${name}: a Rejected that the route itself throws becomes its problem`, async (t) => {
+    const { server, call } = await servingObjects(t);
+    await mount(server, () => Promise.reject(new Rejected("not enough", { code: "SOLD_OUT" })));
+    const { status, body } = await call("/", POST, "{}");
+    assert.deepEqual([status, JSON.parse(body).code, JSON.parse(body).detail], [422, "SOLD_OUT", "not enough"]);
   });
 
   test(`${name}, F1: a request has entered once its block begins, and not by a read or a watch`, async (t) => {

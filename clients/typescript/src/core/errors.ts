@@ -97,6 +97,24 @@ export class Fenced extends Error {
   }
 }
 
+/**
+ * @internal A library may throw the errors of its own copy of this package. This makes `instanceof` accept the classes
+ * that other copies have under these names. The user's subclasses keep the usual test.
+ */
+export function shareWithCopies(classes: Record<string, { prototype: object }>): void {
+  for (const [name, type] of Object.entries(classes)) {
+    const mark = Symbol.for(`leasehold.${name}`);
+    Object.defineProperty(type.prototype, mark, { value: true });
+    Object.defineProperty(type, Symbol.hasInstance, {
+      value(this: unknown, value: unknown): boolean {
+        return this === type ? mark in Object(value) : Function.prototype[Symbol.hasInstance].call(this, value);
+      },
+    });
+  }
+}
+
+shareWithCopies({ LeaseholdError, QuotaError, LeaseOver, Fenced });
+
 const MAX_REASON_LENGTH = 500;
 
 /** @internal Whatever was thrown, as a reason for the manager. */

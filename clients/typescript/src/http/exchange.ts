@@ -9,7 +9,7 @@ import { currentScope, Scope } from "../core/scope.js";
 import type { Logger } from "../core/service.js";
 import { ERROR_HEADER, type Failure, isFailure } from "../responses/failure.js";
 import { NotMine, notMine } from "../responses/not-mine.js";
-import { outcomeUnknown, type Problem, problem } from "../responses/problem.js";
+import { outcomeUnknown, type Problem } from "../responses/problem.js";
 import { type Guarded, guard, guardExpress } from "./frameworks.js";
 import { HeldOutput } from "./held.js";
 import { InvalidKey } from "./keys.js";
@@ -134,7 +134,7 @@ export abstract class Exchange<S, L> implements Watcher, Guarded {
 
   fail(error: unknown): void {
     if (error instanceof InvalidKey) {
-      this.answer(problem(error.status, "INVALID_FIELD", error.message, { field: "key" }));
+      this.answer(error.problem);
       return;
     }
     if (error instanceof NotMine && !this.scope.entered) {

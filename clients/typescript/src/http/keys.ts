@@ -3,6 +3,7 @@
 import { isUtf8 } from "node:buffer";
 import type { IncomingMessage } from "node:http";
 import { inspect } from "node:util";
+import { type Problem, problem } from "../responses/problem.js";
 
 const KEY_HEADER = "leasehold-key";
 const TOKEN = /^[\w!#$%&'*+.^`|~-]+$/;
@@ -13,6 +14,16 @@ export type KeyFunction = (request: IncomingMessage) => string | null | undefine
 /** @internal A key is missing or unreadable. Express and Fastify answer with an error's `status`. */
 export class InvalidKey extends URIError {
   readonly status = 400;
+
+  get problem(): Problem {
+    return problem(this.status, "INVALID_FIELD", this.message, { field: "key" });
+  }
+
+  /** Hono's error handler sends this. */
+  getResponse(): Response {
+    const { body, ...head } = this.problem;
+    return new Response(body, head);
+  }
 }
 
 /**
@@ -89,8 +100,9 @@ function checkName(name: unknown, form: RegExp, what: string): void {
   throw new TypeError(`name: ${inspect(name)} is not accepted; expected the name of ${what}`);
 }
 
+/** A line that is repeated unchanged counts once, because a proxy may add what its caller has sent too. */
 function headerValues({ rawHeaders }: IncomingMessage, name: string): string[] {
-  return rawHeaders.filter((_, at) => at % 2 === 1 && rawHeaders[at - 1]?.toLowerCase() === name);
+  return [...new Set(rawHeaders.filter((_, at) => at % 2 === 1 && rawHeaders[at - 1]?.toLowerCase() === name))];
 }
 
 /** Decodes percent signs into one character for each byte, which is how Node.js gives a head. */

@@ -12,6 +12,18 @@ export interface Codec<T, Stored = unknown> {
   decode(stored: Stored): T;
 }
 
+/** How the entries of one log or map are read. */
+export interface EntryOptions {
+  /**
+   * Checks a stored JSON value and returns the entry, which is JSON too. A write that it would refuse is refused. Keys that
+   * it strips stay in an entry that a turn reads and puts back.
+   */
+  parse?: (stored: unknown) => unknown;
+  /** Gets each entry before it is parsed, old or new, and returns it with fields renamed or removed. */
+  // biome-ignore lint/suspicious/noExplicitAny: An entry may have any earlier shape, which the function's own type names.
+  migrate?: (stored: any) => unknown;
+}
+
 /** The options of {@link Kind} and {@link Shards.objects}. */
 export interface KindOptions<T, Stored = unknown> {
   /** Makes the state of a key that has no row. It is stored once a turn changes it or sets the alarm. */
@@ -28,6 +40,13 @@ export interface KindOptions<T, Stored = unknown> {
   migrate?: (stored: any) => unknown;
   /** Refuses a turn that would lose a key that `parse` strips. Default: the loss is logged once. */
   strict?: boolean;
+  /**
+   * Refuses to write a state, entry, argument or result from which its schema would strip a field, and a state that its
+   * codec cannot decode. Default: a stripped field is logged once, and the codec is not tried.
+   */
+  strictValues?: boolean;
+  /** The options of logs and maps, by their names. Default: an entry is any JSON value, and is read as it was stored. */
+  entries?: Readonly<Record<string, EntryOptions>>;
   /**
    * The first turn of a new object stores it, even unchanged. Set it if `initial` makes an id or reads the clock.
    * Default: `false`.
@@ -56,7 +75,10 @@ export interface Turn<T, E = any> {
   alarm: Date | null;
   /** Aborts when the turn is cancelled: at half the grace of a hand-over, or at a loss. It then never commits. */
   readonly signal: AbortSignal;
-  /** Removes the row, the alarm, entries and timers when the turn commits, whatever else the block changes. */
+  /**
+   * Removes the row, the alarm, entries and timers when the turn commits. After it, assigning a state or an alarm, storing
+   * an entry and setting a timer throw `INVALID_STATE`. Messages are still sent.
+   */
   delete(): void;
   /** The time for which the timer was set, if one began this turn. */
   readonly due: Date | null;

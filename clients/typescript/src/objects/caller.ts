@@ -5,7 +5,7 @@ import { blockAssignment, currentScope, holdsShard, noteCall } from "../core/sco
 import type { CallOptions } from "./api.js";
 import { checkKey, checkName } from "./checks.js";
 import { encodeArguments, type MethodDefinition } from "./definition.js";
-import { MethodError, NotRun, noted, ObjectError, Rejected } from "./errors.js";
+import { asNotRun, MethodError, NotRun, noted, ObjectError, Rejected } from "./errors.js";
 import { Feeds } from "./feed.js";
 import { fromJson } from "./json.js";
 import type { Pacer } from "./pacer.js";
@@ -39,7 +39,9 @@ export class Caller {
       const definition = typeof method === "object" ? method : undefined;
       const name = definition?.name ?? checkName("method", method);
       checkKey("key", key);
-      const text = encodeArguments(definition?.fullName ?? `${kind}.${name}`, args);
+      const text =
+        definition?.encodeArguments(args, definition.kind.binding.encoding.warnings) ??
+        encodeArguments(`${kind}.${name}`, args);
       const line: Call = { type: "call", kind, key, method: name, args: text, timeout_ms: timeoutMs };
       if (idempotencyKey) line.idempotency_key = idempotencyKey;
       if (holdsShard()) line.holds = true;
@@ -50,7 +52,7 @@ export class Caller {
         return resultOf(line, await this.store.ask(line), definition);
       });
     } catch (error) {
-      throw noted(error);
+      throw noted(asNotRun(error));
     }
   }
 

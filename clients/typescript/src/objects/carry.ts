@@ -18,9 +18,11 @@ export interface Field {
 
 /** Lets `{ ...record }` say which record it is a copy of. */
 export function markOrigins(before: Node): void {
-  for (const node of walk(before)) {
-    if (node.unknown.size > 0 && !isList(node)) Object.assign(node.source, { [ORIGIN]: () => node });
-  }
+  for (const node of walk(before)) if (node.unknown.size > 0) markOrigin(node);
+}
+
+export function markOrigin(node: Node): void {
+  if (!isList(node)) Object.assign(node.source, { [ORIGIN]: () => node });
 }
 
 /** Finds out what a turn has made of each record. */

@@ -4,7 +4,7 @@ import { inspect, types } from "node:util";
 import { LeaseholdError } from "../core/errors.js";
 import type { CallOptions, KindOptions, OpenOptions } from "./api.js";
 import { isStorableTime } from "./encoding.js";
-import { ObjectError } from "./errors.js";
+import { asNotRun, ObjectError } from "./errors.js";
 import { isSchema, type Schema } from "./schema.js";
 import type { TimerOptions } from "./turn.js";
 
@@ -59,7 +59,11 @@ export function checkSignal(options: { signal?: AbortSignal }): void {
 export function callOptionsIn(options: CallOptions): CallOptions {
   checkOptionNames(options, ["idempotencyKey", "timeoutMs"]);
   const { idempotencyKey, timeoutMs = 1 } = options;
-  if (idempotencyKey !== undefined && idempotencyKey !== null) checkKey("idempotencyKey", idempotencyKey);
+  try {
+    if (idempotencyKey !== undefined && idempotencyKey !== null) checkKey("idempotencyKey", idempotencyKey);
+  } catch (error) {
+    throw asNotRun(error);
+  }
   if (Number.isInteger(timeoutMs) && timeoutMs >= 1 && timeoutMs <= MAX_TIMEOUT_MS) return { ...options };
   const expected = `a whole number from 1 to ${MAX_TIMEOUT_MS}`;
   throw new RangeError(`timeoutMs: ${inspect(timeoutMs)} is not accepted; expected ${expected}`);
@@ -87,24 +91,54 @@ export function checkMethod(name: string, schemas: { args?: readonly Schema[]; r
 }
 
 export function checkKind<T>(kind: string, options: KindOptions<T>): void {
-  const { initial, codec, onAlarm, maxAlarms = 1, parse, migrate, strict, storeInitial, ...others } = options ?? {};
+  const {
+    initial,
+    codec,
+    onAlarm,
+    maxAlarms = 1,
+    parse,
+    migrate,
+    strict,
+    strictValues,
+    entries = {},
+    storeInitial,
+    ...others
+  } = options ?? {};
   if (typeof kind !== "string" || !NAME.test(kind)) refuse("kind", kind, A_NAME);
   for (const name of Object.keys(others)) {
-    refuse("options", name, "initial, codec, parse, migrate, strict, storeInitial, onAlarm or maxAlarms");
+    refuse(
+      "options",
+      name,
+      "initial, codec, parse, migrate, strict, strictValues, entries, storeInitial, onAlarm or maxAlarms",
+    );
   }
   if (typeof initial !== "function") refuse("initial", initial, "a function, such as () => ({})");
   for (const [name, value] of Object.entries({ onAlarm, parse, migrate })) {
     if (value !== undefined && typeof value !== "function") refuse(name, value, "a function");
   }
-  for (const [name, value] of Object.entries({ strict, storeInitial })) {
+  for (const [name, value] of Object.entries({ strict, strictValues, storeInitial })) {
     if (value !== undefined && typeof value !== "boolean") refuse(name, value, "true or false");
   }
+  checkEntryOptions(entries);
   if (parse && codec) refuse("parse", parse, "either parse or codec");
   if (codec !== undefined && (typeof codec?.encode !== "function" || typeof codec.decode !== "function")) {
     refuse("codec", codec, "an object with encode and decode");
   }
   if (!Number.isInteger(maxAlarms) || maxAlarms < 1 || maxAlarms > MAX_ALARMS) {
     refuse("maxAlarms", maxAlarms, `a whole number from 1 to ${MAX_ALARMS}`);
+  }
+}
+
+function checkEntryOptions(entries: unknown): void {
+  if (typeof entries !== "object" || !entries || Symbol.iterator in entries) {
+    refuse("entries", entries, "an object with the names of logs and maps as its keys");
+  }
+  const isHook = ([name, hook]: [string, unknown]): boolean =>
+    (name === "parse" || name === "migrate") && (hook === undefined || typeof hook === "function");
+  for (const [name, options] of Object.entries(entries)) {
+    if (!NAME.test(name)) refuse("entries", name, A_NAME);
+    if (typeof options === "object" && options && !isSchema(options) && Object.entries(options).every(isHook)) continue;
+    refuse(`entries.${name}`, options, "{ parse, migrate }, each a function");
   }
 }
 

@@ -10,6 +10,8 @@ import { NotRun, ObjectError } from "./errors.js";
 import { fromJson, toJson } from "./json.js";
 import type { LocalKind } from "./local.js";
 import { type Schema, validate } from "./schema.js";
+import { checkReadBack } from "./stripped.js";
+import type { Warnings } from "./warnings.js";
 
 const MAX_ARGUMENT_BYTES = 1024 * 1024;
 
@@ -92,21 +94,36 @@ export class MethodDefinition {
     }
   }
 
-  /** A message is checked by its sender too, because a bad one would hold up its pair for ever. */
-  encodeMessage(args: readonly unknown[]): string {
+  /** A sender checks what its receiver will. A bad message would hold up its pair for ever. */
+  encodeArguments(args: readonly unknown[], warnings: Warnings): string {
     const text = encodeArguments(this.fullName, args);
-    if (this.#schemas.args) this.decodeArguments(text);
+    if (!this.#schemas.args) return text;
+    const read = this.decodeArguments(text);
+    try {
+      for (const [at, written] of (JSON.parse(text) as unknown[]).entries()) {
+        this.#checkReadBack(`argument ${at + 1}`, written, read[at], warnings);
+      }
+    } catch (cause) {
+      throw invalidArgument(this.fullName, cause);
+    }
     return text;
   }
 
-  encodeResult(value: unknown): string {
+  /** The schema gets the value as it will arrive, so that no turn commits whose caller refuses the result. */
+  encodeResult(value: unknown, warnings: Warnings): string {
     const text = encodeResult(value);
+    if (!this.#schemas.result) return text;
     try {
-      this.checkResult(value ?? null);
+      this.#checkReadBack("the result", JSON.parse(text), this.checkResult(JSON.parse(text)), warnings);
     } catch (cause) {
       throw new ObjectError("INVALID_STATE", `${this.fullName}: ${describe(cause)}`, { cause });
     }
     return text;
+  }
+
+  #checkReadBack(what: string, written: unknown, read: unknown, warnings: Warnings): void {
+    const { strictValues } = this.kind.options;
+    checkReadBack(`${what} of ${this.fullName}`, written, read, { strictValues, warnings });
   }
 
   /** The result as the caller gets it. */

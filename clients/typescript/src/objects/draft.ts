@@ -5,13 +5,15 @@ import type { Turn } from "./api.js";
 import { checkKey, timerTime } from "./checks.js";
 import { type Encoded, type Encoding, encodeAlarm, isSame } from "./encoding.js";
 import { type EntrySource, TurnEntries, TurnLog } from "./entries.js";
+import { EntryValues } from "./entry-values.js";
 import { ObjectError } from "./errors.js";
+import type { LocalKind } from "./local.js";
 import { Method } from "./method.js";
 import type { Row } from "./object.js";
 import type { Node } from "./outline.js";
 import { currentTraceparent } from "./traces.js";
 import type { AnyEntries, Entries, Log, TimerOptions } from "./turn.js";
-import type { Answers, Change, EntriesQuery, Send } from "./wire.js";
+import type { Answers, Change, Collection, EntriesQuery, Send } from "./wire.js";
 import { Writes } from "./writes.js";
 
 /** How a method's turn came about. */
@@ -35,32 +37,45 @@ export interface Effect {
 
 export class Draft<T> implements Turn<T, AnyEntries>, EntrySource {
   readonly key: string;
-  state: T;
   readonly #access: Access;
+  readonly #kind: LocalKind<T>;
   readonly #encoding: Encoding<T>;
   readonly #row: Row;
   readonly #cause: Cause | undefined;
   /** How the untouched state encodes here. Another language may have written the row differently. */
   readonly #before: Encoded;
   readonly #unknown: Node | undefined;
+  #state: T;
   #writes: Writes | undefined;
+  #entryValues: Map<string, EntryValues> | undefined;
   #alarm: Date | null;
   #alarmAssigned = false;
   #deleted = false;
   #closed = false;
 
-  constructor(access: Access, encoding: Encoding<T>, row: Row, cause?: Cause) {
+  constructor(access: Access, kind: LocalKind<T>, row: Row, cause?: Cause) {
+    const { encoding } = kind;
     const stored = row.state ?? encoding.initial();
     this.key = access.object.address.key;
-    this.state = access.object.decode(encoding, stored);
+    this.#state = access.object.decode(encoding, stored);
     this.#access = access;
+    this.#kind = kind;
     this.#encoding = encoding;
     this.#row = row;
     this.#cause = cause;
-    this.#before = stored.stable ? stored : encoding.encode(this.state);
+    this.#before = stored.stable ? stored : encoding.encode(this.#state);
     this.#unknown = row.state && encoding.unknownFields(row.state, this.#before);
-    if (this.#unknown) this.state = this.#unknown.source as T;
+    if (this.#unknown) this.#state = this.#unknown.source as T;
     this.#alarm = row.alarm === null ? null : new Date(row.alarm);
+  }
+
+  get state(): T {
+    return this.#state;
+  }
+
+  set state(state: T) {
+    this.checkKept("state");
+    this.#state = state;
   }
 
   get alarm(): Date | null {
@@ -68,6 +83,7 @@ export class Draft<T> implements Turn<T, AnyEntries>, EntrySource {
   }
 
   set alarm(time: Date | null) {
+    if (time !== null) this.checkKept("alarm");
     this.#alarm = time;
     this.#alarmAssigned = true;
   }
@@ -102,6 +118,7 @@ export class Draft<T> implements Turn<T, AnyEntries>, EntrySource {
   }
 
   schedule(when: TimerOptions, method: Method, key: string, ...args: unknown[]): void {
+    this.checkKept("timer");
     const at = timerTime(when, this.now().getTime());
     this.writes.send({ ...this.#message(method, key, args), at, name: when.name });
   }
@@ -115,6 +132,22 @@ export class Draft<T> implements Turn<T, AnyEntries>, EntrySource {
     this.#checkOpen();
     this.#writes ??= new Writes(this.#row.logs);
     return this.#writes;
+  }
+
+  checkKept(what: string): void {
+    if (!this.#deleted || this.#closed) return;
+    const advice = "to begin anew, send a message to this key";
+    throw new ObjectError(
+      "INVALID_STATE",
+      `${what}: it would be lost, because this turn has called delete(); ${advice}`,
+    );
+  }
+
+  valuesOf(collection: Collection, name: string): EntryValues {
+    const id = `${collection} ${name}`;
+    const values = this.#entryValues?.get(id) ?? new EntryValues(this.#encoding.entries(name), this.key);
+    this.#entryValues = (this.#entryValues ?? new Map()).set(id, values);
+    return values;
   }
 
   checkReadable(): void {
@@ -146,11 +179,12 @@ export class Draft<T> implements Turn<T, AnyEntries>, EntrySource {
       return { next, writes, alarmAssigned: false, deletes: true };
     }
     const alarm = encodeAlarm(this.#alarm);
-    const after = this.#encoding.encode(this.state);
+    if (this.#alarmAssigned && alarm !== null) this.#kind.onAlarmSet(this.key);
+    const after = this.#encoding.encode(this.#state);
     let { state } = row;
     const isCreated = !state && (alarm !== null || this.#encoding.storeInitial || writes?.needsRow);
     if (isCreated || !isSame(after, this.#before)) {
-      state = this.#encoding.rowFor(this.key, this.state, after, this.#unknown);
+      state = this.#encoding.rowFor(this.key, this.#state, after, this.#unknown);
     }
     const next = { version, stamp, state, alarm, logs: writes ? writes.logs : row.logs };
     return { next, writes, alarmAssigned: this.#alarmAssigned, deletes: false };
@@ -168,7 +202,7 @@ export class Draft<T> implements Turn<T, AnyEntries>, EntrySource {
       kind: method.kind,
       key,
       method: method.name,
-      args: method.definition.encodeMessage(args),
+      args: method.definition.encodeArguments(args, this.#encoding.warnings),
       trace: this.#cause ? this.#cause.traceparent : currentTraceparent(),
       spare: this.#cause?.isMessage || undefined,
     };

@@ -1,8 +1,8 @@
 /** The logs and maps of an object during a turn (M6). */
 
 import { checkName } from "./checks.js";
-import { decodeValue, encodeValue } from "./encoding.js";
-import { checkPosition, checkWhole, decodeEntries, oneEntry, pageRange, rangeToDelete } from "./ranges.js";
+import type { EntryValues } from "./entry-values.js";
+import { checkPosition, checkWhole, oneEntry, pageRange, rangeToDelete } from "./ranges.js";
 import type { Entries, Log, PageOptions, RangeOptions } from "./turn.js";
 import type { Answers, Collection, EntriesQuery, Position } from "./wire.js";
 import type { Writes } from "./writes.js";
@@ -11,6 +11,9 @@ import type { Writes } from "./writes.js";
 export interface EntrySource {
   /** Throws once the turn is over. */
   readonly writes: Writes;
+  /** Throws if the turn has deleted its object, so that `what` would be lost. */
+  checkKept(what: string): void;
+  valuesOf(collection: Collection, name: string): EntryValues;
   /** Throws unless the turn may wait for the holder. */
   checkReadable(): void;
   read(query: EntriesQuery): Promise<Answers["entries"]>;
@@ -20,35 +23,39 @@ export interface EntrySource {
 export class TurnEntries<P extends Position, V> implements Entries<P, V> {
   protected readonly source: EntrySource;
   protected readonly name: string;
+  protected readonly values: EntryValues;
   readonly #collection: Collection;
 
   constructor(source: EntrySource, collection: Collection, name: string) {
     checkName(collection, name);
     this.source = source;
     this.name = name;
+    this.values = source.valuesOf(collection, name);
     this.#collection = collection;
   }
 
   put(position: P, value: V): void {
     checkPosition(this.#collection, position);
-    this.source.writes.change(this.#collection, this.name, position, encodeValue("entry", value));
+    this.source.checkKept("entry");
+    this.source.writes.change(this.#collection, this.name, position, this.values.encode(value, position));
   }
 
   delete(position: P): void {
     checkPosition(this.#collection, position);
     this.source.writes.change(this.#collection, this.name, position, null);
+    this.values.forget(position);
   }
 
   get(position: P): Promise<V | undefined> {
     this.source.checkReadable();
     const range = oneEntry(this.#collection, this.name, position);
     const own = this.source.writes.changesOf(this.#collection, this.name)?.get(position);
-    if (own !== undefined) return Promise.resolve(own === null ? undefined : (decodeValue("entry", own) as V));
-    return this.source.read(range).then((answer) => decodeEntries<P, V>(answer)[0]?.[1]);
+    if (own !== undefined) return Promise.resolve(own === null ? undefined : (this.values.decode(position, own) as V));
+    return this.source.read(range).then((answer) => this.#decode(answer)[0]?.[1]);
   }
 
   page(options: PageOptions<P> = {}): Promise<[P, V][]> {
-    return this.#readMerged(pageRange(this.#collection, this.name, options)).then(decodeEntries<P, V>);
+    return this.#readMerged(pageRange(this.#collection, this.name, options)).then((answer) => this.#decode(answer));
   }
 
   deleteRange(options: RangeOptions<P> = {}): Promise<number> {
@@ -56,8 +63,13 @@ export class TurnEntries<P extends Position, V> implements Entries<P, V> {
     return this.#readMerged(query).then(({ entries }) => {
       const positions = entries.map(([position]) => position);
       this.source.writes.deleteAll(this.#collection, this.name, positions);
+      for (const position of positions) this.values.forget(position);
       return positions.length;
     });
+  }
+
+  #decode({ entries }: Answers["entries"]): [P, V][] {
+    return entries.map(([position, text]) => [position as P, this.values.decode(position, text ?? "null") as V]);
   }
 
   #readMerged(query: EntriesQuery): Promise<Answers["entries"]> {
@@ -77,7 +89,8 @@ export class TurnLog<V> extends TurnEntries<number, V> implements Log<V> {
   }
 
   append(value: V): number {
-    return this.source.writes.append(this.name, encodeValue("entry", value));
+    this.source.checkKept("entry");
+    return this.source.writes.append(this.name, this.values.encode(value));
   }
 
   override put(number: number, value: V): void {

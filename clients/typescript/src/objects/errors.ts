@@ -2,7 +2,7 @@
 
 import type { ServerResponse } from "node:http";
 import type { Duplex } from "node:stream";
-import { LeaseholdError } from "../core/errors.js";
+import { LeaseholdError, shareWithCopies } from "../core/errors.js";
 import { currentScope } from "../core/scope.js";
 import { ERROR_HEADER, FAILURE } from "../responses/failure.js";
 import { outcomeUnknown, type Problem, problem, refuseUpgrade, respond } from "../responses/problem.js";
@@ -64,6 +64,8 @@ export class ObjectError extends LeaseholdError {
 
   /** The headers of the HTTP response. */
   get headers(): Record<string, string> {
+    // A framework reads them when it answers, also for an error that the route itself has made.
+    noted(this);
     return { ...this.problem.headers, [ERROR_HEADER]: this.reason };
   }
 
@@ -106,6 +108,11 @@ export class ObjectError extends LeaseholdError {
   /** For servers that take a `fetch` handler. */
   toResponse(): Response {
     return new Response(this.body, { status: this.status, headers: this.headers });
+  }
+
+  /** @internal Hono's error handler sends this. */
+  getResponse(): Response {
+    return this.toResponse();
   }
 }
 
@@ -177,11 +184,19 @@ export class CursorLost extends ObjectError {
   declare readonly code: "OBJECT_DELETED" | "LOG_TRIMMED" | "LOG_REWOUND";
 }
 
+shareWithCopies({ ObjectError, OutcomeUnknown, Rejected, MethodError, NotRun, CursorLost });
+
 /** @internal Lets the middleware send the error's own response, even if a framework catches the error. */
 export function noted(error: unknown): unknown {
   const scope = currentScope();
   if (scope && error instanceof ObjectError) scope.failures = (scope.failures ?? new Map()).set(error.reason, error);
   return error;
+}
+
+/** @internal A call or a read with a bad key or name was never sent. */
+export function asNotRun(error: unknown): unknown {
+  const isBadField = error instanceof ObjectError && error.reason === "INVALID_FIELD" && !(error instanceof NotRun);
+  return isBadField ? new NotRun("INVALID_FIELD", error.message) : error;
 }
 
 /** @internal */

@@ -3,7 +3,7 @@
 import { unscoped } from "../core/scope.js";
 import type { Appended } from "./api.js";
 import type { Caller } from "./caller.js";
-import { decodeValue } from "./encoding.js";
+import { encoded, type ValueEncoding } from "./encoding.js";
 import { poll, Subscriber } from "./polling.js";
 import type { Answers, Follow } from "./wire.js";
 
@@ -29,9 +29,13 @@ export class Feeds {
   }
 
   /** Makes a follower's first request, and throws its error. The result is for `follow`, and needs no clean-up. */
-  async askFirst(start: Follow, signal: AbortSignal | undefined): Promise<SharedRequest | undefined> {
+  async askFirst(
+    start: Follow,
+    encoding: ValueEncoding,
+    signal: AbortSignal | undefined,
+  ): Promise<SharedRequest | undefined> {
     if (signal?.aborted) return undefined;
-    const request = (this.#feeds.get(idOf(start)) ?? new Feed(this.#caller, start)).first(start);
+    const request = (this.#feeds.get(idOf(start)) ?? new Feed(this.#caller, start, encoding)).first(start);
     const follower = new Subscriber(signal, () => request.leave(follower));
     if (!request.ending) await request.waitAs(follower);
     if (follower.stopped) return undefined;
@@ -42,12 +46,13 @@ export class Feeds {
 
   async *follow(
     start: Follow,
+    encoding: ValueEncoding,
     signal: AbortSignal | undefined,
     first?: SharedRequest,
   ): AsyncGenerator<Appended<unknown>, void, undefined> {
     if (signal?.aborted) return;
     const id = idOf(start);
-    const feed = this.#feeds.get(id) ?? new Feed(this.#caller, start);
+    const feed = this.#feeds.get(id) ?? new Feed(this.#caller, start, encoding);
     this.#feeds.set(id, feed);
     feed.followers++;
     let request = first ?? feed.first(start);
@@ -80,6 +85,7 @@ class Feed {
   followers = 0;
   readonly #caller: Caller;
   readonly #log: Follow;
+  readonly #encoding: ValueEncoding;
   /** The first requests that have not left this process yet. Sharing an older one would give an older start. */
   readonly #starting = new Map<string, SharedRequest>();
   /** By cursor. */
@@ -87,7 +93,8 @@ class Feed {
   readonly #answered = new Map<string, SharedRequest>();
   #keptLength = 0;
 
-  constructor(caller: Caller, { type, kind, key, log, timeout_ms }: Follow) {
+  constructor(caller: Caller, { type, kind, key, log, timeout_ms }: Follow, encoding: ValueEncoding) {
+    this.#encoding = encoding;
     this.#caller = caller;
     this.#log = { type, kind, key, log, timeout_ms };
   }
@@ -98,7 +105,7 @@ class Feed {
     let request = this.#starting.get(id);
     if (request && !request.abandoned) return request;
     if (this.#starting.size === 0) setImmediate(() => this.#starting.clear());
-    request = new SharedRequest(async (abandon) => pageOf(await this.#caller.read(start, abandon)));
+    request = new SharedRequest(async (abandon) => pageOf(await this.#caller.read(start, abandon), this.#encoding));
     this.#starting.set(id, request);
     return request;
   }
@@ -109,7 +116,7 @@ class Feed {
     const request: SharedRequest = new SharedRequest(async (abandon) => {
       try {
         const answer = await poll(this.#caller, { ...this.#log, cursor, wait: true }, abandon);
-        const page = answer && pageOf(answer);
+        const page = answer && pageOf(answer, this.#encoding);
         // An object without entries has the same cursor in each of its lives, so what followed that is not kept.
         const isKept = !abandon.aborted && !cursor.startsWith("0-");
         if (page && page.cursor !== cursor && isKept) this.#keep(cursor, request, page);
@@ -179,10 +186,14 @@ function idOf({ kind, log, key }: Follow): string {
   return `${kind} ${log} ${key}`;
 }
 
-function pageOf({ cursor, entries }: Answers["follow"]): Page {
+function pageOf({ cursor, entries }: Answers["follow"], encoding: ValueEncoding): Page {
   return {
     cursor,
-    entries: entries.map(([cursor, number, text]) => ({ cursor, number, value: decodeValue("entry", text) })),
+    entries: entries.map(([cursor, number, text]) => ({
+      cursor,
+      number,
+      value: encoding.decode(encoded("json", text)),
+    })),
     length: entries.reduce((sum, [cursor, , text]) => sum + cursor.length + text.length, 0),
   };
 }

@@ -7,7 +7,7 @@ import { Access } from "./access.js";
 import type { KindOptions, Objects, OpenOptions, Turn, WatchOptions } from "./api.js";
 import { checkKey, checkSignal, idempotencyKeyIn } from "./checks.js";
 import { changeBetween, Draft, type Effect } from "./draft.js";
-import { decodeValue, Encoding, encodeResult, storedForm } from "./encoding.js";
+import { decodeResult, Encoding, encodeResult, storedForm } from "./encoding.js";
 import { hasCode, noted, ObjectError, OutcomeUnknown } from "./errors.js";
 import type { TurnCounts } from "./metrics.js";
 import type { CachedObject, Row } from "./object.js";
@@ -25,12 +25,14 @@ export class LocalKind<T> implements Objects<T> {
   readonly #membership: Membership;
   readonly #stall: StallWait;
   readonly #name: string;
+  readonly #hasOnAlarm: boolean;
 
   constructor(runtime: Runtime, name: string, options: KindOptions<T>) {
     this.runtime = runtime;
     this.#membership = runtime.membership;
     this.#stall = runtime.stall;
     this.#name = name;
+    this.#hasOnAlarm = options.onAlarm !== undefined;
     this.encoding = new Encoding(options, new Warnings(runtime.logger, name));
     this.turns = runtime.metrics.addKind(name);
   }
@@ -51,7 +53,7 @@ export class LocalKind<T> implements Objects<T> {
       while (this.#stall.mustWait()) await this.#stall.decided;
       access.check();
       if (stored) return this.#repeat(access, stored) as R;
-      const begun = new Draft(access, this.encoding, row);
+      const begun = new Draft(access, this, row);
       draft = begun;
       // From here on the request has entered the shard, and cannot be refused (F1).
       call = object.shard.held.enter(scope);
@@ -113,6 +115,12 @@ export class LocalKind<T> implements Objects<T> {
     return new Date(this.runtime.wallClock());
   }
 
+  onAlarmSet(key: string): void {
+    if (this.#hasOnAlarm) return;
+    const message = "a turn has set an alarm, but the kind has no onAlarm in this process, so it does not run here";
+    this.encoding.warnings.once(["onAlarm"], message, key);
+  }
+
   /** M3: a leaving shard admits a caller that holds a shard, for as long as it waits for other calls anyway. */
   admitRun(run: Run): Access | undefined {
     const { key, epoch, holds } = run.line;
@@ -147,7 +155,7 @@ export class LocalKind<T> implements Objects<T> {
 
   /** The request has run before, so it counts as entered. */
   #repeat({ object, scope }: Access, stored: string): unknown {
-    const result = decodeValue("result", stored);
+    const result = decodeResult(stored);
     object.shard.held.enter(scope).release();
     this.turns.repeated++;
     return result;

@@ -2,10 +2,9 @@
 
 import { inspect } from "node:util";
 import { checkKey, checkOptionNames } from "./checks.js";
-import { decodeValue } from "./encoding.js";
 import { ObjectError } from "./errors.js";
 import type { PageOptions, RangeOptions } from "./turn.js";
-import type { Answers, Collection, Position, Range } from "./wire.js";
+import type { Collection, Position, Range } from "./wire.js";
 import { MAX_ENTRY_CHANGES } from "./writes.js";
 
 const MAX_PAGE_ENTRIES = 1000;
@@ -41,10 +40,6 @@ export function rangeToDelete(collection: Collection, name: string, options: Ran
   const { limit = 1000 } = options;
   checkWhole("limit", limit, 1, MAX_ENTRY_CHANGES);
   return { ...bounds(collection, name, options), limit };
-}
-
-export function decodeEntries<P, V>({ entries }: Answers["entries"]): [P, V][] {
-  return entries.map(([position, text]) => [position as P, decodeValue("entry", text ?? "null") as V]);
 }
 
 function bounds(collection: Collection, name: string, { after, before }: RangeOptions<Position>): Range {

@@ -6,10 +6,10 @@ import type { Appended, CallOptions, FollowOptions, WatchOptions } from "./api.j
 import { DEFAULT_TIMEOUT_MS } from "./caller.js";
 import { checkKey, checkName, checkOptionNames, checkSignal } from "./checks.js";
 import type { KindDefinition } from "./definition.js";
-import { stateIn } from "./encoding.js";
-import { noted } from "./errors.js";
+import { encoded, stateIn } from "./encoding.js";
+import { asNotRun, noted } from "./errors.js";
 import type { SharedRequest } from "./feed.js";
-import { checkWhole, decodeEntries, oneEntry, pageRange } from "./ranges.js";
+import { checkWhole, oneEntry, pageRange } from "./ranges.js";
 import type { AnyEntries, EntryReader, PageOptions } from "./turn.js";
 import type { Collection, Follow, Position, Range, Target } from "./wire.js";
 
@@ -57,7 +57,7 @@ export class RemoteObject<T, E = AnyEntries> {
       const { caller, encoding } = this.#kind.binding;
       yield* caller.states.watch({ type: "read", ...this.#target() }, encoding, options);
     } catch (error) {
-      throw noted(error);
+      throw noted(asNotRun(error));
     }
   }
 
@@ -68,7 +68,8 @@ export class RemoteObject<T, E = AnyEntries> {
       follow: (options = {}) => this.#follow(name, options),
       startFollowing: (options = {}) =>
         notingErrors(async () => {
-          const first = await this.#kind.binding.caller.feeds.askFirst(this.#start(name, options), options.signal);
+          const { caller, encoding } = this.#kind.binding;
+          const first = await caller.feeds.askFirst(this.#start(name, options), encoding.entries(name), options.signal);
           return this.#follow(name, options, first);
         }),
     };
@@ -88,7 +89,10 @@ export class RemoteObject<T, E = AnyEntries> {
     const read = (range: () => Range): Promise<[P, V][]> =>
       notingErrors(async () => {
         checkName(collection, name);
-        return decodeEntries(await this.#kind.binding.caller.read({ type: "page", ...this.#target(), ...range() }));
+        const { caller, encoding } = this.#kind.binding;
+        const { entries } = await caller.read({ type: "page", ...this.#target(), ...range() });
+        const values = encoding.entries(name);
+        return entries.map(([position, text]) => [position as P, values.decode(encoded("json", text ?? "null")) as V]);
       });
     return {
       get: async (position) => (await read(() => oneEntry(collection, name, position)))[0]?.[1],
@@ -103,13 +107,14 @@ export class RemoteObject<T, E = AnyEntries> {
   ): AsyncGenerator<Appended<V>, void, undefined> {
     try {
       const start = this.#start(log, options);
-      yield* this.#kind.binding.caller.feeds.follow(start, options.signal, first) as AsyncGenerator<
+      const { caller, encoding } = this.#kind.binding;
+      yield* caller.feeds.follow(start, encoding.entries(log), options.signal, first) as AsyncGenerator<
         Appended<V>,
         void,
         undefined
       >;
     } catch (error) {
-      throw noted(error);
+      throw noted(asNotRun(error));
     }
   }
 
@@ -132,5 +137,5 @@ export class RemoteObject<T, E = AnyEntries> {
 }
 
 function notingErrors<R>(work: () => Promise<R>): Promise<R> {
-  return work().catch((error) => Promise.reject(noted(error)));
+  return work().catch((error) => Promise.reject(noted(asNotRun(error))));
 }

@@ -1,12 +1,13 @@
 /** One call or message that the holder has asked this executor to run, from its `run` line to its `ran` line. */
 
 import { inspect } from "node:util";
-import { describe } from "../core/errors.js";
+import { describe, LeaseOver, QuotaError } from "../core/errors.js";
 import { inBlock } from "../core/scope.js";
+import { NotMine } from "../responses/not-mine.js";
 import type { Access } from "./access.js";
 import type { MethodDefinition } from "./definition.js";
 import { type Cause, Draft, type Effect } from "./draft.js";
-import { hasCode, ObjectError, Rejected } from "./errors.js";
+import { hasCode, ObjectError, type ObjectErrorCode, Rejected } from "./errors.js";
 import type { LocalKind } from "./local.js";
 import type { TurnCounts } from "./metrics.js";
 import type { Row } from "./object.js";
@@ -16,7 +17,7 @@ import type { Refusal, RunLine, Verdict } from "./wire.js";
 
 const MAX_MESSAGE_LENGTH = 2000;
 /** These come from the turn's own statements, so they are no outcome of the method. */
-const NOT_RUN = ["INVALID_FIELD", "INVALID_STATE", "OVERLOADED", "STORE_UNAVAILABLE", "TURN_CANCELLED"] as const;
+const NOT_RUN = ["INVALID_FIELD", "INVALID_STATE", "TURN_CANCELLED"] as const;
 
 /** How the method ended. Nobody may learn of it before the commit. */
 export interface Attempt {
@@ -109,7 +110,7 @@ export class Run {
     try {
       const args = this.#args ?? method.decodeArguments(line.args);
       this.#args = undefined;
-      draft = new Draft(access, this.kind.encoding, row, cause);
+      draft = new Draft(access, this.kind, row, cause);
       const { held } = access.object.shard;
       const body = (): unknown => method.body(draft, ...args);
       held.addCost(1);
@@ -133,7 +134,9 @@ export class Run {
   }
 
   #returned(draft: Draft<unknown>, value: unknown): Attempt {
-    return { effect: draft.finish(), verdict: { outcome: `{"result":${this.method.encodeResult(value)}}` } };
+    const effect = draft.finish();
+    const result = this.method.encodeResult(value, this.kind.encoding.warnings);
+    return { effect, verdict: { outcome: `{"result":${result}}` } };
   }
 }
 
@@ -141,9 +144,18 @@ export function refusalFor(error: unknown): Refusal {
   return { code: error instanceof ObjectError ? error.reason : "INVALID_STATE", message: messageOf(error) };
 }
 
+/** The refusal's code, if `error` is no outcome. An idempotency key must not keep an error of ours that says "try again". */
+function refusalCodeOf(error: unknown): ObjectErrorCode | undefined {
+  if (error instanceof ObjectError) return error.retryAfterMs || hasCode(error, ...NOT_RUN) ? error.reason : undefined;
+  if (error instanceof QuotaError)
+    return error.retryAfterMs !== undefined || error.code === "QUOTA_LOST" ? "OVERLOADED" : undefined;
+  if (error instanceof NotMine) return error.reason === "INVALID_FIELD" ? undefined : "UNREACHABLE";
+  return error instanceof LeaseOver ? "UNREACHABLE" : undefined;
+}
+
 function thrown(error: unknown): Attempt {
-  if (hasCode(error, ...NOT_RUN)) return { verdict: refusalFor(error), failure: { error } };
-  const message = messageOf(error);
+  const [code, message] = [refusalCodeOf(error), messageOf(error)];
+  if (code) return { verdict: { code, message }, failure: { error } };
   if (error instanceof Rejected) {
     return { verdict: { outcome: JSON.stringify({ rejected: { code: cut(error.code), message } }) } };
   }

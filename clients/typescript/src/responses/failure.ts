@@ -7,7 +7,7 @@ import type { Problem } from "./problem.js";
 export const ERROR_HEADER = "leasehold-object-error";
 
 /** Marks a `Failure`. An error of the service may have the same fields, and must not be sent to callers. */
-export const FAILURE = Symbol("leasehold.failure");
+export const FAILURE = Symbol.for("leasehold.failure");
 
 /** A call failed after it was admitted, or for another reason than its shard. */
 export interface Failure extends ErrorWithResponse {

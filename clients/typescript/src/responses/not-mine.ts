@@ -2,6 +2,7 @@
 
 import type { ServerResponse } from "node:http";
 import type { Duplex } from "node:stream";
+import { shareWithCopies } from "../core/errors.js";
 import { NO_SHARD, type Owner, type Refusal } from "../core/refusal.js";
 import { problem, refuseUpgrade, respond } from "./problem.js";
 
@@ -73,7 +74,14 @@ export class NotMine extends Error {
   toResponse(): Response {
     return new Response(this.body, { status: this.status, headers: this.headers });
   }
+
+  /** @internal Hono's error handler sends this. */
+  getResponse(): Response {
+    return this.toResponse();
+  }
 }
+
+shareWithCopies({ NotMine });
 
 /** @internal */
 export function notMine({ shard, reason, message, details, owner }: Refusal): NotMine {
