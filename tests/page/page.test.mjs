@@ -58,12 +58,25 @@ test('a killed executor shows within a second of its missed renewal, and the mov
   t.diagnostic(`shown with ${left} s of the lease left; the renewal was due at 8 s`);
   assert.ok(left >= 7);
   assert.notEqual(await cells(page), before);
-  await shows(page, '#summary.served', /^All 96 shards are served/);
+  await shows(page, '#sentence', /^All 96 shards are served/);
   const [, gap] = await shows(page, '#moves', /32 orders-3 → orders-1, orders-2 lease lapsed (\S+) s/);
   assert.ok(Math.abs(gap - silent - left) < 1);
   await shows(page, '#processes', RegExp(`No: orders-3 left.*orders-3 0 (– )?lapsed ${gap} s ○ missing`));
   cluster.executor(3);
   await shows(page, '#restart', /Yes/);
+});
+
+test('the summary is not green while it lists a problem', async (t) => {
+  const { cluster, executors, page } = await serving(t, 2);
+  const colour = () => page.evaluate(() => getComputedStyle(document.querySelector('#sentence')).color);
+  await shows(page, '#summary.served', /^All 96/);
+  const green = await colour();
+  executors[1].kill('SIGKILL');
+  await shows(page, '#summary', /^All 96 shards are served.*orders-2 .*left without a clean stop/);
+  assert.notEqual(await colour(), green);
+  await shows(page, '#summary.in_doubt #sentence', /1 problem needs attention\.$/);
+  cluster.command('forget', 'orders-2');
+  await shows(page, '#summary.served #sentence', /^All 96 shards are served\.$/);
 });
 
 test('a key is found by keyboard and opened by its address, in light and dark, narrow and wide', async (t) => {

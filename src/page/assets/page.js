@@ -15,6 +15,10 @@ function headline({ head, leases, error, standby }, token) {
     const why = error.status ? error.message : standby ? 'the standby or its leader does not answer' : 'this manager does not answer';
     return ['not_served', `The cluster's state is unknown${leases ? ` since ${time(leases.now_ms)}` : ''}: ${why}.`];
   }
+  const problems = head.troubles?.length;
+  if (problems && ['served', 'moving'].includes(head.summary?.level)) {
+    return ['in_doubt', `${head.summary.sentence} ${problems === 1 ? '1 problem needs' : `${problems} problems need`} attention.`];
+  }
   if (head.summary) return [head.summary.level, head.summary.sentence];
   return ['in_doubt', head.absent?.reason ?? "The cluster's state is unknown."];
 }
