@@ -179,17 +179,25 @@ demo-bank: $(if $(BIN),,protoc) ## three languages move money between objects th
 	$(if $(BIN),,$(BUILD) --example bank)
 	target/python/bin/python -B tests/demos/demo_bank.py $(if $(SHORT),--short)
 
-.PHONY: test-up demo-up
+.PHONY: test-up demo-up soak
 verify: test-up
 test-up: $(if $(BIN),,protoc) ## `up` and `dev` with real applications (root); SHORT=1 needs no root, and is part of `make test`
 	@scripts/install.sh $(POSTGRES) pgbouncer:/usr/sbin/pgbouncer iproute2:ip && scripts/python-env.sh && scripts/node-env.sh
 	$(if $(BIN),,$(BUILD) $(if $(SHORT),,--example visits-up))
 	target/python/bin/python -B -m pytest -q tests/up $(if $(SHORT),-m short)
 
-demo-up: $(if $(BIN),,protoc) ## the shop as three units behind HAProxy: replaced, scaled, killed and without its database (root, 10 minutes); ROWS="NAME …" for some, SHORT=1 for one
+demo-up: $(if $(BIN),,protoc) ## three units behind HAProxy: replaced, killed, hung, flooded, copied and failed over (root, 45 minutes); ROWS="NAME …" for some, SHORT=1 for one, JOBS=2 for two at once
 	@scripts/install.sh $(POSTGRES) haproxy:/usr/sbin/haproxy iproute2:ip iptables:iptables && scripts/python-env.sh && scripts/node-env.sh
 	$(if $(BIN),,$(BUILD))
-	target/python/bin/python -B tests/demos/demo_up.py --bin "$(BINARIES)" $(if $(SHORT),short,$(ROWS))
+	target/python/bin/python -B tests/demos/demo_up.py --bin "$(BINARIES)" $(if $(JOBS),--jobs $(JOBS)) $(if $(SHORT),short,$(ROWS))
+
+MINUTES ?= 20
+soak: $(if $(BIN),,protoc) ## those faults two at a time for MINUTES (20), between an upgrade and a rollback (root); SEED="1 2 3" runs three at once
+	@scripts/install.sh $(POSTGRES) haproxy:/usr/sbin/haproxy iproute2:ip iptables:iptables && scripts/python-env.sh && scripts/node-env.sh
+	$(if $(BIN),,$(BUILD))
+	old=$(or $(OLD_BIN),$$(tests/upgrade/build-release.sh $(LAST_RELEASE))) && \
+	  target/python/bin/python -B tests/demos/soak.py --bin "$(BINARIES)" --old-bin "$$old" --old-commit $(LAST_RELEASE) \
+	  --minutes $(MINUTES) $(if $(ROUND),--rounds "$(ROUND)") $(SEED)
 
 .PHONY: test-apps test-retries
 test-retries: tools ## `may_have_run: false` is never wrong, for any kind of call under random faults; part of `make test`
@@ -462,7 +470,7 @@ test-chat: chat-tools ## nine tabs in Chromium chat through nginx, with no gatew
 test-python: ## the unit tests of the Python package; part of `make test`
 	@scripts/python-env.sh
 	target/python/bin/python -B -m pytest --quiet clients/python
-	target/python/bin/python -B -m pytest --quiet tests/selftest/test_rules.py
+	target/python/bin/python -B -m pytest --quiet tests/selftest/test_rules.py tests/selftest/test_ledger_judge.py
 
 test-python-newest: ## the same on Python 3.14, which micromamba fetches if it is missing; ONLY=WORD for some
 	@TOOLS=$(CURDIR)/target/python3.14 scripts/conda-tool.sh python=3.14:python3.14

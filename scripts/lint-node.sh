@@ -6,4 +6,4 @@ set -eu
 cd -P "$(dirname "$0")/.."
 package=clients/typescript
 exec scripts/node-env.sh $package/node_modules/.bin/biome check --error-on-warnings --config-path=$package/lint.json "$@" \
-  clients tests/clients tests/objects tests/up tests/bench/objects tests/apps examples/applications scripts/api scripts/site
+  clients tests/clients tests/objects tests/up tests/demos tests/bench/objects tests/apps examples/applications scripts/api scripts/site

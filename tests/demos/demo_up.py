@@ -1,27 +1,34 @@
 #!/usr/bin/env python3
 """Show that a service needs only its own program and PostgreSQL. Each row does one thing to a cluster of its own.
 
-The example `shop` runs as three units of `shard-manager up` behind HAProxy. Each has a network namespace, one command
-and no file. Callers and SQL are the judges. Exit code 0: every row kept its bounds. The logs of a row that failed are
-kept. Needs root, ip, iptables, HAProxy, PostgreSQL 15, and the Python and Node.js under target.
+The example `shop`, or the ledger of `make soak`, runs as three units of `shard-manager up` behind HAProxy. Each has a
+network namespace. Callers and SQL are the judges. Exit code 0: every row kept its bounds. The logs of a row that failed
+are kept. Needs root, ip, iptables, HAProxy, PostgreSQL 15, and the Python and Node.js under target.
 """
 
 import argparse
 import sys
 from functools import partial
 
+import ledger_rows
 from demo_up_cluster import Shop
 from demo_up_rows import ALL, short
 from demo_up_trial import Trial
+from ledger_release import release
+from ledger_trial import ledger_trial
 
 from testbed.rows import Finding, run_rows
 from testbed.script import arguments, exit_on_signals
 
-ROWS = {row.__name__.replace("_", "-"): row for row in (*ALL, short)}
+ROWS = {row.__name__.replace("_", "-"): row for row in (*ALL, *ledger_rows.ALL, short)}
 TITLES = {name: row.__doc__.splitlines()[0] for name, row in ROWS.items()}
 
 
 def play(options: argparse.Namespace, row: str, folder: str, findings: list[Finding]) -> None:
+    if ROWS[row] in ledger_rows.ALL:
+        with ledger_trial(row, folder, release(options.bin, options.packages), findings) as ledger:
+            ROWS[row](ledger)
+        return
     with Shop(folder, options.bin) as shop:
         shop.start_database_and_balancer()
         trial = Trial(row, shop, findings)
@@ -33,12 +40,14 @@ def main() -> int:
     parser = arguments(__doc__)
     parser.epilog = "rows:\n" + "\n".join(f"  {row:22} {title}" for row, title in TITLES.items())
     parser.add_argument("rows", nargs="*", help="by default all but `short`")
+    parser.add_argument("--jobs", type=int, default=1, help="how many rows run at once")
+    parser.add_argument("--packages", metavar="COMMIT", help="the ledger uses the packages of an earlier release")
     options = parser.parse_args()
     rows = " ".join(options.rows).replace(",", " ").split() or [row for row in ROWS if row != "short"]
     if unknown := [row for row in rows if row not in ROWS]:
         parser.error(f"there is no row {unknown[0]}; choose from {', '.join(ROWS)}")
     exit_on_signals()
-    return run_rows({row: TITLES[row] for row in rows}, partial(play, options), jobs=1)
+    return run_rows({row: TITLES[row] for row in rows}, partial(play, options), options.jobs)
 
 
 if __name__ == "__main__":

@@ -54,18 +54,14 @@ def variant(name: str) -> tuple[object, ...]:
     return PYTHON, "-c", runner, Path(__file__).resolve().with_name("demo_up_shop.py"), name
 
 
-class Shop(NetworkUnits):
-    def __init__(self, folder: str, binaries: str | Path) -> None:
-        super().__init__(folder, (POSTGRES, BALANCER, *MACHINES), binaries)
-        self.database = PostgresServer(self, "fsync=off")  # The disk is shared, and the database never crashes.
-        self.store = f"postgres://{ROLE}@{self.database.host}:{self.database.port}/{DATABASE}"
+class Site(NetworkUnits):
+    """HAProxy before six machines for units. `others` are further machines, which it does not know."""
+
+    def __init__(self, folder: str, binaries: str | Path, *others: str) -> None:
+        super().__init__(folder, (*others, BALANCER, *MACHINES), binaries)
         self.front = f"{self.host(BALANCER)}:80"
 
-    def launcher(self, name: str) -> list[str]:
-        return [*self.on_host(name), *IN_EXAMPLES]
-
-    def start_database_and_balancer(self) -> None:
-        self.database.start()
+    def start_balancer(self) -> None:
         servers = "".join(f"  server {name} {self.host(name)}:{PUBLIC_PORT}\n" for name in MACHINES)
         (file := self.folder / "haproxy.cfg").write_text(
             HAPROXY.format(host=self.host(BALANCER), stats_port=STATS_PORT) + servers
@@ -79,11 +75,6 @@ class Shop(NetworkUnits):
         lines = csv.DictReader(calls.page(f"{self.host(BALANCER)}:{STATS_PORT}", "/;csv").splitlines())
         return {it["svname"] for it in lines if it["svname"] in MACHINES and it["status"].startswith("UP")}
 
-    def start(self, machine: str, application: tuple[object, ...] = SHOP, *flags: str, name: str = "shop") -> Unit:
-        words = ["--name", name, "--store", self.store, *flags, *(("--", *application) if application else ())]
-        say(f"{machine}$ shard-manager up {shlex.join(map(str, words)).replace(f'{ROOT}/', '')}")
-        return self.up(machine, *words)
-
     def await_rotation(self, *units: Unit) -> None:
         for unit in units:
             unit.await_ready()
@@ -96,3 +87,22 @@ class Shop(NetworkUnits):
 
     def shard_of(self, key: str) -> int:
         return xxh3_64_intdigest(key.encode()) % self.shards
+
+
+class Shop(Site):
+    def __init__(self, folder: str, binaries: str | Path) -> None:
+        super().__init__(folder, binaries, POSTGRES)
+        self.database = PostgresServer(self, "fsync=off")  # The disk is shared, and the database never crashes.
+        self.store = f"postgres://{ROLE}@{self.database.host}:{self.database.port}/{DATABASE}"
+
+    def launcher(self, name: str) -> list[str]:
+        return [*self.on_host(name), *IN_EXAMPLES]
+
+    def start_database_and_balancer(self) -> None:
+        self.database.start()
+        self.start_balancer()
+
+    def start(self, machine: str, application: tuple[object, ...] = SHOP, *flags: str, name: str = "shop") -> Unit:
+        words = ["--name", name, "--store", self.store, *flags, *(("--", *application) if application else ())]
+        say(f"{machine}$ shard-manager up {shlex.join(map(str, words)).replace(f'{ROOT}/', '')}")
+        return self.up(machine, *words)

@@ -11,7 +11,7 @@ from collections.abc import Callable
 from typing import Any
 
 from demo_up_callers import FIRST_STOCK, TEA, Call, Callers
-from demo_up_cluster import MACHINES, SHOP, Shop
+from demo_up_cluster import MACHINES, SHOP, Shop, Site
 
 from testbed.checks import expect
 from testbed.clusters.units import Unit
@@ -26,11 +26,35 @@ KILLED_AFTER_S = 30
 RECOVERY_S = 90
 
 
-class Trial(Judge):
-    def __init__(self, row: str, shop: Shop, findings: list[Finding]) -> None:
+class SiteTrial(Judge):
+    """What the rows of the shop and those of the ledger share."""
+
+    def __init__(self, row: str, site: Site, callers: Callers, findings: list[Finding]) -> None:
         super().__init__(row, findings)
-        self.shop, self.callers = shop, Callers(shop.front)
-        self.began = time.monotonic()
+        self.site, self.callers, self.began = site, callers, time.monotonic()
+
+    def wait(self, seconds: float, until: Callable[[], object] = lambda: False) -> bool:
+        """Waits and shows progress. Returns whether `until` has held."""
+
+        def holds() -> object:
+            if time.monotonic() > self.said + PROGRESS_S:
+                self.say(f"{sum(it.failed for it in self.callers.calls)} of {len(self.callers.calls)} calls failed")
+            return until()
+
+        return bool(poll(holds, POLL_S, seconds))
+
+    def measured(self, what: str, seconds: float) -> None:
+        self.note(Finding(what, f"{seconds:.1f} s", "", True))
+
+    def expect_no_move(self, before: list[dict[str, Any]]) -> None:
+        changed = [new for old, new in zip(before, self.site.assignments(), strict=True) if old != new]
+        self.expect_none("shards with another owner or epoch", changed)
+
+
+class Trial(SiteTrial):
+    def __init__(self, row: str, shop: Shop, findings: list[Finding]) -> None:
+        super().__init__(row, shop, Callers(shop.front), findings)
+        self.shop = shop
         # Set when the shop opens: the unit of each shard, and the items that suppliers add to.
         self.owners: list[str | None] = []
         self.items: list[str] = []
@@ -66,16 +90,6 @@ class Trial(Judge):
 
         return [key for unit in set(self.owners) for key in of(unit)]
 
-    def wait(self, seconds: float, until: Callable[[], object] = lambda: False) -> bool:
-        """Waits and shows progress. Returns whether `until` has held."""
-
-        def holds() -> object:
-            if time.monotonic() > self.said + PROGRESS_S:
-                self.say(f"{sum(it.failed for it in self.callers.calls)} of {len(self.callers.calls)} calls failed")
-            return until()
-
-        return bool(poll(holds, POLL_S, seconds))
-
     def await_traffic(self) -> None:
         """Waits until each item has been supplied again, and another order has been placed."""
         since = time.monotonic()
@@ -85,9 +99,6 @@ class Trial(Judge):
             return ordered and self.callers.served_again(self.items, since) < math.inf
 
         expect(self.wait(RECOVERY_S, flows), f"the shop does not serve; the last call: {self.callers.calls[-1]}")
-
-    def measured(self, what: str, seconds: float) -> None:
-        self.note(Finding(what, f"{seconds:.1f} s", "", True))
 
     def add(self, machine: str) -> Unit:
         began = time.monotonic()
@@ -122,10 +133,6 @@ class Trial(Judge):
                 self.callers.supply(key)
         self.wait(RECOVERY_S, lambda: self.callers.served_again(keys, struck) < math.inf)
         self.expect_within("its keys are served again after", self.callers.served_again(keys, struck) - since, bound)
-
-    def expect_no_move(self, before: list[dict[str, Any]]) -> None:
-        changed = [new for old, new in zip(before, self.shop.assignments(), strict=True) if old != new]
-        self.expect_none("shards with another owner or epoch", changed)
 
     def states(self, kind: str) -> dict[str, Any]:
         query = f"SELECT key, state FROM leasehold_objects.objects WHERE namespace = 'shop' AND kind = '{kind}'"

@@ -12,7 +12,7 @@ class Failed(AssertionError):
 
 def say(text: str) -> None:
     """One line of progress, with the time since the start."""
-    print(f"[{time.monotonic() - BEGAN:6.1f}s] {text}", flush=True)
+    print(f"[{time.monotonic() - BEGAN:6.1f}s] {text}\n", end="", flush=True)  # one write, for threads
 
 
 def expect(condition: object, message: str) -> None:

@@ -66,6 +66,9 @@ def run_row(row: str, title: str, play: Play, results: Connection) -> None:
     except FAILURES as error:
         say(f"{row}: FAILED: {error}")
         findings.append(Finding("the row runs to its end", "no", "yes", False))
+    except Exception:
+        findings.append(Finding("the script has no fault", "no", "yes", False))  # so that the logs are kept
+        raise
     finally:
         if all(it.passed for it in findings):
             shutil.rmtree(folder)

@@ -36,9 +36,11 @@ Variables = dict[str, object]
 class Unit(Child):
     """One `up`. `host` is an IP address at which the test reaches it."""
 
-    def __init__(self, units: "Units", name: str, words: Iterable[object], variables: Variables) -> None:
+    def __init__(
+        self, units: "Units", name: str, words: Iterable[object], variables: Variables, binaries: Path | None = None
+    ) -> None:
         given = {key: str(it) for key, it in variables.items() if it is not None}
-        super().__init__(units, name, [units.bin / "shard-manager", "up", *words], given)
+        super().__init__(units, name, [(binaries or units.bin) / "shard-manager", "up", *words], given)
         self.variables, self.host = given, units.host(name)
         self.port = int(given.get("PORT", PUBLIC_PORT))
         self.cluster_port = int(given.get("LEASEHOLD_CLUSTER_PORT", CLUSTER_PORT))
@@ -193,8 +195,11 @@ class NetworkUnits(Units):
     def on_host(self, name: str | None) -> list[str]:
         return self.network.on_host(name)
 
+    def pids_on(self, name: str) -> list[int]:
+        return list(map(int, commands.run("ip", "netns", "pids", self.network.namespace(name)).split()))
+
     def signal_machine(self, name: str, number: int) -> None:
-        signal_each(map(int, commands.run("ip", "netns", "pids", self.network.namespace(name)).split()), number)
+        signal_each(self.pids_on(name), number)
 
     def kill(self, name: str) -> float:
         """Kills all that runs there. It is stopped first, so that no process reports the end of another."""

@@ -53,12 +53,24 @@ class PostgresServer:
     def url(self) -> str:
         return postgres_url(self.port)
 
-    def create(self) -> None:
-        """Makes the data folder. `role` is the superuser, and the server's own subnets need no password."""
+    def make_folder(self) -> None:
         self.data.mkdir(0o700)
         if os.geteuid() == 0:
             self.data.parent.chmod(0o711)
             shutil.chown(self.data, "postgres", "postgres")
+
+    def copy_from(self, source: "PostgresServer", *options: str) -> None:
+        """Replaces the data folder by a physical copy of a running server. `options` are those of pg_basebackup."""
+        if self.data.exists():
+            shutil.rmtree(self.data)
+        self.make_folder()
+        address = ("-h", source.host, "-p", source.port, "-U", source.role)
+        backup = (PROGRAMS / "pg_basebackup", *address, "--checkpoint=fast", "--no-sync", "--no-manifest", *options)
+        run(*self.group.on_host(self.name), *UNPRIVILEGED, *backup, "-D", self.data)
+
+    def create(self) -> None:
+        """Makes the data folder. `role` is the superuser, and the server's own subnets need no password."""
+        self.make_folder()
         options = ("--auth=trust", "--encoding=UTF8", "--locale=C", "--no-sync", f"--username={self.role}")
         run(*UNPRIVILEGED, PROGRAMS / "initdb", *options, self.data)
         self.admit("host all,replication all samenet trust")
