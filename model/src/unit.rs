@@ -2,11 +2,14 @@
 //!
 //! The application gets [`JoinOptions`] in [`VARIABLE`]. Its executor connects to the socket that they name, and sends a
 //! [`Report`] whenever that changes, one JSON object on each line. The unit answers once, with [`ADMITTED`].
+//!
+//! Before a process waits for anything, its [`Announcement`] goes to a second socket. A unit of 0.1.3 lacks that one, and
+//! would take any connection to the first for its executor.
 
 use crate::message::Owner;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 /// The environment variable that has [`JoinOptions`] as JSON.
 pub const VARIABLE: &str = "LEASEHOLD_JOIN";
@@ -16,6 +19,13 @@ pub const ADMITTED: &str = "{\"admitted\":true}\n";
 pub const NOT_ADMITTED: &str = "it is starting, and its unit has not reached its port yet";
 /// The most kinds in a report.
 pub const MAX_KINDS: usize = 1024;
+/// The sort of problem of an executor that can load and store no object.
+pub const STORE_FAILING: &str = "objects database failing";
+/// What the log, errors and `status` call a password that the database refuses.
+pub const PASSWORD_REFUSED: &str = "password refused";
+/// What to do about that.
+pub const PASSWORD_ADVICE: &str =
+    "the database gives no new session; put the right password into the passfile, or restart with it";
 
 /// The options of `join`, named as in the holder's `hello`. It has no `Debug`, since `store` may hold a password.
 #[derive(Clone, Default, Serialize, Deserialize)]
@@ -67,6 +77,38 @@ pub struct Report {
     pub ready: bool,
     /// As `Shards::settled`.
     pub settled: bool,
+    /// `None` from 0.1.3.
+    #[serde(default)]
+    pub heartbeat: Option<Heartbeat>,
+    /// Whether it has the problem [`STORE_FAILING`].
+    #[serde(default)]
+    pub store_fails: bool,
+}
+
+/// The application's last sign of life. The unit measures the silence, because the executor may stand still too.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Heartbeat {
+    /// Changes about once a second, or more often.
+    pub number: u64,
+    /// After so long a silence the application counts as stalled.
+    pub stall_timeout_ms: u64,
+    /// While it keeps shards that no leader could move: what is left of its lease. Otherwise 0.
+    pub keeps_shards_ms: u64,
+}
+
+/// A process begins to join. The connection stays open until it has failed to, or has left.
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+pub struct Announcement {
+    /// Its process id.
+    pub application: u32,
+    /// The id of the process that has connected, which may be its holder.
+    pub sender: u32,
+}
+
+/// Where an [`Announcement`] goes, if reports go to `unit`.
+#[must_use]
+pub fn announcement_socket(unit: &Path) -> PathBuf {
+    unit.with_extension("join")
 }
 
 /// What tells one service from another (U7).

@@ -66,6 +66,8 @@ impl Storage {
             let checks = join_all(shards.iter().map(|shard| self.check(shard))).await;
             let failure =
                 checks.first().and_then(|first| first.as_ref().err()).filter(|_| checks.iter().all(Result::is_err));
+            let is_refused = self.store.refuses_password().await;
+            outage.note_password(shards.first().filter(|_| is_refused).map(|shard| &shard.lease));
             outage.note(failure.map(|why| (&shards[0].lease, why.as_str())));
             if self.restores.is_noticed.swap(false, Ordering::AcqRel) {
                 self.announce_restore(&shards);

@@ -327,6 +327,11 @@ pub trait ObjectStore:
     /// Records the shard count of `namespace` unless it has one. Returns the recorded one.
     async fn register(&self, namespace: &str, shard_count: u32) -> Result<u32, Error>;
 
+    /// Whether the last login failed for its password, and another does so now.
+    async fn refuses_password(&self) -> bool {
+        false
+    }
+
     /// Records fences of different shards. It may be repeated.
     async fn acquire(&self, namespace: &str, fences: &[&Fence]) -> Result<Vec<Acquired>, Error>;
 

@@ -1,6 +1,7 @@
 //! Why a call failed, and what that says of its write and of its session.
 
 use leasehold_credentials::explain_refusal;
+use leasehold_model::unit::PASSWORD_REFUSED;
 use sqlx::postgres::{PgDatabaseError, PgSeverity};
 use std::fmt;
 use std::io::ErrorKind;
@@ -44,6 +45,7 @@ pub(crate) enum Failed {
 impl fmt::Display for Failed {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
+            Self::Sql(error) if is_refused_password(self) => write!(f, "{PASSWORD_REFUSED}: {}", told(error)),
             Self::Sql(error) => f.write_str(&told(error)),
             Self::Silent(span) => write!(f, "no answer within {span:?}"),
             Self::NoPrimary(reasons) => write!(f, "no server accepts writes ({})", reasons.join("; ")),
@@ -76,6 +78,12 @@ pub(crate) fn code(failed: &Failed) -> Option<&str> {
 /// Whether a connection failed for its credentials, its certificates or its database, which waiting does not mend.
 pub(crate) fn is_misconfiguration(failed: &Failed) -> bool {
     is_tls(failed) || matches!(code(failed), Some("28000" | "28P01" | "3D000" | DENIED))
+}
+
+/// Whether a login failed for its password. PgBouncer has one SQLSTATE for all its errors, so there only the text tells.
+pub(crate) fn is_refused_password(failed: &Failed) -> bool {
+    let Failed::Sql(sqlx::Error::Database(said)) = failed else { return false };
+    code(failed) == Some("28P01") || (code(failed) == Some("08P01") && said.message().contains("authentication failed"))
 }
 
 /// Whether a connection failed for the way that TLS is set up.

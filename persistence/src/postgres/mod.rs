@@ -4,6 +4,7 @@
 //! | --- | --- |
 //! | `address`, `parameters`, `passfile`, `host`, `relay` | What a URL says, and how one host is connected to |
 //! | `primary`, `timeline`, `promotions` | Which host is the primary |
+//! | `logins` | Whether the password is refused |
 //! | `server` | One store's database: its timeouts, new sessions, and errors that say what to do |
 //! | `session`, `backend` | A connection, and its process at the server |
 //! | `pool`, `progress`, `unsettled` | Shared sessions, slow statements, and sessions that were lost during a write |
@@ -16,6 +17,7 @@ pub(crate) mod backend;
 pub(crate) mod durability;
 pub(crate) mod error;
 pub(crate) mod host;
+mod logins;
 mod parameters;
 mod passfile;
 pub(crate) mod pool;

@@ -3,6 +3,7 @@
 use super::address::Address;
 use super::error::{Failed, is_misconfiguration};
 use super::host::Host;
+use super::logins::Logins;
 use super::session::is_read_only;
 use super::{Session, timeline, within};
 use futures::stream::{FuturesUnordered, StreamExt};
@@ -32,7 +33,10 @@ struct Latest {
 /// Remembers the writable server with the latest timeline, until that is read-only or its port is closed. A server that is
 /// only silent, full or starting may still accept the writes of others.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Primary(watch::Sender<Option<Latest>>);
+pub(crate) struct Primary {
+    latest: watch::Sender<Option<Latest>>,
+    pub logins: Logins,
+}
 
 impl Primary {
     /// Connects to the only host, or to the primary among several. All are tried at once, so that a dead one costs little time.
@@ -85,6 +89,7 @@ impl Primary {
     /// Connects to `host`, whatever its role.
     pub async fn dial(&self, host: &Host, limit: Duration) -> Result<Session, Failed> {
         let (connection, endpoint) = (within(limit, host.connect()).await, host.endpoint());
+        self.logins.note(&endpoint, connection.as_ref().err());
         if matches!(&connection, Err(Failed::Sql(sqlx::Error::Io(why))) if why.kind() == ErrorKind::ConnectionRefused) {
             self.record(&endpoint, None);
         }
@@ -106,7 +111,7 @@ impl Primary {
 
     /// A host's own timeline may go down, after `pg_upgrade` or a restore.
     fn record(&self, endpoint: &str, timeline: Option<u32>) {
-        self.0.send_modify(|latest| {
+        self.latest.send_modify(|latest| {
             if latest.as_ref().is_none_or(|it| it.endpoint == endpoint || Some(it.timeline) < timeline) {
                 *latest = timeline.map(|timeline| Latest { endpoint: endpoint.to_owned(), timeline });
             }
@@ -115,14 +120,14 @@ impl Primary {
 
     /// Says which server has replaced the one on `timeline`, if any has.
     pub fn replaced(&self, timeline: Option<u32>) -> Option<String> {
-        let (own, latest) = (timeline?, self.0.borrow());
+        let (own, latest) = (timeline?, self.latest.borrow());
         let Latest { endpoint, timeline } = latest.as_ref().filter(|it| it.timeline > own)?;
         Some(format!("{endpoint} has accepted writes on timeline {timeline}, which is later than {own}"))
     }
 
     /// Waits until [`Self::replaced`] has an answer.
     pub async fn wait_until_replaced(&self, timeline: Option<u32>) -> String {
-        let mut changes = self.0.subscribe();
+        let mut changes = self.latest.subscribe();
         loop {
             match self.replaced(timeline) {
                 Some(why) => return why,

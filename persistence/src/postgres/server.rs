@@ -108,6 +108,15 @@ impl Server {
         self.primary.connect(&self.address().await, self.timeouts().connect).await
     }
 
+    /// Logs in, only to see whether the password is refused.
+    pub async fn refuses_password(&self) -> bool {
+        if let Ok(session) = self.connect().await {
+            // A failed good-bye leaves the session to the server.
+            self.bounded(sqlx::Connection::close(session.connection)).await.ok();
+        }
+        self.primary.logins.were_refused()
+    }
+
     /// The first two sessions of a store. Refuses a pooler before any setting is made, which it would give to others.
     pub async fn connect_pair(&self) -> Result<(Session, Session), Error> {
         let mut first = self.connect().await.map_err(|failed| self.refused(&failed))?;

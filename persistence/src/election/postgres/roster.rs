@@ -14,6 +14,7 @@ use crate::postgres::Failed;
 use async_trait::async_trait;
 use futures::future::{BoxFuture, join_all};
 use leasehold_model::report::{MISSING_REPORTED_FOR, ManagerRole, ManagerStatus, MemberState, StoreMember};
+use leasehold_model::unit::{PASSWORD_ADVICE, PASSWORD_REFUSED};
 use leasehold_model::{Address, ClusterName};
 use sqlx::query_as;
 use std::sync::Arc;
@@ -224,7 +225,9 @@ impl Roster for PostgresRoster {
     async fn findings(&self) -> Findings {
         let probes = self.probes().await;
         let mut findings = Findings { problems: Vec::from_iter(several_primaries(&probes)), notes: Vec::new() };
-        for Probe { endpoint, .. } in probes.iter().filter(|it| matches!(it.state, State::InUse)) {
+        let is_refused = self.database.server.primary.logins.were_refused();
+        findings.problems.extend(is_refused.then(|| format!("{PASSWORD_REFUSED} for the leader: {PASSWORD_ADVICE}")));
+        for Probe { endpoint, .. } in probes.iter().filter(|it| matches!(it.state, State::InUse) && !is_refused) {
             findings.notes.push(format!(
                 "PostgreSQL server {endpoint} serves open sessions but gave no new one: check max_connections and its log"
             ));

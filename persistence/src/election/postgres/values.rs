@@ -49,6 +49,16 @@ impl ClusterValues {
         self.database.server.address().await.hosts.iter().map(|host| host.endpoint()).collect()
     }
 
+    /// Whether the last login failed for its password.
+    pub fn was_password_refused(&self) -> bool {
+        self.database.server.primary.logins.were_refused()
+    }
+
+    /// Logs in, only to see whether the password is refused.
+    pub async fn refuses_password(&self) -> bool {
+        self.database.server.refuses_password().await
+    }
+
     async fn make(&self) -> Result<(), Error> {
         if !self.exists.load(Ordering::Relaxed) {
             let (database, mut session) = (&self.database, self.database.session().await?);

@@ -181,6 +181,11 @@ const fn action(change: &Change) -> (&'static str, Option<i64>, i32) {
 
 #[async_trait]
 impl ObjectStore for PostgresObjectStore {
+    async fn refuses_password(&self) -> bool {
+        let server = &self.writers.server;
+        server.primary.logins.were_refused() && server.refuses_password().await
+    }
+
     async fn register(&self, namespace: &str, shard_count: u32) -> Result<u32, Error> {
         const REGISTER: &str = "INSERT INTO namespaces AS n VALUES ($1, $2) \
              ON CONFLICT (namespace) DO UPDATE SET shard_count = n.shard_count RETURNING shard_count";
