@@ -10,9 +10,10 @@ use leasehold_model::{Address, ClusterName, ShardId};
 use leasehold_rpc::channel::Dialer;
 use prometheus_client::registry::Registry;
 use std::collections::BTreeSet;
+use std::os::unix::net::UnixStream;
 use std::path::PathBuf;
 use std::sync::MutexGuard;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 /// An admitted call, without the type of the shard's state. A hand-over waits until it is dropped.
 pub type AnyEntry = Box<dyn Send + Sync>;
@@ -116,6 +117,9 @@ pub trait ShardsExt<L, R> {
 
     /// Like `Shards::failed`, and the leader also hears what is known of the failure.
     fn failed_with(&self, why: &str, failure: Option<Failure>);
+
+    /// The last heartbeat of the process that shards are delegated to. A unit hears it in place of this process's own.
+    fn note_heartbeat(&self, number: u64, stall_timeout: Duration);
 }
 
 /// A problem that `status` shows until this is dropped.
@@ -134,6 +138,9 @@ pub trait LeaseExt {
     #[must_use]
     fn delay_release(&self) -> impl Send + use<Self>;
 
+    /// Runs the service's `work`. While that blocks its thread, a unit takes this process for silent.
+    fn watched<F: Future + Send>(&self, work: F) -> impl Future<Output = F::Output> + Send;
+
     /// Waits until a hand-over has used half its grace.
     fn half_the_grace(&self) -> impl Future<Output = ()> + Send;
 }
@@ -151,6 +158,10 @@ pub trait BuilderExt {
     /// Takes no shard until the unit at `socket` admits it. With `debugging`, its lease outlasts any breakpoint.
     #[must_use]
     fn in_unit(self, socket: PathBuf, debugging: bool) -> Self;
+
+    /// Tells the unit, if there is one, that the server's process joins, until the result is dropped.
+    #[must_use]
+    fn announce(&self) -> Option<UnixStream>;
 
     /// How a process with these options reaches the cluster, without joining it.
     ///

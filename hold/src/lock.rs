@@ -65,7 +65,8 @@ impl AddressLock {
             Ok(Err(state)) => {
                 return Err(Error::Rejected(format!(
                     "address: another process on this machine has joined as {address}, and {state}; \
-                     each copy, and each worker of a server, needs a port of its own"
+                     each copy, and each worker of a server, needs a port of its own. \
+                     Under `shard-manager up`, run one worker and set --copies"
                 )));
             }
             Err(error) => Err(error),

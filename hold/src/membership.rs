@@ -41,6 +41,7 @@ impl Membership {
     ) -> Result<(), Error> {
         let own = Record::new(application, process, options.stall_timeout);
         options.builder = options.builder.served_by(process.map(|pid| pid.as_raw_nonzero().get().cast_unsigned()));
+        let _announcement = options.builder.announce();
         let address =
             options.place.as_ref().map(|(managers, at)| AddressLock::take(managers, at, options.join_timeout));
         let address = tokio::select! {

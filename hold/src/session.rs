@@ -303,6 +303,7 @@ impl<'a> Session<'a> {
             self.reservations.expire(shards.quotas(), now - self.silent_at);
         }
         self.report_fitness();
+        self.shards().inspect(|shards| shards.note_heartbeat(self.claim.0, self.stall_timeout));
         let status = Status {
             member: self.shards().map(Shards::id),
             shard_count: self.shards().map(Shards::shard_count),

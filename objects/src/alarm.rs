@@ -4,6 +4,7 @@ use crate::Error;
 use crate::cache::{Cache, InUse};
 use crate::turn::Changes;
 use futures::FutureExt;
+use leasehold_actors::extension::LeaseExt;
 use leasehold_objects_storage::{Change, Due, Ending};
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
@@ -33,7 +34,7 @@ pub(crate) async fn run(
             // While it is in memory, it remembers whether its alarm is set again.
             let object = cache.object(&lease, &id);
             if is_still_set(&cache, &object, at).await.map_err(|error| error.to_string())? {
-                let called = AssertUnwindSafe(IN_CALLBACK.scope((), callback)).catch_unwind().await;
+                let called = AssertUnwindSafe(IN_CALLBACK.scope((), lease.watched(callback))).catch_unwind().await;
                 let called = called.unwrap_or_else(|_| Err("it panicked".to_owned()));
                 // A hand-over may be what made it fail.
                 if called.is_ok() || lease.ending().now_or_never().is_none() {

@@ -28,6 +28,7 @@ use rand::seq::SliceRandom;
 use std::convert::Infallible;
 use std::fmt::Display;
 use std::net::SocketAddr;
+use std::os::unix::net::UnixStream;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -138,6 +139,10 @@ impl BuilderExt for Builder {
 
     fn in_unit(self, socket: PathBuf, debugging: bool) -> Self {
         Self { unit: Some(socket), debugging, ..self }
+    }
+
+    fn announce(&self) -> Option<UnixStream> {
+        Unit::announce(self.unit.as_ref()?, self.server?)
     }
 
     fn reach(&self) -> Result<Reach, String> {
@@ -372,6 +377,7 @@ impl Builder {
         let (dialer, managers) = reach.managers.clone();
         let identity = self.identity().map_err(Error::invalid)?;
         let settings = self.settings().map_err(Error::invalid)?;
+        let announcement = self.announce();
         let server = self.server.filter(|_| self.address.is_some());
         let mut presence = server.and_then(|server| Presence::new(&identity, server));
         if let Some(presence) = &mut presence {
@@ -383,7 +389,7 @@ impl Builder {
         };
         let program = self.program_name().map(|name| name.to_string());
         let service = unit::Service { name: self.service.clone(), program, ..unit::Service::default() };
-        let unit = self.unit.as_ref().map(|socket| Unit::connect(socket, service)).transpose()?;
+        let unit = self.unit.as_ref().map(|socket| Unit::connect(socket, service, announcement)).transpose()?;
         let keeper = FenceKeeper::new();
         let mut member = Member::new(identity, keeper.fence(), clock, life);
         (member.reach, member.awaits_admission) = (Some(reach), unit.is_some().into());

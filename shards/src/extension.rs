@@ -14,6 +14,7 @@ use leasehold_model::unit::MAX_KINDS;
 use prometheus_client::registry::Registry;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, MutexGuard};
+use std::time::Duration;
 use tokio::time::sleep_until;
 
 impl<H: Handler> ShardsExt<Lease, NotMine> for Shards<H> {
@@ -28,6 +29,10 @@ impl<H: Handler> ShardsExt<Lease, NotMine> for Shards<H> {
     fn failed_with(&self, why: &str, failure: Option<Failure>) {
         self.set_unfit(Some(why.to_owned()), Some(Failed(failure)));
     }
+
+    fn note_heartbeat(&self, number: u64, stall_timeout: Duration) {
+        self.host.member.heartbeats.delegate(number, stall_timeout);
+    }
 }
 
 impl LeaseExt for Lease {
@@ -37,6 +42,10 @@ impl LeaseExt for Lease {
 
     fn delay_release(&self) -> impl Send + use<> {
         self.0.last_writes.token()
+    }
+
+    fn watched<F: Future + Send>(&self, work: F) -> impl Future<Output = F::Output> + Send {
+        self.0.member.heartbeats.watch(work)
     }
 
     async fn half_the_grace(&self) {

@@ -71,7 +71,7 @@ impl<H: Handler> LeaseThread<H> {
         let stopped = Stopped(Arc::clone(&self.host));
         let (member, managers) = (&stopped.0.member, self.dial());
         let presence = OptionFuture::from(self.presence.take().map(|presence| presence.follow(member)));
-        let unit = OptionFuture::from(self.unit.take().map(|unit| unit.follow(member)));
+        let unit = OptionFuture::from(self.unit.take().map(|unit| unit.follow(&stopped.0)));
         let membership = async {
             // The end of its connection tells the unit that the executor has left.
             let left = tokio::select! {

@@ -127,6 +127,13 @@ impl<H: Handler> Host<H> {
         }
     }
 
+    /// Whether it has shards that no leader could give to another process now.
+    pub(crate) fn keeps_shards(&self) -> bool {
+        let has_failed = lock(&self.member.failed).is_some();
+        let can_move = has_failed || self.member.has_leader.load(Ordering::Relaxed);
+        !can_move && lock(&self.assignments).values().any(|it| it.lease.admits())
+    }
+
     fn has_loaded_all(&self) -> bool {
         lock(&self.assignments).iter().all(|(shard, it)| !it.lease.admits() || self.slots.is_loaded(*shard))
     }

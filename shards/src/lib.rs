@@ -60,6 +60,7 @@ mod delegation;
 mod error;
 mod extension;
 mod handler;
+mod heartbeats;
 mod holder;
 mod host;
 mod identity_file;

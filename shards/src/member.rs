@@ -1,5 +1,6 @@
 //! What the service's threads and the lease thread share. None of it runs the service's code.
 
+use crate::heartbeats::Heartbeats;
 use crate::reporting::OpenProblems;
 use crate::strays::Strays;
 use crate::table_copy::TableCopy;
@@ -48,6 +49,7 @@ pub(crate) struct Member {
     pub(crate) unfit: watch::Sender<Option<String>>,
     /// Whether it waits for its unit, and is unfit for that reason.
     pub(crate) awaits_admission: AtomicBool,
+    pub(crate) heartbeats: Heartbeats,
     /// The kinds of object that the service has declared.
     pub(crate) kinds: Mutex<BTreeSet<String>>,
     /// Set while it is unfit because the process that does its work has failed.
@@ -120,6 +122,7 @@ impl Member {
             changed: Notify::new(),
             unfit: watch::Sender::new(None),
             awaits_admission: AtomicBool::new(false),
+            heartbeats: Heartbeats::default(),
             kinds: Mutex::default(),
             failed: Mutex::default(),
             problems: Mutex::default(),

@@ -21,6 +21,10 @@ impl OpenProblems {
         Problems::new(self.open.iter().map(|(number, (problem, _))| (*number, problem.clone())))
     }
 
+    pub(crate) fn has(&self, what: &str) -> bool {
+        self.open.values().any(|(problem, _)| problem.what == what)
+    }
+
     /// An operator has retried these. A number may come again, or after its problem was withdrawn.
     pub(crate) fn retry(&self, numbers: &[u64]) {
         for (_, retried) in numbers.iter().filter_map(|number| self.open.get(number)) {

@@ -1,44 +1,63 @@
 //! The executor's side of `shard-manager up` and `dev`. `leasehold_model::unit` describes their connection.
 
+use crate::host::Host;
 use crate::member::Member;
-use crate::{Error, lock};
+use crate::{Error, Handler, lock};
 use leasehold_model::message::Owner;
-use leasehold_model::unit::{ADMITTED, Report, Service};
+use leasehold_model::unit::{ADMITTED, Announcement, Heartbeat, Report, STORE_FAILING, Service, announcement_socket};
 use std::convert::Infallible;
-use std::io;
+use std::io::{self, ErrorKind, Write};
 use std::os::unix::net::UnixStream;
 use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::unix::{ReadHalf, WriteHalf};
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 /// How often the executor looks whether it has something new to report.
 const LOOK_EVERY: Duration = Duration::from_millis(50);
+/// How often a heartbeat is made, and how often the last one is reported.
+const BEAT_EVERY: Duration = Duration::from_millis(250);
 
 /// The connection to the unit.
 pub(crate) struct Unit {
     stream: UnixStream,
     /// Without its kinds, which the member has.
     service: Service,
+    _announcement: Option<UnixStream>,
 }
 
 impl Unit {
-    pub(crate) fn connect(socket: &Path, service: Service) -> Result<Self, Error> {
+    /// Without an announcement, the unit signals the application's whole group.
+    pub(crate) fn announce(socket: &Path, application: u32) -> Option<UnixStream> {
+        let announcement = Announcement { application, sender: std::process::id() };
+        let sent = UnixStream::connect(announcement_socket(socket)).and_then(|mut stream| {
+            stream.write_all((serde_json::to_string(&announcement)? + "\n").as_bytes()).map(|()| stream)
+        });
+        // A unit of 0.1.3 has no such socket.
+        if let Some(error) = sent.as_ref().err().filter(|error| error.kind() != ErrorKind::NotFound) {
+            tracing::warn!(%error, "cannot tell the unit which process joins");
+        }
+        sent.ok()
+    }
+
+    pub(crate) fn connect(socket: &Path, service: Service, announcement: Option<UnixStream>) -> Result<Self, Error> {
         let stream = UnixStream::connect(socket).and_then(|stream| stream.set_nonblocking(true).map(|()| stream));
         let gone = |error| {
             let socket = socket.display();
             Error::Failed(format!("the `shard-manager` that started this process does not answer at {socket}: {error}"))
         };
-        Ok(Self { stream: stream.map_err(gone)?, service })
+        Ok(Self { stream: stream.map_err(gone)?, service, _announcement: announcement })
     }
 
     /// Reports until it is dropped. If the unit ends first, the executor leaves, since nobody supervises it.
-    pub(crate) async fn follow(self, member: &Member) -> Infallible {
+    pub(crate) async fn follow<H: Handler>(self, host: &Host<H>) -> Infallible {
+        let member = &host.member;
         let talk = async {
             let mut stream = tokio::net::UnixStream::from_std(self.stream)?;
             let (reader, writer) = stream.split();
-            tokio::try_join!(listen(reader, member), report(writer, member, self.service))
+            tokio::try_join!(listen(reader, member), report(writer, host, self.service), beat(host))
         };
         let Err(error) = talk.await;
         tracing::warn!(%error, "the `shard-manager` that started this process has gone; leaving the cluster");
@@ -52,13 +71,36 @@ async fn listen(mut reader: ReadHalf<'_>, member: &Member) -> io::Result<Infalli
     member.admit();
     // A later release may say more.
     tokio::io::copy(&mut reader, &mut tokio::io::sink()).await?;
-    Err(io::ErrorKind::UnexpectedEof.into())
+    Err(ErrorKind::UnexpectedEof.into())
 }
 
-async fn report(mut writer: WriteHalf<'_>, member: &Member, service: Service) -> io::Result<Infallible> {
+/// Has the service's runtime make the heartbeats.
+async fn beat<H: Handler>(host: &Host<H>) -> io::Result<Infallible> {
+    loop {
+        let member = Arc::clone(&host.member);
+        // A runtime that has shut down makes none.
+        host.runtime.spawn(async move { member.heartbeats.beat() }).await.ok();
+        sleep(BEAT_EVERY).await;
+    }
+}
+
+fn last_heartbeat<H: Handler>(host: &Host<H>) -> Heartbeat {
+    let millis = |span: Duration| u64::try_from(span.as_millis()).unwrap_or(u64::MAX);
+    let (number, stall_timeout) = host.member.heartbeats.last();
+    let keeps_shards_ms = if host.keeps_shards() { millis(host.member.lease_left()) } else { 0 };
+    Heartbeat { number, stall_timeout_ms: millis(stall_timeout), keeps_shards_ms }
+}
+
+async fn report<H: Handler>(mut writer: WriteHalf<'_>, host: &Host<H>, service: Service) -> io::Result<Infallible> {
+    let member = &host.member;
     member.joined.wait().await;
     let (identity, mut told) = (&member.identity, None);
+    let (mut heartbeat, mut read_at) = (last_heartbeat(host), Instant::now());
     loop {
+        if read_at.elapsed() >= BEAT_EVERY {
+            (heartbeat, read_at) = (last_heartbeat(host), Instant::now());
+        }
+        let store_fails = lock(&member.problems).has(STORE_FAILING);
         let report = Report {
             member: Owner {
                 executor: member.life.read(),
@@ -68,6 +110,8 @@ async fn report(mut writer: WriteHalf<'_>, member: &Member, service: Service) ->
             service: Service { kinds: lock(&member.kinds).clone(), ..service.clone() },
             ready: member.is_ready(),
             settled: member.settled.initialized(),
+            heartbeat: Some(heartbeat),
+            store_fails,
         };
         if told.as_ref() != Some(&report) {
             writer.write_all((serde_json::to_string(&report)? + "\n").as_bytes()).await?;

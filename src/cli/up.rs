@@ -2,7 +2,7 @@
 
 use super::config::{ConfigOptions, show_values};
 use super::{Exit, Failure, LogOptions, Signals, init_logging};
-use crate::unit::StopTimes;
+use crate::unit::{HungAfter, StopTimes};
 use crate::up::{Options, Plan, Unit};
 use leasehold_config::{ShownValue, Source, show_duration};
 use std::collections::BTreeSet;
@@ -61,10 +61,17 @@ fn shown(plan: &Plan) -> Vec<ShownValue> {
     }
     let StopTimes { drain, grace, notice, kill, cut, .. } = plan.times;
     let time = |key, time, note| (key, show_duration(time), "a share of --stop-within", note);
+    let hung_after = match plan.options.hung_after.unwrap_or_default() {
+        HungAfter::Derived => "30s, or twice stall_timeout".to_owned(),
+        HungAfter::Time(time) => show_duration(time),
+        HungAfter::Never => "never".to_owned(),
+    };
     let own = [
         ("up.public", plan.gateway.config.listen.http.to_string(), "--port", "the port for the load balancer"),
         ("up.address", plan.place.host.clone(), "--address, or found", "where other units reach this one"),
         ("up.application", plan.application_port().0.to_string(), "--cluster-port + 2", "its HOST and PORT"),
+        ("up.copies", plan.options.copies.to_string(), "--copies", "further ones listen from --cluster-port + 4 on"),
+        ("up.hung_after", hung_after, "--hung-after", "the silence after which the application is killed"),
         ("up.manager", plan.place.runs_manager().to_string(), "--peers", "whether this unit runs a manager"),
         time("up.stop_drain", drain, "how long the application serves on while its shards move"),
         time("up.grace", grace, "how long a hand-over waits for calls and flushes"),

@@ -13,7 +13,6 @@ use leasehold_rpc::channel::Dialer;
 use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::time::Duration;
-use tempfile::TempDir;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
@@ -32,7 +31,6 @@ pub(crate) struct Program {
 pub(super) struct Copy {
     pub application: Application,
     dialer: Dialer,
-    _folder: TempDir,
 }
 
 /// Starts each copy on a free port.
@@ -53,15 +51,14 @@ pub(super) async fn start(
             port: Some((listen, Address::new(listen.to_string())?)),
             debugged_as: Some(name.clone()),
             times: StopTimes::within(StopTimes::DEFAULT),
+            hung_after: None,
+            signals_group: false,
             dialer: dialer.clone(),
             service: None,
         };
-        let folder = tempfile::Builder::new().prefix("leasehold-copy-").tempdir();
-        let folder =
-            folder.map_err(|error| Failure::new(Exit::Failed, format!("cannot make a temporary folder: {error}")))?;
-        let application = Application::start(launch, folder.path(), &children)?;
+        let application = Application::start(launch, &children)?;
         tokio::spawn(vouch(application.status(), manager.clone()));
-        started.insert(name, Copy { application, dialer: dialer.clone(), _folder: folder });
+        started.insert(name, Copy { application, dialer: dialer.clone() });
     }
     Ok(started)
 }

@@ -1,12 +1,14 @@
 //! Keeps one application running (U4).
 
-use super::child::{Child, Children, KillOnDrop};
+use super::child::Children;
+use super::joining::Announcements;
 use super::link::Link;
-use super::{ServiceCheck, StopTimes};
+use super::signals::Recipients;
+use super::watchdog::{self, HungAfter, Verdict, Watchdog};
+use super::{ServiceCheck, Status, StopTimes};
 use crate::cli::{Exit, Failure};
 use leasehold_model::backoff::doubled;
-use leasehold_model::message::Owner;
-use leasehold_model::unit::{self, ExecutorOptions, JoinOptions, Report};
+use leasehold_model::unit::{self, ExecutorOptions, JoinOptions};
 use leasehold_model::{Address, ExecutorName};
 use leasehold_rpc::channel::Dialer;
 use rustix::process::Signal;
@@ -14,11 +16,11 @@ use std::convert::Infallible;
 use std::ffi::OsString;
 use std::net::SocketAddr;
 use std::path::Path;
-use std::process::ExitStatus;
 use std::sync::Arc;
 use std::time::Duration;
+use tempfile::TempDir;
 use tokio::sync::{SetOnce, watch};
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 const FIRST_PAUSE: Duration = Duration::from_millis(100);
 const LONGEST_PAUSE: Duration = Duration::from_secs(10);
@@ -40,59 +42,13 @@ pub(crate) struct Launch {
     /// Under `dev`: its executor's name. Its lease then outlasts a breakpoint.
     pub debugged_as: Option<ExecutorName>,
     pub times: StopTimes,
+    /// `None` if silence means nothing, as under `dev`.
+    pub hung_after: Option<HungAfter>,
+    /// Whether a stop signals its whole process group at once.
+    pub signals_group: bool,
     /// Reaches its port.
     pub dialer: Dialer,
     pub service: Option<ServiceCheck>,
-}
-
-/// How an application is doing.
-#[derive(Debug, Clone, Default)]
-pub(crate) struct Status {
-    /// Whether a child runs that was not told to end.
-    pub is_running: bool,
-    /// How the last one ended by itself.
-    pub last_exit: Option<ExitStatus>,
-    /// Whether an executor is connected. One is from before it joins until it has left.
-    pub is_connected: bool,
-    /// What that executor has said last.
-    pub report: Option<Report>,
-    /// Why it is not admitted.
-    pub obstacle: Option<String>,
-}
-
-impl Status {
-    /// U4: it depends neither on the database nor on the leader, once the executor has settled.
-    pub(crate) fn not_ready(&self) -> Option<String> {
-        let last_exit = self.last_exit.map(|exit| format!(" (it last ended with {exit})")).unwrap_or_default();
-        Some(match (&self.report, &self.obstacle) {
-            _ if !self.is_running => format!("the application is not running{last_exit}"),
-            (None, _) if self.is_connected => {
-                "the application waits for a leader; check the database, and that units reach each other at --address"
-                    .to_owned()
-            }
-            (None, _) if self.last_exit.is_some() => {
-                format!("the application has not joined{last_exit}; see its output")
-            }
-            (None, _) => {
-                "the application has not joined; it must call join() without managers, and reach the database. \
-                 In Python it joins through ShardMiddleware, or in `async with`"
-                    .to_owned()
-            }
-            (Some(_), Some(obstacle)) => obstacle.clone(),
-            (Some(report), None) if report.settled => return None,
-            (Some(_), None) => {
-                "the application is taking its shards; if this lasts, see `shard-manager status`, and check that other \
-                 units reach this one at --address"
-                    .to_owned()
-            }
-        })
-    }
-
-    /// Its executor, while that can take a request without a key.
-    pub(crate) fn serving(&self) -> Option<Owner> {
-        let report = self.report.as_ref().filter(|report| self.is_running && report.ready && report.settled)?;
-        Some(report.member.clone())
-    }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -108,20 +64,35 @@ pub(crate) struct Application {
     status: watch::Receiver<Status>,
     orders: watch::Sender<Order>,
     ended: Arc<SetOnce<Result<(), Failure>>>,
+    _folder: TempDir,
 }
 
 impl Application {
-    /// Starts it, on the main thread. `folder` must be private and its own.
-    pub(crate) fn start(launch: Launch, folder: &Path, children: &Children) -> Result<Self, Failure> {
-        let (socket, (status, watched)) = (folder.join("unit.sock"), watch::channel(Status::default()));
-        let variables = variables(&launch, folder, &socket)?;
-        let Launch { command, times, dialer, service, port, .. } = launch;
+    /// Starts it, on the main thread.
+    pub(crate) fn start(launch: Launch, children: &Children) -> Result<Self, Failure> {
+        let failed = |error| Failure::new(Exit::Failed, format!("cannot make a temporary folder: {error}"));
+        let folder = tempfile::Builder::new().prefix("leasehold-").tempdir().map_err(failed)?;
+        let (socket, (status, watched)) = (folder.path().join("unit.sock"), watch::channel(Status::default()));
+        let variables = variables(&launch, folder.path(), &socket)?;
+        let Launch { command, times, hung_after, signals_group, dialer, service, port, .. } = launch;
+        let announcements = Announcements::listen(&socket, status.clone())?;
         let link = port.map(|_| Link::listen(&socket, status.clone(), dialer, service)).transpose()?;
         let ((orders, ordered), ended) = (watch::channel(Order::Run), Arc::new(SetOnce::new()));
-        let supervisor = Supervisor { command, variables, times, children: children.clone(), status, orders: ordered };
+        let supervisor = Supervisor {
+            command,
+            variables,
+            times,
+            hung_after,
+            signals_group,
+            children: children.clone(),
+            status,
+            orders: ordered,
+        };
         let (own, own_orders) = (Arc::clone(&ended), orders.clone());
-        tokio::task::spawn_local(async move { own.set(supervisor.run_beside(link, own_orders).await).ok() });
-        Ok(Self { status: watched, orders, ended })
+        tokio::task::spawn_local(
+            async move { own.set(supervisor.run_beside(link, announcements, own_orders).await).ok() },
+        );
+        Ok(Self { status: watched, orders, ended, _folder: folder })
     }
 
     pub(crate) fn status(&self) -> watch::Receiver<Status> {
@@ -192,6 +163,8 @@ struct Supervisor {
     command: Vec<OsString>,
     variables: Vec<(&'static str, OsString)>,
     times: StopTimes,
+    hung_after: Option<HungAfter>,
+    signals_group: bool,
     children: Children,
     status: watch::Sender<Status>,
     orders: watch::Receiver<Order>,
@@ -199,9 +172,14 @@ struct Supervisor {
 
 impl Supervisor {
     /// A worker has no `link`.
-    async fn run_beside(self, link: Option<Link>, orders: watch::Sender<Order>) -> Result<(), Failure> {
+    async fn run_beside(
+        self,
+        link: Option<Link>,
+        announcements: Announcements,
+        orders: watch::Sender<Order>,
+    ) -> Result<(), Failure> {
         let Some(link) = link else { return self.run().await };
-        let (refusal, status) = (SetOnce::new(), self.status.subscribe());
+        let (refusal, status) = (SetOnce::new(), self.status.clone());
         let refuse = |failure| {
             refusal.set(failure).ok();
             orders.send_replace(Order::Stop);
@@ -209,11 +187,12 @@ impl Supervisor {
         tokio::select! {
             end = self.run() => end.and(refusal.get().cloned().map_or(Ok(()), Err)),
             never = link.serve(refuse) => match never {},
+            never = announcements.serve() => match never {},
             never = explain_waits(status) => match never {},
         }
     }
 
-    async fn run(mut self) -> Result<(), Failure> {
+    async fn run(self) -> Result<(), Failure> {
         let mut failures = 0;
         while self.order(|order| order != Order::Kill).await == Order::Run {
             let began = Instant::now();
@@ -228,37 +207,62 @@ impl Supervisor {
         Ok(())
     }
 
-    async fn order(&mut self, wanted: impl Fn(Order) -> bool) -> Order {
-        self.orders.wait_for(|order| wanted(*order)).await.map_or(Order::Stop, |order| *order)
+    async fn order(&self, wanted: impl Fn(Order) -> bool) -> Order {
+        self.orders.clone().wait_for(|order| wanted(*order)).await.map_or(Order::Stop, |order| *order)
     }
 
-    /// Returns whether the child has ended by itself.
-    async fn run_once(&mut self) -> Result<bool, Failure> {
+    /// Returns whether the child has ended by itself, or was hung.
+    async fn run_once(&self) -> Result<bool, Failure> {
         let child = self.children.spawn(&self.command, &self.variables);
         let child =
             child.map_err(|error| Failure::new(Exit::Failed, format!("cannot start the application: {error}")))?;
-        let (pid, _killed_if_dropped) = (child.pid.as_raw_pid(), KillOnDrop(child.clone()));
+        let (pid, processes) = (child.pid.as_raw_pid(), Recipients { child, status: self.status.subscribe() });
         tracing::info!(pid, "the application is started");
-        self.status.send_modify(|status| status.is_running = true);
-        let (signal, exit) = tokio::select! {
-            exit = child.exited() => (Signal::TERM, Some(exit)),
-            order = self.order(|order| order != Order::Run) => {
-                (if order == Order::Kill { Signal::KILL } else { Signal::TERM }, None)
-            }
+        self.status.send_modify(|it| {
+            (it.is_running, it.is_silent, it.has_announced, it.heartbeat) = (true, false, false, None)
+        });
+        let life = async {
+            let (order, exit) = tokio::select! {
+                exit = processes.child.exited() => (Order::Stop, Some(exit)),
+                order = self.order(|order| order != Order::Run) => (order, None),
+                never = self.kill_when_hung(&processes) => match never {},
+            };
+            self.status.send_modify(|status| (status.is_running, status.last_exit) = (false, exit));
+            exit.inspect(|exit| tracing::error!(pid, %exit, "the application has ended"));
+            self.end(&processes, order).await;
+            exit.is_some()
         };
-        self.status.send_modify(|status| (status.is_running, status.last_exit) = (false, exit));
-        exit.inspect(|exit| tracing::error!(pid, %exit, "the application has ended"));
-        self.end(&child, signal).await;
-        Ok(exit.is_some())
+        tokio::select! {
+            has_crashed = life => Ok(has_crashed),
+            never = self.children.on_user_signal(|signal| processes.pass_on(signal)) => match never {},
+        }
+    }
+
+    /// SIGKILL lets nothing end in order, so the work and the loads that were running count as crashed.
+    async fn kill_when_hung(&self, processes: &Recipients) -> Infallible {
+        let Some(mut watchdog) = self.hung_after.map(Watchdog::new) else { return std::future::pending().await };
+        let (pid, mut verdict) = (processes.child.pid.as_raw_pid(), Verdict::Fine);
+        while verdict != Verdict::Kill {
+            let began = Instant::now();
+            sleep(watchdog::STEP).await;
+            verdict = watchdog.step(began.elapsed(), self.status.borrow().heartbeat);
+            let is_silent = verdict != Verdict::Fine;
+            self.status.send_if_modified(|status| std::mem::replace(&mut status.is_silent, is_silent) != is_silent);
+        }
+        tracing::error!(pid, silent = ?watchdog.silence, "the application is hung, and is killed; see --hung-after");
+        processes.signal_all(Signal::KILL);
+        std::future::pending().await
     }
 
     /// The holder of a Python or Node.js application is in no group of ours, and hands the shards over after a crash.
-    async fn end(&self, child: &Child, signal: Signal) {
-        child.signal_group(signal);
-        let mut status = self.status.subscribe();
+    async fn end(&self, processes: &Recipients, order: Order) {
         let left = async {
-            child.gone().await;
-            status.wait_for(|status| !status.is_connected).await.ok();
+            match (order == Order::Kill, self.signals_group) {
+                (true, _) => processes.signal_all(Signal::KILL),
+                (false, true) => processes.signal_all(Signal::TERM),
+                (false, false) => processes.terminate().await,
+            }
+            processes.gone().await;
         };
         if timeout(self.times.kill, left).await.is_err() {
             tracing::warn!(
@@ -269,8 +273,9 @@ impl Supervisor {
     }
 }
 
-/// Logs when the application turns ready, and why it is not if that lasts.
-async fn explain_waits(mut status: watch::Receiver<Status>) -> Infallible {
+/// Notes when the application turns ready, and logs why it is not if that lasts.
+async fn explain_waits(sender: watch::Sender<Status>) -> Infallible {
+    let mut status = sender.subscribe();
     loop {
         let mut patience = EXPLAIN_AFTER;
         while timeout(patience, status.wait_for(|status| status.not_ready().is_none())).await.is_err() {
@@ -278,6 +283,7 @@ async fn explain_waits(mut status: watch::Receiver<Status>) -> Infallible {
             patience = REPEAT_EVERY;
         }
         tracing::info!("the application is ready");
+        sender.send_modify(|status| status.was_ready = true);
         status.wait_for(|status| status.is_running && status.not_ready().is_some()).await.ok();
     }
 }

@@ -3,12 +3,15 @@
 //! A child begins as `shard-manager exec-child`, which takes back what this process has changed, opens a session, and
 //! becomes the command. In a session of its own, it reads a terminal but gets no Ctrl-C from it.
 
+use super::processes::Processes;
 use crate::cli::{Exit, Failure};
 use leasehold_rpc::platform::Platform;
 use rustix::fs::{Access, Mode, RawMode};
+use rustix::io::Errno;
 use rustix::process::{self, Pid, Resource, Rlimit, Signal, WaitOptions, WaitStatus};
 use std::cell::RefCell;
 use std::collections::HashMap;
+use std::convert::Infallible;
 use std::ffi::{OsStr, OsString};
 use std::io;
 use std::os::unix::process::{CommandExt, ExitStatusExt};
@@ -17,11 +20,16 @@ use std::process::{Command, ExitStatus};
 use std::rc::Rc;
 use std::time::Duration;
 use tokio::signal::unix::{SignalKind, signal};
-use tokio::sync::SetOnce;
-use tokio::time::sleep;
+use tokio::sync::{SetOnce, broadcast};
+use tokio::time::{Instant, sleep};
 
-/// How often a process group that should end is looked for.
-const GROUP_POLL: Duration = Duration::from_millis(20);
+/// How often processes that should end are looked for.
+pub(super) const POLL: Duration = Duration::from_millis(50);
+/// How long an orphan has between SIGTERM and SIGKILL, and how often SIGKILL is sent to what that orphans in turn.
+const ORPHAN_GRACE: Duration = Duration::from_secs(2);
+const MAX_KILLS: usize = 8;
+/// SIGUSR1 and SIGUSR2 that may wait to be passed on.
+const MAX_SIGNALS: usize = 16;
 
 /// What this process was started with and has changed since, and a command that gets it back.
 #[derive(Debug, Clone, clap::Args)]
@@ -91,19 +99,14 @@ impl Child {
         *self.exit.wait().await
     }
 
-    /// Signals the whole group, since a shell or `npm start` does not pass a signal on.
-    pub fn signal_group(&self, signal: Signal) {
-        // It has no group just after its start.
-        if process::kill_process_group(self.pid, signal).is_err() {
-            self.signal(signal);
-        }
+    pub fn is_running(&self) -> bool {
+        !self.exit.initialized()
     }
 
-    fn signal(&self, signal: Signal) {
-        if !self.exit.initialized()
-            && let Err(error) = process::kill_process(self.pid, signal)
-        {
-            tracing::warn!(pid = self.pid.as_raw_pid(), %error, "the application cannot be signalled");
+    pub fn signal_group(&self, signal: Signal) {
+        // It has no group just after its start.
+        if process::kill_process_group(self.pid, signal).is_err() && self.is_running() {
+            send(self.pid, signal);
         }
     }
 
@@ -111,35 +114,40 @@ impl Child {
     pub async fn gone(&self) {
         self.exited().await;
         while process::test_kill_process_group(self.pid).is_ok() {
-            sleep(GROUP_POLL).await;
+            sleep(POLL).await;
         }
     }
 }
 
-/// Kills what is left of a child's group, so that a forced stop leaves nothing behind.
-pub(super) struct KillOnDrop(pub Child);
-
-impl Drop for KillOnDrop {
-    fn drop(&mut self) {
-        if !self.0.exit.initialized() || process::test_kill_process_group(self.0.pid).is_ok() {
-            self.0.signal_group(Signal::KILL);
-        }
+/// Signals one process, unless it has just ended.
+pub(super) fn send(pid: Pid, signal: Signal) {
+    if let Some(error) = process::kill_process(pid, signal).err().filter(|error| *error != Errno::SRCH) {
+        tracing::warn!(pid = pid.as_raw_pid(), %error, "the application cannot be signalled");
     }
 }
 
 /// All children of this process, which must start none in another way. It lives on the main thread, because a child is told
 /// when the thread that started it ends.
 #[derive(Clone)]
-pub(crate) struct Children(Rc<RefCell<HashMap<Pid, Child>>>);
+pub(crate) struct Children {
+    running: Rc<RefCell<HashMap<Pid, Child>>>,
+    user_signals: broadcast::Sender<Signal>,
+    /// The sessions of this process and of the children that it had at its start, such as a script's database proxy.
+    foreign_sessions: Rc<[Option<Pid>]>,
+}
 
 impl Children {
-    /// Begins to reap children and orphans, and to pass SIGUSR1 and SIGUSR2 on.
+    /// Begins to reap children and orphans, and to listen for SIGUSR1 and SIGUSR2.
     pub(crate) fn watch() -> Result<Self, Failure> {
         let failed = |error| Failure::new(Exit::Failed, format!("cannot watch child processes: {error}"));
         Platform::current().adopt_orphans().map_err(failed)?;
         let [ended, first, second] = [SignalKind::child(), SignalKind::user_defined1(), SignalKind::user_defined2()];
         let [ended, first, second] = [ended, first, second].map(|kind| signal(kind).map_err(failed));
-        let (mut ended, mut first, mut second, children) = (ended?, first?, second?, Self(Rc::default()));
+        let (mut ended, mut first, mut second) = (ended?, first?, second?);
+        let (all, pid) = (Processes::list(), process::getpid());
+        let foreign_sessions = all.children(pid).chain(all.find(pid)).map(|it| it.session).collect();
+        let children =
+            Self { running: Rc::default(), user_signals: broadcast::Sender::new(MAX_SIGNALS), foreign_sessions };
         let own = children.clone();
         tokio::task::spawn_local(async move {
             loop {
@@ -150,16 +158,44 @@ impl Children {
                     else => return,
                 };
                 own.reap();
-                passed_on.inspect(|signal| own.0.borrow().values().for_each(|child| child.signal(*signal)));
+                // Nobody listens between two lives of an application.
+                passed_on.map(|signal| own.user_signals.send(signal));
             }
         });
         Ok(children)
     }
 
+    /// Calls `pass_on` for each SIGUSR1 and SIGUSR2.
+    pub(super) async fn on_user_signal(&self, pass_on: impl Fn(Signal)) -> Infallible {
+        let mut signals = self.user_signals.subscribe();
+        loop {
+            // Signals that come too fast are merged, as the kernel does.
+            signals.recv().await.into_iter().for_each(&pass_on);
+        }
+    }
+
+    /// Ends what the stopped applications have left outside their groups. SIGKILL comes by `deadline`.
+    pub(crate) async fn end_orphans(&self, deadline: Instant) {
+        let orphans = || {
+            let all = Processes::list();
+            let own = all.children(process::getpid()).filter(|it| !self.foreign_sessions.contains(&it.session));
+            Vec::from_iter(own.map(|it| it.pid))
+        };
+        orphans().into_iter().for_each(|pid| send(pid, Signal::TERM));
+        let deadline = deadline.min(Instant::now() + ORPHAN_GRACE);
+        while !orphans().is_empty() && Instant::now() < deadline {
+            sleep(POLL).await;
+        }
+        for left in std::iter::repeat_with(orphans).take(MAX_KILLS).take_while(|left| !left.is_empty()) {
+            left.into_iter().for_each(|pid| send(pid, Signal::KILL));
+            sleep(POLL).await;
+        }
+    }
+
     fn reap(&self) {
         // The only error is that no child is left.
         while let Ok(Some((pid, status))) = process::wait(WaitOptions::NOHANG) {
-            if let Some(child) = self.0.borrow_mut().remove(&pid) {
+            if let Some(child) = self.running.borrow_mut().remove(&pid) {
                 child.exit.set(ExitStatus::from_raw(WaitStatus::as_raw(status))).ok();
             }
         }
@@ -171,7 +207,7 @@ impl Children {
         launcher.arg0("shard-manager").arg("exec-child").args(Inherited::by(command.to_vec()).arguments());
         let pid = Pid::from_child(&launcher.envs(variables.iter().cloned()).spawn()?);
         let child = Child { pid, exit: Rc::default() };
-        self.0.borrow_mut().insert(pid, child.clone());
+        self.running.borrow_mut().insert(pid, child.clone());
         Ok(child)
     }
 }

@@ -1,5 +1,6 @@
 //! The unit's end of the connection to its executor: it hears reports, and admits the executor.
 
+use super::joining::outlast_other_workers;
 use super::service::Verdict;
 use super::{ServiceCheck, Status};
 use crate::cli::{Exit, Failure};
@@ -24,7 +25,7 @@ const PROBE_PAUSE: Duration = Duration::from_millis(50);
 /// A port that has been closed this long is looked for on loopback.
 const DIAGNOSE_AFTER: Duration = Duration::from_secs(2);
 /// The pause after the database or the socket has failed.
-const RETRY_PAUSE: Duration = Duration::from_millis(500);
+pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(500);
 /// How long a service that is not recognised may take to declare more kinds.
 const KINDS_PATIENCE: Duration = Duration::from_secs(2);
 /// How often the service is recorded again, since a restore may have removed it.
@@ -44,11 +45,7 @@ impl Link {
         dialer: Dialer,
         service: Option<ServiceCheck>,
     ) -> Result<Self, Failure> {
-        let failed = |error| {
-            let why = format!("cannot listen at {}: {error}; set TMPDIR to a short path", socket.display());
-            Failure::new(Exit::Failed, why)
-        };
-        Ok(Self { listener: UnixListener::bind(socket).map_err(failed)?, status, dialer, service })
+        Ok(Self { listener: listen(socket)?, status, dialer, service })
     }
 
     /// Serves one executor after the other: the lock of their identity file lets only one run.
@@ -77,8 +74,8 @@ impl Link {
     async fn hear(&self, reader: ReadHalf<'_>) -> io::Result<()> {
         let (mut reader, mut line) = (BufReader::new(reader), String::new());
         while (&mut reader).take(MAX_LINE).read_line(&mut line).await? > 0 {
-            let report = serde_json::from_str(&std::mem::take(&mut line))?;
-            self.status.send_modify(|status| status.report = Some(report));
+            let report: Report = serde_json::from_str(&std::mem::take(&mut line))?;
+            self.status.send_modify(|status| (status.heartbeat, status.report) = (report.heartbeat, Some(report)));
         }
         Ok(())
     }
@@ -96,6 +93,9 @@ impl Link {
     /// U4, U7: an executor that callers cannot reach, or that is another service, takes no shard.
     async fn admit(&self, mut writer: WriteHalf<'_>, refuse: impl Fn(Failure)) -> io::Result<Infallible> {
         self.reach().await;
+        // Neither `dev` nor a restart waits for workers that may never come.
+        let is_rollout = self.service.is_some() && !self.status.borrow().was_ready;
+        outlast_other_workers(&self.status, is_rollout).await;
         if let Some(service) = &self.service
             && let Err(why) = self.recognise(service).await
         {
@@ -156,6 +156,13 @@ impl Link {
             }
         }
     }
+}
+
+pub(super) fn listen(socket: &Path) -> Result<UnixListener, Failure> {
+    UnixListener::bind(socket).map_err(|error| {
+        let why = format!("cannot listen at {}: {error}; set TMPDIR to a short path", socket.display());
+        Failure::new(Exit::Failed, why)
+    })
 }
 
 /// U3: the usual reason why a port is not reached.

@@ -10,18 +10,29 @@
 //! | --- | --- |
 //! | the child ends | What is left of its process group is stopped, and it is started again after a pause. |
 //! | its executor joins | It takes no shard until a probe has reached it, and its service is the known one. |
+//! | a second process joins | The first is admitted only if the server outlives that one's refusal. |
+//! | its heartbeats stop | It is not ready, and is killed after `--hung-after`. |
 //! | it is another service | It is stopped for good. |
 //! | this process is killed | The child gets SIGTERM, and its executor leaves. |
 
 mod application;
 mod child;
+mod copies;
+mod joining;
 mod link;
+mod processes;
 mod service;
 mod settings;
+mod signals;
+mod status;
 mod stop_times;
+mod watchdog;
 
-pub(crate) use application::{Application, Launch, Status, worker_variables};
+pub(crate) use application::{Application, Launch, worker_variables};
 pub(crate) use child::{Children, Inherited, find_program};
+pub(crate) use copies::{Copies, Statuses};
 pub(crate) use service::ServiceCheck;
 pub(crate) use settings::{GATEWAY_DEFAULTS, Settings, join_options};
+pub(crate) use status::Status;
 pub(crate) use stop_times::StopTimes;
+pub(crate) use watchdog::HungAfter;

@@ -3,6 +3,7 @@
 //! Each unit dials only its own manager, which redirects it to the leader. With `--peers` it dials those.
 
 pub(crate) mod address;
+mod password;
 pub(crate) mod secret;
 mod settings;
 
@@ -12,7 +13,7 @@ use crate::cli::{Exit, Failure};
 use crate::serve::gateway::{GatewayProcess, Public, service_dialer};
 use crate::serve::replica::ReplicaProcess;
 use crate::serve::{bind, load_security};
-use crate::unit::{Application, Children, Launch, ServiceCheck, StopTimes, join_options};
+use crate::unit::{Children, Copies, Launch, ServiceCheck, StopTimes, join_options};
 use futures::future::OptionFuture;
 use leasehold_model::security::SecuritySettings;
 use leasehold_model::status::{Detail, ExecutorStatus};
@@ -41,7 +42,8 @@ pub(crate) struct Unit {
     plan: Plan,
     manager: Option<ReplicaProcess>,
     gateway: Option<GatewayProcess>,
-    application: Option<Application>,
+    copies: Copies,
+    children: Children,
     managers: Managers,
     is_stopping: Arc<AtomicBool>,
     _keeping: JoinSet<()>,
@@ -59,14 +61,23 @@ impl Unit {
         let keeper =
             Keeper::start(Arc::clone(&plan.values), &plan.manager.config.cluster, plan.secret.clone(), folder.path());
         let mut keeping = JoinSet::new();
-        keeping.spawn(keeper.await?.keep());
+        keeping.spawn(keeper.await.map_err(|failure| password::failed_start(&plan, failure))?.keep());
         let (security, gateway_security) =
             (load_security(&plan.manager.security)?, load_security(&plan.gateway.security)?);
         let managers = Managers::dial(Dialer::tcp().secured(&security), &plan.gateway.config.route.managers);
-        let (manager, gateway, application, is_stopping) = Default::default();
+        let (manager, gateway, copies, is_stopping) = Default::default();
         let managers = managers.deadline(LEADER_PATIENCE);
-        let mut unit =
-            Self { plan, manager, gateway, application, managers, is_stopping, _keeping: keeping, _folder: folder };
+        let mut unit = Self {
+            plan,
+            manager,
+            gateway,
+            copies,
+            children,
+            managers,
+            is_stopping,
+            _keeping: keeping,
+            _folder: folder,
+        };
         let started = async {
             let plan = &unit.plan;
             if plan.place.runs_manager() {
@@ -76,8 +87,7 @@ impl Unit {
             // The gateway and the application would warn of an election that takes a moment.
             timeout(LEADER_PATIENCE, leader_answers(&unit.managers)).await.ok();
             let dialer = service_dialer(&plan.gateway, &gateway_security)?.unwrap_or_else(Dialer::tcp);
-            let launch = plan.launch(dialer).map(|launch| Application::start(launch, unit._folder.path(), &children));
-            unit.application = launch.transpose()?;
+            unit.copies = Copies::start(plan.launches(dialer), &unit.children)?;
             if !plan.options.worker {
                 let public = Some(unit.public()?);
                 unit.gateway = Some(GatewayProcess::launch_for(public, &unit.plan.gateway, &gateway_security).await?);
@@ -98,16 +108,16 @@ impl Unit {
         let mut security = SecuritySettings::default();
         let caller_tokens = self.plan.gateway.security.caller_token_file.clone();
         security.caller_token_file = caller_tokens.filter(|file| !file.starts_with(self._folder.path()));
-        let (is_stopping, status) = (Arc::clone(&self.is_stopping), self.application.as_ref().map(Application::status));
-        let own = status.clone();
+        let (is_stopping, statuses) = (Arc::clone(&self.is_stopping), self.copies.statuses());
+        let own = Arc::clone(&statuses);
         Ok(Public {
             security: load_security(&security)?,
             health_path: self.plan.options.health_path.clone(),
             not_ready: Arc::new(move || {
                 let stopping = is_stopping.load(Ordering::Acquire).then(|| "stopping".to_owned());
-                stopping.or_else(|| status.as_ref()?.borrow().not_ready())
+                stopping.or_else(|| statuses.not_ready())
             }),
-            executor: Arc::new(move || own.as_ref()?.borrow().serving()),
+            executor: Arc::new(move || own.next_serving()),
         })
     }
 
@@ -120,12 +130,14 @@ impl Unit {
                 failure = gateway.rejected() => failure,
             }
         });
+        let (plan, statuses) = (&self.plan, self.copies.statuses());
         tokio::select! {
             Some(end) = OptionFuture::from(manager) => {
                 end.err().unwrap_or_else(|| Failure::new(Exit::Failed, "the manager has stopped"))
             }
             Some(failure) = OptionFuture::from(gateway) => failure,
-            Some(Err(failure)) = OptionFuture::from(self.application.as_ref().map(Application::ended)) => failure,
+            Err(failure) = self.copies.ended() => failure,
+            failure = password::locked_out(plan, &statuses), if plan.options.exit_on_refused_password => failure,
             else => std::future::pending().await,
         }
     }
@@ -133,9 +145,10 @@ impl Unit {
     /// U5: readiness goes first, then the application, the gateway and the manager. `gives_notice` keeps the gateway open
     /// until a load balancer has noticed.
     pub(crate) async fn stop(self, gives_notice: bool) {
-        let (began, StopTimes { notice, cut, end, .. }) = (Instant::now(), self.plan.times);
+        let (began, StopTimes { notice, kill, cut, end, .. }) = (Instant::now(), self.plan.times);
         self.is_stopping.store(true, Ordering::Release);
-        OptionFuture::from(self.application.as_ref().map(Application::stop)).await;
+        self.copies.stop().await;
+        self.children.end_orphans(began + kill).await;
         if gives_notice {
             sleep_until(began + notice).await;
         }
@@ -177,27 +190,31 @@ async fn others_have_left(managers: &Managers) {
 }
 
 impl Plan {
-    fn launch(&self, dialer: Dialer) -> Option<Launch> {
+    fn launches(&self, dialer: Dialer) -> impl Iterator<Item = Launch> {
         let (options, cluster) = (&self.options, &self.manager.config.cluster);
         let (values, allows_change) = (Arc::clone(&self.values), options.allow_service_change);
-        (!options.command.is_empty()).then(|| Launch {
+        let (copies, mut ports) =
+            (if options.command.is_empty() { 0 } else { options.copies }, self.application_ports());
+        (0..copies).map(move |_| Launch {
             command: options.command.clone(),
             options: join_options(&self.gateway, cluster.as_str(), &self.store),
-            port: (!options.worker).then(|| self.application_port()),
+            port: ports.next(),
             debugged_as: None,
             times: self.times,
-            dialer,
-            service: Some(ServiceCheck { values, cluster: cluster.clone(), allows_change }),
+            hung_after: (!options.worker).then(|| options.hung_after.unwrap_or_default()),
+            signals_group: options.signal_group,
+            dialer: dialer.clone(),
+            service: Some(ServiceCheck { values: Arc::clone(&values), cluster: cluster.clone(), allows_change }),
         })
     }
 
     /// Names the flag to change, before anything has started.
     async fn check_ports(&self) -> Result<(), Failure> {
-        let (manager, has_application) = (&self.manager.config.listen, !self.options.command.is_empty());
+        let manager = &self.manager.config.listen;
         let mut ports = Vec::new();
         if !self.options.worker {
             ports.push(("set --port or PORT", self.gateway.config.listen.http));
-            ports.extend(has_application.then(|| ("set --cluster-port", self.application_port().0)));
+            ports.extend(self.application_ports().map(|(port, _)| ("set --cluster-port", port)));
         }
         if self.place.runs_manager() {
             ports.extend([("set --cluster-port", manager.grpc), ("set --cluster-port", manager.http)]);

@@ -3,7 +3,7 @@
 use super::address::{self, Place};
 use super::secret::{self, Local};
 use crate::cli::{Exit, Failure, key_source, number};
-use crate::unit::{GATEWAY_DEFAULTS, Settings, StopTimes, find_program};
+use crate::unit::{GATEWAY_DEFAULTS, HungAfter, Settings, StopTimes, find_program};
 use clap::builder::BoolishValueParser;
 use leasehold_config::{GatewayConfig, Loaded, ManagerConfig, Sources, StorageUrl, show_duration};
 use leasehold_model::Address;
@@ -31,6 +31,7 @@ const MANAGER_GRPC: u16 = 0;
 const MANAGER_HTTP: u16 = 1;
 const APPLICATION: u16 = 2;
 const GATEWAY_API: u16 = 3;
+const SECOND_COPY: u16 = 4;
 
 /// What to run, and where.
 #[derive(Debug, Clone, clap::Args)]
@@ -50,7 +51,7 @@ pub(crate) struct Options {
     /// The name or IP address at which other units reach this one [default: the interface that leads to the database]
     #[arg(long, value_name = "HOST", env = "LEASEHOLD_ADDRESS")]
     address: Option<String>,
-    /// The first of four private ports
+    /// The first of four private ports, and of one more for each further copy
     #[arg(long, value_name = "PORT", env = "LEASEHOLD_CLUSTER_PORT", default_value_t = Self::CLUSTER_PORT)]
     #[arg(value_parser = number::<u16>(1, u16::MAX - GATEWAY_API))]
     cluster_port: u16,
@@ -63,6 +64,18 @@ pub(crate) struct Options {
     /// How long a stop may take. Let the platform wait longer before SIGKILL [default: 25s]
     #[arg(long, value_name = "TIME", env = "LEASEHOLD_STOP_WITHIN", value_parser = stop_time)]
     stop_within: Option<Duration>,
+    /// At a stop, send SIGTERM to the application's whole process group at once
+    #[arg(long, env = "LEASEHOLD_SIGNAL_GROUP", value_parser = BoolishValueParser::new())]
+    pub(super) signal_group: bool,
+    /// How many processes of the application to run, such as one for each core
+    #[arg(long, value_name = "N", env = "LEASEHOLD_COPIES", default_value_t = 1, value_parser = number::<u16>(1, 256))]
+    pub(crate) copies: u16,
+    /// Kill an application that is silent for so long, or `never` [default: 30s, or twice its stall_timeout if longer]
+    #[arg(long, value_name = "TIME", env = "LEASEHOLD_HUNG_AFTER")]
+    pub(crate) hung_after: Option<HungAfter>,
+    /// Exit with 75 when the database refuses the password and this unit can serve nothing
+    #[arg(long, env = "LEASEHOLD_EXIT_ON_REFUSED_PASSWORD", value_parser = BoolishValueParser::new())]
+    pub(super) exit_on_refused_password: bool,
     /// The path of the public port that says whether this unit is ready
     #[arg(long, value_name = "PATH", env = "LEASEHOLD_HEALTH_PATH", default_value = "/readyz", value_parser = path)]
     pub(super) health_path: String,
@@ -103,6 +116,9 @@ impl Options {
 
     fn check_command(&self) -> Result<(), Failure> {
         match self.command.first() {
+            Some(_) if self.cluster_port.checked_add(SECOND_COPY + self.copies - 2).is_none() => {
+                Err(Failure::new(Exit::Usage, "--copies: their ports would go beyond 65535; lower --cluster-port"))
+            }
             Some(program) => find_program(program),
             None if self.worker => Err(Failure::new(Exit::Usage, "--worker needs a command after --")),
             None => Ok(()),
@@ -112,7 +128,7 @@ impl Options {
 
 /// All that is decided before a unit starts.
 pub(crate) struct Plan {
-    pub(super) options: Options,
+    pub options: Options,
     pub(super) store: String,
     pub(super) values: Arc<ClusterValues>,
     pub(super) secret: Local,
@@ -186,6 +202,13 @@ impl Plan {
     /// Where the application listens, and where others dial it.
     pub(crate) fn application_port(&self) -> (SocketAddr, Address) {
         self.place.port(APPLICATION)
+    }
+
+    /// The same for each copy that is an executor.
+    pub(super) fn application_ports(&self) -> impl Iterator<Item = (SocketAddr, Address)> {
+        let Options { copies, worker, command, .. } = &self.options;
+        let count = if *worker || command.is_empty() { 0 } else { usize::from(*copies) };
+        [APPLICATION].into_iter().chain(SECOND_COPY..).take(count).map(|offset| self.place.port(offset))
     }
 }
 

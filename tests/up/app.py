@@ -2,6 +2,8 @@
 
     GET /visits/NAME?sleep_ms=N   counts a visit in the object NAME, and blocks the process for so long in that turn
     GET /slow?ms=N                answers after so long
+    GET /hang/HOW                 blocks the process: `now`, or in a `message` or an `alarm` of the object `poison`
+    GET /subprocess               answers with the exit code of one that takes three seconds
     GET any other path            describes the process and the request
 
 With the argument `worker` it only calls the object `from-worker`.
@@ -18,10 +20,17 @@ import leasehold
 import uvicorn
 from leasehold.asgi import ShardMiddleware
 from starlette.applications import Starlette
+from starlette.requests import Request
 from starlette.responses import JSONResponse
 from starlette.routing import Route
 
-KINDS = [leasehold.Kind(name, initial=int) for name in os.environ.get("APP_KINDS", "visits").split(",") if name]
+
+async def block(_key: str = "") -> None:
+    time.sleep(3600)  # noqa: ASYNC251 - as an endless loop does
+
+
+NAMES = os.environ.get("APP_KINDS", "visits").split(",")
+KINDS = [leasehold.Kind(name, initial=int, on_alarm=block) for name in NAMES if name]
 visits = KINDS[0] if KINDS else leasehold.Kind("unused", initial=int)
 
 
@@ -31,10 +40,17 @@ def add(count: leasehold.Turn[int]) -> int:
     return count.state
 
 
+@visits.method
+async def hang(_count: leasehold.Turn[int]) -> None:
+    await block()
+
+
 class Handler(leasehold.Handler):
     async def on_assigned(self, lease):
         if str(lease.shard) == os.environ.get("APP_POISON"):
             await asyncio.sleep(0.3)  # The other shards load meanwhile.
+            if "APP_POISON_HANGS" in os.environ:
+                await block()
             os._exit(1)
 
     async def on_revoked(self, lease, state):
@@ -58,21 +74,49 @@ async def slow(request):
     return JSONResponse("done")
 
 
+async def begin_to_hang(request: Request) -> JSONResponse:
+    async with visits.open("poison") as turn:
+        if request.path_params["how"] == "message":
+            turn.send(hang, "poison")
+        elif request.path_params["how"] == "alarm":
+            turn.alarm = turn.now()
+        else:
+            await block()
+    return JSONResponse("done")
+
+
+async def run_subprocess(_request: Request) -> JSONResponse:
+    process = await asyncio.create_subprocess_exec("sleep", "3")
+    print("a subprocess has begun", flush=True)
+    return JSONResponse(await process.wait())
+
+
 async def describe(request):
     about = {"pid": os.getpid(), "path": request.url.path, "key": request.headers.get("Leasehold-Key")}
     return JSONResponse(about | {"variables": dict(os.environ)})
 
 
-def serve():
+def build() -> ShardMiddleware:
     if (crash := os.environ.get("APP_CRASHES_IF")) and Path(crash).exists():
         sys.exit("the application crashes")
     service = {"service": os.environ["APP_SERVICE"]} if "APP_SERVICE" in os.environ else {}
-    shards = leasehold.join(kinds=KINDS, handler=Handler(), **service)
-    routes = [Route("/visits/{name}", visit), Route("/slow", slow), Route("/{path:path}", describe, methods=["GET", "POST"])]
+    stall_timeout = float(os.environ.get("APP_STALL_S", "10"))
+    shards = leasehold.join(kinds=KINDS, handler=Handler(), stall_timeout=stall_timeout, **service)
+    routes = [
+        Route("/visits/{name}", visit),
+        Route("/slow", slow),
+        Route("/hang/{how}", begin_to_hang),
+        Route("/subprocess", run_subprocess),
+        Route("/{path:path}", describe, methods=["GET", "POST"]),
+    ]
+    return ShardMiddleware(Starlette(routes=routes), shards)
+
+
+def serve():
     for number in (signal.SIGUSR1, signal.SIGUSR2):
         signal.signal(number, lambda number, _: os.write(1, f"got {signal.Signals(number).name}\n".encode()))
     host, port = (os.environ.get(f"APP_{name}", os.environ[name]) for name in ("HOST", "PORT"))
-    uvicorn.run(ShardMiddleware(Starlette(routes=routes), shards), host=host, port=int(port), log_level="warning")
+    uvicorn.run(build(), host=host, port=int(port), log_level="warning")
 
 
 async def work():

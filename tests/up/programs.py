@@ -17,6 +17,8 @@ VISITS = {
     "node": (("--", NODE, SOURCE.with_suffix(".mjs")), "/visits"),
     "rust": (("--", BIN / "examples/visits-up"), ""),
 }
+# By language: a command that has `/visits/NAME` and `/hang/HOW`.
+HANGING = {"python": APP, "node": VISITS["node"][0], "rust": ("--", BIN / "examples/hanging-app")}
 
 
 def visit(address, name):

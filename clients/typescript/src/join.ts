@@ -45,8 +45,11 @@ export async function join<State>(first?: unknown, second?: unknown): Promise<Sh
     for (const giveUp of reserved) giveUp();
   };
   try {
-    if (address) reserved.push(await reserveAmongWorkers(`address: "${address}"`, member, options.joinTimeoutMs));
-    reserved.push(await reserveAmongWorkers(`name: "${name}"`, member, options.joinTimeoutMs));
+    // Under a unit the holder refuses a second worker, so that the unit hears of it.
+    if (!wire.unit) {
+      if (address) reserved.push(await reserveAmongWorkers(`address: "${address}"`, member, options.joinTimeoutMs));
+      reserved.push(await reserveAmongWorkers(`name: "${name}"`, member, options.joinTimeoutMs));
+    }
     const installation = { packagedBinary, installAdvice };
     const running = new Link(member, { options, wire, inUserTerms, installation, secondConnection })
       .run()

@@ -152,7 +152,7 @@ impl Serving {
         let (object, until, mut outcome_bytes) = (self.object.shared(), Instant::now() + LONGEST_SLICE, 0);
         while let Some(mut pending) = self.batch.next() {
             let is_async = pending.is_async;
-            let attempt = pending.attempt(&object, group.changes.applied_to(committed));
+            let attempt = object.lease.watched(pending.attempt(&object, group.changes.applied_to(committed)));
             let attempt = if is_async { object.until_cancelled(attempt).await } else { Ok(attempt.await) };
             let (ended, changes) = attempt.unwrap_or_else(|cancelled| (Ended::refused(cancelled), None));
             let has_changed = changes.as_ref().map(|it| !it.is_empty());

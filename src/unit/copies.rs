@@ -1,0 +1,62 @@
+//! The copies of an application that one unit runs.
+
+use super::{Application, Children, Launch, Status};
+use crate::cli::Failure;
+use futures::future::{join_all, try_join_all};
+use leasehold_model::message::Owner;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use tokio::sync::watch;
+
+/// Each is restarted alone. A unit without an application has none.
+#[derive(Default)]
+pub(crate) struct Copies(Vec<Application>);
+
+impl Copies {
+    pub(crate) fn start(launches: impl Iterator<Item = Launch>, children: &Children) -> Result<Self, Failure> {
+        launches.map(|launch| Application::start(launch, children)).collect::<Result<_, _>>().map(Self)
+    }
+
+    pub(crate) fn statuses(&self) -> Arc<Statuses> {
+        Arc::new(Statuses { all: self.0.iter().map(Application::status).collect(), turns: AtomicUsize::new(0) })
+    }
+
+    /// Fails as soon as one cannot go on.
+    pub(crate) async fn ended(&self) -> Result<(), Failure> {
+        try_join_all(self.0.iter().map(Application::ended)).await.map(drop)
+    }
+
+    /// Stops all at once, so that none takes the shards of another.
+    pub(crate) async fn stop(&self) {
+        join_all(self.0.iter().map(Application::stop)).await;
+    }
+}
+
+/// How they are doing.
+pub(crate) struct Statuses {
+    all: Vec<watch::Receiver<Status>>,
+    turns: AtomicUsize,
+}
+
+impl Statuses {
+    /// U13: the unit is ready while one copy is, once each has been.
+    pub(crate) fn not_ready(&self) -> Option<String> {
+        let is_one_ready = self.any(|status| status.not_ready().is_none());
+        self.all.iter().zip(1_usize..).find_map(|(status, number)| {
+            let status = status.borrow();
+            let why = status.not_ready().filter(|_| !(is_one_ready && status.was_ready))?;
+            Some(if self.all.len() > 1 { format!("copy {number}: {why}") } else { why })
+        })
+    }
+
+    pub(crate) fn any(&self, holds: impl Fn(&Status) -> bool) -> bool {
+        self.all.iter().any(|status| holds(&status.borrow()))
+    }
+
+    /// The executor for the next request without a key. Those that serve take turns.
+    pub(crate) fn next_serving(&self) -> Option<Owner> {
+        let serving = || self.all.iter().filter(|status| status.borrow().serves());
+        let turn = self.turns.fetch_add(1, Ordering::Relaxed).checked_rem(serving().count())?;
+        serving().nth(turn)?.borrow().serving()
+    }
+}

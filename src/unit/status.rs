@@ -1,0 +1,78 @@
+//! What a unit knows of one application, and whether that makes it ready.
+
+use leasehold_model::message::Owner;
+use leasehold_model::unit::{Heartbeat, Report};
+use rustix::process::Pid;
+use std::process::ExitStatus;
+
+/// How an application is doing.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Status {
+    /// Whether a child runs that was not told to end.
+    pub is_running: bool,
+    /// How the last one ended by itself.
+    pub last_exit: Option<ExitStatus>,
+    /// Whether an executor is connected. One is from before it joins until it has left.
+    pub is_connected: bool,
+    /// What that executor has said last.
+    pub report: Option<Report>,
+    /// Why it is not admitted.
+    pub obstacle: Option<String>,
+    /// The last one of this life. It outlasts the connection, since a hung application does not replace its holder.
+    pub heartbeat: Option<Heartbeat>,
+    /// Whether that is too long ago.
+    pub is_silent: bool,
+    /// Whether it has been ready, in any life.
+    pub was_ready: bool,
+    /// Whether a process of this life has announced that it joins.
+    pub has_announced: bool,
+    /// Those that have, until they end.
+    pub processes: Vec<Pid>,
+    /// The process of each announcement that is still open.
+    pub joining: Vec<Pid>,
+}
+
+impl Status {
+    /// U4: it depends neither on the database nor on the leader, once the executor has settled.
+    pub(crate) fn not_ready(&self) -> Option<String> {
+        let last_exit = self.last_exit.map(|exit| format!(" (it last ended with {exit})")).unwrap_or_default();
+        Some(match (&self.report, &self.obstacle) {
+            _ if !self.is_running => format!("the application is not running{last_exit}"),
+            _ if self.is_silent => "the application is silent; it may be hung".to_owned(),
+            (None, _) if self.is_connected => {
+                "the application waits for a leader; check the database, and that units reach each other at --address"
+                    .to_owned()
+            }
+            (None, _) if self.last_exit.is_some() => {
+                format!("the application has not joined{last_exit}; see its output")
+            }
+            (None, _) => {
+                "the application has not joined; it must call join() without managers, and reach the database. \
+                 In Python it joins through ShardMiddleware, or in `async with`"
+                    .to_owned()
+            }
+            (Some(_), Some(obstacle)) => obstacle.clone(),
+            (Some(report), None) if report.settled => return None,
+            (Some(_), None) => {
+                "the application is taking its shards; if this lasts, see `shard-manager status`, and check that other \
+                 units reach this one at --address"
+                    .to_owned()
+            }
+        })
+    }
+
+    /// Whether it can take a request without a key.
+    pub(crate) fn serves(&self) -> bool {
+        self.is_running && !self.is_silent && self.report.as_ref().is_some_and(|report| report.ready && report.settled)
+    }
+
+    /// Its executor, while it serves.
+    pub(crate) fn serving(&self) -> Option<Owner> {
+        self.report.as_ref().filter(|_| self.serves()).map(|report| report.member.clone())
+    }
+
+    /// Whether a process has joined without saying which it is, as one of 0.1.3 does.
+    pub(super) const fn has_unknown_process(&self) -> bool {
+        self.report.is_some() && !self.has_announced
+    }
+}

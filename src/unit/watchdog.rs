@@ -1,0 +1,132 @@
+//! Decides when an application counts as hung. Nothing here does I/O, reads a clock, logs or awaits.
+
+use leasehold_model::unit::Heartbeat;
+use std::str::FromStr;
+use std::time::Duration;
+
+/// How often the watchdog must be stepped.
+pub(super) const STEP: Duration = Duration::from_millis(250);
+/// Of a longer time between two steps, only this much counts: the unit itself stood still.
+const LONGEST_STEP: Duration = Duration::from_millis(500);
+/// Heartbeats can be a second apart, and take a moment to arrive.
+const SHORTEST_SILENCE: Duration = Duration::from_secs(2);
+const SHORTEST_DEFAULT: Duration = Duration::from_secs(30);
+
+/// `--hung-after`.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) enum HungAfter {
+    /// The longer of 30 s and twice the application's `stall_timeout`.
+    #[default]
+    Derived,
+    Time(Duration),
+    Never,
+}
+
+impl FromStr for HungAfter {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        let time = humantime::parse_duration(text).ok().filter(|time| *time >= SHORTEST_SILENCE);
+        time.map(Self::Time).or((text == "never").then_some(Self::Never)).ok_or("expected 2s or more, or never")
+    }
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Verdict {
+    Fine,
+    Unready,
+    Kill,
+}
+
+/// Watches one life of an application.
+#[derive(Default)]
+pub(super) struct Watchdog {
+    hung_after: HungAfter,
+    last: Option<Heartbeat>,
+    /// The time since the last heartbeat.
+    pub silence: Duration,
+    /// The time since the executor last said something new.
+    report_age: Duration,
+}
+
+impl Watchdog {
+    pub fn new(hung_after: HungAfter) -> Self {
+        Self { hung_after, ..Self::default() }
+    }
+
+    /// U12. `passed` is the time since the last step, and `heard` is `None` until the application has joined.
+    pub fn step(&mut self, passed: Duration, heard: Option<Heartbeat>) -> Verdict {
+        let last = std::mem::replace(&mut self.last, heard);
+        let Some(heard) = heard else { return Verdict::Fine };
+        let aged = |age, is_same| if is_same { age + passed.min(LONGEST_STEP) } else { Duration::ZERO };
+        self.silence = aged(self.silence, last.is_some_and(|last| last.number == heard.number));
+        self.report_age = aged(self.report_age, last == Some(heard));
+        let stall_timeout = Duration::from_millis(heard.stall_timeout_ms);
+        let hung_after = match self.hung_after {
+            HungAfter::Derived => SHORTEST_DEFAULT.max(2 * stall_timeout),
+            HungAfter::Time(time) => time,
+            HungAfter::Never => Duration::MAX,
+        };
+        match self.silence {
+            _ if self.report_age < Duration::from_millis(heard.keeps_shards_ms) => Verdict::Fine,
+            silence if silence >= hung_after => Verdict::Kill,
+            silence if silence >= stall_timeout.max(SHORTEST_SILENCE) => Verdict::Unready,
+            _ => Verdict::Fine,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const BEAT: Heartbeat = Heartbeat { number: 1, stall_timeout_ms: 10_000, keeps_shards_ms: 0 };
+
+    /// The seconds until `wanted`, within an hour in which nothing else is heard.
+    fn until(watchdog: &mut Watchdog, heard: Option<Heartbeat>, wanted: Verdict) -> Option<u64> {
+        (0..4 * 3600).find(|_| watchdog.step(STEP, heard) == wanted).map(|steps| (STEP * steps).as_secs())
+    }
+
+    #[test]
+    fn u12_silence_makes_unready_after_the_stall_timeout_and_kills_after_hung_after() {
+        for (flag, stall_timeout_ms, expected) in [
+            (None, 10_000, [Some(10), Some(30)]),
+            (None, 60_000, [Some(60), Some(120)]),
+            (None, 100, [Some(2), Some(30)]),
+            (Some("5s"), 10_000, [None, Some(5)]),
+            (Some("never"), 10_000, [Some(10), None]),
+        ] {
+            let hung_after = flag.map_or(HungAfter::Derived, |flag| flag.parse().unwrap());
+            let heard = Some(Heartbeat { stall_timeout_ms, ..BEAT });
+            let found = [Verdict::Unready, Verdict::Kill].map(|it| until(&mut Watchdog::new(hung_after), heard, it));
+            assert_eq!(found, expected, "{flag:?}, {stall_timeout_ms}");
+        }
+    }
+
+    #[test]
+    fn u12_silence_counts_from_the_last_heartbeat_and_not_before_the_first() {
+        let mut watchdog = Watchdog::default();
+        assert_eq!(until(&mut watchdog, None, Verdict::Unready), None);
+        assert_eq!(until(&mut watchdog, Some(BEAT), Verdict::Unready), Some(10));
+        assert_eq!(until(&mut watchdog, Some(Heartbeat { number: 2, ..BEAT }), Verdict::Kill), Some(30));
+    }
+
+    #[test]
+    fn u12_time_in_which_the_unit_stood_still_does_not_count() {
+        let mut watchdog = Watchdog::default();
+        watchdog.step(STEP, Some(BEAT));
+        assert_eq!(watchdog.step(Duration::from_secs(3600), Some(BEAT)), Verdict::Fine);
+        assert_eq!(until(&mut watchdog, Some(BEAT), Verdict::Kill), Some(29));
+    }
+
+    #[test]
+    fn u12_w13_nothing_happens_while_the_shards_are_kept() {
+        let keeping = |keeps_shards_ms| Some(Heartbeat { keeps_shards_ms, ..BEAT });
+        // The outage ends, or the executor freezes and its lease runs out.
+        for (last, expected) in [(0, 0), (8000, 8)] {
+            let mut watchdog = Watchdog::default();
+            assert!((9000..10_000).all(|left| watchdog.step(STEP, keeping(left)) == Verdict::Fine));
+            assert_eq!(until(&mut watchdog, keeping(last), Verdict::Kill), Some(expected));
+        }
+    }
+}

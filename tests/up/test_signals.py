@@ -1,0 +1,79 @@
+"""Which processes of an application get which signal."""
+
+import shlex
+import signal
+
+import pytest
+from programs import APP, HANGING
+
+from testbed.calls import answer, send
+from testbed.clusters.units import LocalUnits
+from testbed.paths import PYTHON
+from testbed.processes import descendants
+
+# Each is followed by `--` and a command.
+SHELL = ("--", "sh", "-c", '"$@"; echo the shell goes on')
+DEAF_SCRIPT = ("--", "sh", "-c", 'trap : TERM; "$@"; echo "it ended with $?"')
+# As a task queue does, it lets its pool finish.
+QUEUE = """
+import signal, subprocess
+signal.signal(signal.SIGUSR2, lambda *_: print("got SIGUSR2", flush=True))
+task = subprocess.Popen(["sh", "-c", "read line; sleep 1"], stdin=subprocess.PIPE)
+signal.signal(signal.SIGTERM, lambda *_: task.stdin.close())
+print("a task runs", flush=True)
+print("the task ended with", task.wait(), flush=True)
+"""
+
+
+@pytest.mark.parametrize(
+    ("words", "code"), [((), 0), (SHELL, 0), (("--signal-group",), -signal.SIGTERM)], ids=["alone", "sh", "group"]
+)
+def test_u14_a_stop_ends_no_task_of_a_pool_unless_the_group_is_signalled(
+    units: LocalUnits, words: tuple[str, ...], code: int
+) -> None:
+    unit = units.up("a", "--worker", *words, "--", PYTHON, "-c", QUEUE)
+    unit.await_output("a task runs")
+    units.stop("a")
+    assert f"the task ended with {code}\n" in unit.output()
+
+
+def test_u14_the_subprocess_of_a_request_gets_its_time(units: LocalUnits) -> None:
+    unit = units.up("a", *SHELL, *APP).await_ready()
+    under_way = send(unit.public, "GET /subprocess")
+    unit.await_output("a subprocess has begun")
+    units.stop("a")
+    assert answer(under_way).value == 0
+
+
+@pytest.mark.parametrize("language", HANGING)
+def test_u14_a_script_that_passes_no_signal_on_hands_over_in_time(units: LocalUnits, language: str) -> None:
+    unit = units.up("a", *DEAF_SCRIPT, *HANGING[language]).await_ready()
+    units.stop("a")
+    assert "it ended with 0" in unit.output() and "is killed" not in unit.output()
+
+
+def test_u14_the_group_is_signalled_last_and_nothing_outlives_the_unit(units: LocalUnits) -> None:
+    member = shlex.quote("trap 'echo the group is signalled' TERM; sleep 600")
+    daemon = shlex.quote("trap '' TERM; sleep 600; true")
+    script = f'sh -c {member} & setsid sh -c {daemon} & setsid "$@"; true'
+    unit = units.up("a", "--", "sh", "-c", script, *APP).await_ready()
+    processes = [units.adopt(pid) for pid in descendants(unit.pid)]
+    units.stop("a")
+    before, _ = unit.output().split("the group is signalled")
+    assert before.count("flushed shard") == units.shards and all(it.has_ended() for it in processes)
+
+
+@pytest.mark.parametrize(
+    ("words", "started"),
+    [((*SHELL, *APP), "the application is ready"), (("--worker", *SHELL, "--", PYTHON, "-c", QUEUE), "a task runs")],
+    ids=["executor", "worker"],
+)
+def test_u14_sigusr2_reaches_the_application_and_does_not_end_its_shell(
+    units: LocalUnits, words: tuple[object, ...], started: str
+) -> None:
+    unit = units.up("a", *words)
+    unit.await_output(started)
+    shell = unit.application()
+    unit.signal(signal.SIGUSR2)
+    unit.await_output("got SIGUSR2")
+    assert not shell.has_ended(within=0.5)
