@@ -7,6 +7,8 @@ mod election;
 mod holder;
 mod leader;
 mod lease;
+#[path = "../../tests/parts.rs"]
+mod parts;
 mod plan;
 mod records;
 mod values;

@@ -1,5 +1,6 @@
 //! Placement: least movement against brute force and over 10,000 clusters, spread, limits, convergence.
 
+use crate::parts::{Part, in_parts};
 use leasehold_model::command::{Command, Draft, Outcome};
 use leasehold_model::message::Weight;
 use leasehold_model::plan::{Limits, Plan, plan};
@@ -202,14 +203,15 @@ fn no_rounding_of_the_shares_needs_fewer_moves() {
 
 /// L3, L2, R28: over 10,000 clusters of up to 96 shards and 24 executors, to the end. What is moved in all is what the quotas
 /// reached require of the first state, and the cluster then stands still.
-#[test]
-fn ten_thousand_clusters_reach_balance_with_no_move_too_many() {
+fn ten_thousand_clusters_reach_balance_with_no_move_too_many(part: Part) {
     let mut dice = Dice(2);
-    for round in 0..10_000 {
+    let clusters = (0..10_000).map(|round| {
         let one_weight = round % 2 == 0;
         let state = random_cluster(&mut dice, 96, 24, one_weight);
         let max_moves = if dice.one_in(2) { u32::MAX } else { 10 + u32::try_from(dice.roll(40)).unwrap() };
-        let limits = Limits { max_moves, ..Limits::none() };
+        (state, one_weight, Limits { max_moves, ..Limits::none() })
+    });
+    for (state, one_weight, limits) in part.of(clusters) {
         let first = plan(&state, &Limits::none()).releases.len();
         let (moved, settled) = settle(state.clone(), &limits);
         assert_eq!(moved as usize, first, "moves beyond the least for {state:?}");
@@ -225,6 +227,7 @@ fn ten_thousand_clusters_reach_balance_with_no_move_too_many() {
         }
     }
 }
+in_parts!(ten_thousand_clusters_reach_balance_with_no_move_too_many: a b c d e);
 
 quickcheck! {
     fn a_plan_fits_the_state_it_was_made_from(seed: u64, max_moves: u8) -> bool {

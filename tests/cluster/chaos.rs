@@ -2,6 +2,7 @@
 
 use crate::moves::Load;
 use crate::network::{MANAGER, Way};
+use crate::parts::{Part, in_parts};
 use crate::world::{LEASE, Node, SHARDS, Terms, World, cluster};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
@@ -91,11 +92,11 @@ fn seeds() -> std::ops::Range<u64> {
     0..count
 }
 
-#[test]
-fn whatever_happens_shards_are_exclusive_and_acknowledged_calls_count_once() {
-    for seed in seeds() {
+fn whatever_happens_shards_are_exclusive_and_acknowledged_calls_count_once(part: Part) {
+    for seed in part.of(seeds()) {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().start_paused(true).build().unwrap();
         eprintln!("seed {seed}");
         runtime.block_on(run(seed));
     }
 }
+in_parts!(whatever_happens_shards_are_exclusive_and_acknowledged_calls_count_once: a b c);

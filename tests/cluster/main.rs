@@ -7,5 +7,7 @@ mod failover;
 mod failures;
 mod moves;
 mod network;
+#[path = "../parts.rs"]
+mod parts;
 mod standing_still;
 mod world;

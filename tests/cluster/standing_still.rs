@@ -1,6 +1,7 @@
 //! A manager that is stopped (SIGSTOP, a paused VM, swapping) and goes on: executors outlive it as they outlive a restart.
 
 use crate::network::MANAGER;
+use crate::parts::{Part, in_parts};
 use crate::world::{LEASE, Node, SHARDS, Terms, World, cluster};
 use leasehold_model::state::Shard;
 use std::rc::Rc;
@@ -73,10 +74,10 @@ async fn balanced(world: &World, nodes: &[Rc<Node>], within: Duration) {
 }
 
 /// L1, L3: the manager and one executor stopped for three leases; the executor goes on with it, or up to two leases later or earlier.
-#[tokio::test(start_paused = true)]
-async fn a_manager_and_an_executor_that_stood_still_together_end_up_balanced() {
+#[tokio::main(flavor = "current_thread", start_paused = true)]
+async fn a_manager_and_an_executor_that_stood_still_together_end_up_balanced(part: Part) {
     for settle in [Duration::ZERO, 3 * SECOND] {
-        for later in [-120_i64, -45, -10, 0, 1, 10, 20, 29, 31, 45, 59, 61, 75, 120] {
+        for later in part.of([-120_i64, -45, -10, 0, 1, 10, 20, 29, 31, 45, 59, 61, 75, 120]) {
             cluster(Terms { settle, ..Terms::default() }, async |world| {
                 let nodes: Vec<_> = (1..=3).map(|n| world.executor(&format!("e{n}"), n, 0)).collect();
                 world.settled().await;
@@ -98,3 +99,4 @@ async fn a_manager_and_an_executor_that_stood_still_together_end_up_balanced() {
         }
     }
 }
+in_parts!(a_manager_and_an_executor_that_stood_still_together_end_up_balanced: a b c d e f g);

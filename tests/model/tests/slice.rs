@@ -1,6 +1,10 @@
 //! A bounded slice of what the checker explores; `make model` explores more of it, at a higher speed.
 #![allow(clippy::unwrap_used, missing_docs, reason = "a test reads better so")]
 
+#[path = "../../parts.rs"]
+mod parts;
+
+use crate::parts::{Part, in_parts};
 use leasehold_model_check::bug::Bug;
 use leasehold_model_check::run::{Bound, Report};
 use leasehold_model_check::truth::Rule;
@@ -11,45 +15,35 @@ fn explore(world: &str, bug: Option<Bug>, steps: usize) -> Report {
     worlds::explore(world, bug, bound).unwrap()
 }
 
-fn hold_at_first<'a>(worlds: impl Iterator<Item = &'a str>) {
+/// S1 to S7 and L1, as far as a few hundred steps lead.
+fn no_invariant_breaks_within_the_first_steps_of_any_world(part: Part) {
     let is_coarse =
         |world| quota::ALL.iter().any(|it| it.name == world) || witness::ALL.iter().any(|it| it.name == world);
-    for world in worlds.filter(|world| !is_coarse(*world)) {
+    for world in part.of(worlds::names().filter(|world| !is_coarse(*world))) {
         let report = explore(world, None, 500);
         assert!(report.violation.is_none(), "{world}: {:#?}", report.violation);
         assert!(report.complete || report.steps >= 500, "{world}: {} steps", report.steps);
     }
 }
-
-/// S1 to S7 and L1, as far as a few hundred steps lead: half of the worlds.
-#[test]
-fn no_invariant_breaks_within_the_first_steps_of_any_world() {
-    hold_at_first(worlds::names().step_by(2));
-}
-
-/// The other half, so that both are done in half of the time.
-#[test]
-fn no_invariant_breaks_within_the_first_steps_of_any_other_world() {
-    hold_at_first(worlds::names().skip(1).step_by(2));
-}
+in_parts!(no_invariant_breaks_within_the_first_steps_of_any_world: a b c d e f g h);
 
 /// Q1, Q3, Q4 and Q7, in the first walks with each kind of resource.
-#[test]
-fn quotas_stay_within_their_limits_in_walks_that_use_them_up() {
-    for scenario in quota::ALL.iter().filter(|scenario| scenario.walks()) {
+fn quotas_stay_within_their_limits_in_walks_that_use_them_up(part: Part) {
+    for scenario in part.of(quota::ALL.iter().filter(|scenario| scenario.walks())) {
         let Report { violation, unreached, .. } = explore(scenario.name, None, 2_500);
         assert!(violation.is_none() && unreached.is_empty(), "{}: {violation:#?}, {unreached:?}", scenario.name);
     }
 }
+in_parts!(quotas_stay_within_their_limits_in_walks_that_use_them_up: a b c);
 
 /// W1 to W7, W9 and W11, in the first walks of each kind.
-#[test]
-fn witnesses_keep_one_owner_in_walks_with_drift_changed_settings_and_two_leaders() {
-    for scenario in witness::ALL.iter().filter(|scenario| scenario.walks()) {
+fn witnesses_keep_one_owner_in_walks_with_drift_changed_settings_and_two_leaders(part: Part) {
+    for scenario in part.of(witness::ALL.iter().filter(|scenario| scenario.walks())) {
         let Report { violation, unreached, .. } = explore(scenario.name, None, 500);
         assert!(violation.is_none() && unreached.is_empty(), "{}: {violation:#?}, {unreached:?}", scenario.name);
     }
 }
+in_parts!(witnesses_keep_one_owner_in_walks_with_drift_changed_settings_and_two_leaders: a b c);
 
 /// W13, as deep as its planted bugs lie.
 #[test]
@@ -59,18 +53,17 @@ fn an_assignment_goes_on_after_a_stall_only_if_its_holder_kept_it_all_along() {
 }
 
 /// W9 and W11, in the first orders of what walks rarely reach.
-#[test]
-fn lost_registrations_and_former_primaries_leave_one_owner() {
-    for scenario in ["witness lost registration", "witness earlier timeline", "witness eras"] {
+fn lost_registrations_and_former_primaries_leave_one_owner(part: Part) {
+    for scenario in part.of(["witness lost registration", "witness earlier timeline", "witness eras"]) {
         let Report { violation, unreached, .. } = explore(scenario, None, 200);
         assert!(violation.is_none() && unreached.is_empty(), "{scenario}: {violation:#?}, {unreached:?}");
     }
 }
+in_parts!(lost_registrations_and_former_primaries_leave_one_owner: a b c);
 
 /// S4, S5, S6, L1, R20 and R7 are looked for: a bug that breaks each is found, and taken for nothing else. `make model-bugs` plants the rest.
-#[test]
-fn planted_bugs_are_found_by_the_invariant_that_they_break() {
-    for bug in [
+fn planted_bugs_are_found_by_the_invariant_that_they_break(part: Part) {
+    for bug in part.of([
         Bug::FenceOpenPastDeadline,
         Bug::MovesInOneCommit,
         Bug::AcknowledgesDrainEarly,
@@ -80,12 +73,13 @@ fn planted_bugs_are_found_by_the_invariant_that_they_break() {
         Bug::EqualEpochClaims,
         Bug::HostReusesEpoch,
         Bug::KeepaliveAnchoredAtReceipt,
-    ] {
+    ]) {
         let report = explore(bug.scenario(), Some(bug), 100_000);
         let found = report.violation.map(|violation| violation.rule);
         assert_eq!(found, Some(bug.breaks()), "{bug:?}");
     }
 }
+in_parts!(planted_bugs_are_found_by_the_invariant_that_they_break: a b c d e);
 
 /// A bug names an invariant that is looked for, in a world that there is.
 #[test]

@@ -1,6 +1,10 @@
 //! A bounded slice of the simulation; `make sim-many` runs more of it, at a higher speed.
 #![allow(clippy::unwrap_used, missing_docs, reason = "a test reads better so")]
 
+#[path = "../../parts.rs"]
+mod parts;
+
+use crate::parts::{Part, in_parts};
 use std::process::{Command, Output};
 
 fn simulate(arguments: &[&str]) -> Output {
@@ -11,18 +15,21 @@ fn text(output: &Output) -> String {
     String::from_utf8_lossy(&output.stdout).into_owned()
 }
 
-/// S1 to S7 and L1 to L3, in clusters that suffer every kind of fault and then heal. Two more seeds have witnesses.
-#[test]
-fn every_invariant_holds_throughout_chaos_and_every_cluster_heals() {
-    let many = simulate(&["many", "8", "--incomplete"]);
-    assert!(many.status.success(), "{}", text(&many));
+/// S1 to S7 and L1 to L3, in clusters that suffer every kind of fault and then heal. The last two seeds have witnesses.
+fn every_invariant_holds_throughout_chaos_and_every_cluster_heals(part: Part) {
+    for seed in part.of((0..8).chain(1_000_000..1_000_002)) {
+        let run = simulate(&["many", "1", "--from", &seed.to_string(), "--incomplete"]);
+        assert!(run.status.success(), "{}", text(&run));
+    }
 }
+in_parts!(every_invariant_holds_throughout_chaos_and_every_cluster_heals: a b c d e f g h i j);
 
 /// One seed derives everything: or a failure could not be shown again.
 #[test]
 fn equal_seeds_give_traces_that_are_equal_to_the_byte() {
     let [first, second] = ["5", "7"].map(|seed| {
-        let (one, other) = (simulate(&["seed", seed]), simulate(&["seed", seed]));
+        let other = std::thread::spawn(move || simulate(&["seed", seed]));
+        let (one, other) = (simulate(&["seed", seed]), other.join().unwrap());
         assert!(one.stdout.len() > 10_000, "a trace of {} bytes", one.stdout.len());
         assert!(one.stdout == other.stdout, "seed {seed} gave two traces");
         one.stdout
