@@ -54,15 +54,18 @@ impl<'a> EncodedKey<'a> {
 
     fn among(source: Option<&'a KeySource>, mut values: impl Iterator<Item = &'a [u8]>) -> Option<Self> {
         let first = values.next()?;
+        // A proxy may add a header that its caller has sent already.
+        let is_header = matches!(source, None | Some(KeySource::Header(_)));
+        let others = values.filter(|value| !is_header || *value != first);
         // An empty value beside another is an error: frameworks differ in which one they take.
-        let (count, bytes) = values.fold((1, first.len()), |(count, bytes), value| (count + 1, bytes + value.len()));
+        let (count, bytes) = others.fold((1, first.len()), |(count, bytes), value| (count + 1, bytes + value.len()));
         (bytes > 0).then_some(Self { source, first, count })
     }
 
     /// Decodes the key as a web framework would decode its place.
     ///
     /// # Errors
-    /// It is not UTF-8, or given more than once.
+    /// It is not UTF-8, or given more than once. A header may be repeated unchanged.
     pub fn decode(self) -> Result<String, InvalidValue> {
         let Self { source, first, count } = self;
         let (field, decoded): (&str, Cow<'_, [u8]>) = match source {

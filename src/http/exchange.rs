@@ -76,7 +76,9 @@ fn watched(body: Body, stop: Stop, unread: Arc<AtomicBool>) -> Body {
                 Some(Err(axum::Error::new("the client fell silent, and this server is stopping")))
             }
         };
-        unread.store(part.is_some(), Ordering::Relaxed);
+        // A reader that knows the length stops after the last byte, and never asks for the end.
+        let has_ended = part.as_ref().is_none_or(|part| part.is_ok() && parts.is_end_stream());
+        unread.store(!has_ended, Ordering::Relaxed);
         Some((part?, (parts, stop, unread)))
     });
     Body::from_stream(parts.fuse())

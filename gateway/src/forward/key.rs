@@ -109,6 +109,19 @@ mod tests {
     }
 
     #[test]
+    fn f9_a_key_header_that_is_repeated_unchanged_is_one_key() {
+        let listed = ["header:X-Tenant".parse().unwrap()];
+        for name in ["leasehold-key", "x-tenant"] {
+            let key = |values: &[&str]| {
+                let headers = values.iter().map(|it| (HeaderName::from_static(name), it.parse().unwrap())).collect();
+                Sources { trusts_header: true, listed: &listed }.read(&Uri::default(), &headers)
+            };
+            assert_eq!(key(&["a", "a", "a"]).unwrap().as_deref(), Some("a"));
+            assert!(key(&["a", "a", "b"]).is_err() && key(&["a", "", "a"]).is_err());
+        }
+    }
+
+    #[test]
     fn a_key_is_read_from_a_header_a_path_a_query_or_a_cookie() {
         let sources =
             ["header:X-Tenant", "path:/v1/*/rooms/{key}", "query:room", "cookie:sid"].map(|it| it.parse().unwrap());

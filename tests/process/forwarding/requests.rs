@@ -67,6 +67,22 @@ fn f10_unencoded_json_in_a_query_reaches_the_service_in_every_request_of_a_conne
     }
 }
 
+#[test]
+fn f10_the_callers_connection_stays_open_after_a_body_with_a_length() {
+    for way in [Way::Direct, Way::Tunnel, Way::Relay] {
+        let cluster = Cluster::start(way, &[]);
+        let mut caller = cluster.send("GET / HTTP/1.1|Host: a|Leasehold-Key: k");
+        caller.until("\n.\n");
+        for bytes in [2, 100_000, 3] {
+            let head =
+                format!("PUT /length HTTP/1.1\r\nHost: a\r\nLeasehold-Key: k\r\nContent-Length: {bytes}\r\n\r\n");
+            caller.write((head + &"x".repeat(bytes)).as_bytes());
+            let answer = caller.until(&format!("{bytes} bytes\n"));
+            assert!(!answer.contains("connection: close"), "{way:?}: {answer}");
+        }
+    }
+}
+
 impl Cluster {
     /// Begins an upload, and then stops the gateway.
     fn stop_during_upload(&self) -> Caller {
