@@ -5,9 +5,10 @@
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use leasehold_model::problem::Problem;
-use leasehold_model::unit::{JoinOptions, VARIABLE};
-use leasehold_model::{Address, ClusterName, ShardId};
+use leasehold_model::unit::{JoinOptions, ServiceTls, VARIABLE};
+use leasehold_model::{Address, ClusterName, InvalidValue, ShardId};
 use leasehold_rpc::channel::Dialer;
+use leasehold_rpc::security::Security;
 use prometheus_client::registry::Registry;
 use std::collections::BTreeSet;
 use std::os::unix::net::UnixStream;
@@ -39,6 +40,24 @@ pub struct Reach {
     pub gateways: Dialer,
     /// Reaches the HTTP servers of executors.
     pub services: Dialer,
+}
+
+impl Reach {
+    /// What reaches executors that serve HTTPS. Unless `tls` says something, they are checked as the managers are.
+    ///
+    /// # Errors
+    /// No authority is named, or `tls` cannot be used.
+    pub fn over_https(own: &Security, tls: &ServiceTls) -> Result<Dialer, InvalidValue> {
+        let settings = tls.settings(own.settings());
+        let Some(file) = &settings.ca_file else {
+            return Err(InvalidValue::new("tls_ca_file", "", "a file, since calls_over_https is set"));
+        };
+        if *tls == ServiceTls::default() {
+            return Ok(Dialer::tcp().secured(own));
+        }
+        let unusable = |why| InvalidValue::new("route.ca_file", file.display(), format!("usable TLS settings ({why})"));
+        Ok(Dialer::tcp().secured(&Security::load(&settings).map_err(unusable)?))
+    }
 }
 
 /// The shards of a process, without the type of its handler. It does not keep the process in the cluster.
@@ -162,6 +181,10 @@ pub trait BuilderExt {
     /// Tells the unit, if there is one, that the server's process joins, until the result is dropped.
     #[must_use]
     fn announce(&self) -> Option<UnixStream>;
+
+    /// How calls over HTTPS check other executors.
+    #[must_use]
+    fn service_tls(self, service_tls: ServiceTls) -> Self;
 
     /// How a process with these options reaches the cluster, without joining it.
     ///

@@ -69,7 +69,11 @@ impl Layers {
             values.iter().map(value).collect()
         };
         layers.add("command", values(part.defaults));
-        layers = layers.over(sources);
+        // As for the command's flags, an empty variable is not set. It still unsets an optional key.
+        let required = Vec::from_iter(keys.iter().filter(|key| matches!(key.default, Default::Text(_))));
+        let mut sources = sources.clone();
+        sources.env.retain(|(name, value)| !value.is_empty() || !required.iter().any(|key| *name == *key.variable()));
+        layers = layers.over(&sources);
         layers.add("fixed", values(part.fixed));
         layers
     }

@@ -5,6 +5,7 @@ use crate::protocol::shortened;
 use crate::{Error, Mode, supervisor};
 use leasehold_actors::extension::BuilderExt;
 use leasehold_model::InvalidValue;
+use leasehold_model::unit::ServiceTls;
 use leasehold_objects_calls::{Client, SecretSource};
 use leasehold_objects_storage::Settings;
 use leasehold_rpc::platform::Platform;
@@ -50,6 +51,8 @@ struct Given {
     namespace: Option<String>,
     store_timeout_ms: Option<u64>,
     calls_over_https: Option<bool>,
+    calls_ca_file: Option<PathBuf>,
+    calls_server_name: Option<String>,
     secret_file: Option<PathBuf>,
     program: Option<String>,
     unit: Option<PathBuf>,
@@ -180,6 +183,7 @@ impl Given {
         builder = self.clock_allowance_ppm.into_iter().fold(builder, Builder::clock_allowance_ppm);
         builder = self.proxy_from_env.into_iter().fold(builder, Builder::proxy_from_env);
         builder = self.calls_over_https.into_iter().fold(builder, Builder::calls_over_https);
+        builder = builder.service_tls(ServiceTls { ca_file: self.calls_ca_file, server_name: self.calls_server_name });
         builder = self.join_token_file.into_iter().fold(builder, Builder::join_token_file);
         builder = self.tls_ca_file.into_iter().fold(builder, Builder::tls_ca_file);
         Ok(self.tls_server_name.into_iter().fold(builder, Builder::tls_server_name))

@@ -7,6 +7,7 @@
 //! would take any connection to the first for its executor.
 
 use crate::message::Owner;
+use crate::security::SecuritySettings;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -46,9 +47,36 @@ pub struct JoinOptions {
     pub tls_server_name: Option<String>,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub calls_over_https: bool,
+    #[serde(flatten)]
+    pub service_tls: ServiceTls,
     /// `None` for a worker.
     #[serde(flatten)]
     pub executor: Option<ExecutorOptions>,
+}
+
+/// How the certificates of executors' HTTPS servers are checked, by gateways and for calls.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ServiceTls {
+    /// `route.ca_file`.
+    #[serde(rename = "calls_ca_file", skip_serializing_if = "Option::is_none")]
+    pub ca_file: Option<PathBuf>,
+    /// `route.server_name`.
+    #[serde(rename = "calls_server_name", skip_serializing_if = "Option::is_none")]
+    pub server_name: Option<String>,
+}
+
+impl ServiceTls {
+    /// The settings of such a connection, for a process that has `own` towards the cluster.
+    #[must_use]
+    pub fn settings(&self, own: &SecuritySettings) -> SecuritySettings {
+        SecuritySettings {
+            cert_file: own.cert_file.clone(),
+            key_file: own.key_file.clone(),
+            ca_file: self.ca_file.clone().or_else(|| own.ca_file.clone()),
+            server_name: self.server_name.clone(),
+            ..SecuritySettings::default()
+        }
+    }
 }
 
 /// The part of [`JoinOptions`] that a worker lacks.

@@ -44,6 +44,7 @@ pub fn join(managers: impl Display) -> Builder {
         via: false,
         proxy_from_env: false,
         calls_over_https: false,
+        service_tls: unit::ServiceTls::default(),
         address: None,
         server: Some(std::process::id()),
         name: None,
@@ -102,6 +103,7 @@ pub struct Builder {
     via: bool,
     proxy_from_env: bool,
     calls_over_https: bool,
+    service_tls: unit::ServiceTls,
     address: Option<String>,
     /// The process that listens on `address`, if it is known.
     server: Option<u32>,
@@ -145,6 +147,10 @@ impl BuilderExt for Builder {
         Unit::announce(self.unit.as_ref()?, self.server?)
     }
 
+    fn service_tls(self, service_tls: unit::ServiceTls) -> Self {
+        Self { service_tls, ..self }
+    }
+
     fn reach(&self) -> Result<Reach, String> {
         let dialer = self.dialer().map_err(|error| error.to_string())?;
         self.reach_by(dialer).map_err(|error| error.to_string())
@@ -154,6 +160,7 @@ impl BuilderExt for Builder {
 impl Builder {
     fn of_unit(given: JoinOptions) -> Self {
         let mut builder = join(given.managers).cluster(given.cluster).calls_over_https(given.calls_over_https);
+        builder.service_tls = given.service_tls;
         let security = &mut builder.security;
         (security.join_token_file, security.ca_file) = (given.join_token_file, given.tls_ca_file);
         (security.cert_file, security.key_file) = (given.tls_cert_file, given.tls_key_file);
@@ -426,10 +433,11 @@ impl Builder {
     }
 
     fn reach_by(&self, dialer: Dialer) -> Result<Reach, InvalidValue> {
-        if self.calls_over_https && self.security.ca_file.is_none() {
-            return Err(InvalidValue::new("tls_ca_file", "", "a file, since calls_over_https is set"));
-        }
-        let services = if self.calls_over_https { Dialer::tcp().secured(dialer.security()) } else { Dialer::tcp() };
+        let services = if self.calls_over_https {
+            Reach::over_https(dialer.security(), &self.service_tls)?
+        } else {
+            Dialer::tcp()
+        };
         let (cluster, managers) = (ClusterName::new(&self.cluster)?, self.manager_link(dialer.clone())?);
         Ok(Reach { cluster, managers, gateways: dialer, services })
     }

@@ -6,6 +6,7 @@ use super::{Exit, Failure, LogOptions, QUIET, Signals, init_logging, key_source,
 use crate::agents::QuotaUse;
 use crate::dev::{Cluster, Control, Killed, Plan, Program, Reply, Request, Setup, ask, worker_options};
 use crate::unit::{Inherited, find_program, worker_variables};
+use crate::up::database_url;
 use clap::ArgGroup;
 use leasehold_config::{ManagerConfig, Sources, load_with_security};
 use leasehold_model::quota::{Definitions, QuotaChange};
@@ -156,7 +157,9 @@ impl DevOptions {
         let of_variable = || variable("PORT").map(|text| number(0, u16::MAX)(&text).map_err(wrong_port));
         let port = port.map(Ok).or_else(of_variable).transpose()?;
         command.first().map(|program| find_program(program)).transpose()?;
-        let store = store.unwrap_or_else(|| format!("sqlite:{}", folder.join("objects.db").display()));
+        let store = store
+            .map(database_url::translate_any)
+            .unwrap_or_else(|| format!("sqlite:{}", folder.join("objects.db").display()));
         Ok(Setup {
             security: transport.security.clone(),
             uses,

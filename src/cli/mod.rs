@@ -193,11 +193,21 @@ pub(crate) fn key_source(text: &str) -> Result<String, InvalidValue> {
 /// # Errors
 /// The exit code to end with at once; what there was to say has been said.
 pub fn parse<P: clap::Parser>() -> Result<P, ExitCode> {
-    P::try_parse_from(config::gather_sets(std::env::args_os())).map_err(|error| {
-        // Nothing can be done about a standard error that is closed.
-        drop(error.print());
-        ExitCode::from(if error.use_stderr() { Exit::Usage } else { Exit::Fine })
-    })
+    let mut command = without_empty_variables(P::command());
+    let matches = command.try_get_matches_from_mut(config::gather_sets(std::env::args_os()));
+    matches.and_then(|mut it| P::from_arg_matches_mut(&mut it).map_err(|error| error.format(&mut command))).map_err(
+        |error| {
+            // Nothing can be done about a standard error that is closed.
+            drop(error.print());
+            ExitCode::from(if error.use_stderr() { Exit::Usage } else { Exit::Fine })
+        },
+    )
+}
+
+/// An empty variable is not set. Compose and Helm write one for a value that nobody has given.
+fn without_empty_variables(command: clap::Command) -> clap::Command {
+    let is_empty = |arg: &clap::Arg| arg.get_env().and_then(std::env::var_os).is_some_and(|value| value.is_empty());
+    command.mut_args(|arg| if is_empty(&arg) { arg.env(None) } else { arg }).mut_subcommands(without_empty_variables)
 }
 
 /// Says why a command failed, if it did, and gives what the process is to end with.

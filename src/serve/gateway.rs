@@ -19,10 +19,11 @@ use leasehold_gateway::router::{Router, RouterSettings};
 use leasehold_gateway::tunnels::{Identity, Parts, Settings, Tunnels};
 use leasehold_model::forwarding::{Keyless, Scheme};
 use leasehold_model::message::Owner;
+use leasehold_model::unit::ServiceTls;
 use leasehold_rpc::channel::Dialer;
 use leasehold_rpc::managers::Managers;
+use leasehold_rpc::security::Security;
 use leasehold_rpc::security::rules::Role;
-use leasehold_rpc::security::{Security, SecuritySettings};
 use leasehold_rpc::server::{Access, AgentServer, Limits};
 use leasehold_rpc::tunnel::Carrier;
 use prometheus_client::registry::Registry;
@@ -184,10 +185,8 @@ pub(crate) fn service_dialer(loaded: &Loaded<GatewayConfig>, security: &Security
     if forwarding.scheme != Some(Scheme::Https) {
         return Ok(forwarding.scheme.map(|_| Dialer::tcp()));
     }
-    let mut settings = SecuritySettings::default();
-    (settings.cert_file, settings.key_file) = (own.cert_file.clone(), own.key_file.clone());
-    settings.ca_file = forwarding.ca_file.clone().or_else(|| own.ca_file.clone());
-    settings.server_name.clone_from(&forwarding.server_name);
+    let settings =
+        ServiceTls { ca_file: forwarding.ca_file.clone(), server_name: forwarding.server_name.clone() }.settings(own);
     let security = Security::load(&settings).map_err(|error| {
         let why =
             error.to_string().replace("tls.ca_file", "route.ca_file").replace("tls.server_name", "route.server_name");

@@ -42,7 +42,8 @@ impl Known {
     fn judge(&self, service: &Service, cluster: &ClusterName) -> Verdict {
         let is_same = match &service.name {
             Some(name) if !self.names.is_empty() => self.names.contains(name),
-            _ if !service.kinds.is_empty() => !self.kinds.is_disjoint(&service.kinds),
+            // A first kind has none to be compared with, so the program decides.
+            _ if !service.kinds.is_empty() && !self.kinds.is_empty() => !self.kinds.is_disjoint(&service.kinds),
             _ => self.names.is_empty() && service.program.as_ref().is_some_and(|it| self.programs.contains(it)),
         };
         let is_named = service.name.is_some() && !self.names.is_empty();
@@ -131,7 +132,9 @@ mod tests {
             (&shop, service(None, "main.py", &[]), "same program"),
             (&shop, service(None, "chat.py", &[]), "other"),
             (&plain, service(None, "visits", &[]), "same"),
-            (&plain, service(None, "visits", &["room"]), "other"),
+            (&plain, service(None, "visits", &["room"]), "same"),
+            (&plain, service(None, "chat", &["room"]), "other"),
+            (&service(Some("shop"), "main.py", &[]), service(None, "main.py", &["room"]), "other"),
         ] {
             let found = match Known::default().with(first).judge(&next, &ClusterName::new("a").unwrap()) {
                 Verdict::Same => "same",

@@ -4,7 +4,7 @@ use crate::cli::Failure;
 use leasehold_config::{Configuration, GatewayConfig, Key, Loaded, ManagerConfig, Part, Sources};
 use leasehold_model::Address;
 use leasehold_model::forwarding::Scheme;
-use leasehold_model::unit::JoinOptions;
+use leasehold_model::unit::{JoinOptions, ServiceTls};
 
 /// U2: the gateway of an application forwards everything, and only the operator says where a key is.
 pub(crate) const GATEWAY_DEFAULTS: [(&str, &str); 3] =
@@ -51,6 +51,10 @@ pub(crate) fn join_options(gateway: &Loaded<GatewayConfig>, cluster: &str, store
         tls_key_file: absolute(security.key_file),
         tls_server_name: security.server_name,
         calls_over_https: gateway.forwarding.scheme == Some(Scheme::Https),
+        service_tls: ServiceTls {
+            ca_file: absolute(gateway.forwarding.ca_file.clone()),
+            server_name: gateway.forwarding.server_name.clone(),
+        },
         executor: None,
     }
 }

@@ -3,6 +3,7 @@
 //! Each unit dials only its own manager, which redirects it to the leader. With `--peers` it dials those.
 
 pub(crate) mod address;
+pub(crate) mod database_url;
 mod password;
 pub(crate) mod secret;
 mod settings;

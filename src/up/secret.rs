@@ -1,5 +1,6 @@
 //! U2: the cluster's secret, from which its three tokens follow. The database has it, so whoever has its URL is a member.
 
+use super::database_url;
 use crate::certificates::{random_token, write_private};
 use crate::cli::{Exit, Failure};
 use leasehold_model::{ClusterName, Ttl};
@@ -42,8 +43,10 @@ pub(crate) fn values(store: &str, cluster: &ClusterName) -> Result<ClusterValues
 }
 
 pub(crate) fn store_failure(error: Error) -> Failure {
-    let exit = if matches!(error, Error::Incompatible(_)) { Exit::BadConfiguration } else { Exit::TryAgain };
-    Failure::new(exit, format!("--store: {error}"))
+    if matches!(error, Error::Incompatible(_)) {
+        return Failure::new(Exit::BadConfiguration, format!("--store: {error}; {}", database_url::ADVICE));
+    }
+    Failure::new(Exit::TryAgain, format!("--store: {error}"))
 }
 
 /// It has no `Debug`, so that it is never logged.
@@ -51,6 +54,13 @@ pub(crate) fn store_failure(error: Error) -> Failure {
 pub(crate) struct Secret(pub String);
 
 impl Secret {
+    /// Without the byte order mark that an editor has put before it.
+    ///
+    /// Release 0.1.3 stored that mark, and made its tokens with it. So a secret from the database is used as it is.
+    pub(crate) fn cleaned(&self) -> Self {
+        Self(self.0.trim_start_matches('\u{feff}').trim().to_owned())
+    }
+
     /// The token with this name. Clusters that share a secret have different tokens.
     pub(crate) fn token(&self, cluster: &ClusterName, name: &str) -> String {
         let tag =
@@ -65,6 +75,9 @@ pub(crate) fn token_file(folder: &Path, name: &str) -> PathBuf {
 
 /// Writes the token files. The tokens of each secret are accepted, and those of the first are sent.
 pub(crate) fn write_tokens(folder: &Path, cluster: &ClusterName, secrets: &[&Secret]) -> Result<(), Failure> {
+    // A unit that starts without the database cannot know whether the stored secret has a byte order mark.
+    let mut secrets = Vec::from_iter(secrets.iter().flat_map(|secret| [(*secret).clone(), secret.cleaned()]));
+    secrets.dedup();
     TOKENS.iter().try_for_each(|(_, name)| {
         let lines = String::from_iter(secrets.iter().map(|secret| secret.token(cluster, name) + "\n"));
         write_private(&token_file(folder, name), &lines)
@@ -114,11 +127,11 @@ impl Local {
     /// Makes it `secret`, which the database has.
     fn follow(&self, secret: &Secret) -> Result<(), Failure> {
         match self {
-            Self::Variable(given) if given != secret => Err(Failure::new(
+            Self::Variable(given) if given.cleaned() != secret.cleaned() => Err(Failure::new(
                 Exit::BadConfiguration,
                 format!("{VARIABLE} is not the secret in the database; set it to what `shard-manager tokens` prints"),
             )),
-            Self::File(file) if self.read()?.as_ref() != Some(secret) => {
+            Self::File(file) if self.read()?.is_none_or(|own| own != *secret && own.cleaned() != *secret) => {
                 write_private(file, &format!("{}\n", secret.0)).map_err(|failure| unusable(&failure.message))
             }
             Self::Nowhere | Self::Variable(_) | Self::File(_) => Ok(()),
@@ -191,7 +204,8 @@ impl Keeper {
         local: Local,
         folder: &Path,
     ) -> Result<Self, Failure> {
-        let secret = match local.read()? {
+        let written = local.read()?;
+        let secret = match written.as_ref().map(Secret::cleaned) {
             None => first_secret(&values, cluster).await?,
             Some(own) => stored_or(&values, &own).await.unwrap_or_else(|error| {
                 tracing::warn!(%error, "starting without the database, with this unit's own copy of the secret");
@@ -199,7 +213,13 @@ impl Keeper {
             }),
         };
         local.follow(&secret)?;
-        write_tokens(folder, cluster, &[&secret])?;
+        if secret != secret.cleaned() {
+            tracing::warn!(
+                "the stored secret begins with a byte order mark; `shard-manager tokens --replace` makes a new one"
+            );
+        }
+        let marked = written.filter(|written| *written != secret && written.cleaned() == secret);
+        write_tokens(folder, cluster, &Vec::from_iter([&secret].into_iter().chain(&marked)))?;
         Ok(Self { values, cluster: cluster.clone(), local, folder: folder.to_owned(), secret })
     }
 

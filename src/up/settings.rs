@@ -1,6 +1,7 @@
 //! The options of `up`, and the configuration that they come to (U1, U2).
 
 use super::address::{self, Place};
+use super::database_url;
 use super::secret::{self, Local};
 use crate::cli::{Exit, Failure, key_source, number};
 use crate::unit::{GATEWAY_DEFAULTS, HungAfter, Settings, StopTimes, find_program};
@@ -106,12 +107,14 @@ impl Options {
 
     fn store(&self) -> Result<String, Failure> {
         let given = self.store.clone().filter(|url| !url.is_empty()).or_else(|| std::env::var("DATABASE_URL").ok());
-        let is_postgres = |url: &String| url.starts_with("postgres://") || url.starts_with("postgresql://");
-        given.map(|url| url.trim().to_owned()).filter(is_postgres).ok_or_else(|| {
-            let why = "--store (or LEASEHOLD_STORE, or DATABASE_URL): expected postgres://USER@HOST/DATABASE; \
-                       without PostgreSQL, there is `shard-manager dev -- COMMAND`";
-            Failure::new(Exit::Usage, why)
-        })
+        let refusal = |why: &str| {
+            let why =
+                format!("--store (or LEASEHOLD_STORE, or DATABASE_URL): expected postgres://USER@HOST/DATABASE{why}");
+            Failure::new(Exit::Usage, format!("{why}; without PostgreSQL, there is `shard-manager dev -- COMMAND`"))
+        };
+        let given = given.filter(|url| !url.is_empty()).ok_or_else(|| refusal(", but none is set"))?;
+        database_url::translate(&given)
+            .ok_or_else(|| refusal(&format!(", but it has another scheme; {}", database_url::ADVICE)))
     }
 
     fn check_command(&self) -> Result<(), Failure> {
@@ -151,8 +154,9 @@ impl Plan {
             secret::TOKENS.map(|(key, name)| (key, secret::token_file(folder, name).display().to_string())),
         );
         settings.set_defaults([("route.stop_grace", show_duration(times.cut - times.notice))]);
-        // The address depends on the database, and only it on the name.
-        let ManagerConfig { cluster, store: managers_store, .. } = settings.load(&[])?.config;
+        // The address depends on the database, and only it on the name. The witnesses are not set yet.
+        let without_witnesses = [("leadership.demotion_time", String::new())];
+        let ManagerConfig { cluster, store: managers_store, .. } = settings.load(&without_witnesses)?.config;
         let (values, peers) =
             (secret::values(&store, &cluster)?, address::peers(&options.peers, options.cluster_port)?);
         let place =

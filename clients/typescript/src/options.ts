@@ -245,11 +245,14 @@ export function workerOptions(first: unknown, second: unknown): Resolved<Partial
   const { managers, given } = splitArguments<Partial<ConnectOptions>>("connect", first, second, "{ kinds, store }");
   const own = translate(WORKER_KINDS, managers, given);
   const inherits = !own.managers && !own.via;
-  const inherited = inherits ? userOptionsIn(inheritedOptions(), WORKER_KINDS) : {};
+  const ofUnit = inherits ? inheritedOptions() : {};
+  const inherited = userOptionsIn(ofUnit, WORKER_KINDS);
   // Both lead to the secret, so the user's choice replaces the other.
   if (own.secret_file) delete inherited.store;
   if (own.store) delete inherited.secretFile;
   const wire = { ...translate(WORKER_KINDS, inherited.managers, inherited), ...own };
+  // Only a unit sets these two.
+  for (const name of ["calls_ca_file", "calls_server_name"]) if (ofUnit[name]) wire[name] = ofUnit[name];
   if (!inherits && !given.kinds) throw invalid("kinds: expected an array of Kind");
   if (!wire.store === !wire.secret_file) throw invalid("store: expected either this option or secretFile");
   return { options: { ...inherited, ...withoutUndefined(given) }, wire };

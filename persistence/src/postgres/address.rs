@@ -59,6 +59,19 @@ fn one_per_host(base: &str) -> Result<Vec<String>, String> {
     Ok(hosts.iter().map(|host| format!("{}{}{}", &base[..start], host.trim(), &base[end..])).collect())
 }
 
+/// The URL that the driver reads. It takes no user or port beside an empty host, so those become parameters.
+fn for_driver(base: &str, parameters: &Parameters) -> String {
+    let (scheme, rest) = base.split_once("://").unwrap_or_default();
+    let (server, database) = rest.split_once('/').unwrap_or((rest, ""));
+    let (user, place) = server.rsplit_once('@').unwrap_or(("", server));
+    let ("", port) = place.split_once(':').unwrap_or((place, "")) else {
+        return format!("{base}?{}", parameters.for_driver());
+    };
+    let moved = [("user", user), ("port", port)].into_iter().filter(|(_, value)| !value.is_empty());
+    let moved = moved.map(|(key, value)| format!("{key}={}&", value.replace('+', "%2B").replace('&', "%26")));
+    format!("{scheme}:///{database}?{}{}", String::from_iter(moved), parameters.for_driver())
+}
+
 /// The host of `driver`, with the relay if it needs that.
 fn host(driver: PgConnectOptions, relay: Relay) -> Result<Host, String> {
     let is_tcp = driver.get_socket().is_none() && !driver.get_host().starts_with('/');
@@ -124,7 +137,7 @@ impl Address {
         let ((tls, told), keepalives) = (parameters.tls()?, parameters.keepalives()?);
         let (binding, mut hosts, mut has_password) = (parameters.channel_binding()?, Vec::new(), true);
         for base in one_per_host(&base.replace('#', "%23"))? {
-            let driver = PgConnectOptions::from_str(&format!("{base}?{}", parameters.for_driver()));
+            let driver = PgConnectOptions::from_str(&for_driver(&base, &parameters));
             let driver = driver.map_err(|error| error.to_string())?;
             let password = match &in_url {
                 Some(password) => Some(password.to_string()),

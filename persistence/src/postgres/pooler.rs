@@ -42,7 +42,7 @@ fn pooled(server: &Server, seen: &str) -> Error {
     Error::Misconfigured(format!(
         "{}: a pooler in transaction mode is between ({seen}); this process relies on the locks and settings of its \
          sessions, which such a pooler gives to others. Connect to PostgreSQL itself, or let the pooler use session mode \
-         (pgbouncer: pool_mode = session)",
+         (pgbouncer: pool_mode = session). Under `up`, LEASEHOLD_STORE can have another URL than DATABASE_URL",
         server.place
     ))
 }

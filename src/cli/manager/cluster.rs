@@ -3,7 +3,7 @@
 use crate::certificates::random_token;
 use crate::cli::{Exit, Failure, show};
 use crate::up::secret::{self, Local, Secret};
-use crate::up::{Options, address};
+use crate::up::{Options, address, database_url};
 use leasehold_model::{Address, ClusterName};
 use leasehold_persistence::election::FoundCluster;
 use std::collections::BTreeMap;
@@ -39,7 +39,8 @@ fn default_name() -> ClusterName {
 impl ClusterArgs {
     fn store(&self) -> Option<String> {
         // Without a name, `DATABASE_URL` may be that of any program.
-        self.store.clone().filter(|url| !url.is_empty()).or_else(|| self.name.as_ref().and(variable("DATABASE_URL")))
+        let given = self.store.clone().filter(|url| !url.is_empty());
+        given.or_else(|| self.name.as_ref().and(variable("DATABASE_URL"))).map(database_url::translate_any)
     }
 
     /// Asks the database, unless that is SQLite. While it is away, the variables of a unit with `--peers` will do.
@@ -83,7 +84,7 @@ fn of_unit(name: &ClusterName, known: Cluster) -> Result<Option<Cluster>, Failur
     let managers = address::peers(&peers, port)?;
     let folder = variable("LEASEHOLD_STATE_DIR").map(Into::into);
     let secret = Local::find(!managers.is_empty() || folder.is_some(), folder, name)?.read()?;
-    Ok(secret.map(|secret| Cluster { name: Some(name.clone()), managers, secret: Some(secret), ..known }))
+    Ok(secret.map(|secret| Cluster { name: Some(name.clone()), managers, secret: Some(secret.cleaned()), ..known }))
 }
 
 #[derive(Debug, clap::Args)]

@@ -200,7 +200,8 @@ def for_holder(given: Mapping[str, object], handler: object) -> dict[str, Any]:
 def for_worker(given: Mapping[str, object]) -> dict[str, Any]:
     """The same for a worker."""
     checked = _checked(given, _WORKER_TYPES)
-    inherited = {name: value for name, value in _inherited(checked).items() if name in _WORKER_TYPES}
+    known = {*_WORKER_TYPES, "calls_ca_file", "calls_server_name"}  # Only a unit sets these two.
+    inherited = {name: value for name, value in _inherited(checked).items() if name in known}
     if "secret_file" in checked:
         inherited.pop("store", None)
     return _complete(inherited | checked, ("store", "secret_file"))

@@ -13,12 +13,12 @@ use serde_json::json;
 const MAX_REASON: usize = 1000;
 
 pub(super) async fn run(object: ObjectArgs, operation: Operation, options: &ConfigOptions) -> Result<Exit, Failure> {
-    let (id, over_https) = (object.id()?, object.calls_over_https);
+    let (id, https) = (object.id()?, object.https);
     let (name, namespace) = (problems::name(&id), object.namespace.open(options).await?);
     let (ask, status) = namespace.cluster().await?;
     let mut settings = Settings::new(ask.store()?.to_owned());
     settings.namespace = Some(namespace.name.clone());
-    let owners = owners(ask, &status, SecretSource::Store(settings), over_https).await?;
+    let owners = owners(ask, &status, SecretSource::Store(settings), https).await?;
     let what = match operation {
         Operation::Delete => name.to_string(),
         Operation::DropAlarm => format!("the alarm of {name}"),

@@ -10,11 +10,12 @@ mod text;
 use super::Change;
 use crate::cli::config::ConfigOptions;
 use crate::cli::{Exit, Failure, number, say};
+use crate::up::database_url;
 use leasehold_model::problem::ObjectName;
 use leasehold_objects_calls::{Operation, stored_secret};
 use leasehold_objects_storage::{Error, ObjectId, Settings, limits};
 use leasehold_persistence::objects::postgres_script;
-use namespace::NamespaceArgs;
+use namespace::{HttpsArgs, NamespaceArgs};
 use std::io::{self, Write};
 
 /// One object, and where it is.
@@ -24,9 +25,8 @@ pub(super) struct ObjectArgs {
     kind: String,
     /// The object's key
     key: String,
-    /// Executors serve HTTPS at their addresses, as with the option calls_over_https
-    #[arg(long)]
-    calls_over_https: bool,
+    #[command(flatten)]
+    https: HttpsArgs,
     #[command(flatten)]
     namespace: NamespaceArgs,
 }
@@ -107,7 +107,8 @@ pub(super) async fn run(command: ObjectsCommand, options: &ConfigOptions) -> Res
         }
         ObjectsCommand::Schema => say(&postgres_script())?,
         ObjectsCommand::Secret { store, namespace, replace } => {
-            let secret = stored_secret(Settings::new(store), &namespace, replace).await.map_err(|error| {
+            let store = Settings::new(database_url::translate_any(store));
+            let secret = stored_secret(store, &namespace, replace).await.map_err(|error| {
                 let exit =
                     if matches!(error, Error::StoreUnavailable(_)) { Exit::TryAgain } else { Exit::BadConfiguration };
                 Failure::new(exit, error.to_string())

@@ -6,12 +6,14 @@ use crate::cli::manager::{Ask, Asked};
 use crate::cli::{Exit, Failure};
 use leasehold_actors::extension::Reach;
 use leasehold_model::status::{ClusterStatus, Detail};
+use leasehold_model::unit::ServiceTls;
 use leasehold_model::{ShardCount, ShardId, routing};
 use leasehold_objects_calls::{Client, SecretSource};
 use leasehold_persistence::objects::Error as StoreError;
 use leasehold_persistence::objects::inspect::Inspector;
 use leasehold_rpc::channel::Dialer;
 use leasehold_rpc::manager::Manager;
+use std::path::PathBuf;
 
 /// Where the objects are.
 #[derive(Debug, clap::Args)]
@@ -21,6 +23,20 @@ pub(super) struct NamespaceArgs {
     namespace: Option<String>,
     #[command(flatten)]
     ask: Ask,
+}
+
+/// How the owners' servers are reached.
+#[derive(Debug, clap::Args)]
+pub(super) struct HttpsArgs {
+    /// Executors serve HTTPS at their addresses, as with the option calls_over_https
+    #[arg(long)]
+    calls_over_https: bool,
+    /// With that: who signs their certificates [default: tls.ca_file]
+    #[arg(long, value_name = "FILE", env = "LEASEHOLD__ROUTE__CA_FILE")]
+    calls_ca_file: Option<PathBuf>,
+    /// With that: the name in their certificates
+    #[arg(long, value_name = "NAME", env = "LEASEHOLD__ROUTE__SERVER_NAME")]
+    calls_server_name: Option<String>,
 }
 
 /// A namespace that a service has used.
@@ -101,9 +117,10 @@ pub(super) async fn owners(
     ask: &Asked,
     status: &ClusterStatus,
     secret: SecretSource,
-    over_https: bool,
+    https: HttpsArgs,
 ) -> Result<Client, Failure> {
-    let services = if over_https { Dialer::tcp().secured(ask.dialer.security()) } else { Dialer::tcp() };
+    let tls = ServiceTls { ca_file: https.calls_ca_file, server_name: https.calls_server_name };
+    let services = if https.calls_over_https { Reach::over_https(ask.dialer.security(), &tls)? } else { Dialer::tcp() };
     let (cluster, managers) = (status.cluster.clone(), (ask.dialer.clone(), ask.managers.clone()));
     let client = Client::for_worker(Reach { cluster, managers, gateways: ask.dialer.clone(), services }, secret).await;
     client.map_err(|error| Failure::new(Exit::BadConfiguration, error.to_string()))

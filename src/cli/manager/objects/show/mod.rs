@@ -4,7 +4,7 @@ mod json;
 mod render;
 
 use super::ObjectArgs;
-use super::namespace::{Namespace, owners, unread};
+use super::namespace::{HttpsArgs, Namespace, owners, unread};
 use crate::cli::config::ConfigOptions;
 use crate::cli::{Exit, Failure, show};
 use leasehold_model::message::ShardExplanation;
@@ -36,18 +36,18 @@ struct Live {
 }
 
 pub(super) async fn run(object: ObjectArgs, limit: u32, options: &ConfigOptions) -> Result<Exit, Failure> {
-    let (id, over_https) = (object.id()?, object.calls_over_https);
+    let (id, https) = (object.id()?, object.https);
     let namespace = object.namespace.open(options).await?;
     let shard = namespace.shard_of(&id.key).0;
     let stored = namespace.inspector.details(&namespace.name, &id, shard, limit).await.map_err(unread)?;
-    let live = ask_cluster(&namespace, &id, over_https).await.map_err(|failure| failure.message);
+    let live = ask_cluster(&namespace, &id, https).await.map_err(|failure| failure.message);
     let is_there = stored != Details::default() || live.as_ref().is_ok_and(|it| matches!(it.turn, Ok(Some(_))));
     let shown = Shown { namespace: &namespace.name, id: &id, shard, stored, live };
     show(&json::of(&shown), namespace.ask.json, || render::text(&shown))?;
     Ok(if is_there { Exit::Fine } else { Exit::Failed })
 }
 
-async fn ask_cluster(namespace: &Namespace, id: &ObjectId, over_https: bool) -> Result<Live, Failure> {
+async fn ask_cluster(namespace: &Namespace, id: &ObjectId, https: HttpsArgs) -> Result<Live, Failure> {
     let (ask, status) = namespace.cluster().await?;
     let shard = ask.answer(ask.manager().explain(namespace.shard_of(&id.key))).await?;
     let turn = async {
@@ -57,7 +57,7 @@ async fn ask_cluster(namespace: &Namespace, id: &ObjectId, over_https: bool) -> 
         // Making a secret would make tables, and this command only looks.
         let secret =
             namespace.inspector.secret(&namespace.name).await.map_err(|it| it.to_string())?.ok_or(NO_SECRET)?;
-        let owners = owners(ask, &status, SecretSource::Given(secret), over_https).await.map_err(|it| it.message)?;
+        let owners = owners(ask, &status, SecretSource::Given(secret), https).await.map_err(|it| it.message)?;
         owners.running_turn(id.clone(), ask.timeout).await.map_err(|error| error.to_string())
     };
     let (turn, name) = (turn.await, problems::name(id));
