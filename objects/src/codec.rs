@@ -1,10 +1,11 @@
-//! Converts between the states and the rows of one kind (K4, K10, K11).
+//! Applies the options of one kind to its values, and gives each warning about them once.
 
-use crate::records::{Outline, Snapshot, Unknown, fingerprint};
+use crate::format::{Encoding, Format, json};
+use crate::records::{Lost, fingerprint};
 use crate::{CodecError, Encoded, KindOptions, State, lock};
 use leasehold_objects_storage::ObjectId;
-use serde_json::Value;
 use std::collections::BTreeSet;
+use std::fmt::Display;
 use std::sync::{Mutex, Once, OnceLock};
 
 /// How many fields a kind warns of, and how many of them one message names.
@@ -13,25 +14,8 @@ const MAX_NAMED_FIELDS: usize = 8;
 const WHY_LOST: &str =
     "its record was replaced or cannot be recognised; give list items an id, or flatten a map into them";
 
-/// A state at one moment of a turn.
-#[derive(PartialEq, Eq)]
-pub(crate) struct Encoding {
-    encoded: Encoded,
-    outline: Option<Outline>,
-}
-
-impl Encoding {
-    pub fn of(state: &impl State) -> Result<Self, CodecError> {
-        Ok(Self { encoded: state.encode()?, outline: state.outline() })
-    }
-
-    fn snapshot(&self) -> Option<Snapshot<'_>> {
-        Some(Snapshot { text: json(&self.encoded)?, outline: self.outline.as_ref() })
-    }
-}
-
 pub(crate) struct Codec {
-    options: KindOptions,
+    pub options: KindOptions,
     first_initial: OnceLock<Encoded>,
     initial_warning: Once,
     lost_fields: Mutex<BTreeSet<String>>,
@@ -52,15 +36,11 @@ impl Codec {
     }
 
     pub fn decode<T: State>(&self, row: &Encoded) -> Result<T, CodecError> {
-        T::decode(&self.migrated(row)?)
+        self.format().decode(row)
     }
 
-    fn migrated(&self, row: &Encoded) -> Result<Encoded, CodecError> {
-        let (Some(migrate), Some(text)) = (&self.options.migrate, json(row)) else { return Ok(row.clone()) };
-        let stored: Value = serde_json::from_str(text)?;
-        let mut value = stored.clone();
-        migrate(&mut value);
-        Ok(if value == stored { row.clone() } else { Encoded::Json(value.to_string().into()) })
+    pub fn format<T: State>(&self) -> Format<'_, T> {
+        Format::of_state(&self.options.migrate)
     }
 
     /// K4: warns if the state of a new object differs from that of the first one.
@@ -87,34 +67,22 @@ impl Codec {
         before: &Encoding,
         after: Encoding,
     ) -> Result<Encoded, CodecError> {
-        // A NaN, for example, becomes null. Such a row would fail every later turn.
-        let read = self.decode::<T>(&after.encoded).map_err(|why| format!("it could not be decoded again: {why}"))?;
-        if let Some((meant, read)) =
-            after.outline.as_ref().zip(read.outline()).and_then(|(it, read)| it.mistaken(&read))
-        {
-            return Err(format!("a {meant} would be read back as another variant, {read}; give its enum a tag").into());
-        }
-        let Some(row) = row.filter(|row| before.outline.is_some() && **row != before.encoded) else {
-            return Ok(after.encoded);
-        };
-        let row = self.migrated(row)?;
-        let (Some(row), Some(before), Some(snapshot)) = (json(&row), before.snapshot(), after.snapshot()) else {
-            return Ok(after.encoded);
-        };
-        let Some(unknown) = Unknown::find(row, before, &|text| read_as(text, T::decode)) else {
-            return Ok(after.encoded);
-        };
-        let carried = unknown.carry(snapshot, &|text| read_as(text, |row| self.decode::<T>(row)));
-        self.report(id, &carried.lost)?;
-        Ok(Encoded::Json(carried.text.into()))
+        let (next, lost) = self.format::<T>().next(row.map(|row| (row, before)), after)?;
+        self.report(id, "state", lost).map(|()| next)
     }
 
-    fn report(&self, id: &ObjectId, lost: &[(String, String)]) -> Result<(), CodecError> {
+    /// Warns of the fields that `root` loses, or refuses that.
+    pub fn report(&self, id: &ObjectId, root: impl Display, lost: Lost) -> Result<(), CodecError> {
+        if lost.is_empty() {
+            return Ok(());
+        }
+        let lost =
+            Vec::from_iter(lost.iter().map(|(path, pattern)| (format!("{root}{path}"), format!("{root}{pattern}"))));
         let mut warned = lock(&self.lost_fields);
         let due = lost.iter().filter(|(_, pattern)| !warned.contains(pattern));
         let due = Vec::from_iter(due.take(MAX_NAMED_FIELDS));
         let fields = Vec::from_iter(due.iter().map(|(path, _)| path.as_str())).join(", ");
-        if self.options.strict && !lost.is_empty() {
+        if self.options.strict {
             return Err(format!("it would lose a field that this code does not know ({fields}): {WHY_LOST}").into());
         }
         if due.iter().filter(|(_, pattern)| warned.len() < MAX_WARNINGS && warned.insert(pattern.clone())).count() > 0 {
@@ -127,16 +95,4 @@ impl Codec {
         }
         Ok(())
     }
-}
-
-fn json(encoded: &Encoded) -> Option<&str> {
-    match encoded {
-        Encoded::Json(text) => Some(text),
-        Encoded::Bytes(_) => None,
-    }
-}
-
-/// For trials, in which a refusal is an answer.
-fn read_as<T: State>(text: &str, decode: impl Fn(&Encoded) -> Result<T, CodecError>) -> Option<u64> {
-    json(&decode(&Encoded::Json(text.into())).ok()?.encode().ok()?).map(fingerprint)
 }

@@ -1,6 +1,8 @@
 //! What a service may set when it declares a kind.
 
+use leasehold_objects_storage::entries::Collection;
 use serde_json::Value;
+use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
@@ -20,13 +22,36 @@ use std::sync::Arc;
 pub struct KindOptions {
     pub(crate) strict: bool,
     pub(crate) store_initial: bool,
-    pub(crate) migrate: Option<Arc<Migrate>>,
+    pub(crate) migrate: Migration,
+    migrate_entries: BTreeMap<Collection, Migration>,
 }
 
 type Migrate = dyn Fn(&mut Value) + Send + Sync;
 
+/// The user's function that changes stored JSON before it is decoded, if there is one.
+#[derive(Clone, Default)]
+pub(crate) struct Migration(Option<Arc<Migrate>>);
+
+impl Migration {
+    /// `None` if `text` stays as it is.
+    pub fn apply(&self, text: &str) -> serde_json::Result<Option<String>> {
+        let Some(migrate) = &self.0 else { return Ok(None) };
+        let stored: Value = serde_json::from_str(text)?;
+        let mut value = stored.clone();
+        migrate(&mut value);
+        Ok((value != stored).then(|| value.to_string()))
+    }
+}
+
+impl fmt::Debug for Migration {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Migration").field(&self.0.is_some()).finish()
+    }
+}
+
 impl KindOptions {
-    /// Refuses a turn that would lose a field that the state's type does not know. Default: the loss is logged once.
+    /// Refuses a turn that would lose a field that the type of its state or entry does not know.
+    /// Default: the loss is logged once.
     pub const fn strict(mut self, strict: bool) -> Self {
         self.strict = strict;
         self
@@ -40,8 +65,25 @@ impl KindOptions {
 
     /// Renames or removes fields of each JSON row, old or new, before it is decoded. Other unknown fields stay in the row.
     pub fn migrate(mut self, migrate: impl Fn(&mut Value) + Send + Sync + 'static) -> Self {
-        self.migrate = Some(Arc::new(migrate));
+        self.migrate = Migration(Some(Arc::new(migrate)));
         self
+    }
+
+    /// The same for each entry of the log `name`, in turns and for [`Client::at`](crate::Client::at).
+    pub fn migrate_log(mut self, name: &str, migrate: impl Fn(&mut Value) + Send + Sync + 'static) -> Self {
+        self.migrate_entries.insert(Collection { is_log: true, name: name.into() }, Migration(Some(Arc::new(migrate))));
+        self
+    }
+
+    /// The same for the map `name`.
+    pub fn migrate_map(mut self, name: &str, migrate: impl Fn(&mut Value) + Send + Sync + 'static) -> Self {
+        self.migrate_entries
+            .insert(Collection { is_log: false, name: name.into() }, Migration(Some(Arc::new(migrate))));
+        self
+    }
+
+    pub(crate) fn migration(&self, of: &Collection) -> Migration {
+        self.migrate_entries.get(of).cloned().unwrap_or_default()
     }
 }
 

@@ -35,7 +35,7 @@ mod cache;
 mod client;
 mod codec;
 mod database;
-mod json;
+mod format;
 mod kind_options;
 mod layer;
 mod methods;

@@ -4,7 +4,7 @@ use crate::cache::{Cache, InUse};
 use crate::codec::Codec;
 use crate::metrics::TurnCounters;
 use crate::turn::{Current, while_served};
-use crate::{Encoded, Error, KindOptions, State, Turn, alarm, limits, watch};
+use crate::{Encoded, Error, KindOptions, State, Turn, alarm, format, limits, watch};
 use futures::{FutureExt, Stream};
 use leasehold_objects_storage::{AnyShards, Due, ObjectId, system_time};
 use serde::Serialize;
@@ -12,8 +12,8 @@ use serde::de::DeserializeOwned;
 use std::any::TypeId;
 use std::fmt::{self, Display};
 use std::marker::PhantomData;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Once};
 use std::time::SystemTime;
 
 /// A kind, as this process has declared it.
@@ -25,6 +25,7 @@ pub(crate) struct Declared {
     pub codec: Codec,
     pub turns: TurnCounters,
     has_callback: AtomicBool,
+    callback_warning: Once,
 }
 
 impl Declared {
@@ -37,6 +38,16 @@ impl Declared {
             codec,
             cache: Arc::clone(cache),
             has_callback: false.into(),
+            callback_warning: Once::new(),
+        }
+    }
+
+    /// A turn sets an alarm. Warns once if nothing here would run it.
+    pub fn expect_callback(&self) {
+        if !self.has_callback.load(Ordering::Relaxed) {
+            self.callback_warning.call_once(|| {
+                tracing::warn!(kind = &*self.name, "an alarm is set, but will not run until its kind has an on_alarm");
+            });
         }
     }
 
@@ -99,8 +110,8 @@ impl<T: State> Objects<T> {
         let result = match turn.repeated.clone() {
             Some(stored) => stored,
             None => {
-                let encoded = serde_json::to_string(&turn.run(block).await?);
-                encoded.map_err(|why| turn.object.invalid("result: it cannot be encoded", why))?.into()
+                let encoded = format::encode(&turn.run(block).await?);
+                encoded.map_err(|why| turn.object.invalid("result", why))?
             }
         };
         // The first caller gets the same value as a later one.

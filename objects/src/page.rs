@@ -1,6 +1,7 @@
 //! Which entries a reader wants, and their decoding, for turns and for other processes alike.
 
-use crate::Error;
+use crate::kind_options::Migration;
+use crate::{Error, KindOptions};
 use leasehold_objects_storage::ObjectId;
 use leasehold_objects_storage::entries::{Collection, Listing, Position, Range};
 use serde::de::DeserializeOwned;
@@ -71,15 +72,17 @@ pub(crate) fn only(position: Position) -> Range {
 }
 
 /// One log or map of one object.
-#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+#[derive(Debug, Clone)]
 pub(crate) struct Named {
     pub object: ObjectId,
     pub of: Collection,
+    pub migration: Migration,
 }
 
 impl Named {
-    pub fn new(object: &ObjectId, is_log: bool, name: &str) -> Self {
-        Self { object: object.clone(), of: Collection { is_log, name: name.into() } }
+    pub fn new(object: &ObjectId, options: &KindOptions, is_log: bool, name: &str) -> Self {
+        let of = Collection { is_log, name: name.into() };
+        Self { object: object.clone(), migration: options.migration(&of), of }
     }
 
     /// `range` in this log or map.
@@ -97,7 +100,8 @@ impl Named {
     }
 
     pub fn decode<V: DeserializeOwned>(&self, position: &Position, text: Option<&str>) -> Result<V, Error> {
-        let decoded = serde_json::from_str(text.unwrap_or_default());
+        let text = text.unwrap_or_default();
+        let decoded = self.migration.apply(text).and_then(|new| serde_json::from_str(new.as_deref().unwrap_or(text)));
         decoded.map_err(|why| self.invalid(position, format!("it cannot be decoded: {why}")))
     }
 

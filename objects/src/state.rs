@@ -1,6 +1,6 @@
 //! How a user's type is stored (K10).
 
-use crate::{Encoded, Outline};
+use crate::{Encoded, Outline, format};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -37,14 +37,11 @@ impl<T: Serialize + DeserializeOwned + Default + Send + 'static> State for T {
     }
 
     fn encode(&self) -> Result<Encoded, CodecError> {
-        Ok(Encoded::Json(serde_json::to_string(self)?.into()))
+        format::to_json(self)
     }
 
     fn decode(stored: &Encoded) -> Result<Self, CodecError> {
-        match stored {
-            Encoded::Json(text) => Ok(serde_json::from_str(text)?),
-            Encoded::Bytes(_) => Err("the row has bytes, and JSON was expected".into()),
-        }
+        format::from_json(stored)
     }
 
     fn outline(&self) -> Option<Outline> {

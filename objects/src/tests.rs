@@ -5,6 +5,7 @@ mod crashes;
 mod faults;
 #[path = "../../tests/objects/manual.rs"]
 mod manual;
+mod values;
 
 use crate::testkit::TestStore;
 use crate::{Error, Objects, State};

@@ -56,7 +56,7 @@ impl<T> Remote<T> {
     }
 
     fn entries(&self, is_log: bool, name: &str) -> Entries {
-        let named = Named::new(&self.asker.object, is_log, name);
+        let named = Named::new(&self.asker.object, &(self.kind.options)(), is_log, name);
         Entries { client: self.client.clone(), asker: self.asker.clone(), named }
     }
 }

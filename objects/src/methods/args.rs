@@ -1,9 +1,10 @@
 //! The arguments of a method, which travel as a JSON array.
 
-use crate::json;
+use crate::{CodecError, format};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::value::RawValue;
+use std::sync::Arc;
 
 /// The arguments of a [`Method`](crate::Method): a tuple of 0 to 8 serde types, such as `()`, `(u32,)` or `(String, u32)`.
 ///
@@ -17,7 +18,7 @@ pub(super) mod sealed {
     }
 }
 
-fn array(arguments: &[Result<String, String>]) -> Result<String, String> {
+fn array(arguments: &[Result<Arc<str>, CodecError>]) -> Result<String, String> {
     let numbered = arguments.iter().zip(1..);
     let texts = numbered.map(|(text, number)| text.as_deref().map_err(|why| format!("argument {number}: {why}")));
     Ok(format!("[{}]", texts.collect::<Result<Vec<_>, _>>()?.join(",")))
@@ -60,7 +61,7 @@ macro_rules! implement_args {
 
         impl<$($arg: Serialize + DeserializeOwned),*> sealed::Codec for ($($arg,)*) {
             fn encode(&self) -> Result<String, String> {
-                array(&[$(json::encode(&self.$index)),*])
+                array(&[$(format::encode(&self.$index)),*])
             }
 
             fn decode(text: &str) -> Result<Self, String> {

@@ -12,7 +12,7 @@ pub use handler::{AsyncHandler, Handler};
 
 use crate::objects::Declared;
 use crate::turn::{Base, Changes, IN_TURN};
-use crate::{Error, State, Store, Turn, json, limits};
+use crate::{Error, State, Store, Turn, format, limits};
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use serde::Serialize;
@@ -23,7 +23,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
 /// The result of a method as JSON text, with what it has changed.
-pub(crate) type Attempt = MethodResult<(String, Changes)>;
+pub(crate) type Attempt = MethodResult<(Arc<str>, Changes)>;
 
 /// A handler with its arguments.
 pub(crate) enum Bound {
@@ -168,7 +168,7 @@ impl Methods {
 }
 
 fn returned<T, A, R: Serialize + DeserializeOwned>(method: Method<T, A, R>, result: &R, changes: Changes) -> Attempt {
-    let text = json::encode(result).map_err(|why| Error::InvalidState(format!("{method}: result: {why}")))?;
+    let text = format::encode(result).map_err(|why| Error::InvalidState(format!("{method}: result: {why}")))?;
     Ok((text, changes))
 }
 

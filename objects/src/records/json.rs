@@ -75,9 +75,9 @@ impl<'a> Tree<'a> {
         self[record].text.as_ptr().addr() - self.text().as_ptr().addr() + self[record].text.len() - 1
     }
 
-    /// Such as `state.lines[2]`.
+    /// Such as `.lines[2]`.
     pub fn path(&self, node: usize) -> String {
-        let Some(parent) = self[node].parent else { return "state".to_owned() };
+        let Some(parent) = self[node].parent else { return String::new() };
         if self[parent].form == Form::List {
             format!("{}[{}]", self.path(parent), self[parent].parts.partition_point(|it| *it < node))
         } else {
@@ -87,7 +87,7 @@ impl<'a> Tree<'a> {
 
     /// The path without list indexes and map keys.
     pub fn pattern(&self, node: usize) -> String {
-        let Some(parent) = self[node].parent else { return "state".to_owned() };
+        let Some(parent) = self[node].parent else { return String::new() };
         // A map has no name in its outline.
         let is_item = self[parent].form == Form::List || self[parent].label == hash("");
         format!("{}.{}", self.pattern(parent), if is_item { "*" } else { self[node].key.as_str() })

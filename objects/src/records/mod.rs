@@ -35,11 +35,14 @@ pub(crate) struct Unknown<'a> {
     fields: Vec<Field<'a>>,
 }
 
+/// The path below the value, with and without indexes and keys, of each field that is lost.
+pub(crate) type Lost = Vec<(String, String)>;
+
 /// The next row.
 pub(crate) struct Carried {
     pub text: String,
-    /// The path, with and without indexes and keys, of each field that is neither carried nor removed with its record.
-    pub lost: Vec<(String, String)>,
+    /// The fields that are neither carried nor removed with their record.
+    pub lost: Lost,
 }
 
 impl<'a> Unknown<'a> {
@@ -69,10 +72,16 @@ impl<'a> Unknown<'a> {
         let trial = Trial::run(&after, placed.collect(), read);
         let lost = self.fields.iter().filter(|it| it.value.is_none() || pairing.is_lost(it.record));
         let lost = lost.chain(trial.untried.iter().map(|(_, it)| *it));
-        let lost = lost.map(|Field { record, name, .. }| {
-            (format!("{}.{name:.64}", self.before.path(*record)), format!("{}.{name}", self.before.pattern(*record)))
-        });
-        Carried { text: with_fields(&after, &trial.harmless), lost: lost.collect() }
+        Carried { text: with_fields(&after, &trial.harmless), lost: lost.map(|it| self.paths(it)).collect() }
+    }
+
+    /// What a copy of the value lacks.
+    pub fn all(&self) -> Lost {
+        self.fields.iter().map(|it| self.paths(it)).collect()
+    }
+
+    fn paths(&self, Field { record, name, .. }: &Field) -> (String, String) {
+        (format!("{}.{name:.64}", self.before.path(*record)), format!("{}.{name}", self.before.pattern(*record)))
     }
 }
 

@@ -1,25 +1,34 @@
 //! The logs and maps of an object, within a turn (M6).
 
-use super::Base;
 use super::draft::Draft;
+use super::origins::Origins;
+use super::{Base, DELETED, Turn};
 use crate::limits::{self, MAX_LOGS};
 use crate::page::{Named, only};
-use crate::{Error, Page, json};
+use crate::{Error, Page, format, lock};
 use leasehold_objects_storage::entries::{Changes, Listing, Place, Position, Range};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use std::fmt;
 use std::marker::PhantomData;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 
 /// What logs and maps have in common.
 struct Entries<'a> {
     base: &'a Base,
     draft: &'a mut Draft,
+    origins: &'a Mutex<Origins>,
+    is_deleted: bool,
     named: Named,
 }
 
-impl Entries<'_> {
+impl<'a> Entries<'a> {
+    fn new<T>(turn: &'a mut Turn<T>, is_log: bool, name: &str) -> Self {
+        let Turn { base, draft, origins, is_deleted, .. } = turn;
+        let named = Named::new(&base.object.id, &base.kind.codec.options, is_log, name);
+        Self { base, draft, origins, is_deleted: *is_deleted, named }
+    }
+
     /// Of a log.
     fn last(&self) -> u64 {
         let of = &self.named.of;
@@ -39,8 +48,15 @@ impl Entries<'_> {
     }
 
     fn put<V: Serialize + DeserializeOwned>(&mut self, position: &Position, value: &V) -> Result<(), Error> {
-        let text = json::encode(value).map_err(|why| self.named.invalid(position, why))?;
-        self.change(position, Some(text.into()))
+        let (named, place) = (&self.named, self.place(position)?);
+        if self.is_deleted {
+            return Err(named.invalid(position, DELETED));
+        }
+        let text = lock(self.origins).next(named, place, value).and_then(|(encoded, lost)| {
+            self.base.kind.codec.report(&named.object, format_args!("{}[*]", named.of.name), lost)?;
+            format::value_text(encoded)
+        });
+        self.change(position, Some(text.map_err(|why| named.invalid(position, why))?))
     }
 
     /// Deleting what cannot be there changes nothing, and so stores no new object.
@@ -56,14 +72,32 @@ impl Entries<'_> {
     fn change(&mut self, position: &Position, text: Option<Arc<str>>) -> Result<(), Error> {
         let place = self.place(position)?;
         let last = self.last().max(place.as_number().unwrap_or(0));
+        if text.is_none() {
+            lock(self.origins).forget(&self.named.of, &place);
+        }
         self.draft.change(&self.named.of, last, place, text).map_err(|why| self.named.invalid(position, why))
     }
 
-    async fn get<V: DeserializeOwned>(&self, position: Position) -> Result<Option<V>, Error> {
-        match self.own_change(&self.place(&position)?) {
-            Some(own) => own.as_deref().map(|text| self.named.decode(&position, Some(text))).transpose(),
-            None => self.named.first(&self.read(only(position)).await?),
-        }
+    async fn get<V: Serialize + DeserializeOwned>(&self, position: Position) -> Result<Option<V>, Error> {
+        let listing = match self.own_change(&self.place(&position)?) {
+            Some(None) => return Ok(None),
+            Some(own) => vec![(position, own.clone())],
+            None => self.read(only(position)).await?,
+        };
+        let value = self.named.first(&listing)?;
+        self.note(&listing, value.iter()).map(|()| value)
+    }
+
+    /// Remembers the unknown fields of `listing`, which was decoded to `values`.
+    fn note<'v, V>(&self, listing: &Listing, values: impl Iterator<Item = &'v V>) -> Result<(), Error>
+    where
+        V: Serialize + DeserializeOwned + 'v,
+    {
+        listing.iter().zip(values).try_for_each(|((position, text), value)| {
+            let Some(text) = text else { return Ok(()) };
+            let noted = lock(self.origins).note(&self.named, self.place(position)?, text, value);
+            noted.map_err(|why| self.named.invalid(position, why))
+        })
     }
 
     async fn read(&self, range: Range) -> Result<Listing, Error> {
@@ -81,16 +115,17 @@ impl Entries<'_> {
 
 /// Entries that are numbered from 1. No number is used twice while the object lives. See [`Turn::log`](crate::Turn::log).
 ///
-/// Changes are committed with the turn, and its own reads see them. A read waits for the database.
+/// Changes are committed with the turn, and its own reads see them. A read waits for the database. An entry that the
+/// turn reads and puts back in its place keeps the fields that `V` does not know.
 ///
 /// # Errors
 /// [`Error::InvalidField`] for a bad name, number, key or limit. [`Error::InvalidState`] for an entry that is over 1 MiB or
-/// does not fit `V`, and for a turn that would change over 10,000 entries or 4 MiB.
+/// does not fit `V`, for a turn that would change over 10,000 entries or 4 MiB, and for a write after [`Turn::delete`].
 pub struct Log<'a, V>(Entries<'a>, PhantomData<fn(V) -> V>);
 
 impl<'a, V> Log<'a, V> {
-    pub(super) fn new(base: &'a Base, draft: &'a mut Draft, name: &str) -> Self {
-        Self(Entries { base, draft, named: Named::new(&base.object.id, true, name) }, PhantomData)
+    pub(super) fn new<T>(turn: &'a mut Turn<T>, name: &str) -> Self {
+        Self(Entries::new(turn, true, name), PhantomData)
     }
 
     /// The number of the last entry that was appended, also if it was deleted since. 0 before the first.
@@ -113,7 +148,7 @@ impl<'a, V> Log<'a, V> {
 impl<V: Serialize + DeserializeOwned> Log<'_, V> {
     /// Adds `value`, and returns its number. An object may have 100 logs.
     pub fn append(&mut self, value: &V) -> Result<u64, Error> {
-        let (number, Entries { base, draft, named }) = (self.last() + 1, &self.0);
+        let (number, Entries { base, draft, named, .. }) = (self.last() + 1, &self.0);
         let logs = &base.row.logs;
         if number == 1 && logs.len() + draft.logs().filter(|(name, _)| !logs.contains_key(name)).count() >= MAX_LOGS {
             return Err(named.invalid(&Position::Number(1), format!("an object may have {MAX_LOGS} logs at most")));
@@ -136,7 +171,9 @@ impl<V: Serialize + DeserializeOwned> Log<'_, V> {
 
     /// Some entries, each with its number.
     pub async fn page(&self, page: Page<u64>) -> Result<Vec<(u64, V)>, Error> {
-        self.0.named.numbered(&self.0.read(page.range()).await?)
+        let listing = self.0.read(page.range()).await?;
+        let entries = self.0.named.numbered(&listing)?;
+        self.0.note(&listing, entries.iter().map(|(_, value)| value)).map(|()| entries)
     }
 }
 
@@ -144,8 +181,8 @@ impl<V: Serialize + DeserializeOwned> Log<'_, V> {
 pub struct Map<'a, V>(Entries<'a>, PhantomData<fn(V) -> V>);
 
 impl<'a, V> Map<'a, V> {
-    pub(super) fn new(base: &'a Base, draft: &'a mut Draft, name: &str) -> Self {
-        Self(Entries { base, draft, named: Named::new(&base.object.id, false, name) }, PhantomData)
+    pub(super) fn new<T>(turn: &'a mut Turn<T>, name: &str) -> Self {
+        Self(Entries::new(turn, false, name), PhantomData)
     }
 
     /// Removes the entry with this key, if there is one.
@@ -172,7 +209,9 @@ impl<V: Serialize + DeserializeOwned> Map<'_, V> {
 
     /// Some entries, each with its key.
     pub async fn page(&self, page: Page<&str>) -> Result<Vec<(String, V)>, Error> {
-        self.0.named.keyed(&self.0.read(page.range()).await?)
+        let listing = self.0.read(page.range()).await?;
+        let entries = self.0.named.keyed(&listing)?;
+        self.0.note(&listing, entries.iter().map(|(_, value)| value)).map(|()| entries)
     }
 }
 

@@ -4,6 +4,7 @@ mod changes;
 mod draft;
 mod entries;
 mod opening;
+mod origins;
 mod timer;
 
 pub(crate) use changes::Changes;
@@ -11,16 +12,19 @@ pub use entries::{Log, Map};
 pub(crate) use opening::{Current, while_served};
 pub use timer::Timer;
 
-use crate::codec::Encoding;
+use crate::format::Encoding;
 use crate::object::Object;
 use crate::objects::Declared;
 use crate::{Args, Error, Method, State, limits, trace};
 use draft::Draft;
 use leasehold_objects_storage::{Change, Outgoing, Row, system_time, unix_ms};
+use origins::Origins;
 use std::fmt;
 use std::panic::AssertUnwindSafe;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::SystemTime;
+
+const DELETED: &str = "this turn has called delete(), so it would not be stored; send the object a message instead";
 
 tokio::task_local! {
     pub(crate) static IN_TURN: ();
@@ -45,7 +49,7 @@ pub(crate) struct Base {
 
 impl Base {
     fn encode(&self, state: &impl State) -> Result<Encoding, Error> {
-        Encoding::of(state).map_err(|why| self.object.invalid("state: it cannot be encoded", why))
+        self.kind.codec.format().encode(state).map_err(|why| self.object.invalid("state", why))
     }
 }
 
@@ -56,7 +60,9 @@ pub struct Turn<T> {
     alarm: Option<i64>,
     is_alarm_set: bool,
     is_deleted: bool,
+    is_alarm_set_after_delete: bool,
     draft: Draft,
+    origins: Mutex<Origins>,
     /// A turn changes nothing through it, so a panic leaves it whole.
     base: AssertUnwindSafe<Base>,
 }
@@ -85,22 +91,23 @@ impl<T> Turn<T> {
     /// Sets the alarm, to the millisecond, or clears it with `None`. See [`on_alarm`](crate::Objects::on_alarm).
     pub fn set_alarm(&mut self, at: impl Into<Option<SystemTime>>) {
         (self.alarm, self.is_alarm_set) = (at.into().map(unix_ms), true);
+        self.is_alarm_set_after_delete = self.is_deleted && self.alarm.is_some();
     }
 
-    /// Removes the row with its alarm, entries and timers, whatever else the turn changes. Stored results stay, and
-    /// messages are still sent.
+    /// Removes the row with its alarm, entries and timers, whatever the turn does to the state. Stored results stay, and
+    /// messages are still sent. After it, a new entry or timer is refused, and setting the alarm fails the turn.
     pub const fn delete(&mut self) {
         self.is_deleted = true;
     }
 
     /// The log with this name, whose entries are `V`. A name has 1 to 128 letters, digits, `.`, `_` or `-`.
     pub fn log<V>(&mut self, name: &str) -> Log<'_, V> {
-        Log::new(&self.base, &mut self.draft, name)
+        Log::new(self, name)
     }
 
     /// The same for a map.
     pub fn map<V>(&mut self, name: &str) -> Map<'_, V> {
-        Map::new(&self.base, &mut self.draft, name)
+        Map::new(self, name)
     }
 
     /// Has `method` run on `key`, exactly once, if and only if this turn commits. Messages to one object keep their order.
@@ -115,7 +122,7 @@ impl<T> Turn<T> {
     /// Like [`send`](Self::send), at the time of `timer`. Deleting this object cancels it.
     ///
     /// # Errors
-    /// As [`send`](Self::send), or the timer's name is invalid.
+    /// As [`send`](Self::send), or the timer's name is invalid, or the turn has deleted the object.
     pub fn schedule<U, A: Args, R>(
         &mut self,
         timer: Timer,
@@ -123,6 +130,9 @@ impl<T> Turn<T> {
         key: &str,
         args: A,
     ) -> Result<(), Error> {
+        if self.is_deleted {
+            return Err(self.base.object.invalid("timer", DELETED));
+        }
         let at = Some(timer.unix_ms(self.base.object.storage.now_ms()));
         self.add(Outgoing { at, name: timer.name, ..self.outgoing(method, key, &args)? })
     }
@@ -166,13 +176,19 @@ impl<T: State> Turn<T> {
             kind.codec.check_initial(&object.id, &before);
         }
         let (alarm, draft, base) = (row.alarm, Draft::default(), AssertUnwindSafe(base));
-        Ok((Self { state, alarm, is_alarm_set: false, is_deleted: false, draft, base }, before))
+        let (is_alarm_set, is_deleted, is_alarm_set_after_delete, origins) = Default::default();
+        Ok((Self { state, alarm, is_alarm_set, is_deleted, is_alarm_set_after_delete, draft, origins, base }, before))
     }
 
     /// What it has changed.
     pub(crate) fn end(mut self, before: &Encoding) -> Result<Changes, Error> {
+        if self.is_alarm_set_after_delete {
+            return Err(self.base.object.invalid("alarm", DELETED));
+        }
         if self.is_deleted {
             self.draft.keep_messages();
+        } else if self.is_alarm_set && self.alarm.is_some() {
+            self.base.kind.expect_callback();
         }
         Ok(Changes { change: self.compare(before)?, is_alarm_set: self.is_alarm_set, draft: self.draft })
     }

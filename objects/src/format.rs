@@ -1,0 +1,124 @@
+//! M14: the one path by which a state, an argument, a result or an entry is written and read.
+
+use crate::kind_options::Migration;
+use crate::limits::{MAX_VALUE_BYTES, check_size};
+use crate::records::{Lost, Outline, Snapshot, Unknown, fingerprint};
+use crate::{CodecError, Encoded, State};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use std::sync::Arc;
+
+/// A value at one moment.
+#[derive(PartialEq, Eq)]
+pub(crate) struct Encoding {
+    pub encoded: Encoded,
+    outline: Option<Outline>,
+}
+
+impl Encoding {
+    fn snapshot(&self) -> Option<Snapshot<'_>> {
+        Some(Snapshot { text: json(&self.encoded)?, outline: self.outline.as_ref() })
+    }
+}
+
+/// How the values of one type are stored.
+pub(crate) struct Format<'a, T> {
+    migration: &'a Migration,
+    encode: fn(&T) -> Result<Encoded, CodecError>,
+    outline: fn(&T) -> Option<Outline>,
+    decode: fn(&Encoded) -> Result<T, CodecError>,
+}
+
+impl<'a, T: State> Format<'a, T> {
+    pub fn of_state(migration: &'a Migration) -> Self {
+        Self { migration, encode: T::encode, outline: T::outline, decode: T::decode }
+    }
+}
+
+impl<'a, T: Serialize + DeserializeOwned> Format<'a, T> {
+    pub fn of_json(migration: &'a Migration) -> Self {
+        Self { migration, encode: to_json, outline: Outline::of, decode: from_json }
+    }
+}
+
+impl<T> Format<'_, T> {
+    pub fn encode(&self, value: &T) -> Result<Encoding, CodecError> {
+        let encoded = (self.encode)(value).map_err(|why| format!("it cannot be encoded: {why}"))?;
+        Ok(Encoding { encoded, outline: (self.outline)(value) })
+    }
+
+    pub fn decode(&self, stored: &Encoded) -> Result<T, CodecError> {
+        (self.decode)(&self.migrated(stored)?)
+    }
+
+    fn migrated(&self, stored: &Encoded) -> Result<Encoded, CodecError> {
+        let changed = json(stored).map(|text| self.migration.apply(text)).transpose()?.flatten();
+        Ok(changed.map_or_else(|| stored.clone(), |text| Encoded::Json(text.into())))
+    }
+
+    /// K10: refuses a value that its reader would not get back. A NaN, for example, becomes null.
+    fn check(&self, value: &Encoding) -> Result<(), CodecError> {
+        let read = self.decode(&value.encoded).map_err(|why| format!("it could not be decoded again: {why}"))?;
+        let loss = value.outline.as_ref().and_then(|written| written.loss((self.outline)(&read).as_ref()));
+        loss.map_or(Ok(()), |why| Err(why.into()))
+    }
+
+    /// Gives `then` the fields of `stored` that `T` does not know, if there are any. It was decoded to `before`.
+    pub fn with_unknown<R>(
+        &self,
+        (stored, before): (&Encoded, &Encoding),
+        then: impl FnOnce(Unknown) -> Option<R>,
+    ) -> Result<Option<R>, CodecError> {
+        if before.outline.is_none() || *stored == before.encoded {
+            return Ok(None);
+        }
+        let stored = self.migrated(stored)?;
+        let find = |(stored, before)| Unknown::find(stored, before, &|text| self.read_as(text, self.decode));
+        Ok(json(&stored).zip(before.snapshot()).and_then(find).and_then(then))
+    }
+
+    /// What to store for `after`, and which unknown fields that loses. `origin` is what was stored, and its decoded value.
+    pub fn next(&self, origin: Option<(&Encoded, &Encoding)>, after: Encoding) -> Result<(Encoded, Lost), CodecError> {
+        self.check(&after)?;
+        let read = |text: &str| self.read_as(text, |stored| self.decode(stored));
+        let carry = |origin| self.with_unknown(origin, |unknown| Some(unknown.carry(after.snapshot()?, &read)));
+        Ok(match origin.map(carry).transpose()?.flatten() {
+            Some(carried) => (Encoded::Json(carried.text.into()), carried.lost),
+            None => (after.encoded, Lost::new()),
+        })
+    }
+
+    /// For trials, in which a refusal is an answer.
+    fn read_as(&self, text: &str, decode: impl Fn(&Encoded) -> Result<T, CodecError>) -> Option<u64> {
+        json(&(self.encode)(&decode(&Encoded::Json(text.into())).ok()?).ok()?).map(fingerprint)
+    }
+}
+
+/// An argument or a result as JSON text.
+pub(crate) fn encode<V: Serialize + DeserializeOwned>(value: &V) -> Result<Arc<str>, CodecError> {
+    let migration = Migration::default();
+    let format = Format::of_json(&migration);
+    value_text(format.next(None, format.encode(value)?)?.0)
+}
+
+/// The text of any value but a state, unless it is too large.
+pub(crate) fn value_text(encoded: Encoded) -> Result<Arc<str>, CodecError> {
+    let Encoded::Json(text) = encoded else { return Err("only a state may be bytes".into()) };
+    check_size("its JSON", text.len(), MAX_VALUE_BYTES)?;
+    Ok(text)
+}
+
+pub(crate) fn to_json(value: &impl Serialize) -> Result<Encoded, CodecError> {
+    Ok(Encoded::Json(serde_json::to_string(value)?.into()))
+}
+
+pub(crate) fn from_json<V: DeserializeOwned>(stored: &Encoded) -> Result<V, CodecError> {
+    Ok(serde_json::from_str(json(stored).ok_or("the row has bytes, and JSON was expected")?)?)
+}
+
+pub(crate) fn json(encoded: &Encoded) -> Option<&str> {
+    match encoded {
+        Encoded::Json(text) => Some(text),
+        Encoded::Bytes(_) => None,
+    }
+}
