@@ -151,11 +151,12 @@ verify: lint test-python test-node build-tests ## `make test` without its first 
 	$(CARGO) nextest run --locked --workspace --tests -E 'not ($(ROOT_TESTS))'
 
 .PHONY: test-compat build-tests lint lint-rust licenses notices doc
-test-compat: tools ## open the stores and run the programs of earlier releases; part of `make test`
+test-compat: tools ## open the stores and run the programs of earlier releases; most of it is part of `make test`
 	$(CARGO) nextest run --locked --workspace --test process compat::
 	@scripts/python-env.sh && scripts/node-env.sh
 	target/python/bin/python -B -m pytest -q tests/clients/test_released.py
 	target/python/bin/python -B -m pytest -q tests/objects/test_released_rows.py
+	target/python/bin/python -B -m pytest -q tests/up/test_released_calls.py
 
 # build-tests leaves the binaries in target/debug. BIN names another folder.
 .PHONY: test-clients
@@ -182,7 +183,7 @@ demo-bank: $(if $(BIN),,protoc) ## three languages move money between objects th
 .PHONY: test-up demo-up soak
 verify: test-up
 test-up: $(if $(BIN),,protoc) ## `up` and `dev` with real applications (root); SHORT=1 needs no root, and is part of `make test`
-	@scripts/install.sh $(POSTGRES) pgbouncer:/usr/sbin/pgbouncer iproute2:ip && scripts/python-env.sh && scripts/node-env.sh
+	@scripts/install.sh $(POSTGRES) pgbouncer:/usr/sbin/pgbouncer iproute2:ip $(if $(SHORT),,haproxy:/usr/sbin/haproxy) && scripts/python-env.sh && scripts/node-env.sh
 	$(if $(BIN),,$(BUILD) $(if $(SHORT),,--example visits-up --example hanging-app))
 	target/python/bin/python -B -m pytest -q tests/up $(if $(SHORT),-m short)
 

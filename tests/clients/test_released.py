@@ -15,6 +15,7 @@ from world import World
 from testbed.calls import call
 from testbed.commands import run
 from testbed.paths import BIN, NODE, ROOT
+from testbed.ports import unused_address
 from testbed.processes import Child
 from testbed.waiting import PATIENCE, wait_for
 
@@ -22,9 +23,8 @@ pytestmark = pytest.mark.short
 once = pytest.mark.parametrize("world", ["python"], indirect=True)
 
 COMPAT = ROOT / "tests/compat"
-each_release = pytest.mark.parametrize("release", ["b1b0871", "ef044e5"])
 # Its surface includes those of the earlier releases.
-LATEST = COMPAT / "ef044e5"
+LATEST = COMPAT / "23515d3"
 PACKAGE = ROOT / "clients/typescript"
 SURFACE = json.loads((LATEST / "surface.json").read_text())
 POST = ("curl", "-sS", "--noproxy", "*", "-X", "POST")
@@ -52,6 +52,10 @@ COMMANDS = {
 }
 
 
+def programs(ending: str) -> list[str]:
+    return sorted(str(it.relative_to(COMPAT)) for it in COMPAT.glob(f"*/clients/*.{ending}"))
+
+
 def run_client(world: World, *command: Any) -> None:
     quotas = ("quota.jobs.concurrency=1", "quota.budget.capacity=10", "quota.budget.when_exhausted=reject")
     world.cluster(4, "cluster.name=shop", *quotas, lease=12)
@@ -62,16 +66,15 @@ def run_client(world: World, *command: Any) -> None:
 
 
 @once
-@each_release
-@pytest.mark.parametrize("program", ["service.py", "holder.py"])
-def test_a_released_python_program_runs(world: World, release: str, program: str) -> None:
-    run_client(world, sys.executable, "-B", COMPAT / release / "clients" / program)
+@pytest.mark.parametrize("program", programs("py"))
+def test_a_released_python_program_runs(world: World, program: str) -> None:
+    run_client(world, sys.executable, "-B", COMPAT / program)
 
 
 @pytest.mark.parametrize("world", ["node"], indirect=True)
-@each_release
-def test_the_released_typescript_service_compiles_and_runs(world: World, release: str) -> None:
-    shutil.copy(COMPAT / release / "clients/service.mts", world.folder)
+@pytest.mark.parametrize("program", programs("mts"))
+def test_the_released_typescript_service_compiles_and_runs(world: World, program: str) -> None:
+    shutil.copy(COMPAT / program, world.folder / "service.mts")
     (world.folder / "node_modules/@types").mkdir(parents=True)
     (world.folder / "node_modules/leasehold").symlink_to(PACKAGE)
     (world.folder / "node_modules/@types/node").symlink_to(PACKAGE / "node_modules/@types/node")
@@ -103,6 +106,13 @@ def test_every_released_configuration_key_is_accepted(tmp_path: Path) -> None:
         run(BIN / binary, *settings, "config", *flags, "check")
         shown = json.loads(run(BIN / binary, *settings, "config", *flags, "show", "--json"))
         assert [*differences(shown, SURFACE[f"{role} config show"]), *keys.keys() - {it["key"] for it in shown}] == []
+
+
+def test_the_settings_of_up_keep_their_released_fields() -> None:
+    reserved, address = unused_address()
+    with reserved:
+        shown = run(BIN / "shard-manager", "up", "--show", "--json", "--address=127.0.0.1", f"--store=postgres://{address}")
+    assert list(differences(json.loads(shown), SURFACE["up --show"])) == []
 
 
 def differences(value: Any, shape: dict[str, list[str]], path: str = "") -> Iterator[str]:

@@ -13,6 +13,10 @@ use witnesses::{records_open_whole_on_etcd, records_open_whole_on_postgres, reco
 #[allow(clippy::all, reason = "frozen with its release")]
 #[path = "../compat/43c2e39/program.rs"]
 mod agents_program;
+#[rustfmt::skip]
+#[allow(clippy::all, clippy::wildcard_enum_match_arm, reason = "frozen with its release")]
+#[path = "../compat/23515d3/program.rs"]
+mod calls_program;
 mod format_3;
 #[rustfmt::skip]
 #[allow(clippy::all, reason = "frozen with its release")]
@@ -302,5 +306,15 @@ mod release_ef044e5 {
     #[test]
     fn its_program_builds_and_runs() {
         super::objects_program::main();
+    }
+}
+
+/// `tests/up` opens its entries, messages and secrets. It stores all else as ef044e5 does.
+mod release_23515d3 {
+    release!("23515d3": sample_configurations_are_accepted);
+
+    #[test]
+    fn its_program_builds_and_runs() {
+        super::calls_program::main();
     }
 }

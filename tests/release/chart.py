@@ -349,12 +349,12 @@ def check_misspelt_value_is_named() -> None:
 
 
 def check_released_values_keep_their_effect() -> None:
-    say("every value of the last release is still known, and has its effect")
-    released = ROOT / "tests/compat/ef044e5/helm"
-    render(f"--values={released}/defaults.yaml", "--set=strictValues=true")
-    manifests = run("helm", "template", "l", CHART, f"--values={released}/new.yaml")
-    missing = [text for text in re.findall(r"  #= (.*)", (released / "new.yaml").read_text()) if text not in manifests]
-    expect(not missing, f"the rendered chart lacks {missing}")
+    say("every released value is still known, and has its effect")
+    for released in (ROOT / "tests/compat" / it / "helm" for it in ("ef044e5", "23515d3")):
+        render(f"--values={released}/defaults.yaml", "--set=strictValues=true")
+        manifests = run("helm", "template", "l", CHART, f"--values={released}/new.yaml")
+        missing = [it for it in re.findall(r"  #= (.*)", (released / "new.yaml").read_text()) if it not in manifests]
+        expect(not missing, f"the rendered chart lacks {missing}")
 
 
 def check_pods_take_labels_and_annotations() -> None:
