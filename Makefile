@@ -184,7 +184,7 @@ demo-bank: $(if $(BIN),,protoc) ## three languages move money between objects th
 verify: test-up
 test-up: $(if $(BIN),,protoc) ## `up` and `dev` with real applications (root); SHORT=1 needs no root, and is part of `make test`
 	@scripts/install.sh $(POSTGRES) pgbouncer:/usr/sbin/pgbouncer iproute2:ip $(if $(SHORT),,haproxy:/usr/sbin/haproxy) && scripts/python-env.sh && scripts/node-env.sh
-	$(if $(BIN),,$(BUILD) $(if $(SHORT),,--example visits-up --example hanging-app))
+	$(if $(BIN),,$(BUILD) $(if $(SHORT),,--example visits-up --example hanging-app --example up-worker))
 	target/python/bin/python -B -m pytest -q tests/up $(if $(SHORT),-m short)
 
 demo-up: $(if $(BIN),,protoc) ## three units behind HAProxy: replaced, killed, hung, flooded, copied and failed over (root, 45 minutes); ROWS="NAME …" for some, SHORT=1 for one, JOBS=2 for two at once

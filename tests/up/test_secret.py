@@ -2,13 +2,16 @@
 
 import ssl
 
+import pytest
 from programs import APP, KEY, visit
 
 from testbed.calls import call, passes
 from testbed.commands import output
+from testbed.ports import unused_address
 from testbed.waiting import wait_for
 
 SECRET = "0123456789abcdef-chosen"
+MARK = "\ufeff"
 
 
 def accepts(unit, tokens):
@@ -63,6 +66,26 @@ def test_u2_a_secret_from_the_variable_is_stored_and_another_is_refused(units):
     other = units.up("b", LEASEHOLD_SECRET=SECRET.upper())
     assert "LEASEHOLD_SECRET" in other.refusal(78)
     assert SECRET not in other.output().lower()
+
+
+@pytest.mark.parametrize("place", ["variable", "file"])
+@pytest.mark.parametrize("stored", [None, SECRET, MARK + SECRET], ids=["new", "clean", "stored by 0.1.3"])
+def test_u2_a_byte_order_mark_is_no_part_of_a_secret_unless_it_is_stored(units, place, stored):
+    def start(name, **variables):
+        (units.folder / "shop.secret").write_text(written := f"{MARK}{SECRET}\r\n")
+        variables["LEASEHOLD_SECRET"] = written if place == "variable" else None
+        unit = units.up(name, "--peers", "127.0.0.1", "--state-dir", units.folder, **variables)
+        unit.await_output("the unit runs")
+        return unit
+
+    if stored:
+        start("first").kill()
+        units.sql(f"UPDATE leasehold.cluster_values SET value = '{stored}' WHERE name = 'secret'")
+    unit, tokens = start("a"), units.tokens()
+    assert (tokens["secret"], accepts(unit, tokens)) == (stored or SECRET, [True, True])
+    reserved, address = unused_address()
+    with reserved:
+        assert accepts(start("offline", LEASEHOLD_STORE=f"postgres://app@{address}/shop"), tokens) == [True, True]
 
 
 def test_u2_tls_protects_the_other_ports_and_reaches_the_application(units):

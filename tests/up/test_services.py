@@ -37,6 +37,8 @@ def test_u7_two_programs_called_main_py_are_told_apart_by_their_kinds(units):
         ({}, {"APP_SERVICE": "shop"}, True),
         ({"APP_KINDS": ""}, {"APP_KINDS": ""}, True),
         ({"APP_KINDS": ""}, {"APP_KINDS": "", "file": "chat.py"}, False),
+        pytest.param({"APP_KINDS": ""}, {"APP_KINDS": "cart"}, True, id="first kind"),
+        pytest.param({"APP_KINDS": ""}, {"APP_KINDS": "room", "file": "chat.py"}, False, id="first kind of another"),
     ],
 )
 def test_u7_a_service_is_known_by_its_option_or_else_a_kind_or_else_its_program(units, first, second, is_same):

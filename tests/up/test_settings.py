@@ -91,6 +91,22 @@ def test_u1_set_config_and_variables_reach_the_keys_of_manager_and_gateway(offli
     assert "up.toml" in settings["route.trust_key_header"][1]
 
 
+@pytest.mark.short
+def test_u1_an_empty_variable_is_not_set(offline):
+    names = re.findall(r"\[env:\s+(\w+)", offline.attempt("shard-manager", "up", "--help").stdout)
+    empty = dict.fromkeys([*names, "LEASEHOLD_SECRET", "LEASEHOLD__LEASE__PROFILE"], "")
+    settings = shown(offline, "--address", "127.0.0.1", **empty, DATABASE_URL=offline.store)
+    assert [settings[it][0] for it in ("cluster.name", "lease.profile")] == ["leasehold", "lan"]
+    assert settings["up.public"][0].endswith(":8080")
+
+
+@pytest.mark.short
+def test_u6_a_demotion_time_can_be_set_beside_peers_and_only_there(offline):
+    setting = "--set=leadership.demotion_time=20s"
+    assert shown(offline, setting, "--peers", "127.0.0.1")["leadership.demotion_time"][0] == "20s"
+    assert "witness.managers" in offline.up("a", "--show", setting).refusal(78)
+
+
 def test_u1_what_is_set_takes_effect_in_a_running_unit(units):
     http = f"127.0.0.1:{free_port()}"
     settings = ("cluster.shard_count=5", f"listen.http={http}", "route.trust_key_header=true")
@@ -105,6 +121,7 @@ def test_u1_what_is_set_takes_effect_in_a_running_unit(units):
     [
         ((), {"LEASEHOLD_STORE": None}, "DATABASE_URL"),
         (("--store", "sqlite:shop.db"), {}, "PostgreSQL"),
+        ((), {"LEASEHOLD_STORE": None, "DATABASE_URL": "mysql:///shop"}, "another scheme"),
         (("--stop-within", "1s"), {}, "--stop-within"),
         (("--peers", "127.0.0.1:1,127.0.0.1:2"), {}, "--peers"),
         (("--health-path", "up"), {}, "--health-path"),

@@ -42,8 +42,8 @@ class Unit(Child):
         given = {key: str(it) for key, it in variables.items() if it is not None}
         super().__init__(units, name, [(binaries or units.bin) / "shard-manager", "up", *words], given)
         self.variables, self.host = given, units.host(name)
-        self.port = int(given.get("PORT", PUBLIC_PORT))
-        self.cluster_port = int(given.get("LEASEHOLD_CLUSTER_PORT", CLUSTER_PORT))
+        self.port = int(given.get("PORT") or PUBLIC_PORT)
+        self.cluster_port = int(given.get("LEASEHOLD_CLUSTER_PORT") or CLUSTER_PORT)
 
     def at(self, port: int) -> str:
         return f"[{self.host}]:{port}" if ":" in self.host else f"{self.host}:{port}"
