@@ -27,6 +27,8 @@ mod oplog_cases;
 mod oplog_kit;
 mod oplogs;
 mod page;
+#[path = "../parts.rs"]
+mod parts;
 mod placement;
 mod postgres;
 mod postgres_outages;
