@@ -101,7 +101,7 @@ async def check_cursors(old: Released) -> None:
 
 async def check_inboxes(old: Released, expected: dict[str, list[object]]) -> None:
     for key, values in expected.items():
-        while len(got := await old.kinds["inbox"].at(key).log("got").page()) < len(values):  # noqa: ASYNC110
+        while len(got := await old.kinds["inbox"].at(key).log("got").page()) < len(values):
             await asyncio.sleep(0.1)
         assert exactly([value for _, value in got]) == exactly(values), key
 
