@@ -90,11 +90,14 @@ class LedgerTrial(SiteTrial):
         self.until("each account to be served", lambda: self.callers.served_again(ACCOUNTS, since) < math.inf, within)
 
     def insist(self, posts: Iterable[Post], within: float = STEP_S) -> None:
-        """Repeats each until it is acknowledged."""
-        deadline = time.monotonic() + within
-        for post in posts:
-            left = deadline - time.monotonic()
-            self.until(f"a post to {post.key}", lambda post=post: self.callers.send(post).succeeded, left)
+        """Sends them side by side, and repeats each until it is acknowledged."""
+        waiting = list(posts)
+
+        def all_acknowledged() -> bool:
+            waiting[:] = [it.body for it in self.threads.map(self.callers.send, waiting) if it.failed]
+            return not waiting
+
+        self.until("posts to be acknowledged", all_acknowledged, within)
 
     @contextlib.contextmanager
     def no_call_fails(self, slowest_s: float = math.inf) -> Iterator[None]:
