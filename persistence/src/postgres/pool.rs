@@ -33,7 +33,8 @@ pub(crate) enum Purpose {
     /// Statements that write many records at once. What they look up one by one they say themselves, with LATERAL; their joins
     /// would compare each row with each if they were not hashed.
     Writes,
-    /// Statements that look up every row by its key. They are planned once.
+    /// Statements that look up every row by its key. They are planned once, perhaps while the tables are empty, so
+    /// `ORDER BY` must decide between indexes.
     Lookups,
 }
 
@@ -44,7 +45,8 @@ impl Purpose {
             Self::Reads | Self::Inspection => "SET enable_nestloop = on".to_owned(),
             Self::Writes => format!("SET enable_nestloop = off; SET lock_timeout = {}", WRITERS_WAIT.as_millis()),
             Self::Lookups => {
-                "SET enable_nestloop = on; SET enable_bitmapscan = off; SET plan_cache_mode = force_generic_plan"
+                "SET enable_nestloop = on; SET enable_bitmapscan = off; SET enable_sort = off; \
+                 SET plan_cache_mode = force_generic_plan"
                     .to_owned()
             }
         };

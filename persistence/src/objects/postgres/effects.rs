@@ -1,6 +1,6 @@
 //! The effects of commits in PostgreSQL, and the secret.
 
-use super::late::LateGroup;
+use super::late::{LateGroup, Trigger};
 use super::{PostgresObjectStore, Statement, each};
 use crate::objects::effects::{EXPIRY_MARGIN_MS, Effects};
 use crate::objects::{Commit, Error, SecretChange, columns};
@@ -24,7 +24,11 @@ pub(super) const TABLES: LateGroup = LateGroup {
     ),
     tables: &["lives", "ended_lives", "stored_entries", "messages", "outcomes", "secrets"],
     views: &["entries"],
-    trigger: Some(trigger!()),
+    trigger: Some(Trigger {
+        add: trigger!(),
+        function: "end_lives()",
+        protect: include_str!("../../../migrations/objects_postgres/calls_0001_privilege.sql"),
+    }),
 };
 
 /// The parts of one sort in all commits, each with the number of its commit.

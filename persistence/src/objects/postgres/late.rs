@@ -5,20 +5,31 @@ use crate::objects::Error;
 use crate::postgres::{Pool, TableGroup};
 use sqlx::postgres::PgRow;
 use sqlx::{AssertSqlSafe, FromRow, query_as};
+use std::sync::Once;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 pub(super) struct LateGroup {
     pub group: TableGroup,
     pub tables: &'static [&'static str],
     pub views: &'static [&'static str],
-    /// The statement that adds its trigger to the table `objects`, unless that has it.
-    pub trigger: Option<&'static str>,
+    pub trigger: Option<Trigger>,
+}
+
+/// A group's trigger on the table `objects`.
+pub(super) struct Trigger {
+    /// Adds it, unless the table has it.
+    pub add: &'static str,
+    /// Its function, as `NAME()`.
+    pub function: &'static str,
+    /// Keeps other roles from using that function. Only its owner may run this.
+    pub protect: &'static str,
 }
 
 impl LateGroup {
     /// The SQL by which an administrator adds it.
     pub fn script(&self) -> String {
-        self.group.script(&SCHEMA, &self.grant())
+        let protect = self.trigger.as_ref().map_or("", |it| it.protect);
+        self.group.script(&SCHEMA, &(self.grant() + protect))
     }
 
     fn grant(&self) -> String {
@@ -111,8 +122,28 @@ impl PostgresObjectStore {
         if may_create {
             self.run::<()>(&self.writers, query_as(AssertSqlSafe(late.grant()))).await?;
         }
-        if let Some(trigger) = late.trigger {
-            self.run::<()>(&self.writers, query_as(trigger)).await?;
+        if let Some(trigger) = &late.trigger {
+            self.run::<()>(&self.writers, query_as(trigger.add)).await?;
+            self.protect(trigger).await?;
+        }
+        Ok(())
+    }
+
+    async fn protect(&self, Trigger { function, protect, .. }: &Trigger) -> Result<(), Error> {
+        const MAY_PROTECT: &str = "SELECT pg_has_role(proowner, 'USAGE') AND has_schema_privilege(pronamespace, 'CREATE') \
+             FROM pg_proc WHERE oid = to_regprocedure($1) \
+                 AND (has_function_privilege('public', oid, 'EXECUTE') OR prosrc NOT LIKE '%TG_TABLE_NAME%')";
+        static WARNING: Once = Once::new();
+        match self.run(&self.readers, query_as(MAY_PROTECT).bind(*function)).await?.pop() {
+            None => {}
+            Some((true,)) => drop(self.run::<()>(&self.writers, query_as(*protect)).await?),
+            Some((false,)) => WARNING.call_once(|| {
+                tracing::warn!(
+                    function,
+                    "a role that may only read can erase entries and timers through a function that this login may not \
+                     change; let an administrator run the SQL that `shard-manager objects schema` prints"
+                );
+            }),
         }
         Ok(())
     }

@@ -1,4 +1,4 @@
--- A life is forgotten by a later step, which finds nothing left of it.
+-- A life is forgotten by a later step, which finds nothing left of it. The order of timers names their index.
 WITH chosen AS MATERIALIZED (
     SELECT life FROM ended_lives ORDER BY life LIMIT $1 FOR UPDATE SKIP LOCKED
 ), entries AS (
@@ -7,12 +7,13 @@ WITH chosen AS MATERIALIZED (
     )) RETURNING 1
 ), timers AS (
     DELETE FROM messages WHERE ctid = ANY (ARRAY(
-        SELECT m.ctid FROM chosen c, LATERAL (SELECT ctid FROM messages WHERE life = c.life LIMIT $1 FOR UPDATE SKIP LOCKED) m LIMIT $1
+        SELECT m.ctid FROM chosen c,
+        LATERAL (SELECT ctid FROM messages WHERE life = c.life ORDER BY name LIMIT $1 FOR UPDATE SKIP LOCKED) m LIMIT $1
     )) RETURNING 1
 ), forgotten AS (
     DELETE FROM ended_lives WHERE life = ANY (ARRAY(
         SELECT life FROM chosen c WHERE (SELECT true FROM stored_entries WHERE life = c.life LIMIT 1) IS NULL
-            AND (SELECT true FROM messages WHERE life = c.life LIMIT 1) IS NULL
+            AND (SELECT true FROM messages WHERE life = c.life ORDER BY name LIMIT 1) IS NULL
     )) RETURNING 1
 )
 SELECT EXISTS (TABLE entries) OR EXISTS (TABLE timers) OR EXISTS (TABLE forgotten)

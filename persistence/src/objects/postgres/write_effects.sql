@@ -3,7 +3,8 @@
 , living AS MATERIALIZED (
     SELECT c.n, l.place, coalesce(l.life, c.receipt) AS life
     FROM unnest($6::text[], $7::text[], $18::bigint[]) WITH ORDINALITY AS c (kind, key, receipt, n) LEFT JOIN LATERAL (
-        SELECT ctid AS place, life FROM lives WHERE c.receipt <> 0 AND namespace = $1 AND kind = c.kind AND key = c.key LIMIT 1
+        SELECT ctid AS place, life FROM lives
+        WHERE (c.receipt <> 0 OR ($9::text[])[c.n] = 'delete') AND namespace = $1 AND kind = c.kind AND key = c.key LIMIT 1
     ) l ON true
 ), life_of AS MATERIALIZED (
     SELECT array_agg(life ORDER BY n) AS lives FROM living
@@ -33,7 +34,10 @@
         LEFT JOIN LATERAL (SELECT ctid AS place, life FROM messages WHERE id = c.id LIMIT 1) m ON true
         UNION ALL
         SELECT c.n, m.place, NULL FROM life_of, unnest($36::int[], $37::text[]) AS c (n, name),
-        LATERAL (SELECT ctid AS place FROM messages WHERE life = life_of.lives[c.n] AND name = c.name LIMIT 1) m
+        -- The order names the index. With `=`, a plan that was made for an empty table would read all of messages_timed.
+        LATERAL (
+            SELECT ctid AS place FROM messages WHERE life = life_of.lives[c.n] AND name BETWEEN c.name AND c.name ORDER BY name LIMIT 1
+        ) m
     ) r
 ), given_outcomes AS MATERIALIZED (
     SELECT n, ($6::text[])[n] AS kind, ($7::text[])[n] AS key, id, outcome,
@@ -44,6 +48,9 @@
     WHERE (SELECT true FROM outcomes WHERE namespace = $1 AND kind = g.kind AND key = g.key AND id = g.id)
     UNION ALL SELECT n, 'expired' FROM given_outcomes WHERE expires_at < clock_timestamp()
     UNION ALL SELECT n, why FROM removals WHERE why IS NOT NULL
+    -- A deletion's trigger would wait for this lock, and two batches for each other.
+    UNION ALL SELECT n, 'locked' FROM living l WHERE ($9::text[])[n] = 'delete'
+        AND l.place IS DISTINCT FROM (SELECT ctid FROM lives WHERE ctid = l.place FOR UPDATE SKIP LOCKED)
     UNION ALL SELECT n, 'backlog ' || (min(at) - array_position($25::int[], n)) FROM sends
     WHERE nth > 0 AND backlog + nth > max_backlog GROUP BY n
 ), judged AS MATERIALIZED (
