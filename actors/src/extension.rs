@@ -7,6 +7,7 @@ use futures::stream::BoxStream;
 use leasehold_model::problem::Problem;
 use leasehold_model::unit::{JoinOptions, ServiceTls, VARIABLE};
 use leasehold_model::{Address, ClusterName, InvalidValue, ShardId};
+use leasehold_model::timeline::Timeline;
 use leasehold_rpc::channel::Dialer;
 use leasehold_rpc::security::Security;
 use prometheus_client::registry::Registry;
@@ -15,6 +16,7 @@ use std::os::unix::net::UnixStream;
 use std::path::PathBuf;
 use std::sync::MutexGuard;
 use std::time::{Duration, Instant};
+use tokio::sync::watch;
 
 /// An admitted call, without the type of the shard's state. A hand-over waits until it is dropped.
 pub type AnyEntry = Box<dyn Send + Sync>;
@@ -97,6 +99,9 @@ pub trait Membership<L, R>: Send + Sync {
 
     /// The leases of the shards that are loaded, now and until the process has left. One may come twice.
     fn loaded(&self) -> BoxStream<'static, L>;
+
+    /// The timeline of PostgreSQL on which this process was granted its lease, if the managers have one.
+    fn timeline(&self) -> watch::Receiver<Option<Timeline>>;
 
     /// Waits until the process has left the cluster.
     fn left(&self) -> BoxFuture<'static, ()>;

@@ -207,6 +207,8 @@ pub(crate) enum Reply {
         to: u64,
         version: u64,
         #[serde(skip_serializing_if = "Option::is_none")]
+        stamp: Option<String>,
+        #[serde(skip_serializing_if = "Option::is_none")]
         json: Option<Arc<str>>,
         #[serde(skip_serializing_if = "Option::is_none")]
         bytes: Option<String>,
@@ -223,6 +225,8 @@ pub(crate) enum Reply {
     Committed {
         to: u64,
         version: u64,
+        #[serde(skip_serializing_if = "Option::is_none")]
+        stamp: Option<String>,
     },
     Alarm {
         kind: Arc<str>,
@@ -351,6 +355,9 @@ pub(crate) struct Status {
     pub(crate) ready: bool,
     pub(crate) settled: bool,
     pub(crate) left: bool,
+    /// The number of the latest `drop_cache`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) drop: Option<u64>,
 }
 
 #[derive(Debug, Serialize)]

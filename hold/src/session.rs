@@ -4,6 +4,7 @@ use crate::assignments::Assignments;
 use crate::connection::Connection;
 use crate::listener::{Greeted, Listener};
 use crate::membership::Membership;
+use crate::objects::Objects;
 use crate::options::Options;
 use crate::protocol::{Answer, Claim, FEATURES, Locate, Numbered, Reply, Request, Status, VERSION, millis};
 use crate::relay::{Callback, Relay};
@@ -270,6 +271,7 @@ impl<'a> Session<'a> {
         (self.health, self.claim) = (Health::Speaking, (claim.line, Some(Instant::now())));
         self.assignments.hear(&claim);
         self.reservations.hear(&claim);
+        self.membership.objects.get().into_iter().for_each(Objects::note_claim);
         if claim.have.is_empty() {
             self.membership.holds_nothing.set(()).ok();
         }
@@ -310,6 +312,7 @@ impl<'a> Session<'a> {
             ready: self.shards().is_some_and(Shards::ready),
             settled: self.shards().is_some_and(Shards::settled),
             left: self.has_left,
+            drop: self.membership.objects.get().and_then(Objects::last_drop),
         };
         let has_news =
             self.told.as_ref() != Some(&status) || (self.assignments.has_changed() && self.shards().is_some());

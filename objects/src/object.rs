@@ -217,7 +217,7 @@ impl Object {
         self.drop_row();
     }
 
-    /// The same while a turn may run. It keeps the row that it began with, and its commit checks that version.
+    /// The same while a turn may run. It keeps the row that it began with, and its commit checks that.
     pub fn drop_row(&self) {
         self.row.send_replace(None);
     }
@@ -244,7 +244,8 @@ impl Object {
         let committed = if changes.is_empty() && result.is_none() && runs.is_empty() {
             Ok(())
         } else {
-            let commit = Commit { result, ..Commit::new(self.id.clone(), row.version, changes.change) };
+            let commit =
+                Commit { result, base: row.stamp, ..Commit::new(self.id.clone(), row.version, changes.change) };
             self.store(turn, row, self.calls.prepare(commit, changes.draft.into_stored(), runs)?).await
         };
         let may_be_stored = matches!(committed, Ok(()) | Err(Error::OutcomeUnknown(_)));
@@ -256,11 +257,15 @@ impl Object {
         let (deadline, _in_store) = (self.storage.deadline(), self.in_store.lock().await);
         let outcome = self.noted(self.calls.commit(&self.lease, &commit, deadline).await);
         match outcome {
-            Ok(()) if commit.change != Change::Keep => drop(self.row.send_replace(Some(commit.applied_to(row)))),
+            // Watchers need not hear of a new stamp.
+            Ok(stamp) => drop(self.row.send_if_modified(|known| {
+                let was_dropped = known.replace(Row { stamp, ..commit.applied_to(row) }).is_none();
+                was_dropped || commit.change != Change::Keep
+            })),
             Err(Error::OutcomeUnknown(_) | Error::VersionConflict(_)) => self.unload(turn),
-            Ok(()) | Err(_) => {}
+            Err(_) => {}
         }
-        outcome
+        outcome.map(drop)
     }
 
     /// Carries out the operation `number`, and shows the row after it. It decodes nothing. Run it to its end.

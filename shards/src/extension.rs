@@ -10,11 +10,13 @@ use futures::{FutureExt, StreamExt};
 use leasehold_actors::extension::{AnyEntry, Failure, LeaseExt, Membership, OpenProblem, Reach, ShardsExt};
 use leasehold_model::ShardId;
 use leasehold_model::problem::Problem;
+use leasehold_model::timeline::Timeline;
 use leasehold_model::unit::MAX_KINDS;
 use prometheus_client::registry::Registry;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
+use tokio::sync::watch;
 use tokio::time::sleep_until;
 
 impl<H: Handler> ShardsExt<Lease, NotMine> for Shards<H> {
@@ -109,6 +111,10 @@ impl<H: Handler> Membership<Lease, NotMine> for Untyped<H> {
         let loaded = count.shards().filter(|shard| host.slots.is_loaded(*shard));
         let now = Vec::from_iter(loaded.filter_map(|shard| self.lease(shard.0)));
         futures::stream::iter(now).chain(later).take_until(self.left()).boxed()
+    }
+
+    fn timeline(&self) -> watch::Receiver<Option<Timeline>> {
+        self.0.host.member.timeline.subscribe()
     }
 
     fn left(&self) -> BoxFuture<'static, ()> {

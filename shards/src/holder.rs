@@ -26,6 +26,7 @@ use leasehold_model::progress::{Advice, Progress};
 use leasehold_model::protocol::Deregistration;
 use leasehold_model::refusal::Class;
 use leasehold_model::set::Holdings;
+use leasehold_model::timeline::Timeline;
 use leasehold_model::{Address, ShardEpoch, ShardId, Tick};
 use leasehold_rpc::backoff::Backoff;
 use leasehold_rpc::channel::Dialer;
@@ -263,6 +264,12 @@ impl<H: Handler> ShardHost for Link<H> {
 
     fn add_progress(&self, claimed: &Holdings, progress: &mut Progress) {
         self.host.add_progress(claimed, progress);
+    }
+
+    fn granted_on(&self, timeline: Timeline) {
+        // The answer of a former leader may come late.
+        let outranks = |known: &Timeline| known.is_binding && timeline.is_binding && known.outranks(&timeline);
+        self.host.member.timeline.send_modify(|known| *known = known.filter(outranks).or(Some(timeline)));
     }
 
     fn advise(&self, advice: Option<&Advice>) {

@@ -16,6 +16,7 @@ use leasehold_model::holder::Identity;
 use leasehold_model::membership::Routing;
 use leasehold_model::message::Condition;
 use leasehold_model::routing::Difference;
+use leasehold_model::timeline::Timeline;
 use leasehold_model::unit::NOT_ADMITTED;
 use leasehold_model::{InvalidValue, ShardEpoch, ShardId, Tick};
 use leasehold_rpc::tunnel::TunnelStatus;
@@ -57,6 +58,8 @@ pub(crate) struct Member {
     pub(crate) problems: Mutex<OpenProblems>,
     /// Whether a leader has granted since the last failed call or extension by witnesses.
     pub(crate) has_leader: AtomicBool,
+    /// That of the latest grant which has named one.
+    pub(crate) timeline: watch::Sender<Option<Timeline>>,
     /// Who hears of each shard that has loaded.
     pub(crate) observers: Mutex<Vec<UnboundedSender<Lease>>>,
     /// Set when the first lease is live.
@@ -127,6 +130,7 @@ impl Member {
             failed: Mutex::default(),
             problems: Mutex::default(),
             has_leader: AtomicBool::new(false),
+            timeline: watch::Sender::new(None),
             observers: Mutex::default(),
             joined: SetOnce::new(),
             settled: SetOnce::new(),

@@ -7,6 +7,7 @@ use leasehold_model::message::Condition;
 use leasehold_model::problem::Problems;
 use leasehold_model::progress::{Advice, Progress};
 use leasehold_model::set::Holdings;
+use leasehold_model::timeline::Timeline;
 use leasehold_model::{ShardEpoch, ShardId, Tick};
 
 /// The host has ended. The `LeaseHolder` closes the fence, gives its shards back and ends too.
@@ -46,6 +47,9 @@ pub trait ShardHost: Send + 'static {
     /// Adds what the host knows to the progress that goes with this claim: the shards that it is loading and preparing, and
     /// its load. A host that admits a shard as soon as the fence does has nothing to load.
     fn add_progress(&self, _claimed: &Holdings, _progress: &mut Progress) {}
+
+    /// A grant names the timeline of the leader's PostgreSQL server. Called before the shards of that grant are assigned.
+    fn granted_on(&self, _timeline: Timeline) {}
 
     /// What the leader said with a grant, after the shards of that grant were assigned. `None` from an older manager.
     fn advise(&self, _advice: Option<&Advice>) {}

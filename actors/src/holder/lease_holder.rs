@@ -290,6 +290,7 @@ impl LeaseHolder {
         self.follow(&result, within, ctx);
         let granted = result.is_ok();
         result.iter().for_each(|grant| self.host.retry(&grant.retries));
+        result.iter().filter_map(|grant| grant.timeline).for_each(|timeline| self.host.granted_on(timeline));
         self.step(Event::Answered { attempt, result }, ctx);
         if granted {
             self.extending.close_if_idle(attempt.noted, self.manager.as_ref());

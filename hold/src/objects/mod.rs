@@ -12,10 +12,11 @@ pub(crate) use runs::Takes;
 use crate::Error;
 use crate::connection::Connection;
 use crate::protocol::Reply;
+use drops::SpeakingTime;
 use leasehold_objects_storage::{AnyShards, Database, Settings};
 use server::{Arrival, Server};
 use tokio::runtime::{Builder, Runtime};
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 
 /// Connections that wait for the thread. It keeps only the newest.
 const MAX_ARRIVING: usize = 4;
@@ -59,21 +60,34 @@ impl Connected {
     pub(crate) async fn start(self, shards: AnyShards) -> Result<Objects, Error> {
         let (Self { database, thread }, (connections, arriving)) = (self, mpsc::channel(MAX_ARRIVING));
         let start = async move {
-            tokio::spawn(Server::new(database.start(&shards).await?, shards).run(arriving));
-            Ok(())
+            let (storage, speaking) = (database.start(&shards).await?, SpeakingTime::default());
+            let restores = storage.restores();
+            tokio::spawn(Server::new(storage, shards, speaking.clone()).run(arriving));
+            Ok((restores, speaking))
         };
-        thread.run(start).await?;
-        Ok(Objects { connections, _thread: thread })
+        let (restores, speaking) = thread.run(start).await?;
+        Ok(Objects { connections, restores, speaking, _thread: thread })
     }
 }
 
 /// Serves until it is dropped.
 pub(crate) struct Objects {
     connections: mpsc::Sender<Arrival>,
+    restores: watch::Receiver<u64>,
+    speaking: SpeakingTime,
     _thread: Thread,
 }
 
 impl Objects {
+    pub(crate) fn note_claim(&self) {
+        self.speaking.note_claim();
+    }
+
+    /// The number of the latest `drop_cache`. An application that wakes from a stall must hear of it before it serves.
+    pub(crate) fn last_drop(&self) -> Option<u64> {
+        Some(*self.restores.borrow()).filter(|number| *number > 0)
+    }
+
     /// Moves a connection to the thread, which answers with `hello`. If that fails, the application connects again.
     pub(crate) fn accept(&self, connection: Connection, hello: Reply, takes: Takes) {
         let connections = self.connections.clone();

@@ -114,6 +114,7 @@ struct Fields {
     key: Option<Arc<str>>,
     epoch: Option<u64>,
     version: Option<u64>,
+    base: Option<String>,
     json: Option<Arc<str>>,
     bytes: Option<String>,
     #[serde(default, deserialize_with = "present")]
@@ -278,9 +279,10 @@ impl Fields {
             (None, None) => None,
             (key, result) => Some((required("idempotency_key", key)?, required("result", result)?)),
         };
+        let base = self.base.map(|it| it.parse()).transpose().map_err(|why| format!("base: {why}"))?;
         match required("version", self.version)? {
             version if version >= i64::MAX.cast_unsigned() => Err(format!("version: {version} is too large")),
-            version => Ok(Commit { id, version, change, result, effects: None }),
+            version => Ok(Commit { id, version, base, change, result, effects: None }),
         }
     }
 }
@@ -290,11 +292,11 @@ fn changes(of: &Collection, list: ChangeList) -> Result<Changes, Error> {
 }
 
 /// The answer to a `load`.
-pub(super) fn object(to: u64, Row { version, state, alarm, logs }: Row) -> Reply {
+pub(super) fn object(to: u64, Row { version, state, alarm, logs, stamp }: Row) -> Reply {
     let (json, bytes) = match state {
         Some(Encoded::Json(json)) => (Some(json), None),
         Some(Encoded::Bytes(bytes)) => (None, Some(BASE64_STANDARD.encode(bytes))),
         None => (None, None),
     };
-    Reply::Object { to, version, json, bytes, alarm, logs }
+    Reply::Object { to, version, stamp: stamp.map(|it| it.to_string()), json, bytes, alarm, logs }
 }

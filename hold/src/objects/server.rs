@@ -1,6 +1,6 @@
 //! Serves the application's connection for objects. Requests outlive their connection, and alarms do not.
 
-use super::drops::CacheDrop;
+use super::drops::{CacheDrop, SpeakingTime};
 use super::order::Order;
 use super::protocol::{self, Call, MAX_LINE, Request};
 use super::runs::{Lines, Takes};
@@ -38,6 +38,7 @@ pub(super) struct Server {
     connection: Option<Connection>,
     alarms: Alarms,
     cache_drop: Option<CacheDrop>,
+    speaking: SpeakingTime,
 }
 
 /// The alarms of one connection.
@@ -74,7 +75,7 @@ impl Alarms {
 }
 
 impl Server {
-    pub fn new(storage: Arc<Storage>, shards: AnyShards) -> Self {
+    pub fn new(storage: Arc<Storage>, shards: AnyShards, speaking: SpeakingTime) -> Self {
         let calls = Calls::start(&storage, &shards);
         let asks = Asks::new(calls.client().clone());
         Self {
@@ -86,13 +87,14 @@ impl Server {
             connection: None,
             alarms: Alarms::new(),
             cache_drop: None,
+            speaking,
         }
     }
 
     pub async fn run(mut self, mut arriving: mpsc::Receiver<Arrival>) {
         let mut restores = self.storage.restores();
         loop {
-            let overdue = OptionFuture::from(self.cache_drop.as_ref().map(CacheDrop::overdue));
+            let overdue = OptionFuture::from(self.cache_drop.as_ref().map(|it| it.overdue(&self.speaking)));
             let line = OptionFuture::from(self.connection.as_mut().map(|it| it.receive_line(MAX_LINE)));
             tokio::select! {
                 biased;
@@ -129,7 +131,7 @@ impl Server {
     }
 
     fn ask_to_drop_cache(&mut self, number: u64) {
-        self.cache_drop = Some(CacheDrop::new(number, &self.shards, self.cache_drop.take()));
+        self.cache_drop = Some(CacheDrop::new(number, &self.shards, &self.speaking, self.cache_drop.take()));
         self.send_cache_drop();
     }
 
@@ -255,8 +257,8 @@ impl Server {
             Call::Commit(commit, draft, runs) => {
                 let (commit, calls) = (self.calls.prepare(commit, draft, runs)?, Arc::clone(&self.calls));
                 async move {
-                    calls.commit(&lease, &commit, deadline).await?;
-                    Ok(Reply::Committed { to, version: commit.version_after() })
+                    let stamp = calls.commit(&lease, &commit, deadline).await?.map(|it| it.to_string());
+                    Ok(Reply::Committed { to, version: commit.version_after(), stamp })
                 }
                 .boxed()
             }

@@ -31,7 +31,7 @@ pub use wire::{Answer, Appended, CONTENT_TYPE, Follow, MAX_REQUEST_BYTES, Operat
 
 use futures::FutureExt;
 use http::StatusCode;
-use leasehold_objects_storage::{AnyShards, Change, Commit, Draft, Error, ObjectId, Row, Storage};
+use leasehold_objects_storage::{AnyShards, Change, Commit, Draft, Error, ObjectId, Row, Stamp, Storage};
 use leasehold_shards::Lease;
 use metrics::Metrics;
 use outbox::Outbox;
@@ -106,9 +106,9 @@ impl Calls {
     ///
     /// # Errors
     /// As [`Storage::commit`].
-    pub async fn commit(&self, lease: &Lease, commit: &Commit, deadline: Instant) -> Result<(), Error> {
+    pub async fn commit(&self, lease: &Lease, commit: &Commit, deadline: Instant) -> Result<Option<Stamp>, Error> {
         let committed = self.storage.commit(lease, commit, deadline).await;
-        if matches!(committed, Ok(()) | Err(Error::OutcomeUnknown(_))) {
+        if matches!(committed, Ok(_) | Err(Error::OutcomeUnknown(_))) {
             self.owner.note_commit(commit);
             self.outbox.note_commit(lease.shard(), commit);
         }

@@ -105,6 +105,7 @@ impl Database {
     pub async fn start(self, shards: &AnyShards) -> Result<Arc<Storage>, Error> {
         let (Self { store, settings, looks_for_restores }, count) = (self, shards.shard_count());
         let namespace = settings.namespace.as_deref().unwrap_or(shards.cluster());
+        store.follow(shards.timeline());
         let recorded = settings.retry(|| store.register(namespace, count)).await?;
         if recorded != count {
             return Err(Error::InvalidField(format!(

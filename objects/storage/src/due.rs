@@ -66,7 +66,7 @@ impl Due {
         let failures = (self.failures + 1).min(i32::MAX.cast_unsigned());
         let commit = Commit::new(self.id.clone(), 0, Change::Postpone { until, failures });
         match storage.write(&self.lease, &commit, storage.deadline()).await {
-            Ok(()) => storage.failing_alarms.note(&self.lease, || self.id.clone(), failures),
+            Ok(_) => storage.failing_alarms.note(&self.lease, || self.id.clone(), failures),
             Err(Error::TurnCancelled(_)) => {}
             Err(error) => {
                 tracing::warn!(%error, "the pause of a failed alarm was not stored");

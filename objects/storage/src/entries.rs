@@ -167,6 +167,7 @@ impl Storage {
     ) -> Result<Listing, Error> {
         limits::check_keys(id, None)?;
         let (mut span, mut request) = (range.checked()?, Request::new(self, lease, id, 0, deadline)?);
+        crate::lock(&self.shard(lease).kinds_with_entries).insert(id.kind.clone());
         let wanted = span.limit as usize;
         // Each further round has passed an entry that the turn has deleted.
         loop {

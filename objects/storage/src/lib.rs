@@ -10,6 +10,7 @@
 //! | unavailable, or locked | Try again until the deadline. |
 //! | another fence | Acquire again. If another owner is recorded, the shard is lost. If writes are missing, see `restores`. |
 //! | another version, or a bad value | Fail this request alone. |
+//! | another server | Acquire again. Each commit that was built before has its base checked. |
 //! | nothing | Acquire a new generation, so that the write cannot land later. Then look it up, and repeat it if need be. |
 
 mod alarms;
@@ -37,7 +38,7 @@ pub use connect::{Database, Settings};
 pub use draft::{Draft, Outgoing, random_id};
 pub use due::Due;
 pub use error::Error;
-pub use leasehold_persistence::objects::{Change, Commit, Encoded, ObjectId, Row};
+pub use leasehold_persistence::objects::{Change, Commit, Encoded, ObjectId, Row, Stamp};
 pub use marks::{Ending, MessageMark, RETRIED};
 pub use timetable::Timetable;
 
@@ -229,32 +230,42 @@ impl Storage {
         Ok(if let Some(Encoded::Json(result)) = row.state { Some(result) } else { None })
     }
 
-    /// Stores a commit. Run it to its end, and begin nothing else for that object meanwhile.
-    pub async fn commit(self: &Arc<Self>, lease: &Lease, commit: &Commit, deadline: Instant) -> Result<(), Error> {
+    /// Stores a commit, and returns the row's next stamp. Run it to its end, and begin nothing else for that object meanwhile.
+    pub async fn commit(
+        self: &Arc<Self>,
+        lease: &Lease,
+        commit: &Commit,
+        deadline: Instant,
+    ) -> Result<Option<Stamp>, Error> {
         let began = Instant::now();
         let written = self.write(lease, commit, deadline).await;
         let outcome = match written {
-            Ok(()) => "applied",
+            Ok(_) => "applied",
             Err(Error::OutcomeUnknown(_)) => "unknown",
             Err(_) => "refused",
         };
         self.metrics.commits.get_or_create(&[("outcome", outcome)]).inc();
         self.metrics.commit_time.observe(began.elapsed().as_secs_f64());
-        if matches!(written, Ok(()) | Err(Error::OutcomeUnknown(_) | Error::StoreUnavailable(_))) {
+        if matches!(written, Ok(_) | Err(Error::OutcomeUnknown(_) | Error::StoreUnavailable(_))) {
             // Only to have it counted, so that `status` names a process whose writes fail.
             lease.write(std::future::ready(written.as_ref())).now_or_never();
         }
         written
     }
 
-    async fn write(self: &Arc<Self>, lease: &Lease, commit: &Commit, deadline: Instant) -> Result<(), Error> {
+    async fn write(
+        self: &Arc<Self>,
+        lease: &Lease,
+        commit: &Commit,
+        deadline: Instant,
+    ) -> Result<Option<Stamp>, Error> {
         limits::check_keys(&commit.id, commit.result.as_ref().map(|(key, _)| &**key))?;
         limits::check_values(commit).map_err(|why| Error::InvalidState(error::about(&commit.id, lease, why)))?;
-        Request::new(self, lease, &commit.id, commit.bytes(), deadline)?.write(commit).await?;
+        let stamp = Request::new(self, lease, &commit.id, commit.bytes(), deadline)?.write(commit).await?;
         if let Some(Some(at)) = commit.change.alarm() {
             self.note_alarm(&commit.id.kind, lease.shard(), at);
         }
-        Ok(())
+        Ok(stamp)
     }
 
     /// The time of alarms, in Unix milliseconds.

@@ -4,12 +4,12 @@ use super::Storage;
 use super::shard::{self, Shard};
 use crate::entries::Span;
 use crate::limits::{MAX_BACKLOG, MAX_PAGE_BYTES, MAX_STATE_BYTES};
-use crate::{Error, error};
+use crate::{Error, error, lock};
 use leasehold_model::backoff::jittered;
 use leasehold_persistence::objects::entries::{Page, PageRead};
 use leasehold_persistence::objects::operations::{Erased, Erasure};
 use leasehold_persistence::objects::{
-    Change, Commit, Error as StoreError, Fence, Found, ObjectId, Read, Row, Wanted, Written,
+    Change, Commit, Error as StoreError, Fence, Found, ObjectId, Read, Row, Stamp, Wanted, Written,
 };
 use leasehold_shards::Lease;
 use std::fmt::Display;
@@ -53,7 +53,7 @@ impl<'a> Request<'a> {
             let (fence, wanted) = (self.fence().await?, wanted.clone());
             let read = Read { fence: fence.clone(), id: self.id.clone(), wanted, max_bytes };
             match self.storage.reads.call(read, Some(&self.shard.lease), self.deadline).await {
-                Ok(Found::Row(row)) => return Ok(row),
+                Ok(Found::Row(row)) => return Ok(Row { stamp: Some(Stamp::of(&row, fence.generation)), ..row }),
                 Ok(Found::Larger(bytes)) if bytes <= MAX_STATE_BYTES => max_bytes = bytes,
                 Ok(Found::Larger(bytes)) => {
                     return Err(Error::InvalidState(
@@ -101,16 +101,24 @@ impl<'a> Request<'a> {
         }
     }
 
-    pub async fn write(&mut self, commit: &Commit) -> Result<(), Error> {
+    /// Returns the stamp of the row afterwards, if the commit has a base.
+    pub async fn write(&mut self, commit: &Commit) -> Result<Option<Stamp>, Error> {
+        let mut checked = commit.base.map_or_else(|| self.shard.generation(), |base| base.generation);
         loop {
             let fence = self.fence().await?;
+            if fence.generation != checked {
+                Box::pin(self.check_base(commit, checked)).await?;
+                checked = fence.generation;
+                continue;
+            }
+            let stamp = move || commit.base.map(|base| base.after(&commit.change, checked));
             let answer =
                 self.storage.writes.call((fence.clone(), commit.clone()), Some(&self.shard.lease), self.deadline).await;
             if matches!(answer, Ok((_, true))) {
                 self.shard.count_write(&fence);
             }
             match answer.map(|(written, _)| written) {
-                Ok(Written::Applied) => return Ok(()),
+                Ok(Written::Applied) => return Ok(stamp()),
                 Ok(Written::Conflict) => {
                     return Err(Error::VersionConflict(self.about("somebody else has changed the row; try again")));
                 }
@@ -127,8 +135,8 @@ impl<'a> Request<'a> {
                 Err(StoreError::Unavailable(why)) => self.pause(why).await?,
                 Err(StoreError::Unknown(why)) => {
                     self.shard.retire(&fence);
-                    match self.was_applied(commit).await {
-                        Some(true) => return Ok(()),
+                    match self.was_applied(commit, checked).await {
+                        Some(true) => return Ok(stamp()),
                         Some(false) => self.pause(why).await?,
                         None => {
                             return Err(Error::OutcomeUnknown(self.about(format!("the commit may be stored: {why}"))));
@@ -137,6 +145,22 @@ impl<'a> Request<'a> {
                 }
             }
         }
+    }
+
+    /// K13: refuses a commit that was built under `generation`, unless the present server has what it was built on.
+    async fn check_base(&mut self, commit: &Commit, generation: u64) -> Result<(), Error> {
+        let has_entries = commit.effects.as_ref().is_some_and(|it| !it.entries.is_empty())
+            || lock(&self.shard.kinds_with_entries).contains(&self.id.kind);
+        let fits = match (commit.base, self.shard.has_forked_since(generation)) {
+            _ if matches!(commit.change, Change::Postpone { .. }) => true,
+            // Equal rows of two histories may have different entries.
+            (_, true) if has_entries && commit.version > 0 => false,
+            (Some(base), _) => base.fits(&self.read(Wanted::Row).await?),
+            (None, has_forked) => !has_forked || commit.version == 0,
+        };
+        let why =
+            "the database has failed over or was restored, and lacks the state on which the turn began; try again";
+        if fits { Ok(()) } else { Err(Error::VersionConflict(self.about(why))) }
     }
 
     /// Removes the object's results and outcomes, step by step.
@@ -165,16 +189,23 @@ impl<'a> Request<'a> {
     }
 
     /// K5: looks a write up after its fence was retired. `None` if that cannot be done in time, or somebody else has written.
-    async fn was_applied(&mut self, commit: &Commit) -> Option<bool> {
-        let receipt = commit.effects.as_ref().map(|effects| Wanted::Outcome(effects.receipt_id()));
-        if let Some(proof) = receipt.or_else(|| Some(Wanted::Result(commit.result.clone()?.0))) {
-            return Some(self.read(proof).await.ok()?.state.is_some());
+    async fn was_applied(&mut self, commit: &Commit, generation: u64) -> Option<bool> {
+        if let Some(effects) = &commit.effects {
+            return Some(self.read(Wanted::Outcome(effects.receipt_id())).await.ok()?.state.is_some());
+        }
+        // Without a receipt, an equal commit of another history looks the same.
+        self.looks_applied(commit).await.filter(|is_applied| !is_applied || !self.shard.has_forked_since(generation))
+    }
+
+    async fn looks_applied(&mut self, commit: &Commit) -> Option<bool> {
+        if let Some((key, _)) = &commit.result {
+            return Some(self.read(Wanted::Result(key.clone())).await.ok()?.state.is_some());
         }
         if matches!(commit.change, Change::Keep | Change::Postpone { .. }) {
             // Repeating it does no harm.
             return Some(false);
         }
-        let found = self.read(Wanted::Row).await.ok()?;
+        let found = Row { stamp: None, ..self.read(Wanted::Row).await.ok()? };
         let is_applied = commit.change.applied_to(&Row { version: commit.version, ..found.clone() }) == found;
         (is_applied || found.version == commit.version).then_some(is_applied)
     }

@@ -99,7 +99,8 @@ impl Storage {
         );
         self.metrics.restores.inc();
         self.restores.announced.send_modify(|count| *count += 1);
-        shards.iter().for_each(|shard| self.look_for_work(shard.lease.shard()));
+        // A new generation has the base of each commit checked, and the due work read again.
+        shards.iter().for_each(|shard| shard.fence().into_iter().for_each(|fence| shard.retire(&fence)));
     }
 
     /// Writes nothing but a count, which a database that lacks any earlier write lacks too. Returns whether that is done.

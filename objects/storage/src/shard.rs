@@ -1,4 +1,4 @@
-//! The fence of one assignment in the store (K2, K5, K12).
+//! The fence of one assignment in the store (K2, K5, K12, K13).
 
 use super::Storage;
 use super::marks::Histories;
@@ -6,8 +6,9 @@ use crate::lock;
 use leasehold_model::backoff::doubled;
 use leasehold_persistence::objects::{Acquired, Fence};
 use leasehold_shards::Lease;
-use std::sync::Mutex;
-use std::sync::atomic::AtomicBool;
+use std::collections::HashSet;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::sleep;
@@ -31,6 +32,10 @@ pub(super) struct Shard {
     pub histories: Histories,
     /// When this process began to hold it, in Unix milliseconds.
     pub since_ms: i64,
+    /// The kinds whose entries were read. Their commits may be built on more than the row.
+    pub kinds_with_entries: Mutex<HashSet<Arc<str>>>,
+    /// The last generation whose server had never seen the generation before.
+    forked_at: AtomicU64,
     /// It has generation 0 until the shard is acquired.
     last: watch::Sender<Last>,
     /// Why the last attempt to acquire it failed.
@@ -46,6 +51,8 @@ impl Shard {
             is_loaded: false.into(),
             histories: Histories::default(),
             since_ms,
+            kinds_with_entries: Mutex::default(),
+            forked_at: 0.into(),
             last: watch::Sender::new(last),
             failure: Mutex::default(),
         }
@@ -66,6 +73,16 @@ impl Shard {
             last.fence.writes += u64::from(last.fence.generation == used.generation);
             false
         });
+    }
+
+    /// The generation that was acquired last. Before the first, that one.
+    pub fn generation(&self) -> u64 {
+        self.last.borrow().fence.generation.max(1)
+    }
+
+    /// Whether the database may have commits that it lacked under `generation`. Otherwise it has at most lost some.
+    pub fn has_forked_since(&self, generation: u64) -> bool {
+        self.forked_at.load(Ordering::Acquire) > generation
     }
 
     pub fn has_counted_writes(&self) -> bool {
@@ -93,6 +110,9 @@ impl Shard {
                     Ok(writes) => writes,
                     Err(recorded) => return lease.fenced(recorded),
                 };
+                if writes == 0 {
+                    self.forked_at.store(generation, Ordering::Release);
+                }
                 let before = self.last.send_replace(Last { fence: Fence { writes, ..fence }, is_retired: false });
                 if generation > 1 && writes <= before.fence.writes {
                     storage.restores.notice();

@@ -88,7 +88,11 @@ impl PostgresClusterStore {
         let title = lock::take_over(&server, cluster, &mut holder, token, options.address.as_deref()).await?;
         let (lock, runtime) =
             (lock::spawn(&server, holder, key, title.timeline, options.lock_silence), Handle::current());
-        let promotions = if server.host_count() > 1 { promotions::watch(&server, &runtime) } else { JoinSet::new() };
+        let promotions = if server.host_count() > 1 {
+            promotions::watch(&server, &runtime, promotions::MANAGER)
+        } else {
+            JoinSet::new()
+        };
         Ok(Self { _promotions: promotions, ..Self::owning(server, cluster, (lock, title), second, &runtime) })
     }
 

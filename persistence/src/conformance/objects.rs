@@ -259,7 +259,7 @@ pub async fn k12_a_record_counts_batches_and_generations_and_refuses_an_owner_th
     assert_eq!(write(store, [under(counted(1, 1), "d", 0), under(counted(0, 1), "e", 0)]).await, [OtherFence, Applied]);
     assert_eq!(read(store, Read { fence: counted(0, 2), ..ask("b") }).await, found(1, "1"));
     assert_eq!(read(store, Read { fence: counted(0, 3), ..ask("b") }).await, Found::OtherFence);
-    for (epoch, generation, writes) in [(5, 1, 2), (5, 2, 3), (5, 2, 3), (6, 1, 0)] {
+    for (epoch, generation, writes) in [(5, 1, 2), (5, 2, 3), (5, 2, 3), (5, 4, 0), (5, 4, 0), (5, 5, 1), (6, 1, 0)] {
         assert_eq!(acquire(store, Fence { epoch, generation, ..counted(0, 9) }).await, Acquired::Yes { writes });
     }
 }

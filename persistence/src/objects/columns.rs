@@ -30,7 +30,9 @@ pub(super) fn found((is_owner, version, size, json, bytes, alarm, logs): FoundCo
     Ok(match (size, state) {
         _ if !is_owner => Found::OtherFence,
         (Some(size), None) => Found::Larger(size.unsigned_abs() as usize),
-        (_, state) => Found::Row(Row { version: version.map_or(0, i64::cast_unsigned), state, alarm, logs }),
+        (_, state) => {
+            Found::Row(Row { version: version.map_or(0, i64::cast_unsigned), state, alarm, logs, stamp: None })
+        }
     })
 }
 

@@ -16,15 +16,19 @@ pub mod operations;
 mod postgres;
 #[cfg(feature = "sqlite")]
 mod sqlite;
+mod stamp;
 
 pub use memory::{Fault, MemoryObjectStore};
 #[cfg(feature = "postgres")]
 pub use postgres::script as postgres_script;
+pub use stamp::Stamp;
 
 use async_trait::async_trait;
 use effects::Effects;
+use leasehold_model::timeline::Timeline;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::sync::watch;
 
 /// How long a result is kept (K6).
 pub const RESULTS_KEPT_MS: i64 = 24 * 3600 * 1000;
@@ -65,7 +69,7 @@ impl Fence {
 
     /// The record after this was acquired. An owner's count goes on, and each new generation is one more write.
     fn replacing(&self, recorded: Option<&Self>) -> Self {
-        let own = recorded.filter(|it| it.epoch == self.epoch);
+        let own = recorded.filter(|it| it.epoch == self.epoch && it.generation + 1 >= self.generation);
         Self { writes: own.map_or(0, |it| it.writes + u64::from(it.generation < self.generation)), ..self.clone() }
     }
 
@@ -80,7 +84,7 @@ impl Fence {
 pub enum Acquired {
     /// It is recorded. Every write under another fence has been committed, or never will be.
     Yes {
-        /// The record's count. It is 0 for a new owner, and rises with each further generation.
+        /// The record's count. It rises with each generation, and is 0 if the record was not of the generation before.
         writes: u64,
     },
     /// Another owner is recorded, under this epoch.
@@ -120,6 +124,8 @@ pub struct Row {
     pub alarm: Option<i64>,
     /// The last number of each of its logs.
     pub logs: entries::Logs,
+    /// For the next commit. The owner sets it, and stores do not.
+    pub stamp: Option<Stamp>,
 }
 
 /// What a [`Read`] asks for.
@@ -192,6 +198,7 @@ impl Change {
                 state: state.clone().or_else(|| row.state.clone()),
                 alarm: alarm.unwrap_or(row.alarm),
                 logs: row.logs.clone(),
+                stamp: None,
             },
         }
     }
@@ -216,6 +223,8 @@ pub struct Commit {
     pub id: ObjectId,
     /// The version that the row must have; 0 if there must be none.
     pub version: u64,
+    /// The stamp of the row on which it was built. Clients before 0.1.4 have none. The owner checks it, and stores do not.
+    pub base: Option<Stamp>,
     /// What becomes of the row.
     pub change: Change,
     /// An idempotency key that has no result yet, and its result as JSON text.
@@ -228,7 +237,7 @@ impl Commit {
     /// One that changes only the row.
     #[must_use]
     pub const fn new(id: ObjectId, version: u64, change: Change) -> Self {
-        Self { id, version, change, result: None, effects: None }
+        Self { id, version, base: None, change, result: None, effects: None }
     }
 
     /// The size of its state, result and effects.
@@ -362,6 +371,9 @@ pub trait ObjectStore:
     /// Whether the tables of [`effects`] were there at an acquisition, or have been used since. If not, no shard that this
     /// store has acquired has any.
     fn has_effects(&self) -> bool;
+
+    /// From now on, uses no server on an earlier timeline than a binding grant. Only PostgreSQL has timelines.
+    fn follow(&self, _grants: watch::Receiver<Option<Timeline>>) {}
 
     /// The secret of `namespace` (M4), after `change`.
     async fn secret(&self, namespace: &str, change: SecretChange<'_>) -> Result<Option<String>, Error>;

@@ -3,8 +3,8 @@
 //! | Part | Job |
 //! | --- | --- |
 //! | `address`, `parameters`, `passfile`, `host`, `relay` | What a URL says, and how one host is connected to |
-//! | `primary`, `timeline`, `promotions` | Which host is the primary |
 //! | `logins` | Whether the password is refused |
+//! | `primary`, `timeline`, `promotions`, `history` | Which host is the primary, and which must not be used |
 //! | `server` | One store's database: its timeouts, new sessions, and errors that say what to do |
 //! | `session`, `backend` | A connection, and its process at the server |
 //! | `pool`, `progress`, `unsettled` | Shared sessions, slow statements, and sessions that were lost during a write |
@@ -16,6 +16,7 @@ pub(crate) mod address;
 pub(crate) mod backend;
 pub(crate) mod durability;
 pub(crate) mod error;
+mod history;
 pub(crate) mod host;
 mod logins;
 mod parameters;

@@ -4,7 +4,8 @@
 
 use super::backend::{Backend, Fate};
 use super::error::{hit_read_only, keeps_session};
-use super::{Error, Failed, Server, Session, TableGroup, progress};
+use super::{Error, Failed, Server, Session, TableGroup, history, progress};
+use leasehold_model::timeline::Timeline;
 use sqlx::postgres::{PgArguments, PgConnection, PgRow};
 use sqlx::query::Query;
 use sqlx::{AssertSqlSafe, Connection, Postgres, raw_sql};
@@ -44,11 +45,9 @@ impl Purpose {
         let own = match self {
             Self::Reads | Self::Inspection => "SET enable_nestloop = on".to_owned(),
             Self::Writes => format!("SET enable_nestloop = off; SET lock_timeout = {}", WRITERS_WAIT.as_millis()),
-            Self::Lookups => {
-                "SET enable_nestloop = on; SET enable_bitmapscan = off; SET enable_sort = off; \
+            Self::Lookups => "SET enable_nestloop = on; SET enable_bitmapscan = off; SET enable_sort = off; \
                  SET plan_cache_mode = force_generic_plan"
-                    .to_owned()
-            }
+                .to_owned(),
         };
         format!("SET enable_seqscan = off; SET enable_mergejoin = off; SET enable_hashjoin = on; SET jit = off; {own}")
     }
@@ -61,6 +60,8 @@ struct Member {
     used: Instant,
     /// [`Server::read_only_sessions`] before this one was last checked.
     checked_after: u64,
+    /// The grant with which its timeline was compared last.
+    granted: Option<Timeline>,
 }
 
 /// See the module's documentation.
@@ -147,16 +148,30 @@ impl Pool {
                 return Err(Error::Unavailable(what));
             }
         };
+        let granted = self.granted();
+        self.idle.lock().unwrap_or_else(PoisonError::into_inner).retain(|member| self.is_current(member));
         while let Some(mut member) = self.pop() {
             // Reads never fail for being on a read-only server, so they rely on what other sessions have found.
             let is_trusted =
                 member.used.elapsed() < ASK_AFTER && member.checked_after == self.server.read_only_sessions();
-            if self.server.is_current(&member.session) && (is_trusted || self.check(&mut member).await.is_ok()) {
+            let new_grant = granted.filter(|_| std::mem::replace(&mut member.granted, granted) != granted);
+            if (is_trusted || self.check(&mut member).await.is_ok())
+                && history::check(&mut member.session, new_grant, limit).await.is_ok()
+                && self.is_current(&member)
+            {
                 return Ok(Lent { member, permit });
             }
         }
         let member = self.fresh().await.map_err(|failed| self.server.unwritten(&self.server.place, &failed))?;
         Ok(Lent { member, permit })
+    }
+
+    fn granted(&self) -> Option<Timeline> {
+        self.server.history.granted(&self.server.primary)
+    }
+
+    fn is_current(&self, member: &Member) -> bool {
+        self.server.is_current(&member.session) && self.server.history.is_on_newest_server(member.backend)
     }
 
     async fn fresh(&self) -> Result<Member, Failed> {
@@ -168,8 +183,13 @@ impl Pool {
         server.set_up(connection).await?;
         server.bounded(raw_sql(AssertSqlSafe(self.purpose.settings())).execute(&mut *connection)).await?;
         let backend = server.bounded(Backend::of(connection)).await?;
-        let mut member = Member { session, backend, used: Instant::now(), checked_after: 0 };
-        self.check(&mut member).await.map(|()| member)
+        let mut member = Member { session, backend, used: Instant::now(), checked_after: 0, granted: self.granted() };
+        self.check(&mut member).await?;
+        // A grant that does not bind only has the older sessions replaced.
+        history::check(&mut member.session, member.granted.filter(|it| it.is_binding), server.timeouts().silence)
+            .await?;
+        server.history.note_new_session(backend);
+        Ok(member)
     }
 
     /// A read-only session is closed. Its writes would fail for good, and its reads may be stale.

@@ -118,6 +118,11 @@ impl Primary {
         });
     }
 
+    /// Forgets the latest server, until it answers again.
+    pub(super) fn forget(&self) {
+        self.0.send_replace(None);
+    }
+
     /// Says which server has replaced the one on `timeline`, if any has.
     pub fn replaced(&self, timeline: Option<u32>) -> Option<String> {
         let (own, latest) = (timeline?, self.latest.borrow());

@@ -9,28 +9,37 @@ use tokio::runtime::Handle;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
-/// How often a replica is asked, on a session that stays open.
-const ASK_EVERY: Duration = Duration::from_millis(200);
+/// How closely the hosts are watched.
+#[derive(Clone, Copy)]
+pub(crate) struct Pace {
+    /// How often a replica is asked, on a session that stays open.
+    ask: Duration,
+    /// How often a writable host is connected to again, because its name may lead to another server by then.
+    reconnect: Duration,
+}
+
+pub(crate) const MANAGER: Pace = Pace { ask: Duration::from_millis(200), reconnect: Duration::from_secs(2) };
+/// There may be many executors, and their grants tell them too.
+pub(crate) const EXECUTOR: Pace = Pace { ask: Duration::from_millis(500), reconnect: Duration::from_secs(30) };
+
 /// The pause before a host is tried again that could not be asked.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
-/// How often a writable host is connected to again, because its name may lead to another server by then.
-const RECONNECT_EVERY: Duration = Duration::from_secs(2);
-/// The same if it refuses to tell its timeline. It logs each refusal.
+/// How often a host is connected to that refuses to tell its timeline. It logs each refusal.
 const RECONNECT_AFTER_REFUSAL: Duration = Duration::from_secs(60);
 
 /// Keeps [`Server::primary`] current until the returned tasks are dropped.
-pub(crate) fn watch(server: &Arc<Server>, runtime: &Handle) -> JoinSet<()> {
+pub(crate) fn watch(server: &Arc<Server>, runtime: &Handle, pace: Pace) -> JoinSet<()> {
     let mut tasks = JoinSet::new();
     for index in 0..server.host_count() {
-        tasks.spawn_on(watch_host(Arc::clone(server), index), runtime);
+        tasks.spawn_on(watch_host(Arc::clone(server), index, pace), runtime);
     }
     tasks
 }
 
-async fn watch_host(server: Arc<Server>, index: usize) {
+async fn watch_host(server: Arc<Server>, index: usize, pace: Pace) {
     loop {
-        let pause = match wait_until_writable(&server, index).await {
-            Ok(Some(_)) => RECONNECT_EVERY,
+        let pause = match wait_until_writable(&server, index, pace).await {
+            Ok(Some(_)) => pace.reconnect,
             Ok(None) => RECONNECT_AFTER_REFUSAL,
             Err(failed) => {
                 // `status` reports the host.
@@ -42,12 +51,12 @@ async fn watch_host(server: Arc<Server>, index: usize) {
     }
 }
 
-async fn wait_until_writable(server: &Server, index: usize) -> Result<Option<u32>, Failed> {
+async fn wait_until_writable(server: &Server, index: usize, pace: Pace) -> Result<Option<u32>, Failed> {
     let (address, limit) = (server.address().await, server.timeouts().connect);
     let mut session = server.primary.dial(&address.hosts[index], address.connect_timeout.unwrap_or(limit)).await?;
     loop {
         match server.primary.role(&mut session, limit).await? {
-            Role::ReadOnly => sleep(ASK_EVERY).await,
+            Role::ReadOnly => sleep(pace.ask).await,
             Role::Writable(timeline) => return within(limit, session.connection.close()).await.map(|()| timeline),
         }
     }

@@ -3,6 +3,7 @@
 use super::address::Address;
 use super::durability::{WAIT_FOR_DISK, WAIT_FOR_REPLICAS};
 use super::error::{DENIED, code, is_damage, is_misconfiguration, is_rolled_back, is_tls, refused};
+use super::history::History;
 use super::primary::Primary;
 use super::session::is_read_only;
 use super::{Error, Failed, Schema, Session, pooler, timeline, within};
@@ -70,6 +71,7 @@ pub(crate) struct Server {
     outlasts_errors: AtomicBool,
     /// See [`Self::read_only_sessions`].
     read_only_sessions: AtomicU64,
+    pub history: History,
 }
 
 /// `name` as SQL needs it.
@@ -86,8 +88,8 @@ impl Server {
         let name = &setup.application[..setup.application.floor_char_boundary(MAX_NAME)];
         let address = Address::for_sessions(url, name.to_owned())?;
         let place = cluster.map_or_else(|| address.last().database(), |cluster| address.last().place(cluster));
-        let (primary, role, outlasts_errors, read_only_sessions) = Default::default();
-        Ok(Self { address, setup, place, primary, role, outlasts_errors, read_only_sessions })
+        let (primary, role, outlasts_errors, read_only_sessions, history) = Default::default();
+        Ok(Self { address, setup, place, primary, role, outlasts_errors, read_only_sessions, history })
     }
 
     pub const fn timeouts(&self) -> &Timeouts {

@@ -99,10 +99,9 @@ impl Owner {
             true => (Change::Delete, row.version > 0),
             false => (Change::Save { state: None, alarm: Some(None) }, row.alarm.is_some()),
         };
-        let commit = Commit::new(id.clone(), row.version, if was_there { change } else { Change::Keep });
-        if was_there {
-            calls.commit(lease, &commit, deadline).await?;
-        }
+        let change = if was_there { change } else { Change::Keep };
+        let commit = Commit { base: row.stamp, ..Commit::new(id.clone(), row.version, change) };
+        let stamp = if was_there { calls.commit(lease, &commit, deadline).await? } else { row.stamp };
         let rest = async {
             if deletes {
                 self.storage.erase(lease, id, deadline).await?;
@@ -111,7 +110,7 @@ impl Owner {
         };
         let left = if deletes { "the row is gone, and results" } else { "the alarm is gone, and its crash marks" };
         rest.await.map_err(|why| Error::OutcomeUnknown(format!("{left} may be left ({})", why.code())))?;
-        Ok((was_there, commit.applied_to(&row)))
+        Ok((was_there, Row { stamp, ..commit.applied_to(&row) }))
     }
 
     /// It needs no turn: the commit of a delivery that runs is refused once its message is gone.

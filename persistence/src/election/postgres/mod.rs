@@ -125,7 +125,7 @@ impl PostgresElections {
         let database = Arc::new(Database::new(options, cluster)?);
         let link = Link::new(Arc::clone(&database));
         let (reserve, watch, lone_leader, candidacy) = Default::default();
-        let promotions = promotions::watch(&database.server, &storing);
+        let promotions = promotions::watch(&database.server, &storing, promotions::MANAGER);
         Ok(Self { database, link, reserve, _promotions: promotions, watch, lone_leader, candidacy, storing })
     }
 

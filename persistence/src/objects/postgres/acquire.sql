@@ -1,5 +1,6 @@
 -- Records each fence that may replace the stored one. A record that a write still has locked is skipped.
 -- The low 40 bits of `generation` count writes. An owner keeps its count, and a new generation adds one.
+-- A record that has missed a generation is of another history, and counts from 0.
 WITH given AS (
     SELECT * FROM unnest($2::int[], $3::bigint[], $4::text[], $5::bigint[]) WITH ORDINALITY AS g (shard, epoch, writer, generation, n)
 ), seen AS MATERIALIZED (
@@ -11,7 +12,7 @@ WITH given AS (
     WHERE stored_epoch IS NULL OR (SELECT true FROM shards WHERE namespace = $1 AND shard = g.shard FOR UPDATE SKIP LOCKED)
     ORDER BY shard
     ON CONFLICT (namespace, shard) DO UPDATE SET epoch = excluded.epoch, writer = excluded.writer, generation = CASE
-        WHEN s.epoch < excluded.epoch THEN excluded.generation
+        WHEN s.epoch < excluded.epoch OR (s.generation >> 40) + 1 < excluded.generation >> 40 THEN excluded.generation
         WHEN s.generation < excluded.generation THEN excluded.generation + s.generation % (1::bigint << 40) + 1
         ELSE s.generation
     END

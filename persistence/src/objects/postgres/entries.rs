@@ -23,7 +23,8 @@ fn page((is_owner, life, last, places, receipts, sizes, values): PageColumns) ->
 #[async_trait]
 impl EntryStore for PostgresObjectStore {
     async fn pages(&self, namespace: &str, reads: &[&PageRead]) -> Result<Vec<Option<Page>>, Error> {
-        let statement = fenced(include_str!("pages.sql"), namespace, &each(reads, |it| &it.fence))
+        let fences = each(reads, |it| &it.fence);
+        let statement = fenced(include_str!("pages.sql"), namespace, &fences)
             .bind(each(reads, |it| &*it.id.kind))
             .bind(each(reads, |it| &*it.id.key))
             .bind(each(reads, |it| &*it.of.name))
@@ -33,7 +34,8 @@ impl EntryStore for PostgresObjectStore {
             .bind(each(reads, |it| i64::from(it.limit)))
             .bind(each(reads, |it| i64::try_from(it.max_bytes).unwrap_or(i64::MAX)));
         let bytes = reads.iter().map(|it| it.max_bytes).fold(0, usize::saturating_add);
-        Ok(self.run_on(&self.effects, &self.readers, statement, bytes).await?.into_iter().map(page).collect())
+        let rows = self.transfer_fenced((&fences, true), &self.readers, statement, bytes).await?;
+        Ok(rows.map_or_else(|| each(reads, |_| None), |rows| rows.into_iter().map(page).collect()))
     }
 
     async fn remove_ended_lives(&self, limit: u32) -> Result<bool, Error> {

@@ -92,12 +92,20 @@ impl PostgresObjectStore {
     where
         T: for<'r> FromRow<'r, PgRow> + Send + Unpin,
     {
+        self.with_tables(late, self.transfer(sessions, statement, bytes)).await
+    }
+
+    /// The same for any `work`.
+    pub(super) async fn with_tables<T>(
+        &self,
+        late: &LateTables,
+        work: impl Future<Output = Result<T, Error>>,
+    ) -> Result<T, Error> {
         if !late.works.load(Ordering::Acquire) {
-            self.prepare(late.group).await?;
+            Box::pin(self.prepare(late.group)).await?;
             late.works.store(true, Ordering::Release);
         }
-        let rows = self.transfer(sessions, statement, bytes).await;
-        rows.inspect_err(|_| late.doubt())
+        work.await.inspect_err(|_| late.doubt())
     }
 
     async fn prepare(&self, late: &LateGroup) -> Result<(), Error> {

@@ -13,17 +13,24 @@ use super::{
     columns,
 };
 use crate::postgres::error::{code, is_rolled_back};
+use crate::postgres::pool::Lent;
 use crate::postgres::server::Keepalives;
 use crate::postgres::unsettled::Unsettled;
-use crate::postgres::{self, Failed, Pool, Purpose, Schema, Server, Setup, TableGroup, Timeouts, durability};
+use crate::postgres::{
+    self, Failed, Pool, Purpose, Schema, Server, Setup, TableGroup, Timeouts, durability, promotions,
+};
 use async_trait::async_trait;
 use late::LateTables;
+use leasehold_model::timeline::Timeline;
 use sqlx::postgres::{PgArguments, PgRow};
 use sqlx::query::QueryAs;
 use sqlx::{FromRow, Postgres, query_as};
-use std::collections::HashSet;
-use std::sync::{Arc, LazyLock};
+use std::collections::{HashMap, HashSet};
+use std::sync::{Arc, LazyLock, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
+use tokio::runtime::Handle;
+use tokio::sync::watch;
+use tokio::task::JoinSet;
 
 const SCHEMA: Schema = Schema { name: "leasehold_objects", lock: "leasehold object schema" };
 
@@ -76,6 +83,9 @@ pub(super) struct PostgresObjectStore {
     unsettled: Arc<Unsettled<()>>,
     marks: LateTables,
     effects: LateTables,
+    /// For each shard, the start time of the server on which it was acquired last.
+    acquired_on: Mutex<HashMap<u32, i64>>,
+    _promotions: Option<JoinSet<()>>,
 }
 
 impl PostgresObjectStore {
@@ -91,7 +101,17 @@ impl PostgresObjectStore {
         writers.prepare(&TABLES).await?;
         warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
         let (marks, effects) = (LateTables::new(&marks::TABLES), LateTables::new(&effects::TABLES));
-        Ok(Self { writers, readers, marks, effects, unsettled: Unsettled::new() })
+        let _promotions =
+            (server.host_count() > 1).then(|| promotions::watch(&server, &Handle::current(), promotions::EXECUTOR));
+        Ok(Self {
+            writers,
+            readers,
+            marks,
+            effects,
+            unsettled: Unsettled::new(),
+            acquired_on: Mutex::default(),
+            _promotions,
+        })
     }
 
     /// Runs a statement that carries no states.
@@ -107,7 +127,48 @@ impl PostgresObjectStore {
     where
         T: for<'r> FromRow<'r, PgRow> + Send + Unpin,
     {
-        let mut lent = sessions.lend().await?;
+        self.transfer_on(sessions.lend().await?, sessions, statement, bytes).await
+    }
+
+    /// The same under `fences`. `None` if one was acquired on another server. A replica has the same records, so one
+    /// generation could otherwise write two histories.
+    async fn transfer_fenced<T>(
+        &self,
+        (fences, has_effects): (&[&Fence], bool),
+        sessions: &Pool,
+        statement: Statement<'_, T>,
+        bytes: usize,
+    ) -> Result<Option<Vec<T>>, Error>
+    where
+        T: for<'r> FromRow<'r, PgRow> + Send + Unpin,
+    {
+        let transfer = async {
+            let lent = sessions.lend().await?;
+            let is_elsewhere =
+                |it: &&Fence| self.acquired_on().get(&it.shard).is_some_and(|on| *on != lent.backend().started);
+            if fences.iter().any(is_elsewhere) {
+                sessions.put_back(lent);
+                return Ok(None);
+            }
+            self.transfer_on(lent, sessions, statement, bytes).await.map(Some)
+        };
+        if has_effects { self.with_tables(&self.effects, transfer).await } else { transfer.await }
+    }
+
+    fn acquired_on(&self) -> MutexGuard<'_, HashMap<u32, i64>> {
+        self.acquired_on.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    async fn transfer_on<T>(
+        &self,
+        mut lent: Lent,
+        sessions: &Pool,
+        statement: Statement<'_, T>,
+        bytes: usize,
+    ) -> Result<Vec<T>, Error>
+    where
+        T: for<'r> FromRow<'r, PgRow> + Send + Unpin,
+    {
         let answer = sessions.await_answer(lent.backend(), bytes, statement.fetch_all(lent.connection())).await;
         // A lost session may keep records locked, and it takes up a connection at the server.
         if let Some(lost) = sessions.give_back(lent, &answer)
@@ -197,7 +258,9 @@ impl ObjectStore for PostgresObjectStore {
     }
 
     async fn acquire(&self, namespace: &str, fences: &[&Fence]) -> Result<Vec<Acquired>, Error> {
-        let rows = self.run(&self.writers, fenced(include_str!("acquire.sql"), namespace, fences)).await?;
+        let (lent, statement) = (self.writers.lend().await?, fenced(include_str!("acquire.sql"), namespace, fences));
+        let server = lent.backend().started;
+        let rows = self.transfer_on(lent, &self.writers, statement, 0).await?;
         if fences.iter().any(|fence| fence.generation > 1) {
             // The database may have been restored.
             self.effects.doubt();
@@ -207,7 +270,10 @@ impl ObjectStore for PostgresObjectStore {
         let judge = |(fence, (taken, epoch, writer, generation)): (&&Fence, (Option<i64>, i64, String, i64))| {
             let stored = columns::fence(fence.shard, (epoch, writer, generation));
             match taken {
-                Some(writes) => Acquired::Yes { writes: writes.cast_unsigned() },
+                Some(writes) => {
+                    self.acquired_on().insert(fence.shard, server);
+                    Acquired::Yes { writes: writes.cast_unsigned() }
+                }
                 None if fence.may_replace(&stored) => Acquired::Locked,
                 None => Acquired::Fenced(stored.epoch),
             }
@@ -216,17 +282,16 @@ impl ObjectStore for PostgresObjectStore {
     }
 
     async fn read(&self, namespace: &str, reads: &[&Read]) -> Result<Vec<Found>, Error> {
-        let has_effects = self.is_there(&self.effects).await?;
-        let statement = fenced(&READ[usize::from(has_effects)], namespace, &each(reads, |it| &it.fence))
+        let (has_effects, fences) = (self.is_there(&self.effects).await?, each(reads, |it| &it.fence));
+        let statement = fenced(&READ[usize::from(has_effects)], namespace, &fences)
             .bind(each(reads, |it| &*it.id.kind))
             .bind(each(reads, |it| &*it.id.key))
             .bind(each(reads, |it| columns::wanted(&it.wanted).0))
             .bind(each(reads, |it| i64::try_from(it.max_bytes).unwrap_or(i64::MAX)))
             .bind(each(reads, |it| columns::wanted(&it.wanted).1));
         let bytes = reads.iter().map(|it| it.max_bytes).fold(0, usize::saturating_add);
-        let rows = match has_effects {
-            true => self.run_on(&self.effects, &self.readers, statement, bytes).await?,
-            false => self.transfer(&self.readers, statement, bytes).await?,
+        let Some(rows) = self.transfer_fenced((&fences, has_effects), &self.readers, statement, bytes).await? else {
+            return Ok(vec![Found::OtherFence; reads.len()]);
         };
         let found = rows.into_iter().map(columns::found).collect::<Result<_, _>>();
         found.map_err(|why| Error::Invalid(format!("lives.logs: {why}")))
@@ -236,7 +301,8 @@ impl ObjectStore for PostgresObjectStore {
         let (commits, changes) = (each(writes, |(_, commit)| commit), each(writes, |(_, commit)| &commit.change));
         let has_effects = commits.iter().any(|commit| commit.effects.is_some());
         let sql = if has_effects { WRITE_WITH_EFFECTS } else { WRITE };
-        let statement = fenced(sql, namespace, &each(writes, |(fence, _)| fence))
+        let fences = each(writes, |(fence, _)| fence);
+        let statement = fenced(sql, namespace, &fences)
             .bind(each(&commits, |it| &*it.id.kind))
             .bind(each(&commits, |it| &*it.id.key))
             .bind(each(&commits, |it| it.version.cast_signed()))
@@ -260,11 +326,9 @@ impl ObjectStore for PostgresObjectStore {
                 .map_or(Written::OtherFence, Written::Backlog),
         };
         let bytes = commits.iter().map(|it| it.bytes()).sum();
-        let rows = match has_effects {
-            true => self.run_on(&self.effects, &self.writers, effects::bind(statement, &commits), bytes).await?,
-            false => self.transfer(&self.writers, statement, bytes).await?,
-        };
-        Ok(rows.into_iter().map(written).collect())
+        let statement = if has_effects { effects::bind(statement, &commits) } else { statement };
+        let rows = self.transfer_fenced((&fences, has_effects), &self.writers, statement, bytes).await?;
+        Ok(rows.map_or_else(|| vec![Written::OtherFence; writes.len()], |rows| rows.into_iter().map(written).collect()))
     }
 
     async fn alarms(&self, namespace: &str, kind: &str, shards: &[(u32, u32)]) -> Result<Vec<Alarm>, Error> {
@@ -297,6 +361,10 @@ impl ObjectStore for PostgresObjectStore {
 
     async fn remove_expired_outcomes(&self, limit: u32) -> Result<u64, Error> {
         self.remove_outcomes(limit).await
+    }
+
+    fn follow(&self, grants: watch::Receiver<Option<Timeline>>) {
+        self.writers.server.history.follow(grants);
     }
 
     fn has_effects(&self) -> bool {
