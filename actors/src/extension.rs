@@ -5,9 +5,9 @@
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use leasehold_model::problem::Problem;
-use leasehold_model::unit::{JoinOptions, ServiceTls, VARIABLE};
-use leasehold_model::{Address, ClusterName, InvalidValue, ShardId};
 use leasehold_model::timeline::Timeline;
+use leasehold_model::unit::{JoinOptions, ServiceTls, VARIABLE};
+use leasehold_model::{Address, ClusterName, ExecutorId, InvalidValue, ShardId};
 use leasehold_rpc::channel::Dialer;
 use leasehold_rpc::security::Security;
 use prometheus_client::registry::Registry;
@@ -68,6 +68,9 @@ impl Reach {
 pub trait Membership<L, R>: Send + Sync {
     /// The cluster's name.
     fn cluster(&self) -> &str;
+
+    /// The id of this process's present registration.
+    fn executor(&self) -> ExecutorId;
 
     /// How other processes are reached. `None` in a testkit.
     fn reach(&self) -> Option<Reach>;

@@ -95,11 +95,14 @@ impl Membership {
         result.and(file.write(None))
     }
 
-    /// Reaches the store first, so that an application without it takes no shard.
+    /// Reaches the store first, so that an application without it, or with a wrong one, takes no shard.
     async fn join(&self, options: Options, relay: Relay) -> Result<Shards<Relay>, Error> {
-        let store = OptionFuture::from(options.store.map(Connected::to)).await.transpose()?;
+        // If an option is wrong, the start says so.
+        let connect = |store| Connected::to(store, options.builder.reach().ok());
+        let store = OptionFuture::from(options.store.map(connect)).await.transpose()?;
         let shards = options.builder.identity_file(options.identity_file).start(relay).await?;
-        match OptionFuture::from(store.map(|store| store.start(shards.membership()))).await {
+        match OptionFuture::from(store.map(|store| store.start(shards.membership(), options.strict_idempotency))).await
+        {
             Some(Ok(objects)) => drop(self.objects.set(objects)),
             Some(Err(error)) => {
                 shards.unfit(&error);

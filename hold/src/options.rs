@@ -50,6 +50,7 @@ struct Given {
     store: Option<String>,
     namespace: Option<String>,
     store_timeout_ms: Option<u64>,
+    strict_idempotency: Option<bool>,
     calls_over_https: Option<bool>,
     calls_ca_file: Option<PathBuf>,
     calls_server_name: Option<String>,
@@ -64,6 +65,7 @@ pub(crate) struct Options {
     pub(crate) builder: Builder,
     /// The database of its objects, if it has any.
     pub(crate) store: Option<Settings>,
+    pub(crate) strict_idempotency: bool,
     pub(crate) stall_timeout: Duration,
     /// Whether a promise may outlast the lease, which `shard-manager dev` keeps alive.
     pub(crate) is_debugging: bool,
@@ -104,6 +106,7 @@ impl Options {
             folder_key: given.member_key().filter(|_| needs_folder),
             socket: listener.path.clone(),
             place: given.managers.clone().or_else(|| given.via.clone()).zip(given.address.clone()),
+            strict_idempotency: given.strict_idempotency == Some(true),
             store: given.store(join_timeout)?,
             builder: given.builder()?.grace(grace).join_timeout(join_timeout),
         })

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 pub(crate) const VERSION: u32 = 1;
 /// An older holder ignores the fields and lines of these, so a client checks that they are listed.
-pub(crate) const FEATURES: &[&str] = &["entries", "calls", "messages", "follow", "operations"];
+pub(crate) const FEATURES: &[&str] = &["entries", "calls", "messages", "follow", "operations", "strict_idempotency"];
 /// Bytes of one line without its end. A claim of 65,536 shards takes about half.
 pub(crate) const MAX_LINE: usize = 8 * 1024 * 1024;
 /// Bytes of a complaint. The parser's own quote the input.

@@ -5,7 +5,7 @@ use crate::cache::{Cache, InUse};
 use crate::turn::Changes;
 use futures::FutureExt;
 use leasehold_actors::extension::LeaseExt;
-use leasehold_objects_storage::{Change, Due, Ending};
+use leasehold_objects_storage::{Change, Due, Ending, Routine};
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -31,10 +31,18 @@ pub(crate) async fn run(
     // The end of the assignment drops that task. This one outlives it, to store how the alarm has ended.
     due.lease.spawn(async move {
         let run = async {
+            let (admit, admitted) = oneshot::channel();
+            cache.background.queue(Routine { kind: id.kind.clone(), method: None }, at, |pass| drop(admit.send(pass)));
+            let pass = tokio::select! {
+                biased;
+                () = lease.ending() => return Ok(()),
+                pass = admitted => pass.map_err(|error| error.to_string())?,
+            };
             // While it is in memory, it remembers whether its alarm is set again.
             let object = cache.object(&lease, &id);
             if is_still_set(&cache, &object, at).await.map_err(|error| error.to_string())? {
-                let called = AssertUnwindSafe(IN_CALLBACK.scope((), lease.watched(callback))).catch_unwind().await;
+                let called =
+                    AssertUnwindSafe(IN_CALLBACK.scope((), pass.run(lease.watched(callback)))).catch_unwind().await;
                 let called = called.unwrap_or_else(|_| Err("it panicked".to_owned()));
                 // A hand-over may be what made it fail.
                 if called.is_ok() || lease.ending().now_or_never().is_none() {
@@ -58,7 +66,7 @@ pub(crate) async fn run(
         );
     }
     let ending = if has_finished.await.is_ok() { Ending::Finished } else { Ending::Unfinished };
-    due.end(ending, failure.is_some()).await;
+    due.end(ending, failure).await;
 }
 
 async fn is_still_set(cache: &Arc<Cache>, object: &InUse, at: i64) -> Result<bool, Error> {

@@ -1,5 +1,6 @@
 //! Which objects are in memory (K8). An object belongs to one assignment, and stays for as long as somebody uses it.
 
+use crate::background::Background;
 use crate::lock;
 use crate::metrics::CacheMetrics;
 use crate::object::Object;
@@ -58,6 +59,7 @@ impl Slots {
 
 pub(crate) struct Cache {
     pub storage: Arc<Storage>,
+    pub background: Arc<Background>,
     pub calls: Arc<Calls>,
     pub metrics: CacheMetrics,
     pacer: Pacer,
@@ -73,7 +75,15 @@ pub(crate) struct InUse {
 
 impl Cache {
     pub fn new(storage: Arc<Storage>, calls: Arc<Calls>, metrics: CacheMetrics, bounds: Bounds) -> Self {
-        Self { storage, calls, metrics, pacer: Pacer::start(), bounds, slots: Mutex::default() }
+        Self {
+            storage,
+            background: Background::new(),
+            calls,
+            metrics,
+            pacer: Pacer::start(),
+            bounds,
+            slots: Mutex::default(),
+        }
     }
 
     /// The object, loaded or not.

@@ -4,6 +4,7 @@ use crate::cache::Bounds;
 use crate::{Error, Store};
 use futures::future::BoxFuture;
 use leasehold_actors::extension::{ShardsExt, options_from_env};
+use leasehold_objects_calls::refuse_other_store;
 use leasehold_objects_storage::{self as storage, Settings};
 use leasehold_shards::{Handler, Shards};
 use std::fmt;
@@ -98,10 +99,17 @@ impl Database {
     /// `shards`: objects do not keep the process in the cluster.
     ///
     /// # Errors
-    /// The namespace has data of another shard count, or the database has gone away.
+    /// The namespace has data of another shard count, or the database has gone away. If the other executors use another
+    /// database, this process also leaves the cluster.
     pub async fn start<H: Handler>(self, shards: &Shards<H>) -> Result<Store, Error> {
-        let shards = shards.membership();
-        Ok(Store::start(self.reached.start(&shards).await?, shards, self.cache))
+        let own = shards.membership();
+        let checked = refuse_other_store(&self.reached, own.reach(), Some(own.executor())).await;
+        if let Err(why) = checked {
+            shards.unfit(&why);
+            shards.leave().await.unwrap_or_else(|error| tracing::warn!(%error, "the cluster was not left in order"));
+            return Err(why);
+        }
+        Ok(Store::start(self.reached.start(&own).await?, own, self.cache))
     }
 }
 

@@ -31,6 +31,7 @@
 //! | test without a manager or a database | [`testkit`] |
 
 mod alarm;
+mod background;
 mod cache;
 mod client;
 mod codec;

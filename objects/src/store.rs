@@ -82,6 +82,12 @@ impl Store {
         Ok(())
     }
 
+    /// Refuses a call whose idempotency key was used with other arguments, with [`Error::InvalidArgument`]. By default it gets
+    /// the first outcome, and the log has a warning. Call it before [`serve`](Self::serve).
+    pub fn strict_idempotency(&self, strict: bool) {
+        self.cache.calls.set_strict_idempotency(strict);
+    }
+
     /// The middleware through which other processes, and `shard-manager objects`, reach the objects of this one.
     pub fn layer(&self) -> CallLayer {
         CallLayer(Arc::clone(&self.cache.calls))

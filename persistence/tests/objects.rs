@@ -1,6 +1,8 @@
 //! The stores of objects.
 
 use leasehold_harness::Postgres;
+use leasehold_model::ShardEpoch;
+use leasehold_model::timeline::{ServerTimeline, Timeline};
 use leasehold_persistence::conformance::objects::{NAMESPACE, acquire, commit, fence, save, write};
 use leasehold_persistence::object_store_conformance;
 use leasehold_persistence::objects::{
@@ -100,4 +102,31 @@ async fn m6_a_trigger_that_a_restore_has_lost_is_added_again() {
     store.secret(NAMESPACE, SecretChange::None).await.unwrap();
     let found = "SELECT (SELECT count(*) FROM pg_trigger WHERE tgname LIKE 'end_li%') || ' ' || life FROM leasehold_objects.ended_lives";
     assert_eq!(server.sql(found).trim(), "2 1");
+}
+
+#[tokio::test]
+async fn k13_no_server_is_used_on_an_earlier_timeline_than_a_binding_grant_of_its_system() {
+    let ((store, server), grants) = (on_postgres().await, tokio::sync::watch::Sender::new(None));
+    let own = server.sql("SELECT system_identifier FROM pg_control_system()").trim().parse::<u64>().unwrap();
+    store.follow(grants.subscribe());
+    for (system, number, era, is_binding, is_used) in [
+        (own, 1, 0, true, true),
+        (own + 1, 2, 0, true, true),
+        (0, 2, 0, true, true),
+        (own, 2, 0, false, true),
+        (own, 2, 0, true, false),
+        (own, 1, 1, true, true),
+    ] {
+        let granted = Timeline {
+            server: ServerTimeline { system, number },
+            era,
+            epoch_base: ShardEpoch::NEVER_OWNED,
+            is_binding,
+        };
+        grants.send_replace(Some(granted));
+        for answer in [store.register(NAMESPACE, 1).await.map(drop), store.epochs(NAMESPACE).await.map(drop)] {
+            let is_refused = matches!(&answer, Err(Error::Unavailable(why)) if why.contains("former primary"));
+            assert_eq!((answer.is_ok(), is_refused), (is_used, !is_used), "{granted:?}: {answer:?}");
+        }
+    }
 }

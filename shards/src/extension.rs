@@ -8,10 +8,10 @@ use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use futures::{FutureExt, StreamExt};
 use leasehold_actors::extension::{AnyEntry, Failure, LeaseExt, Membership, OpenProblem, Reach, ShardsExt};
-use leasehold_model::ShardId;
 use leasehold_model::problem::Problem;
 use leasehold_model::timeline::Timeline;
 use leasehold_model::unit::MAX_KINDS;
+use leasehold_model::{ExecutorId, ShardId};
 use prometheus_client::registry::Registry;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, MutexGuard};
@@ -60,6 +60,10 @@ struct Untyped<H: Handler>(Shards<H>);
 impl<H: Handler> Membership<Lease, NotMine> for Untyped<H> {
     fn cluster(&self) -> &str {
         self.0.host.member.identity.cluster.as_str()
+    }
+
+    fn executor(&self) -> ExecutorId {
+        self.0.host.member.life.read()
     }
 
     fn reach(&self) -> Option<Reach> {

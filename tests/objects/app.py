@@ -3,7 +3,7 @@
 Its one argument is JSON. Times are seconds, perhaps with a fraction.
   always    managers, name, store, grace
   optional  namespace, store_timeout, cache_objects, cache_bytes, cache_idle, max_alarms, stall_timeout (not in Rust),
-            via (as in `join`), advertise (the address with which it joins, instead of its own)
+            strict_idempotency, via (as in `join`), advertise (the address with which it joins, instead of its own)
   a worker  managers, `worker: true`, and store or secret_file; optional: namespace, via. It uses `connect` instead of
             `join`, and serves only /call, /ask and /follow.
 
@@ -70,6 +70,7 @@ MS is Unix milliseconds.
   ["say", TAG]                          prints its event
   ["reject", CODE]                      refuses on purpose, with that code and the message "no"
   ["fail", TAG]                         if the file `fail-TAG` exists, fails with the message "planned failure"
+  ["block", N]                          blocks its thread for N milliseconds
   ["crash", TAG]                        if the file `crash-TAG` exists, ends the process at once
 Only in run_async and /open:
   ["get", FORM, NAME, AT] -> the value or null

@@ -29,6 +29,7 @@ struct Given {
     cache_bytes: Option<usize>,
     cache_idle: Option<f64>,
     max_alarms: Option<u32>,
+    strict_idempotency: Option<bool>,
     release: Option<u8>,
     via: Option<String>,
     advertise: Option<String>,
@@ -181,6 +182,7 @@ async fn executor(given: Given, member: Builder, address: String) -> Result<Rout
     let member = member.name(given.name).address(given.advertise.unwrap_or(address)).service("objects");
     let shards = member.grace(Duration::from_secs_f64(given.grace)).start(()).await?;
     let store = database.start(&shards).await?;
+    store.strict_idempotency(given.strict_idempotency == Some(true));
     let counters: Counters = store.objects("counter")?;
     counters.on_alarm(given.max_alarms.unwrap_or(256), on_alarm)?;
     let routes = Router::new()

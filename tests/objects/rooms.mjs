@@ -78,6 +78,9 @@ const STEPS = {
   fail(_, tag) {
     if (existsSync(`fail-${tag}`)) throw new PlannedFailure("planned failure");
   },
+  block(_, ms) {
+    Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, ms);
+  },
   crash(_, tag) {
     if (existsSync(`crash-${tag}`)) process.exit(3);
   },

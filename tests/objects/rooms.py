@@ -4,6 +4,7 @@ import asyncio
 import contextlib
 import json
 import os
+import time
 from collections.abc import AsyncIterator, Awaitable, Callable
 from datetime import UTC, datetime, timedelta
 from typing import Any
@@ -95,6 +96,8 @@ def take(room: Room, step: list[Any]) -> Any:
         case ["fail", tag]:
             if os.access(f"fail-{tag}", os.F_OK):
                 raise PlannedFailure("planned failure")
+        case ["block", ms]:
+            time.sleep(ms / 1000)
         case ["crash", tag]:
             if os.access(f"crash-{tag}", os.F_OK):
                 os._exit(3)

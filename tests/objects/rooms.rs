@@ -94,6 +94,7 @@ fn take(room: &mut Turn<Room>, step: &[Value]) -> Result<Value, Error> {
             (0..typed::<u32>(count)?).try_fold(json!(null), |_, _| take(room, inner))?
         }
         ("say", [_]) => json!(println!("event ran {}", text(1)?)),
+        ("block", [ms]) => json!(std::thread::sleep(std::time::Duration::from_millis(typed(ms)?))),
         ("reject", [_]) => return Err(Error::Rejected { code: text(1)?.to_owned(), message: "no".to_owned() }),
         ("fail", [_]) if is_planned("fail")? => return Err(failure("planned failure")),
         ("crash", [_]) if is_planned("crash")? => std::process::exit(3),

@@ -258,3 +258,14 @@ def test_m2_calls_go_on_through_moves_and_a_kill_and_each_has_one_effect(fresh: 
         assert [it for it in fresh.entries(key) if it[1] not in unknown] == sorted(answered[key])
         assert len(set(fresh.notes(key))) == len(fresh.notes(key))
     assert unknown == [], "one crash must leave each call a repeat at the next owner"
+
+
+@pytest.mark.parametrize("is_strict", [False, True])
+def test_m2_an_idempotency_key_with_other_arguments_is_logged_or_refused(fresh: Cluster, is_strict: bool) -> None:
+    app = fresh.boot(strict_idempotency=is_strict)
+    assert [app.call("a", "add", 5, once="k").value for _ in range(2)] == [5, 5]
+    assert "other arguments" not in app.log.read_text()
+    other = app.call("a", "add", 500, once="k")
+    assert other.error[1] == "INVALID_ARGUMENT" if is_strict else other.value == 5
+    wait_for("the reason", lambda: "other arguments" in app.log.read_text())
+    assert fresh.room("a").n == 5

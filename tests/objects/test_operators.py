@@ -13,6 +13,7 @@ from test_new_tables import tables
 from testbed.calls import answer
 from testbed.commands import attempt, output
 from testbed.paths import BIN
+from testbed.ports import free_port
 from testbed.processes import Child
 from testbed.waiting import PATIENCE, wait_for
 
@@ -248,6 +249,7 @@ def test_u9_a_failing_alarm_shows_by_its_key_also_after_a_move_and_can_be_retrie
             for key in (retried, dropped):
                 fail_alarm(shared, key)
             shared.shows(("alarm failing", retried), ("alarm failing", dropped))
+            shared.says("or more in a row: ", "status")
             app = shared.move()
             named = lambda: [it["executor"] for it in shared.report("status")["problems"]]
             wait_for("the next owner to show both", lambda: named() == [app.name] * 2, 0.1)
@@ -307,9 +309,21 @@ def test_u9_status_names_a_database_that_stays_away_also_while_nothing_is_writte
     wait_for("its end", lambda: fresh.run("status").returncode == FINE, 0.2)
 
 
+@pytest.mark.parametrize("differs", ["store", "namespace"])
+def test_a_newcomer_with_another_store_is_refused_by_name_and_serves_no_object(fresh: Cluster, differs: str) -> None:
+    app = fresh.boot()
+    held = app.change("a", add=1) and app.held()
+    other = fresh.app(**{differs: f"sqlite:{fresh.folder}/other.db" if differs == "store" else "other"})
+    assert other.exit_code() == 1
+    assert f"the executor {app.name} does not keep its objects in this database" in other.log.read_text()
+    app.holds(SHARDS)
+    # Rust joins before it is given the database.
+    assert (app.n("a"), fresh.language == "rust" or app.held() == held) == (1, True)
+
+
 @pytest.mark.only("sqlite", "rust")  # The holder runs the same code.
-def test_u9_an_executor_with_another_file_is_named_in_the_log_and_one_with_the_same_is_not(fresh: Cluster) -> None:
-    fresh.boot()
+def test_u9_an_executor_with_another_file_that_cannot_be_asked_is_named_in_the_log(fresh: Cluster) -> None:
+    fresh.boot(advertise=f"127.0.0.1:{free_port()}")
     other = fresh.app(store=f"sqlite:{fresh.folder}/other.db")
     other.holds(SHARDS // 2)
     last = fresh.app()

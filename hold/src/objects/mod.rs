@@ -13,6 +13,8 @@ use crate::Error;
 use crate::connection::Connection;
 use crate::protocol::Reply;
 use drops::SpeakingTime;
+use leasehold_actors::extension::Reach;
+use leasehold_objects_calls::{Calls, refuse_other_store};
 use leasehold_objects_storage::{AnyShards, Database, Settings};
 use server::{Arrival, Server};
 use tokio::runtime::{Builder, Runtime};
@@ -51,18 +53,25 @@ pub(crate) struct Connected {
 }
 
 impl Connected {
-    pub(crate) async fn to(store: Settings) -> Result<Self, Error> {
+    pub(crate) async fn to(store: Settings, cluster: Option<Reach>) -> Result<Self, Error> {
         let runtime = Builder::new_multi_thread().worker_threads(1).thread_name("objects").enable_all().build();
         let thread = Thread(Some(runtime.map_err(|error| Error::Failed(format!("no thread for the store: {error}")))?));
-        Ok(Self { database: thread.run(store.connect()).await?, thread })
+        let connect = async move {
+            let database = store.connect().await?;
+            refuse_other_store(&database, cluster, None).await.map(|()| database)
+        };
+        Ok(Self { database: thread.run(connect).await?, thread })
     }
 
-    pub(crate) async fn start(self, shards: AnyShards) -> Result<Objects, Error> {
+    pub(crate) async fn start(self, shards: AnyShards, strict_idempotency: bool) -> Result<Objects, Error> {
         let (Self { database, thread }, (connections, arriving)) = (self, mpsc::channel(MAX_ARRIVING));
         let start = async move {
+            // There may have been no leader to ask before.
+            refuse_other_store(&database, shards.reach(), Some(shards.executor())).await?;
             let (storage, speaking) = (database.start(&shards).await?, SpeakingTime::default());
-            let restores = storage.restores();
-            tokio::spawn(Server::new(storage, shards, speaking.clone()).run(arriving));
+            let (restores, calls) = (storage.restores(), Calls::start(&storage, &shards));
+            calls.set_strict_idempotency(strict_idempotency);
+            tokio::spawn(Server::new(storage, calls, shards, speaking.clone()).run(arriving));
             Ok((restores, speaking))
         };
         let (restores, speaking) = thread.run(start).await?;

@@ -24,7 +24,8 @@ pub(crate) enum Request {
     AlarmDone {
         id: ObjectId,
         epoch: u64,
-        failed: bool,
+        /// Why it has failed. It is empty if the client does not say.
+        error: Option<String>,
         /// Whether the callback ran to its end. A client of 0.1.2 does not say.
         finished: Option<bool>,
     },
@@ -127,6 +128,7 @@ struct Fields {
     drop: Option<u64>,
     #[serde(default)]
     failed: bool,
+    error: Option<String>,
     finished: Option<bool>,
     entries: Option<Vec<ChangedEntries>>,
     sends: Option<Vec<Outgoing>>,
@@ -185,7 +187,8 @@ impl Fields {
         let call = match self.r#type {
             Type::Alarms => return Ok(Request::Alarms { kind: self.kind, max: required("max", self.max)? }),
             Type::AlarmDone => {
-                return Ok(Request::AlarmDone { id: id?, epoch: epoch?, failed: self.failed, finished: self.finished });
+                let error = self.failed.then(|| self.error.unwrap_or_default());
+                return Ok(Request::AlarmDone { id: id?, epoch: epoch?, error, finished: self.finished });
             }
             Type::CacheDropped => return Ok(Request::CacheDropped(required("drop", self.drop)?)),
             Type::Unknown => return Ok(Request::Unknown),

@@ -75,8 +75,7 @@ impl Alarms {
 }
 
 impl Server {
-    pub fn new(storage: Arc<Storage>, shards: AnyShards, speaking: SpeakingTime) -> Self {
-        let calls = Calls::start(&storage, &shards);
+    pub fn new(storage: Arc<Storage>, calls: Arc<Calls>, shards: AnyShards, speaking: SpeakingTime) -> Self {
         let asks = Asks::new(calls.client().clone());
         Self {
             storage,
@@ -200,10 +199,10 @@ impl Server {
                 Ok(())
             }
             Request::Unknown => Ok(()),
-            Request::AlarmDone { id, epoch, failed, finished } => {
+            Request::AlarmDone { id, epoch, error, finished } => {
                 if let Some(due) = self.alarms.unanswered.remove(&(id, epoch)) {
                     let is_finished = finished.unwrap_or_else(|| due.lease.ending().now_or_never().is_none());
-                    tokio::spawn(due.end(if is_finished { Ending::Finished } else { Ending::Unfinished }, failed));
+                    tokio::spawn(due.end(if is_finished { Ending::Finished } else { Ending::Unfinished }, error));
                 }
                 Ok(())
             }

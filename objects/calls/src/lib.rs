@@ -27,6 +27,7 @@ pub use client::{Call, Client, Posted, TestNetwork};
 pub use outcome::Outcome;
 pub use owner::{LONG_TURN, LongTurn, MAX_LONG_TURNS, Run, Runner};
 pub use secret::{SecretSource, stored_secret};
+pub use split::refuse_other_store;
 pub use wire::{Answer, Appended, CONTENT_TYPE, Follow, MAX_REQUEST_BYTES, Operation, Query, RunningTurn, State};
 
 use futures::FutureExt;
@@ -38,6 +39,7 @@ use outbox::Outbox;
 use owner::Owner;
 use secret::Secret;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use tokio::time::Instant;
 
 /// The calls and messages of one membership.
@@ -53,7 +55,7 @@ impl Calls {
     /// Begins to deliver the messages of `shards`, until the process leaves the cluster. Call it once for a storage.
     #[must_use]
     pub fn start(storage: &Arc<Storage>, shards: &AnyShards) -> Arc<Self> {
-        let (metrics, secret) = (Metrics::default(), Arc::new(Secret::of_executor(storage)));
+        let (metrics, secret) = (Metrics::default(), Arc::new(Secret::of_executor(storage.store())));
         if storage.makes_secret() {
             tokio::spawn(Arc::clone(&secret).make());
         }
@@ -76,6 +78,11 @@ impl Calls {
     /// Says who runs methods from now on. Without a runner, callers wait. The runs of the last one end as unknown.
     pub fn set_runner(&self, runner: Option<Arc<dyn Runner>>) {
         self.owner.runs.set_runner(runner);
+    }
+
+    /// Whether a call is refused if its idempotency key was used with other arguments. Otherwise that is logged.
+    pub fn set_strict_idempotency(&self, is_strict: bool) {
+        self.owner.arguments.is_strict.store(is_strict, Ordering::Relaxed);
     }
 
     /// Ends a run: with its outcome as JSON text, which is durable if it was committed, or with why it has stored nothing.

@@ -1,7 +1,7 @@
 //! The namespace's secret, and the proof that a request comes from a process that knows it (M4).
 
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD as BASE64, Engine};
-use leasehold_objects_storage::{Error, Settings, Storage, limits, lock};
+use leasehold_objects_storage::{Error, Settings, limits, lock};
 use leasehold_persistence::objects::{Error as StoreError, ObjectStore, SecretChange};
 use ring::hmac::{self, HMAC_SHA256, Key};
 use std::path::PathBuf;
@@ -44,8 +44,7 @@ pub(crate) struct Secret {
 }
 
 impl Secret {
-    pub fn of_executor(storage: &Storage) -> Self {
-        let (store, namespace) = storage.store();
+    pub fn of_executor((store, namespace): (&Arc<dyn ObjectStore>, &Arc<str>)) -> Self {
         Self::new(Source::Executor(Arc::clone(store), namespace.clone()))
     }
 

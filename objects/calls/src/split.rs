@@ -1,23 +1,92 @@
-//! Notices that executors of one cluster keep their objects in different databases, which splits the data.
+//! Keeps the executors of one cluster from storing their objects in different databases, which would split the data.
 //!
-//! An owner records the epoch of each shard before it serves that. So an executor that has shards for a while, none of which
-//! is recorded in our database, writes elsewhere. Each executor looks only in its first minutes: a later one looks for itself.
+//! An owner records the epoch of each shard before it serves that. One without any record in our database writes elsewhere, or
+//! is still loading, or has no objects. A newcomer asks it which. Executors that start together can only be reported later.
 
+use crate::client::{Client, key_of_each_owner};
+use crate::metrics::Metrics;
+use crate::secret::Secret;
+use crate::wire::Query;
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
+use leasehold_actors::extension::Reach;
 use leasehold_model::message::RoutingTable;
 use leasehold_model::{ExecutorId, ShardId};
-use leasehold_objects_storage::{AnyShards, Storage};
+use leasehold_objects_storage::{AnyShards, Database, Error, ObjectId, Storage};
 use leasehold_rpc::manager::Manager;
 use leasehold_rpc::managers::Managers;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 /// The pause before each look. An executor must be unrecorded at two looks in a row.
 const PAUSES: [Duration; 4] =
     [Duration::from_secs(5), Duration::from_secs(15), Duration::from_secs(40), Duration::from_secs(120)];
 
-/// Logs the first such executor, and then returns.
+/// How long a newcomer waits for the leader, and for the owners that it asks.
+const LEADER_PATIENCE: Duration = Duration::from_secs(1);
+const OWNER_PATIENCE: Duration = Duration::from_secs(3);
+const RECORD_PATIENCE: Duration = Duration::from_millis(100);
+const MAX_ASKED: usize = 3;
+const REMEDY: &str =
+    "Give all executors the same `store`; a SQLite file serves one machine, and needs an absolute path";
+
+/// Checks a newcomer's `database` against the owners in `cluster`. `own` is its id, once it has joined.
+///
+/// # Errors
+/// Only if it is proven that they use another. What cannot be reached proves nothing, and other log lines tell of it.
+pub async fn refuse_other_store(
+    database: &Database,
+    cluster: Option<Reach>,
+    own: Option<ExecutorId>,
+) -> Result<(), Error> {
+    let Some(reach) = cluster else { return Ok(()) };
+    let namespace = Arc::from(database.settings().namespace.as_deref().unwrap_or(reach.cluster.as_str()));
+    let Some(owner) = Box::pin(owner_elsewhere(database, &namespace, reach, own)).await else { return Ok(()) };
+    Err(Error::InvalidField(format!(
+        "store: the executor {owner} does not keep its objects in this database and the namespace {namespace:?}, so they would \
+         lose their state here. {REMEDY}. To change it, stop all executors first"
+    )))
+}
+
+async fn owner_elsewhere(
+    database: &Database,
+    namespace: &Arc<str>,
+    reach: Reach,
+    own: Option<ExecutorId>,
+) -> Option<String> {
+    let (store, managers) = (database.store(), Managers::dial(reach.managers.0.clone(), &reach.managers.1));
+    let table = timeout(LEADER_PATIENCE, managers.routing()).await.ok()?.ok()?.table;
+    let mut others = key_of_each_owner(&table);
+    others.retain(|executor, _| Some(*executor) != own);
+    let none_is_recorded = || async {
+        let found = unrecorded(&table, &store.epochs(namespace).await.ok()?.into_iter().collect());
+        others.keys().all(|executor| found.contains_key(executor)).then_some(())
+    };
+    others.first_key_value()?;
+    none_is_recorded().await?;
+    // Executors that start together record their shards in a moment.
+    sleep(RECORD_PATIENCE).await;
+    none_is_recorded().await?;
+    let client = &Client::new(None, Some(reach), Arc::new(Secret::of_executor((store, namespace))), Metrics::default());
+    let mut answers = FuturesUnordered::new();
+    for (executor, key) in others.iter().take(MAX_ASKED) {
+        let object = ObjectId { kind: "leasehold".into(), key: key.clone() };
+        answers
+            .push(async move { (*executor, client.query(object, Query::State { seen: None }, OWNER_PATIENCE).await) });
+    }
+    while let Some((executor, answer)) = answers.next().await {
+        // Another database has another secret. A copy has ours, but the read has made the owner record its shard.
+        if matches!(answer, Ok(_) | Err(Error::BadSecret(_))) {
+            none_is_recorded().await?;
+            return table.owners.iter().find(|it| it.executor == executor).map(|it| it.name.to_string());
+        }
+    }
+    None
+}
+
+/// Logs the first executor that stays without a record in the first minutes of this one, and then returns.
 pub(crate) async fn look(storage: Arc<Storage>, shards: AnyShards) {
     let Some(reach) = shards.reach() else { return };
     let ((store, namespace), (dialer, addresses)) = (storage.store(), reach.managers);
@@ -28,7 +97,7 @@ pub(crate) async fn look(storage: Arc<Storage>, shards: AnyShards) {
         let Ok(routing) = Managers::dial(dialer.clone(), &addresses).routing().await else { continue };
         let Ok(epochs) = store.epochs(namespace).await else { continue };
         let mut found = unrecorded(&routing.table, &epochs.into_iter().collect());
-        found.retain(|_, (shard, _)| shards.lease(*shard).is_none());
+        found.remove(&shards.executor());
         let lasting = routing
             .table
             .owners
@@ -43,7 +112,7 @@ pub(crate) async fn look(storage: Arc<Storage>, shards: AnyShards) {
                 namespace = &**namespace,
                 "another executor has shards that our database of objects has no record of. Unless it is still loading them or \
                  cannot reach the database, its `store` or `namespace` differs, and objects lose their state when they move. \
-                 Give all executors the same `store`; a SQLite file serves one machine, and needs an absolute path"
+                 {REMEDY}"
             );
         }
         earlier = found;

@@ -49,6 +49,12 @@ pub(crate) enum Wants {
     Operation(Operation),
     /// The turn that has the object, if that is a long one.
     Turn,
+    /// An operator's retry of a method of the kind, or of its alarms. The key only leads to an executor.
+    Retry {
+        method: Option<Arc<str>>,
+        /// Whether it ends the pauses of that executor's failing messages, or else the pause of a hold.
+        messages: bool,
+    },
 }
 
 /// An operator's change of an object (U9).

@@ -7,11 +7,13 @@ mod turns;
 pub(crate) use batch::Batch;
 pub(crate) use turns::Turns;
 
+use crate::background::Pass;
+use crate::cache::Cache;
 use crate::methods::Table;
 use crate::{Error, lock};
 use futures::FutureExt;
 use leasehold_objects_calls::{Calls, Run};
-use leasehold_objects_storage::{AnyShards, error};
+use leasehold_objects_storage::{AnyShards, Routine, error};
 use pending::{Ended, Pending};
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
@@ -20,12 +22,15 @@ use std::sync::{Arc, Mutex};
 pub(crate) type OnFailure = Arc<dyn Fn(String) + Send + Sync>;
 
 /// Runs the methods of one store.
+#[derive(Clone)]
 pub(crate) struct Queues(Arc<Shared>);
 
 struct Shared {
     shards: AnyShards,
     calls: Arc<Calls>,
     methods: Table,
+    /// The messages that wait for a [`Pass`].
+    unadmitted: Mutex<HashMap<u64, Run>>,
     /// The batch of each run that has no answer yet.
     open: Mutex<HashMap<u64, Arc<Batch>>>,
     on_failure: Option<OnFailure>,
@@ -33,10 +38,17 @@ struct Shared {
 
 impl Queues {
     pub fn new(shards: AnyShards, calls: Arc<Calls>, methods: Table, on_failure: Option<OnFailure>) -> Self {
-        Self(Arc::new(Shared { shards, calls, methods, open: Mutex::default(), on_failure }))
+        Self(Arc::new(Shared {
+            shards,
+            calls,
+            methods,
+            unadmitted: Mutex::default(),
+            open: Mutex::default(),
+            on_failure,
+        }))
     }
 
-    fn enqueue(&self, run: &Run) -> Result<(), Error> {
+    fn enqueue(&self, run: &Run, pass: Option<Pass>) -> Result<(), Error> {
         let (Run { object: id, method, lease, .. }, shared) = (run, &self.0);
         let Some(served) = shared.methods.get(&*id.kind).and_then(|methods| methods.get(&**method)) else {
             return Err(Error::UnknownMethod(format!("the owner's release lacks the method {}.{method}", id.kind)));
@@ -49,7 +61,7 @@ impl Queues {
             }
             let cache = &served.kind.cache;
             let object = cache.object(lease, id);
-            let pending = Pending::new(run, served, bound, object.count_waiting(&cache.metrics.waiting)?);
+            let pending = Pending::new(run, served, bound, object.count_waiting(&cache.metrics.waiting)?, pass);
             // Under the lock, so that its answer comes later.
             let mut open = lock(&shared.open);
             open.insert(run.number, Batch::join(shared, object, pending));
@@ -58,17 +70,41 @@ impl Queues {
         enqueue().inspect_err(|_| _ = served.kind.turns.refused.inc())
     }
 
-    fn run(&self, run: Run) -> Result<(), Error> {
-        self.enqueue(&run).inspect_err(|error| self.0.note_failure(&run, error))
+    fn run(&self, cache: &Cache, run: Run) -> Result<(), Error> {
+        if !run.is_message {
+            return self.enqueue(&run, None);
+        }
+        let routine = Routine { kind: run.object.kind.clone(), method: Some(run.method.clone()) };
+        let (own, number, due) = (self.clone(), run.number, run.due.unwrap_or_else(|| cache.storage.now_ms()));
+        lock(&self.0.unadmitted).insert(number, run);
+        cache.background.queue(routine, due, move |pass| own.admit(number, pass));
+        Ok(())
+    }
+
+    fn admit(&self, number: u64, pass: Pass) {
+        // Under the lock, so that a withdrawal finds it in one place or the other.
+        let mut unadmitted = lock(&self.0.unadmitted);
+        let Some(run) = unadmitted.remove(&number) else { return };
+        let queued = self.enqueue(&run, Some(pass));
+        drop(unadmitted);
+        if let Err(error) = queued {
+            self.0.note_failure(&run, &error);
+            self.0.calls.ran(number, Err(error));
+        }
     }
 
     fn withdraw(&self, number: u64) {
+        let why =
+            || Error::Unreachable("it waited for its turn until its deadline, or its timer was cancelled".to_owned());
+        if lock(&self.0.unadmitted).remove(&number).is_some() {
+            let calls = Arc::clone(&self.0.calls);
+            tokio::spawn(async move { calls.ran(number, Err(why())) });
+        }
         let batch = lock(&self.0.open).get(&number).cloned();
         let withdrawn = batch.map(|batch| batch.remove(|run| run.number == number));
         for pending in withdrawn.into_iter().flatten() {
-            let (shared, why) =
-                (Arc::clone(&self.0), "it waited for its turn until its deadline, or its timer was cancelled");
-            tokio::spawn(async move { shared.refuse(pending, Error::Unreachable(why.to_owned())) });
+            let shared = Arc::clone(&self.0);
+            tokio::spawn(async move { shared.refuse(pending, why()) });
         }
     }
 }

@@ -1,6 +1,7 @@
 //! One call or message, from its place in the queue to its answer.
 
 use crate::Error;
+use crate::background::Pass;
 use crate::methods::{Attempt, Bound, Served};
 use crate::object::{Object, Waiting};
 use crate::trace::RunTrace;
@@ -18,6 +19,8 @@ pub(super) struct Pending {
     /// For its first attempt. The method takes its arguments, so another attempt decodes them again.
     bound: Option<Bound>,
     waiting: Option<Waiting>,
+    /// A message has one for its first attempt.
+    pass: Option<Pass>,
 }
 
 /// How a run ends, once its commit is durable.
@@ -35,13 +38,20 @@ impl Ended {
 }
 
 impl Pending {
-    pub fn new(run: &Run, served: &Arc<Served>, bound: Bound, waiting: Waiting) -> Self {
+    pub fn new(run: &Run, served: &Arc<Served>, bound: Bound, waiting: Waiting, pass: Option<Pass>) -> Self {
         let (is_async, trace, served) = (matches!(bound, Bound::Async(_)), RunTrace::begin(run), Arc::clone(served));
-        Self { run: run.clone(), served, is_async, trace, bound: Some(bound), waiting: Some(waiting) }
+        Self { run: run.clone(), served, is_async, trace, bound: Some(bound), waiting: Some(waiting), pass }
     }
 
     /// Runs the method on `row`. A plain one does not wait. It has changes only if it has returned a result.
     pub async fn attempt(&mut self, object: &Arc<Object>, row: Row) -> (Ended, Option<Changes>) {
+        match self.pass.take() {
+            Some(pass) => pass.run(Box::pin(self.run_method(object, row))).await,
+            None => self.run_method(object, row).await,
+        }
+    }
+
+    async fn run_method(&mut self, object: &Arc<Object>, row: Row) -> (Ended, Option<Changes>) {
         let (kind, Run { due, is_message, .. }) = (Arc::clone(&self.served.kind), &self.run);
         let (base, span) =
             (Base { object: Arc::clone(object), kind, row, due: *due, is_message: *is_message }, self.trace.method());

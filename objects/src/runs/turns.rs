@@ -46,7 +46,7 @@ impl Runner for Turns {
     }
 
     fn run(&self, run: Run) -> Result<(), Error> {
-        self.queues.as_ref().ok_or_else(not_here)?.run(run)
+        self.queues.as_ref().ok_or_else(not_here)?.run(&self.cache, run)
     }
 
     fn withdraw(&self, number: u64) {

@@ -8,7 +8,8 @@ use super::due::{self, Due};
 use super::marks::Marks;
 use super::{Storage, shard};
 use crate::{Error, ObjectId, Timetable, limits, lock};
-use futures::FutureExt;
+use futures::future::{join, ready};
+use futures::{FutureExt, StreamExt};
 use leasehold_persistence::objects::marks::Work;
 use leasehold_persistence::objects::{Alarm, Error as StoreError};
 use leasehold_shards::Lease;
@@ -186,7 +187,7 @@ impl Schedule {
         for alarm in alarms.iter().filter(|alarm| alarm.failures > 0) {
             if let Some(lease) = leases.iter().find(|lease| lease.shard() == alarm.shard) {
                 let id = || ObjectId { kind: self.kind.clone(), key: alarm.key.clone() };
-                storage.failing_alarms.note(lease, id, alarm.failures);
+                storage.failing_alarms.note(lease, id, alarm.failures, None);
             }
         }
     }
@@ -241,7 +242,11 @@ impl Storage {
         let schedule = Arc::new(Schedule { kind: kind.into(), slots, times: Mutex::default(), changed: Notify::new() });
         lock(&self.schedules).push(Arc::downgrade(&schedule));
         self.held().into_iter().for_each(|shard| schedule.note(shard, self.now_ms()));
-        Ok(schedule.run(Arc::clone(self), begin))
+        // It needs no bound of its own: each alarm has a slot.
+        let (found, waiting) = futures::channel::mpsc::unbounded();
+        let find = schedule.run(Arc::clone(self), move |due| drop(found.unbounded_send(due)));
+        let admitted = waiting.map(Due::admitted).buffer_unordered(max as usize).filter_map(ready);
+        Ok(join(find, admitted.map(begin).collect::<()>()).map(drop))
     }
 
     /// The lease of `shard`, if its alarms may run.

@@ -2,10 +2,11 @@
 
 use super::Storage;
 use super::alarms::Slot;
+use super::breaker::Refusal;
 use super::marks::{Ending, Run};
 use super::slow::Stopwatch;
 use crate::Error;
-use futures::future::{join_all, try_join_all};
+use futures::future::try_join_all;
 use leasehold_model::backoff::doubled;
 use leasehold_persistence::objects::{Alarm, Change, Commit, Error as StoreError, ObjectId};
 use leasehold_shards::Lease;
@@ -16,6 +17,10 @@ use tokio::time::sleep;
 
 const FIRST_RETRY: Duration = Duration::from_secs(1);
 const LONGEST_RETRY: Duration = Duration::from_secs(300);
+/// A held alarm asks again at least this often, since the hold may end early.
+const HELD_FOR_MS: i64 = 10_000;
+/// How long an alarm that may not run keeps its slot, which bounds the reads and writes for such alarms.
+const REFUSED_PAUSE: Duration = Duration::from_millis(250);
 
 /// An alarm that runs. Dropping it without [`end`](Self::end) says that its process may have crashed.
 pub struct Due {
@@ -31,7 +36,7 @@ pub struct Due {
     storage: Arc<Storage>,
     stopwatch: Option<Stopwatch>,
     run: Run,
-    _slot: Slot,
+    slot: Slot,
 }
 
 impl Due {
@@ -45,59 +50,77 @@ impl Due {
             storage: Arc::clone(storage),
             stopwatch: None,
             run,
-            _slot: slot,
+            slot,
         }
     }
 
-    /// Stores how it has ended, and frees its slot. It comes again unless it was cleared: with `failed`, after a pause.
-    pub async fn end(mut self, ending: Ending, failed: bool) {
+    /// Returns it once its breaker has admitted it and its crash mark is stored. Otherwise it comes again.
+    pub(super) async fn admitted(mut self) -> Option<Self> {
+        let Err(refusal) = self.run.mark(self.at).await else {
+            let storage = &self.storage;
+            storage.metrics.alarm_lateness.observe(storage.now_ms().saturating_sub(self.due) as f64 / 1000.0);
+            self.stopwatch = Some(Stopwatch::start(storage, &self.id));
+            return Some(self);
+        };
+        // A task of its own, since a write must run to its end.
+        tokio::spawn(async move {
+            match refusal {
+                Refusal::HeldUntil(until) => {
+                    _ = self.postpone(until.min(self.storage.now_ms() + HELD_FOR_MS), self.failures).await
+                }
+                Refusal::Store(error) => tracing::debug!(%error, "an alarm cannot be marked; trying again"),
+                Refusal::Busy => {}
+            }
+            self.run.end(Ending::Unfinished).await;
+            sleep(REFUSED_PAUSE).await;
+            drop(self.slot);
+        });
+        None
+    }
+
+    /// Stores how it has ended, and frees its slot. It comes again unless it was cleared: with an `error`, after a pause.
+    pub async fn end(mut self, ending: Ending, error: Option<String>) {
         self.stopwatch = None;
-        if failed {
-            self.postpone().await;
+        if error.is_some() {
+            let (storage, pause) = (&self.storage, doubled(FIRST_RETRY, self.failures, LONGEST_RETRY));
+            storage.metrics.alarm_failures.get_or_create(&[("kind", self.id.kind.clone())]).inc();
+            let failures = (self.failures + 1).min(i32::MAX.cast_unsigned());
+            if self.postpone(storage.now_ms().saturating_add_unsigned(pause.as_secs() * 1000), failures).await {
+                storage.failing_alarms.note(&self.lease, || self.id.clone(), failures, error);
+            }
         }
         self.run.end(ending).await;
     }
 
-    /// The pause is stored in the row, so any number of failing alarms cost no memory and no slot.
-    async fn postpone(&self) {
-        let (storage, pause) = (&self.storage, doubled(FIRST_RETRY, self.failures, LONGEST_RETRY));
-        storage.metrics.alarm_failures.get_or_create(&[("kind", self.id.kind.clone())]).inc();
-        let until = storage.now_ms().saturating_add_unsigned(pause.as_secs() * 1000);
-        let failures = (self.failures + 1).min(i32::MAX.cast_unsigned());
+    /// The pause is stored in the row, so any number of pausing alarms cost no memory and no slot. Returns whether it is.
+    async fn postpone(&self, until: i64, failures: u32) -> bool {
         let commit = Commit::new(self.id.clone(), 0, Change::Postpone { until, failures });
-        match storage.write(&self.lease, &commit, storage.deadline()).await {
-            Ok(_) => storage.failing_alarms.note(&self.lease, || self.id.clone(), failures),
+        match self.storage.write(&self.lease, &commit, self.storage.deadline()).await {
+            Ok(_) => return true,
             Err(Error::TurnCancelled(_)) => {}
             Err(error) => {
                 tracing::warn!(%error, "the pause of a failed alarm was not stored");
                 sleep(FIRST_RETRY).await;
             }
         }
+        false
     }
 }
 
-/// Gives `alarms` to `begin` once their crash marks are stored. If that fails, none begins, and all come again.
-pub(super) async fn start(mut alarms: Vec<Due>, begin: &mut impl FnMut(Due)) -> Result<(), StoreError> {
-    let marked = mark(&mut alarms).await;
-    for mut alarm in alarms {
-        if marked.is_err() {
-            tokio::spawn(alarm.end(Ending::Unfinished, false));
-            continue;
-        }
-        let storage = &alarm.storage;
-        storage.metrics.alarm_lateness.observe(storage.now_ms().saturating_sub(alarm.due) as f64 / 1000.0);
-        alarm.stopwatch = Some(Stopwatch::start(storage, &alarm.id));
-        begin(alarm);
+/// Gives `alarms` to `begin` once their shards are ready for crash marks. If that fails, none begins, and all come again.
+pub(super) async fn start(alarms: Vec<Due>, begin: &mut impl FnMut(Due)) -> Result<(), StoreError> {
+    let opened = open(&alarms).await;
+    for alarm in alarms {
+        if opened.is_ok() { begin(alarm) } else { drop(tokio::spawn(alarm.end(Ending::Unfinished, None))) }
     }
-    marked
+    opened
 }
 
-async fn mark(alarms: &mut [Due]) -> Result<(), StoreError> {
+async fn open(alarms: &[Due]) -> Result<(), StoreError> {
     let shards = BTreeMap::from_iter(alarms.iter().map(|it| (it.lease.shard(), it.run.marks())));
     // One after the other, so that commits keep their connections.
     for marks in shards.values() {
         marks.watch_after_crash().await?;
     }
-    try_join_all(shards.values().map(|marks| marks.open())).await?;
-    join_all(alarms.iter_mut().map(|it| it.run.mark())).await.into_iter().collect()
+    try_join_all(shards.values().map(|marks| marks.open())).await.map(drop)
 }

@@ -6,6 +6,7 @@
 use crate::problems::{self, Shown};
 use crate::{Change, Commit, Error, ObjectId, Storage, lock};
 use leasehold_actors::extension::{LeaseExt, OpenProblem};
+use leasehold_model::host_report::MAX_REASON;
 use leasehold_model::problem::Problem;
 use leasehold_shards::Lease;
 use std::collections::BTreeMap;
@@ -26,7 +27,10 @@ struct Failing {
     failures: u32,
     /// The count at an operator's retry. It is shown again after the next failure.
     retried_at: Option<u32>,
-    shown: Option<Shown>,
+    /// Its last error in this process.
+    error: Option<String>,
+    /// With the error that it has.
+    shown: Option<(Option<String>, Shown)>,
 }
 
 #[derive(Default)]
@@ -37,19 +41,20 @@ pub(super) struct FailingAlarms {
 
 impl FailingAlarms {
     /// The row of `id` has this count of failures.
-    pub fn note(&self, lease: &Lease, id: impl FnOnce() -> ObjectId, failures: u32) {
+    pub fn note(&self, lease: &Lease, id: impl FnOnce() -> ObjectId, failures: u32, error: Option<String>) {
         if failures < MIN_FAILURES {
             return;
         }
         let mut known = lock(&self.known);
         known.retain(|_, it| it.lease.shard() != lease.shard() || it.lease.epoch() >= lease.epoch());
-        if known.len() < MAX_REPORTED {
-            known.entry(id()).or_insert_with(|| Failing {
-                lease: lease.clone(),
-                failures,
-                retried_at: None,
-                shown: None,
-            });
+        let id = id();
+        if known.len() < MAX_REPORTED || known.contains_key(&id) {
+            let new = || Failing { lease: lease.clone(), failures, retried_at: None, error: None, shown: None };
+            let failing = known.entry(id).or_insert_with(new);
+            failing.error = error
+                .filter(|it| !it.is_empty())
+                .map(|it| it[..it.floor_char_boundary(MAX_REASON)].to_owned())
+                .or(failing.error.take());
             self.added.notify_one();
         }
     }
@@ -83,8 +88,10 @@ impl Storage {
             return;
         };
         failing.failures = failures;
-        if failing.retried_at.take_if(|retried_at| failures > *retried_at).is_some() || failing.shown.is_none() {
-            failing.shown = Some(self.show_failing_alarm(failing.lease.clone(), id.clone()));
+        let is_outdated = failing.shown.as_ref().is_none_or(|(error, _)| *error != failing.error);
+        if failing.retried_at.take_if(|retried_at| failures > *retried_at).is_some() || is_outdated {
+            let shown = self.show_failing_alarm(failing.lease.clone(), id.clone(), failing.error.as_deref());
+            failing.shown = Some((failing.error.clone(), shown));
         }
     }
 
@@ -92,10 +99,9 @@ impl Storage {
         lock(&self.shards).contains_key(&(lease.shard(), lease.epoch()))
     }
 
-    fn show_failing_alarm(self: &Arc<Self>, lease: Lease, id: ObjectId) -> Shown {
-        let advice = format!(
-            "its callback has failed {MIN_FAILURES} times or more in a row, and the service's log says why. Fix the cause"
-        );
+    fn show_failing_alarm(self: &Arc<Self>, lease: Lease, id: ObjectId, error: Option<&str>) -> Shown {
+        let why = error.map_or_else(|| ", and the service's log says why".to_owned(), |error| format!(": {error}"));
+        let advice = problems::advice(&format!("its callback has failed {MIN_FAILURES} times or more in a row{why}"));
         let problem = lease.report(Problem::new("alarm failing", Some(problems::name(&id)), &advice, true));
         let own = Arc::clone(self);
         problems::spawn(async move {

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! load, commit ─▶ request ─ waits for ─▶ shard (one task acquires its fence)
-//!                    └──▶ batches ──▶ ObjectStore ◀── alarms (one task for each kind) ──▶ marks
+//!                    └──▶ batches ──▶ ObjectStore ◀── alarms (one task for each kind) ──▶ marks, breaker
 //! ```
 //!
 //! | The store says | Then |
@@ -14,7 +14,9 @@
 //! | nothing | Acquire a new generation, so that the write cannot land later. Then look it up, and repeat it if need be. |
 
 mod alarms;
+mod backlog;
 mod batches;
+mod breaker;
 mod connect;
 mod draft;
 mod due;
@@ -34,10 +36,12 @@ mod shard;
 mod slow;
 mod timetable;
 
+pub use backlog::Backlog;
 pub use connect::{Database, Settings};
 pub use draft::{Draft, Outgoing, random_id};
 pub use due::Due;
 pub use error::Error;
+pub use leasehold_persistence::objects::messages::Routine;
 pub use leasehold_persistence::objects::{Change, Commit, Encoded, ObjectId, Row, Stamp};
 pub use marks::{Ending, MessageMark, RETRIED};
 pub use timetable::Timetable;
@@ -86,6 +90,7 @@ pub struct Storage {
     /// Hears of each shard whose messages and timers must be read.
     observer: OnceLock<Box<dyn Fn(u32) + Send + Sync>>,
     marks: marks::Shared,
+    breakers: breaker::Breakers,
     /// What is left of [`slow::MAX_NAMED`].
     slow_names: Semaphore,
     restores: Restores,
@@ -107,6 +112,7 @@ impl Storage {
             messages: messages::Calls::start(&store, &namespace),
             observer: OnceLock::new(),
             marks: marks::Shared::start(&store, &namespace),
+            breakers: breaker::Breakers::default(),
             slow_names: Semaphore::new(slow::MAX_NAMED),
             store,
             namespace,

@@ -3,6 +3,7 @@
 use futures::FutureExt;
 use futures::future::RemoteHandle;
 use leasehold_actors::extension::LeaseExt;
+use leasehold_model::host_report::MAX_REASON;
 use leasehold_model::problem::{ObjectName, Problem};
 use leasehold_persistence::objects::ObjectId;
 use leasehold_shards::Lease;
@@ -14,6 +15,13 @@ pub type Shown = RemoteHandle<()>;
 #[must_use]
 pub fn name(ObjectId { kind, key }: &ObjectId) -> ObjectName {
     ObjectName { kind: kind.to_string(), key: key.to_string() }
+}
+
+/// As much of `cause` as fits a problem. `status` adds the command that retries it.
+#[must_use]
+pub fn advice(cause: &str) -> String {
+    const REMEDY: &str = ". Fix the cause";
+    format!("{}{REMEDY}", &cause[..cause.floor_char_boundary(MAX_REASON - REMEDY.len())])
 }
 
 /// Shows a problem that cannot be retried.

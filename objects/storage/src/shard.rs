@@ -18,6 +18,25 @@ pub(super) fn pause(failures: u32) -> Duration {
     doubled(Duration::from_millis(10), failures, Duration::from_millis(500))
 }
 
+/// Repeats `attempt` until it succeeds or `lease` is over, and makes it at least once.
+pub(super) async fn insist<T, E, F: Future<Output = Result<T, E>>>(
+    lease: &Lease,
+    attempt: impl Fn() -> F,
+) -> Result<T, E> {
+    let mut failures = 0;
+    loop {
+        let error = match attempt().await {
+            Ok(done) => return Ok(done),
+            Err(error) => error,
+        };
+        tokio::select! {
+            biased;
+            _ = lease.over() => return Err(error),
+            () = sleep(pause(failures)) => failures = failures.saturating_add(1),
+        }
+    }
+}
+
 /// The fence that was acquired last, with the writes that were counted under it.
 struct Last {
     fence: Fence,

@@ -5,7 +5,7 @@ use super::objects::{NAMESPACE, acquire, commit, fence, id, save, write};
 use crate::objects::Written::{Applied, Backlog, Conflict, Expired};
 use crate::objects::effects::{CallOutcome, Effects, Expiry};
 use crate::objects::entries::{Collection, EntryChanges, Page, PageRead, Place};
-use crate::objects::messages::{MessageId, MessageRead, NewMessage, Note, Pair, Waiting};
+use crate::objects::messages::{MessageId, MessageRead, NewMessage, Note, Pair, Routine, TimedRead, Waiting};
 use crate::objects::operations::{ERASED_OUTCOME, Erased, Erasure};
 use crate::objects::{Alarm, Change, Encoded, Found, ObjectStore, Read, Row, SecretChange, Wanted, Write};
 use std::sync::Arc;
@@ -25,6 +25,8 @@ macro_rules! effects_conformance {
             m9_a_scan_finds_each_pair_once_and_failures_are_listed,
             m10_a_name_replaces_or_cancels_a_timer_and_a_deletion_cancels_all,
             m11_the_tables_are_made_by_the_first_commit_that_needs_them,
+            m15_timers_are_found_by_time_and_method_and_so_are_paused_ones,
+            m15_a_breaker_is_replaced_only_by_who_has_read_it,
             u9_an_erasure_needs_the_fence_and_keeps_receipts_and_other_objects,
             u9_alarms_and_epochs_are_read_by_name,
         }
@@ -116,7 +118,8 @@ async fn first(store: &dyn ObjectStore, from: &str, to: &str) -> Option<(Message
 }
 
 async fn timed(store: &dyn ObjectStore) -> Vec<MessageId> {
-    let timed = store.timed(NAMESPACE, &[(1, 10), (0, 10)]).await.unwrap();
+    let reads = [1, 0].map(|shard| TimedRead { shard, times: 0..=i64::MAX, only: None, limit: 10 });
+    let timed = store.timed(NAMESPACE, &reads).await.unwrap();
     timed.into_iter().filter(|it| !it.is_cancelled).map(|it| it.id).collect()
 }
 
@@ -338,4 +341,34 @@ pub async fn u9_alarms_and_epochs_are_read_by_name(store: &dyn ObjectStore) {
         (store.epochs(NAMESPACE).await, store.epochs("other").await),
         (Ok(vec![(0, 5), (3, 8)]), Ok(Vec::new()))
     );
+}
+
+pub async fn m15_timers_are_found_by_time_and_method_and_so_are_paused_ones(store: &dyn ObjectStore) {
+    let other = |number| NewMessage { method: "other".into(), ..timer(number, number, None) };
+    let routine = Routine { kind: id("a").kind, method: Some("other".into()) };
+    let timers = sends([other(1), other(2), timer(3, 3, None), other(4), other(5)]);
+    assert_eq!(write(store, [with("a", 0, save("1"), timers)]).await, [Applied]);
+    let reads = [None, Some(routine.clone())].map(|only| TimedRead { shard: 0, times: 2..=4, only, limit: 10 });
+    assert_eq!(Vec::from_iter(store.timed(NAMESPACE, &reads).await.unwrap().iter().map(|it| it.id)), [2, 3, 4, 2, 4]);
+    let failed = [2, 3, 4].map(|id| (id, Note::Postpone { until: 99, failures: 1, error: None }));
+    store.note(NAMESPACE, &failed.each_ref()).await.unwrap();
+    store.note(NAMESPACE, &[&(2, Note::Retry(0))]).await.unwrap();
+    assert_eq!(store.paused(NAMESPACE, &[1, 0], &routine, 10).await.unwrap(), [4]);
+    assert!(store.paused(NAMESPACE, &[1], &routine, 10).await.unwrap().is_empty());
+}
+
+pub async fn m15_a_breaker_is_replaced_only_by_who_has_read_it(store: &dyn ObjectStore) {
+    assert_eq!(store.breakers(NAMESPACE).await.unwrap(), []);
+    let routines = [None, Some("m".into())].map(|method| Routine { kind: "k".into(), method });
+    for routine in &routines {
+        for (old, new, is_stored) in
+            [(None, "1", true), (None, "2", false), (Some("1"), "3", true), (Some("1"), "4", false)]
+        {
+            assert_eq!(store.swap_breaker(NAMESPACE, routine, old, new).await.unwrap(), is_stored, "{routine}: {new}");
+        }
+    }
+    let mut stored = store.breakers(NAMESPACE).await.unwrap();
+    stored.sort();
+    assert_eq!(stored, routines.map(|routine| (routine, "3".to_owned())));
+    assert_eq!(store.breakers("other").await.unwrap(), []);
 }

@@ -2,7 +2,7 @@
 
 use super::effects::Expiry;
 use super::entries::Logs;
-use super::messages::{Message, Note, Pair, Waiting};
+use super::messages::{Message, Note, Pair, Routine, Waiting};
 use super::{Alarm, Change, Encoded, Fence, Found, ObjectId, Row, Wanted};
 
 /// The column `generation` has the fence's count of writes in its low bits, so the tables are still those of 0.1.2.
@@ -127,6 +127,15 @@ pub(super) fn note(note: &Note) -> (&'static str, Option<i64>, i32, Option<&str>
         Note::Retry(marks) => ("retry", None, marks.cast_signed(), None),
         Note::Discard => ("discard", None, 0, None),
     }
+}
+
+pub(super) const BREAKERS: &str = "SELECT kind, method, state FROM breakers WHERE namespace = $1";
+/// It takes the namespace, the kind, the method, and the new and the old state.
+pub(super) const SWAP_BREAKER: &str = "INSERT INTO breakers AS b VALUES ($1, $2, coalesce($3, ''), $4) \
+     ON CONFLICT (namespace, kind, method) DO UPDATE SET state = excluded.state WHERE b.state = $5 RETURNING 1";
+
+pub(super) fn breaker((kind, method, state): (String, String, String)) -> (Routine, String) {
+    (Routine { kind: kind.into(), method: (!method.is_empty()).then(|| method.into()) }, state)
 }
 
 pub(super) fn alarm((shard, key, at, due, failures): (i32, String, i64, i64, i32)) -> Alarm {

@@ -2,6 +2,7 @@
 //!
 //! They have tables and a schema version of their own, which older builds ignore. `leasehold-objects` decides what they mean.
 
+use super::messages::Routine;
 use super::{Error, Fence};
 use async_trait::async_trait;
 use std::sync::Arc;
@@ -116,4 +117,16 @@ pub trait MarkStore {
 
     /// Forgets up to `limit` keys of any namespace that have expired, and have fewer marks than `below`. Returns how many.
     async fn remove_expired_marks(&self, below: u32, limit: u32) -> Result<u64, Error>;
+
+    /// The circuit breaker of each routine that has one, as JSON text. It makes no table.
+    async fn breakers(&self, namespace: &str) -> Result<Vec<(Routine, String)>, Error>;
+
+    /// Stores `new` as the breaker of `routine`, unless that is another than `old`. Returns whether it has.
+    async fn swap_breaker(
+        &self,
+        namespace: &str,
+        routine: &Routine,
+        old: Option<&str>,
+        new: &str,
+    ) -> Result<bool, Error>;
 }

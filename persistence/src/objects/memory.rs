@@ -37,6 +37,7 @@ struct Namespace {
     /// Each with the milliseconds that it is still kept.
     results: BTreeMap<(ObjectId, Arc<str>), (Arc<str>, i64)>,
     marks: marks::Scopes,
+    breakers: BTreeMap<super::messages::Routine, String>,
     effects: effects::Tables,
 }
 

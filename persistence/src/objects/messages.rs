@@ -4,10 +4,27 @@
 
 use super::{Error, ObjectId};
 use async_trait::async_trait;
+use std::fmt;
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 /// It is random, from 1 to `i64::MAX`, so that a database which has gone back does not use it again.
 pub type MessageId = i64;
+
+/// Code that runs without a caller: a method of a kind, or the callback of its alarms.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct Routine {
+    /// The kind.
+    pub kind: Arc<str>,
+    /// `None` for the alarms.
+    pub method: Option<Arc<str>>,
+}
+
+impl fmt::Display for Routine {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}.{}", self.kind, self.method.as_deref().unwrap_or("on_alarm"))
+    }
+}
 
 /// A message or a timer, as a commit sends it.
 #[derive(Debug, Clone)]
@@ -68,6 +85,33 @@ pub struct Waiting {
     pub backlog: u64,
 }
 
+impl Waiting {
+    /// What it runs.
+    #[must_use]
+    pub fn routine(&self) -> Routine {
+        Routine { kind: self.pair.to.kind.clone(), method: Some(self.method.clone()) }
+    }
+
+    /// When it may run next.
+    #[must_use]
+    pub fn time(&self) -> i64 {
+        self.retry_at.unwrap_or(self.due)
+    }
+}
+
+/// Asks for the timers and postponed messages of a shard, in the order of their [times](Waiting::time).
+#[derive(Debug, Clone)]
+pub struct TimedRead {
+    /// The senders' shard.
+    pub shard: u32,
+    /// Only those with these times.
+    pub times: RangeInclusive<i64>,
+    /// Only those that run this.
+    pub only: Option<Routine>,
+    /// The most rows.
+    pub limit: u32,
+}
+
 /// What the receiver's owner needs to know of it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Message {
@@ -121,8 +165,8 @@ pub enum Note {
 /// See the module. Without the tables, there are no messages.
 #[async_trait]
 pub trait MessageStore {
-    /// For each shard, so many of its timers and postponed messages as are due first, in that order.
-    async fn timed(&self, namespace: &str, shards: &[(u32, u32)]) -> Result<Vec<Waiting>, Error>;
+    /// The rows of each read, one read after the other.
+    async fn timed(&self, namespace: &str, reads: &[TimedRead]) -> Result<Vec<Waiting>, Error>;
 
     /// For each shard, its first `limit` pairs with messages, or those after the given one. A backlog costs nothing here.
     async fn pairs(&self, namespace: &str, shards: &[(u32, Option<Pair>)], limit: u32) -> Result<Vec<Pair>, Error>;
@@ -132,6 +176,15 @@ pub trait MessageStore {
 
     /// Up to `limit` messages and timers of these shards that have failed, the oldest first.
     async fn failing(&self, namespace: &str, shards: &[u32], limit: u32) -> Result<Vec<Waiting>, Error>;
+
+    /// Up to `limit` messages and timers of these shards that run `routine`, and have had no [`Note::Retry`] since they failed.
+    async fn paused(
+        &self,
+        namespace: &str,
+        shards: &[u32],
+        routine: &Routine,
+        limit: u32,
+    ) -> Result<Vec<MessageId>, Error>;
 
     /// Reads each message, unless it is gone or cancelled.
     async fn messages(&self, namespace: &str, reads: &[&MessageRead]) -> Result<Vec<Option<Message>>, Error>;

@@ -10,6 +10,8 @@ pub const ERASED_OUTCOME: &str =
 
 /// The id of an outcome begins with this if it has its caller's idempotency key.
 pub const KEYED_PREFIX: &str = "key:";
+/// Beside each such outcome, one with this prefix has a hash of the call's arguments. No method's name begins with `#`.
+pub const ARGUMENTS_PREFIX: &str = "key:#";
 /// The id of an outcome begins with this if it has the random id of one call.
 pub const CALL_PREFIX: &str = "call:";
 

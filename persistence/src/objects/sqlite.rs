@@ -90,6 +90,7 @@ pub(super) struct SqliteObjectStore {
     reader: Session,
     marks: LateTables,
     effects: LateTables,
+    breakers: LateTables,
 }
 
 impl SqliteObjectStore {
@@ -114,6 +115,7 @@ impl SqliteObjectStore {
             reader: session(options, "BEGIN"),
             marks: LateTables::default(),
             effects: LateTables::default(),
+            breakers: LateTables::default(),
         })
     }
 }
@@ -147,6 +149,12 @@ impl SqliteObjectStore {
 
     fn is_checked(&self, late: &LateTables) -> bool {
         late.checked_at.load(Ordering::Acquire) == self.stage()
+    }
+
+    /// It takes no write lock, so reads go on while another process has that.
+    async fn has_table(&self, name: &'static str) -> Result<bool, Error> {
+        let ask = query_scalar("SELECT EXISTS (SELECT 1 FROM sqlite_schema WHERE name = ?)").bind(name);
+        self.reader.transaction((), |db, ()| Box::pin(ask.fetch_one(db))).await
     }
 
     /// Makes or checks a group of tables, at its first use and after each failure.

@@ -120,7 +120,7 @@ impl Primary {
 
     /// Forgets the latest server, until it answers again.
     pub(super) fn forget(&self) {
-        self.0.send_replace(None);
+        self.latest.send_replace(None);
     }
 
     /// Says which server has replaced the one on `timeline`, if any has.

@@ -68,7 +68,9 @@ impl<'a> Attempts<'a> {
         let (kind, key) = (&self.request.kind, &self.request.key);
         let cause = ended.last.words().unwrap_or_else(|| ended.attempts.to_string());
         match self.refusal.take() {
-            _ if ended.attempts.may_have_run && matches!(self.request.wants, Wants::Operation(_)) => {
+            _ if ended.attempts.may_have_run
+                && matches!(self.request.wants, Wants::Operation(_) | Wants::Retry { .. }) =>
+            {
                 Error::OutcomeUnknown(cause)
             }
             _ if ended.attempts.may_have_run && !matches!(self.request.wants, Wants::Query(_) | Wants::Turn) => {
@@ -186,7 +188,7 @@ impl Call for Attempts<'_> {
         match self.request.wants {
             Wants::Call { .. } => 1,
             // A second deletion could remove what a turn has stored after the first.
-            Wants::Delivery(_) | Wants::Operation(_) => 0,
+            Wants::Delivery(_) | Wants::Operation(_) | Wants::Retry { .. } => 0,
             Wants::Query(_) | Wants::Turn => u32::MAX,
         }
     }

@@ -10,21 +10,23 @@ use crate::owner::Owner;
 use crate::secret::{Secret, SecretSource};
 use crate::wire::{Answer, LONG_POLL, Operation, Query, Request, RunningTurn, Wants};
 use attempts::Attempts;
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, try_join_all};
 use leasehold_actors::extension::Reach;
 use leasehold_gateway::forward::direct::Direct;
 use leasehold_gateway::retry::{Deadline, Retrier};
 use leasehold_gateway::router::{RouterSettings, WITHIN_MOST};
-use leasehold_objects_storage::{Error, ObjectId, limits};
+use leasehold_model::message::RoutingTable;
+use leasehold_model::routing::shard_of_key;
+use leasehold_model::{ExecutorId, ShardCount};
+use leasehold_objects_storage::{Error, ObjectId, Routine, limits};
 use leasehold_rpc::managers::Managers;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::time::Instant;
 
 /// Calls and reads under way in one process. It may have as many long polls beside them.
 const MAX_CALLS: usize = 4096;
-/// Deliveries under way in one process.
-pub(crate) const MAX_DELIVERIES: usize = 512;
 const DELIVERY_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A call of a method.
@@ -62,7 +64,6 @@ struct Shared {
     /// Each sort has places of its own, so that none can crowd another out.
     calls: Retrier,
     polls: Retrier,
-    deliveries: Retrier,
     metrics: Metrics,
 }
 
@@ -76,13 +77,12 @@ impl Shared {
 
 impl Client {
     pub(crate) fn new(local: Option<Arc<Owner>>, reach: Option<Reach>, secret: Arc<Secret>, metrics: Metrics) -> Self {
-        let retrier = |resource, most| Retrier::new(resource, &RouterSettings::with_calls(most));
-        let (calls, deliveries) = (retrier("calls", MAX_CALLS), retrier("deliveries", MAX_DELIVERIES));
+        let calls = Retrier::new("calls", &RouterSettings::with_calls(MAX_CALLS));
         // A long poll is silent by design, so that says nothing about its owner.
         let polls = RouterSettings { calls_most: MAX_CALLS, waiting_most: MAX_CALLS, ..RouterSettings::default() };
         let polls = Retrier::new("followed and watched objects", &polls);
         let (direct, test_network) = Default::default();
-        Self(Arc::new(Shared { local, reach, direct, test_network, secret, calls, polls, deliveries, metrics }))
+        Self(Arc::new(Shared { local, reach, direct, test_network, secret, calls, polls, metrics }))
     }
 
     /// For a test: reaches the keys of other executors through `network`.
@@ -156,6 +156,27 @@ impl Client {
         if let Answer::Operated(was_there) = answer { Ok(was_there) } else { Err(mixed_up()) }
     }
 
+    /// Has each owner in `table` retry the held and failing work of `routine`. Returns whether there was any.
+    ///
+    /// # Errors
+    /// An owner has not confirmed it. It may be repeated.
+    pub async fn retry(&self, table: &RoutingTable, routine: &Routine, timeout: Duration) -> Result<bool, Error> {
+        let (keys, timeout, mut has_any) = (key_of_each_owner(table), checked(timeout)?, false);
+        if keys.is_empty() {
+            return Err(Error::Unreachable("no executor has a shard".to_owned()));
+        }
+        // Every receiver must know that the pause is over before a message comes.
+        for messages in [false].into_iter().chain(routine.method.is_some().then_some(true)) {
+            let ask = |key: &Arc<str>| {
+                let (to, method) = (ObjectId { kind: routine.kind.clone(), key: key.clone() }, routine.method.clone());
+                self.send(&self.0.calls, to, Wants::Retry { method, messages }, timeout)
+            };
+            has_any |=
+                try_join_all(keys.values().map(ask)).await?.iter().any(|it| matches!(it, Answer::Operated(true)));
+        }
+        Ok(has_any)
+    }
+
     /// Asks the owner of `object` for the turn that has it, if that is a long one.
     ///
     /// # Errors
@@ -167,8 +188,8 @@ impl Client {
     }
 
     /// Has the message `id` run by its receiver.
-    pub(crate) async fn deliver(&self, to: ObjectId, id: i64) -> Result<(), Error> {
-        self.send(&self.0.deliveries, to, Wants::Delivery(id), DELIVERY_TIMEOUT).await.map(drop)
+    pub(crate) async fn deliver(&self, retrier: &Retrier, to: ObjectId, id: i64) -> Result<(), Error> {
+        self.send(retrier, to, Wants::Delivery(id), DELIVERY_TIMEOUT).await.map(drop)
     }
 
     /// Boxed, or the types of its callers' futures would be too deep for the compiler.
@@ -185,6 +206,22 @@ impl Client {
             answer.map_err(|unanswered| attempts.error(&unanswered, timeout))
         })
     }
+}
+
+/// Requests find their way by key, so these reach each executor that has a shard.
+pub(crate) fn key_of_each_owner(table: &RoutingTable) -> BTreeMap<ExecutorId, Arc<str>> {
+    /// So many keys for each shard leave none out, in all likelihood.
+    const TRIES: u32 = 32;
+    let mut keys = BTreeMap::new();
+    let Ok(count) = ShardCount::new(u32::try_from(table.routes.len()).unwrap_or(0)) else { return keys };
+    let owners = BTreeSet::from_iter(count.shards().filter_map(|shard| Some(table.owner(shard)?.0.executor)));
+    let mut candidates = (0..TRIES * count.get()).map(|number| number.to_string());
+    while keys.len() < owners.len()
+        && let Some(key) = candidates.next()
+    {
+        keys.extend(table.owner(shard_of_key(&key, count)).map(|(owner, _)| (owner.executor, key.into())));
+    }
+    keys
 }
 
 fn mixed_up() -> Error {

@@ -1,12 +1,12 @@
-//! One attempt to deliver a message or a timer, and the pause after a failure (M9).
+//! One attempt to deliver a message or a timer, from its method's queue to the pause after a failure (M9).
 
-use super::{Outbox, STORE_PAUSE};
+use super::{Outbox, STORE_PAUSE, Work};
+use leasehold_gateway::retry::Retrier;
 use leasehold_model::backoff::{doubled, jittered};
 use leasehold_objects_storage::Error;
 use leasehold_persistence::objects::messages::{Note, Pair, Waiting};
-use std::sync::Arc;
+use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
-use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::sleep;
 
 /// So that one object which hangs cannot take all slots.
@@ -15,73 +15,119 @@ const FIRST_RETRY: Duration = Duration::from_secs(1);
 const LONGEST_RETRY: Duration = Duration::from_secs(300);
 /// The pause when the receiver, or its owner, has too much to do. That is no failure.
 const BUSY_PAUSE: Duration = Duration::from_secs(1);
+/// Such a delivery keeps its slot this long, which bounds the writes of those pauses.
+const BUSY_SLOT: Duration = Duration::from_millis(100);
 const MAX_ERROR_BYTES: usize = 2000;
 
 impl Outbox {
-    /// Delivers the first message of a pair that is listed in `serving`. Returns when to try again, if that is later.
-    pub(super) async fn serve_pair(
-        self: Arc<Self>,
-        pair: Pair,
-        first: Option<Waiting>,
-        slot: OwnedSemaphorePermit,
-    ) -> Option<i64> {
-        let first = match first {
-            _ if self.storage.served(pair.shard).is_none() => Ok(None),
-            Some(first) => Ok(Some(first)),
-            None => self.storage.first_message(&pair).await,
+    /// Queues the first message of a pair that is listed in `serving`.
+    pub(super) async fn serve_pair(self: Arc<Self>, pair: Pair) {
+        let first = match self.storage.served(pair.shard) {
+            Some(_) => self.storage.first_message(&pair).await,
+            None => Ok(None),
         };
-        let (has_more, again) = match first {
-            Ok(first) => self.serve_first(&pair, first, slot).await,
-            // The batch has logged why.
-            Err(_) => {
-                sleep(STORE_PAUSE).await;
-                (true, None)
+        first.iter().for_each(|first| self.note_backlog(&pair, first.as_ref().map_or(0, |it| it.backlog)));
+        // The batches have logged why the database fails.
+        let is_done = match first {
+            Ok(Some(Waiting { retry_at: Some(until), .. })) if until > self.storage.now_ms() => {
+                self.note_time(pair.shard, until);
+                true
             }
+            Ok(Some(first)) if self.work().shares.has_room_for(&first) => {
+                let mut work = self.work();
+                work.shares.push(first);
+                return self.begin_deliveries(work);
+            }
+            Ok(Some(first)) => self.leave_to_index(&first).await,
+            Ok(None) => true,
+            Err(_) => false,
         };
-        again.into_iter().for_each(|at| self.note_time(pair.shard, at));
-        let mut work = self.work();
+        if !is_done {
+            sleep(STORE_PAUSE).await;
+        }
+        self.end_pair(&mut self.work(), pair, !is_done);
+    }
+
+    /// Gives a message a time, by which it is found once its method's queue has room. Returns whether that is stored.
+    async fn leave_to_index(&self, message: &Waiting) -> bool {
+        let note = Note::Postpone { until: message.due, failures: message.failures, error: None };
+        let is_stored = message.retry_at.is_some() || self.storage.note(message.id, note).await == Ok(true);
+        self.work().shares.note_overflow(message.routine(), message.pair.shard, message.time());
+        self.times_changed.notify_one();
+        is_stored
+    }
+
+    fn end_pair(&self, work: &mut Work, pair: Pair, has_more: bool) {
         if work.serving.remove(&pair) == Some(true) || has_more {
             work.note_pair(pair);
             self.has_ready.notify_one();
         }
-        again
     }
 
-    /// Returns whether the pair must be looked at again now, and when its pause ends.
-    async fn serve_first(
-        self: &Arc<Self>,
-        pair: &Pair,
-        first: Option<Waiting>,
-        slot: OwnedSemaphorePermit,
-    ) -> (bool, Option<i64>) {
-        self.note_backlog(pair, first.as_ref().map_or(0, |it| it.backlog));
-        let Some(first) = first else { return (false, None) };
-        if let Some(until) = first.retry_at.filter(|until| *until > self.storage.now_ms()) {
-            return (false, Some(until));
+    /// Begins as many as the shares allow.
+    pub(super) fn begin_deliveries(self: &Arc<Self>, mut work: MutexGuard<'_, Work>) {
+        while let Some((message, retrier)) = work.shares.begin() {
+            work.late.note(&message, self.storage.now_ms());
+            let own = Arc::clone(self);
+            tokio::spawn(async move {
+                let again = own.deliver(&message, &retrier).await;
+                own.end_delivery(message, again);
+            });
         }
-        let again = self.deliver(&first, slot).await;
-        // If its pause could not be stored, the index of times will not find it.
-        (again.is_some() || first.backlog > 1, again)
+        if work.shares.wants_refill() {
+            self.times_changed.notify_one();
+        }
     }
 
-    /// Returns when to try again, unless it is gone.
-    pub(super) async fn deliver(&self, message: &Waiting, slot: OwnedSemaphorePermit) -> Option<i64> {
-        let note = if message.is_cancelled { Note::Discard } else { self.attempt(message).await? };
-        let again = if let Note::Postpone { until, .. } = note { Some(until) } else { None };
+    fn end_delivery(self: &Arc<Self>, message: Waiting, again: Option<i64>) {
+        let mut work = self.work();
+        work.shares.end(&message);
+        work.ended.iter_mut().for_each(|ended| _ = ended.insert(message.id));
+        // Only now, since a read skips it while it runs.
+        if again.is_some_and(|at| work.times.note(message.pair.shard, at)) {
+            self.times_changed.notify_one();
+        }
+        if message.is_timer {
+            work.timers.remove(&message.id);
+        } else {
+            // If its pause could not be stored, the index of times will not find it.
+            self.end_pair(&mut work, message.pair, again.is_some() || message.backlog > 1);
+        }
+        self.begin_deliveries(work);
+    }
+
+    /// Returns its time in the index, unless it is gone.
+    async fn deliver(&self, message: &Waiting, retrier: &Retrier) -> Option<i64> {
+        let note = match self.storage.served(message.pair.shard) {
+            None => return Some(message.time()),
+            Some(_) if message.is_cancelled => Note::Discard,
+            Some(_) => self.attempt(message, retrier).await?,
+        };
+        let (again, has_failed) = if let Note::Postpone { until, error, .. } = &note {
+            (Some(*until), error.is_some())
+        } else {
+            (None, false)
+        };
         let is_stored = self.storage.note(message.id, note).await;
-        self.problems.may_have_changed_if(again.is_some() || message.failures > 0);
+        self.problems.may_have_changed_if(has_failed || message.failures > 0);
         if is_stored != Ok(true) {
             sleep(STORE_PAUSE).await;
-            return Some(self.storage.now_ms());
+            return Some(message.time());
         }
-        drop(slot);
         again
+    }
+
+    /// Held messages come together when one of them may be tried, so that all go on if it succeeds.
+    async fn pause_after_failure(&self, message: &Waiting) -> Duration {
+        let held_ms = self.storage.held_until(&message.routine()).await.map(|until| until - self.storage.now_ms());
+        let held = held_ms.and_then(|ms| ms.try_into().ok()).map_or(Duration::MAX, Duration::from_millis);
+        doubled(FIRST_RETRY, message.failures, LONGEST_RETRY).min(held)
     }
 
     /// Returns how to postpone the message, unless it has taken effect.
-    async fn attempt(&self, message: &Waiting) -> Option<Note> {
+    async fn attempt(&self, message: &Waiting, retrier: &Retrier) -> Option<Note> {
         let Waiting { id, pair: Pair { from, to, .. }, method, failures, .. } = message;
-        let (outcome, pause, error) = match self.send(message).await {
+        let (outcome, pause, error) = match self.send(message, retrier).await {
             Ok(()) => {
                 self.metrics.messages.get_or_create(&[("outcome", "delivered")]).inc();
                 self.metrics
@@ -90,10 +136,12 @@ impl Outbox {
                 self.problems.may_have_changed_if(*failures > 0);
                 return None;
             }
-            Err(Error::Overloaded(_)) => ("postponed", jittered(BUSY_PAUSE, rand::random()), None),
+            Err(Error::Overloaded(_)) => {
+                sleep(BUSY_SLOT).await;
+                ("postponed", jittered(BUSY_PAUSE, rand::random()), None)
+            }
             Err(error) => {
-                let (pause, mut why) =
-                    (doubled(FIRST_RETRY, *failures, LONGEST_RETRY), error.to_string().replace('\0', " "));
+                let (pause, mut why) = (self.pause_after_failure(message).await, error.to_string().replace('\0', " "));
                 why.truncate(why.floor_char_boundary(MAX_ERROR_BYTES));
                 let (kind, key, to_kind, to_key, method) = (&*from.kind, &*from.key, &*to.kind, &*to.key, &**method);
                 tracing::warn!(
@@ -116,10 +164,10 @@ impl Outbox {
         Some(Note::Postpone { until, failures, error })
     }
 
-    async fn send(&self, Waiting { id, pair: Pair { to, .. }, .. }: &Waiting) -> Result<(), Error> {
+    async fn send(&self, Waiting { id, pair: Pair { to, .. }, .. }: &Waiting, retrier: &Retrier) -> Result<(), Error> {
         let ahead = *self.work().receivers.entry(to.clone()).and_modify(|count| *count += 1).or_insert(1) - 1;
         let delivered = match ahead < MAX_FOR_ONE_RECEIVER {
-            true => self.client.deliver(to.clone(), *id).await,
+            true => self.client.deliver(retrier, to.clone(), *id).await,
             false => Err(Error::Overloaded("the receiver has too many deliveries".to_owned())),
         };
         let mut work = self.work();

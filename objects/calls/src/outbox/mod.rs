@@ -1,6 +1,7 @@
 //! Delivers the messages and timers that the objects of this process have sent (M8 to M10).
 //!
-//! Only the owner writes a shard, so it knows what is due. Memory holds one time for each shard, and a bounded list of pairs.
+//! Only the owner writes a shard, so it knows what is due. Memory holds one time for each shard, a bounded list of pairs,
+//! and a bounded queue for each method.
 //!
 //! | Work | Is found by |
 //! | --- | --- |
@@ -8,24 +9,32 @@
 //! | a pair with a new message | the commit that sent it |
 //! | a pair's next message | the delivery of the one before |
 //! | the pairs of a new shard, or those that did not fit the list | a scan, which jumps from pair to pair |
+//! | what did not fit its method's queue | the index of times, read for that method when the queue is short |
 
 mod delivery;
+mod late;
 mod problems;
+mod shares;
 mod timed;
 
-use crate::client::{Client, MAX_DELIVERIES};
+use crate::client::Client;
 use crate::metrics::Metrics;
+use futures::FutureExt;
 use hashlink::LinkedHashSet;
+use late::Late;
 use leasehold_objects_storage::{Change, Commit, ObjectId, Storage, Timetable, lock};
 use leasehold_persistence::objects::messages::{MessageId, Pair};
 use problems::Problems;
+use shares::Shares;
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
-use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
+use tokio::sync::{Notify, Semaphore};
 use tokio::time::sleep;
 
-/// Pairs that wait for a delivery. Further ones are left to a scan.
+/// Pairs whose first message is being read.
+const MAX_LOOKUPS: usize = 512;
+/// Pairs that wait for that. Further ones are left to a scan.
 const MAX_READY: usize = 65_536;
 /// One step of a scan reads so many pairs from each of so many shards.
 const SCAN_PAIRS: u32 = 64;
@@ -39,7 +48,6 @@ pub(crate) struct Outbox {
     storage: Arc<Storage>,
     client: Client,
     work: Mutex<Work>,
-    slots: Arc<Semaphore>,
     has_ready: Notify,
     may_scan: Notify,
     times_changed: Notify,
@@ -49,17 +57,23 @@ pub(crate) struct Outbox {
 
 #[derive(Default)]
 struct Work {
+    /// For each shard, the time from which its index must be read, once that has come.
     times: Timetable,
+    /// The length of a shard's next page, after a full one.
+    pages: HashMap<u32, u32>,
+    shares: Shares,
+    late: Late,
     ready: LinkedHashSet<Pair>,
     /// For each shard, the pair after which its scan goes on, and whether it must then begin again.
     scans: BTreeMap<u32, (Option<Pair>, bool)>,
     /// The pairs that are being served, each with whether a message was sent meanwhile.
     serving: HashMap<Pair, bool>,
-    /// By shard, what was taken from the index of times and has not ended.
-    timed: HashMap<u32, HashSet<MessageId>>,
+    /// The timers that are queued or being delivered.
+    timers: HashSet<MessageId>,
     /// How many deliveries each receiver has.
     receivers: HashMap<ObjectId, u32>,
-    is_reading_times: bool,
+    /// While the index of times is read, the deliveries that have ended. Their rows may be outdated when the answer comes.
+    ended: Option<HashSet<MessageId>>,
 }
 
 impl Work {
@@ -82,9 +96,8 @@ impl Work {
 impl Outbox {
     pub fn new(storage: &Arc<Storage>, client: Client, metrics: Metrics) -> Arc<Self> {
         let (work, has_ready, may_scan, times_changed, problems) = Default::default();
-        let (slots, storage) = (Arc::new(Semaphore::new(MAX_DELIVERIES)), Arc::clone(storage));
-        let outbox =
-            Arc::new(Self { storage, client, work, slots, has_ready, may_scan, times_changed, problems, metrics });
+        let storage = Arc::clone(storage);
+        let outbox = Arc::new(Self { storage, client, work, has_ready, may_scan, times_changed, problems, metrics });
         let observer = Arc::downgrade(&outbox);
         outbox.storage.observe(move |shard| observer.upgrade().into_iter().for_each(|outbox| outbox.look_at(shard)));
         outbox.look_at_all();
@@ -99,7 +112,14 @@ impl Outbox {
                 self.look_at_all();
             }
         };
-        tokio::join!(self.serve_pairs(), self.scan(), self.serve_timed(), self.report_failing(), reread);
+        tokio::join!(
+            self.serve_pairs(),
+            self.scan(),
+            self.serve_timed(),
+            self.report_failing(),
+            self.report_late(),
+            reread
+        );
     }
 
     /// `commit` is stored, or may be.
@@ -117,8 +137,8 @@ impl Outbox {
     pub fn is_busy(&self) -> bool {
         let work = self.work();
         let is_idle =
-            work.ready.is_empty() && work.scans.is_empty() && work.serving.is_empty() && work.timed.is_empty();
-        !is_idle || work.is_reading_times || work.times.first() <= self.storage.now_ms()
+            work.ready.is_empty() && work.scans.is_empty() && work.serving.is_empty() && work.shares.is_empty();
+        !is_idle || work.ended.is_some() || work.times.first() <= self.storage.now_ms()
     }
 
     fn work(&self) -> MutexGuard<'_, Work> {
@@ -145,30 +165,26 @@ impl Outbox {
         if self.storage.store().0.has_effects() {
             self.work().scan(shard);
             self.may_scan.notify_one();
-            self.note_time(shard, self.storage.now_ms());
+            self.note_time(shard, 0);
             // The clock of a test may have moved.
             self.times_changed.notify_one();
             self.problems.may_have_changed();
         }
     }
 
-    /// Pairs and timers take the free slots in turn.
-    async fn slot(&self) -> OwnedSemaphorePermit {
-        Arc::clone(&self.slots).acquire_owned().await.expect("it is never closed")
-    }
-
     async fn serve_pairs(self: &Arc<Self>) {
+        let lookups = Arc::new(Semaphore::new(MAX_LOOKUPS));
         loop {
             if self.work().ready.is_empty() {
                 self.may_scan.notify_one();
                 self.has_ready.notified().await;
                 continue;
             }
-            let slot = self.slot().await;
+            let lookup = Arc::clone(&lookups).acquire_owned().await.expect("it is never closed");
             let mut work = self.work();
             if let Some(pair) = work.ready.pop_front() {
                 work.serving.insert(pair.clone(), false);
-                tokio::spawn(Arc::clone(self).serve_pair(pair, None, slot));
+                tokio::spawn(Arc::clone(self).serve_pair(pair).map(|()| drop(lookup)));
             }
             if work.ready.len() == MAX_READY / 2 {
                 self.may_scan.notify_one();

@@ -2,10 +2,9 @@
 
 use super::Outbox;
 use leasehold_actors::extension::{LeaseExt, OpenProblem};
-use leasehold_model::host_report::MAX_REASON;
 use leasehold_model::problem::Problem;
 use leasehold_objects_storage::limits::MAX_BACKLOG;
-use leasehold_objects_storage::problems::{Shown, name, show, spawn};
+use leasehold_objects_storage::problems::{self, Shown, name, show, spawn};
 use leasehold_objects_storage::{RETRIED, lock};
 use leasehold_persistence::objects::messages::{Note, Pair, Waiting};
 use leasehold_shards::Lease;
@@ -38,16 +37,14 @@ impl Problems {
     }
 }
 
-/// `status` adds the command that retries it.
 fn advice(Waiting { id, pair: Pair { to, .. }, method, failures, error, .. }: &Waiting) -> String {
-    const REMEDY: &str = ". Fix the cause";
     let key = &to.key[..to.key.floor_char_boundary(MAX_KEY_SHOWN)];
     let cause = format!(
         "id {id}, {method} of {} {key:?}, attempt {failures}: {}",
         to.kind,
         error.as_deref().unwrap_or_default()
     );
-    format!("{}{REMEDY}", &cause[..cause.floor_char_boundary(MAX_REASON - REMEDY.len())])
+    problems::advice(&cause)
 }
 
 impl Outbox {
@@ -79,7 +76,7 @@ impl Outbox {
     fn show_failing(self: &Arc<Self>, lease: Lease, message: Waiting) -> Shown {
         let what = if message.is_timer { "timer failing" } else { "message failing" };
         let problem = lease.report(Problem::new(what, Some(name(&message.pair.from)), &advice(&message), true));
-        let (own, Waiting { id, pair, retry_at, .. }) = (Arc::clone(self), message);
+        let (own, Waiting { id, pair, due, retry_at, .. }) = (Arc::clone(self), message);
         spawn(async move {
             let retry = async {
                 problem.retried().await;
@@ -92,7 +89,7 @@ impl Outbox {
                     id,
                     "an operator has retried a failing message"
                 );
-                own.note_time(pair.shard, own.storage.now_ms());
+                own.note_time(pair.shard, due);
             };
             let pause = async {
                 sleep(Duration::from_millis(

@@ -1,31 +1,66 @@
 //! Finds the timers that are due, and the messages whose pause has ended.
+//!
+//! A shard is read on from the time up to which it is known. So a backlog is passed once, and hides nothing behind it.
 
-use super::{Outbox, STORE_PAUSE};
-use leasehold_persistence::objects::messages::{MessageId, Waiting};
+use super::{Outbox, STORE_PAUSE, Work};
+use leasehold_persistence::objects::messages::{TimedRead, Waiting};
 use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
-/// One read takes so many from each of so many shards.
-const SHARE: usize = 32;
-const SHARDS: usize = 128;
+/// The rows of a shard's first read. Each full page makes the next four times as long.
+const FIRST_PAGE: u32 = 32;
+/// Of one page, and about of all pages that are read together.
+const MAX_ROWS: u32 = 8192;
 /// The least time between two reads, so that timers that are due together share one.
 const READ_PAUSE: Duration = Duration::from_millis(5);
 /// The wall clock may jump, so it is read at least this often.
 const LONGEST_SLEEP_MS: i64 = 1000;
 
-/// One shard in a read of the index.
-struct Reading {
-    shard: u32,
-    /// What ran before the read. Such a row may be outdated when the answer comes.
-    running: HashSet<MessageId>,
-}
+impl Work {
+    /// Has `read` go on from `time`.
+    fn read_on(&mut self, read: &TimedRead, time: i64) {
+        match &read.only {
+            Some(routine) => self.shares.note_overflow(routine.clone(), read.shard, time),
+            None => _ = self.times.note(read.shard, time),
+        }
+    }
 
-impl Reading {
-    /// One more row says when to read the shard next.
-    fn limit(&self) -> usize {
-        self.running.len() + SHARE + 1
+    fn take_page(&mut self, read: &TimedRead, rows: &[Waiting], now: i64) {
+        let (due, later) = rows.split_at(rows.partition_point(|row| row.time() <= now));
+        due.iter().for_each(|row| self.take_due(row));
+        match (later.first(), due.get(read.limit as usize - 1).map(Waiting::time)) {
+            (Some(next), _) => _ = self.times.note(read.shard, next.time()),
+            // More have one time than a page holds. Each method reads its own.
+            (None, Some(last)) if last == *read.times.start() && read.limit == MAX_ROWS => {
+                due.iter().for_each(|row| self.shares.note_overflow(row.routine(), read.shard, last));
+                self.read_on(read, last + 1);
+            }
+            (None, Some(last)) => {
+                self.pages.extend(read.only.is_none().then_some((read.shard, (4 * read.limit).min(MAX_ROWS))));
+                self.read_on(read, last);
+            }
+            (None, None) => {}
+        }
+    }
+
+    fn take_due(&mut self, row: &Waiting) {
+        if self.timers.contains(&row.id) || self.ended.as_ref().is_some_and(|ended| ended.contains(&row.id)) {
+            return;
+        }
+        match self.serving.get_mut(&row.pair).filter(|_| !row.is_timer) {
+            Some(has_news) => return *has_news = true,
+            None if !self.shares.has_room_for(row) => {
+                return self.shares.note_overflow(row.routine(), row.pair.shard, row.time());
+            }
+            None if row.is_timer => _ = self.timers.insert(row.id),
+            None => {
+                self.ready.remove(&row.pair);
+                self.serving.insert(row.pair.clone(), true);
+            }
+        }
+        self.shares.push(row.clone());
     }
 }
 
@@ -33,85 +68,57 @@ impl Outbox {
     pub(super) async fn serve_timed(self: &Arc<Self>) {
         loop {
             let wait_ms = self.work().times.first().saturating_sub(self.storage.now_ms());
-            if wait_ms > 0 {
+            if wait_ms > 0 && !self.work().shares.wants_refill() {
                 let wait = Duration::from_millis(wait_ms.min(LONGEST_SLEEP_MS).cast_unsigned());
                 timeout(wait, self.times_changed.notified()).await.ok();
                 continue;
             }
-            let pause = self.read_times(self.take_due_shards()).await;
-            self.work().is_reading_times = false;
+            self.work().ended = Some(HashSet::new());
+            let mut pause = self.read_times(self.take_due_shards()).await;
+            let refills = self.work().shares.take_refills(self.storage.now_ms());
+            for refill in refills {
+                pause = pause.max(self.read_times(vec![refill]).await);
+            }
+            self.work().ended = None;
             sleep(pause).await;
         }
     }
 
-    /// A shard that is not served is looked at again when it is.
-    fn take_due_shards(&self) -> Vec<Reading> {
-        let (mut work, now, mut readings) = (self.work(), self.storage.now_ms(), Vec::new());
-        work.is_reading_times = true;
-        while readings.len() < SHARDS
-            && let Some((_, shard)) = work.times.take_due(now)
+    fn take_due_shards(&self) -> Vec<TimedRead> {
+        let (mut work, now, mut reads, mut rows) = (self.work(), self.storage.now_ms(), Vec::new(), 0);
+        while rows < MAX_ROWS
+            && let Some((from, shard)) = work.times.take_due(now)
         {
-            let running = work.timed.get(&shard).cloned().unwrap_or_default();
-            readings.extend(self.storage.served(shard).map(|_| Reading { shard, running }));
+            let limit = work.pages.remove(&shard).unwrap_or(FIRST_PAGE);
+            reads.push(TimedRead { shard, times: from..=i64::MAX, only: None, limit });
+            rows += limit;
         }
-        readings
+        reads
     }
 
-    /// Returns how long to pause.
-    async fn read_times(self: &Arc<Self>, readings: Vec<Reading>) -> Duration {
+    /// Reads different shards. Returns how long to pause.
+    async fn read_times(self: &Arc<Self>, mut reads: Vec<TimedRead>) -> Duration {
+        // A shard that is not served is looked at again when it is.
+        reads.retain(|read| self.storage.served(read.shard).is_some());
+        if reads.is_empty() {
+            return READ_PAUSE;
+        }
         let (store, namespace) = self.storage.store();
-        let limits =
-            Vec::from_iter(readings.iter().map(|it| (it.shard, u32::try_from(it.limit()).unwrap_or(u32::MAX))));
-        let rows = match store.timed(namespace, &limits).await {
+        let rows = match store.timed(namespace, &reads).await {
             Ok(rows) => rows,
             Err(error) => {
                 tracing::debug!(%error, "timers cannot be read; trying again");
-                readings.iter().for_each(|it| self.note_time(it.shard, self.storage.now_ms()));
+                reads.iter().for_each(|read| self.work().read_on(read, *read.times.start()));
                 return STORE_PAUSE;
             }
         };
-        let mut rest = &rows[..];
-        for reading in &readings {
+        let (mut rest, mut work) = (&rows[..], self.work());
+        for read in &reads {
             let own;
-            (own, rest) = rest.split_at(rest.partition_point(|it| it.pair.shard == reading.shard));
-            for (at, row) in own.iter().filter(|it| !reading.running.contains(&it.id)).enumerate() {
-                let time = row.retry_at.unwrap_or(row.due);
-                if at == SHARE || time > self.storage.now_ms() {
-                    // Not before now, or a shard with a backlog would always come first.
-                    self.note_time(reading.shard, time.max(self.storage.now_ms()));
-                    break;
-                }
-                self.begin_timed(row.clone()).await;
-            }
+            (own, rest) = rest.split_at(rest.partition_point(|it| it.pair.shard == read.shard));
+            work.take_page(read, own, self.storage.now_ms());
         }
+        self.begin_deliveries(work);
         READ_PAUSE
-    }
-
-    async fn begin_timed(self: &Arc<Self>, row: Waiting) {
-        let (slot, own) = (self.slot().await, Arc::clone(self));
-        let (mut work, shard, id) = (self.work(), row.pair.shard, row.id);
-        if !row.is_timer {
-            if let Some(has_news) = work.serving.get_mut(&row.pair) {
-                *has_news = true;
-                return;
-            }
-            work.ready.remove(&row.pair);
-            work.serving.insert(row.pair.clone(), true);
-        }
-        work.timed.entry(shard).or_default().insert(id);
-        tokio::spawn(async move {
-            let again = match row.is_timer {
-                true => own.deliver(&row, slot).await,
-                false => Arc::clone(&own).serve_pair(row.pair.clone(), Some(row), slot).await,
-            };
-            let mut work = own.work();
-            if work.timed.get_mut(&shard).is_some_and(|ids| ids.remove(&id) && ids.is_empty()) {
-                work.timed.remove(&shard);
-            }
-            // A read may have skipped it while it ran.
-            if again.is_some_and(|at| work.times.note(shard, at)) {
-                own.times_changed.notify_one();
-            }
-        });
     }
 }

@@ -1,5 +1,6 @@
 //! Carries out the requests for the objects of this process, whoever has sent them.
 
+mod arguments;
 mod follow;
 mod long_turns;
 mod operations;
@@ -14,10 +15,13 @@ pub use runs::{Run, Runner};
 use crate::metrics::Metrics;
 use crate::outcome::Outcome;
 use crate::wire::{Answer, Request, Wants};
+use arguments::Arguments;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use leasehold_gateway::router::WITHIN_MOST;
-use leasehold_objects_storage::{AnyShards, Commit, Ending, Error, ObjectId, Storage, error, limits};
+use leasehold_objects_storage::{
+    AnyShards, Commit, Ending, Error, MessageMark, ObjectId, Routine, Storage, error, limits,
+};
 use leasehold_persistence::objects::RESULTS_KEPT_MS;
 use leasehold_persistence::objects::effects::Expiry;
 use leasehold_persistence::objects::messages::{Message, MessageId};
@@ -35,11 +39,16 @@ use waits::Waits;
 
 /// Calls and messages that wait or run in one process.
 const MAX_OPEN: usize = 16_384;
+/// The part of its time in which a delivery must begin. The rest is for the answer, which passes a busy application.
+const BEGIN_WITHIN: f64 = 0.8;
+/// A delivery that has less time left has spent it on refusals, and not in a queue.
+const SHORTEST_WAIT: Duration = Duration::from_secs(1);
 
 pub(crate) struct Owner {
     storage: Arc<Storage>,
     shards: AnyShards,
     pub runs: Runs,
+    pub arguments: Arguments,
     twins: Twins,
     waits: Waits,
     long_turns: LongTurns,
@@ -49,8 +58,8 @@ pub(crate) struct Owner {
 impl Owner {
     pub fn new(storage: &Arc<Storage>, shards: AnyShards, metrics: &Metrics) -> Self {
         let (waits, room) = (Waits::new(metrics.long_polls.clone()), Arc::new(Semaphore::new(MAX_OPEN)));
-        let (runs, twins, long_turns) = Default::default();
-        Self { storage: Arc::clone(storage), shards, runs, twins, waits, long_turns, room }
+        let (runs, arguments, twins, long_turns) = Default::default();
+        Self { storage: Arc::clone(storage), shards, runs, arguments, twins, waits, long_turns, room }
     }
 
     /// Whether this process has left the cluster.
@@ -83,7 +92,17 @@ impl Owner {
                 self.detached(async move { own.operate(lease, object, operation, deadline).await }.boxed()).await
             }
             Wants::Delivery(id) => {
-                self.detached(async move { own.deliver(lease, object, id, deadline).await }.boxed()).await
+                let deadline = Instant::now() + within.mul_f64(BEGIN_WITHIN);
+                match self.detached(async move { own.deliver(lease, object, id, deadline).await }.boxed()).await {
+                    // Waiting for its turn is not the message's failure.
+                    Err(Error::Unreachable(why)) if within > SHORTEST_WAIT && Instant::now() >= deadline => {
+                        Err(Error::Overloaded(why))
+                    }
+                    answer => answer,
+                }
+            }
+            Wants::Retry { method, messages } => {
+                self.retry(Routine { kind: object.kind.clone(), method }, messages, deadline).boxed().await
             }
             Wants::Call { method, args, idempotency_key, is_repeat, holds, trace } => {
                 limits::check_call(&object, &method, &args, trace.as_deref())?;
@@ -123,9 +142,11 @@ impl Owner {
                     "an operator has deleted the object with the call's outcome".to_owned(),
                 ));
             }
+            self.arguments.compare(&self.storage, &run, &id).boxed().await?;
             return Ok(Answer::Outcome(outcome));
         }
-        let ticket = self.runs.open(object, Completion::Call { id, expiry })?;
+        let ticket =
+            self.runs.open(object, Completion::Call { arguments: arguments::record(&id, &run.args), id, expiry })?;
         ticket.run(run, deadline).await.unwrap_or_else(|| Err(crashed())).map(Answer::Outcome)
     }
 
@@ -139,7 +160,7 @@ impl Owner {
         };
         let too_large = |bytes| Error::InvalidArgument(format!("args: they have {bytes} bytes; the limit is 1 MiB"));
         let args = message.args.clone().map_err(too_large)?;
-        let mark = self.storage.mark_message(&lease, id, &message).await?;
+        let mark = self.storage.mark_message(&lease, id, &message, deadline).await?;
         let Message { pair, method, due, is_timer, name, trace, .. } = message;
         if is_timer && pair.from == object {
             ticket.is_own_timer(name);
@@ -160,7 +181,7 @@ impl Owner {
         };
         let ended = ticket.run(run, deadline).await.ok_or_else(crashed)?;
         let (ending, failure) = match ended.map(|text| serde_json::from_str::<Outcome<IgnoredAny>>(&text)) {
-            Ok(Ok(Outcome::Result(_))) => return Ok(Answer::Delivered),
+            Ok(Ok(Outcome::Result(_))) => return Ok(consumed(mark)),
             Ok(Ok(Outcome::Rejected { code, message })) => {
                 let (kind, key, method) = (&*object.kind, &*object.key, &*method);
                 tracing::warn!(
@@ -172,7 +193,7 @@ impl Owner {
                     why = message,
                     "a method has rejected a message, which is consumed"
                 );
-                return Ok(Answer::Delivered);
+                return Ok(consumed(mark));
             }
             Ok(Ok(Outcome::Error { name, message })) => {
                 (Ending::Finished, Error::InvalidState(format!("{name}: {message}")))
@@ -201,6 +222,11 @@ impl Owner {
             self.waits.wake_all();
         }
     }
+}
+
+fn consumed(mark: Option<MessageMark>) -> Answer {
+    mark.into_iter().for_each(MessageMark::consumed);
+    Answer::Delivered
 }
 
 fn crashed() -> Error {

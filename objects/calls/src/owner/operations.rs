@@ -6,7 +6,7 @@ use super::Owner;
 use super::runs::Completion;
 use crate::Calls;
 use crate::wire::{Answer, Operation};
-use leasehold_objects_storage::{Change, Commit, Error, ObjectId, Row, error};
+use leasehold_objects_storage::{Change, Commit, Error, ObjectId, Routine, Row, error};
 use leasehold_persistence::objects::messages::{MessageId, Note};
 use leasehold_shards::Lease;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -52,6 +52,15 @@ impl Owner {
             Err(error) => tracing::debug!(kind, key, ?operation, %error, "an operator's command is refused"),
         }
         done.map(Answer::Operated)
+    }
+
+    pub(super) async fn retry(&self, routine: Routine, messages: bool, deadline: Instant) -> Result<Answer, Error> {
+        let has_any = match messages {
+            true => self.storage.retry_failing(&routine, deadline).await?,
+            false => self.storage.retry_held(&routine).await?,
+        };
+        has_any.then(|| tracing::warn!(%routine, "an operator has retried held or failing work"));
+        Ok(Answer::Operated(has_any))
     }
 
     async fn in_turn(&self, lease: &Lease, object: &ObjectId, deletes: bool, deadline: Instant) -> Result<bool, Error> {

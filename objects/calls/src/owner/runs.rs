@@ -62,6 +62,8 @@ pub(super) enum Completion {
     Call {
         id: Arc<str>,
         expiry: Expiry,
+        /// The hash of its arguments, if it has an idempotency key.
+        arguments: Option<CallOutcome>,
     },
     Message(MessageId),
     /// No turn of the application commits it.
@@ -155,7 +157,8 @@ impl Runs {
         let state = lock(&self.0);
         for (number, outcome) in runs {
             match state.open.get(&number).filter(|open| open.object == *object).map(|open| &open.completion) {
-                Some(Completion::Call { id, expiry }) => {
+                Some(Completion::Call { id, expiry, arguments }) => {
+                    effects.outcomes.extend(arguments.clone());
                     effects.outcomes.push(CallOutcome { id: id.clone(), outcome, expiry: *expiry })
                 }
                 Some(Completion::Message(id)) => effects.consumes.push(*id),

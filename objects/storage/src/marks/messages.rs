@@ -1,20 +1,23 @@
 //! Crash marks of messages (M9). They are kept in the message's row, and mean what those of alarms do.
 //!
 //! A message that has ended a process was due before the next owner took the receiver's shard. So only such messages are
-//! marked, and all others cost no write.
+//! marked, and the trials of a breaker. All others cost no write.
 
 use super::rules::{self, Verdict};
-use crate::{Error, Storage, error};
+use crate::breaker::{Admission, Refusal, Trial};
+use crate::{Error, Routine, Storage, error};
 use leasehold_persistence::objects::messages::{Message, MessageId, Note};
 use leasehold_shards::Lease;
 use std::sync::Arc;
 use tokio::sync::OwnedSemaphorePermit;
+use tokio::time::Instant;
 
 /// The mark of a message that runs. Dropping it without [`end`](Self::end) counts as a crash.
 pub struct MessageMark {
     storage: Arc<Storage>,
     id: MessageId,
     crashes: u32,
+    trial: Option<Trial>,
     _alone: Option<OwnedSemaphorePermit>,
 }
 
@@ -22,17 +25,15 @@ impl Storage {
     /// Stores the mark of a message that needs one. It must not run unless this succeeds.
     ///
     /// # Errors
-    /// [`Error::Unreachable`] if it must wait a little, and [`Error::InvalidState`] if it is stopped.
+    /// [`Error::Unreachable`] if it must wait a little, and [`Error::InvalidState`] if it is stopped or held.
     pub async fn mark_message(
         self: &Arc<Self>,
         lease: &Lease,
         id: MessageId,
         message: &Message,
+        deadline: Instant,
     ) -> Result<Option<MessageMark>, Error> {
         let (since, crashes, to) = (self.shard(lease).since_ms, message.marks, &message.pair.to);
-        if crashes == 0 && message.due >= since {
-            return Ok(None);
-        }
         let waits = |why| Error::Unreachable(error::about(to, lease, why));
         let _alone = match rules::verdict(crashes, rules::pause_end(crashes, since), self.now_ms()) {
             Verdict::Run => None,
@@ -46,8 +47,22 @@ impl Storage {
                 ));
             }
         };
-        if !self.note(id, Note::Marks(crashes + 1)).await? {
-            return Err(waits("the message is locked or gone"));
+        let routine = Routine { kind: to.kind.clone(), method: Some(message.method.clone()) };
+        let admission = Admission::new(self, lease, (routine, &to.key), message.due, Some(crashes));
+        let trial = admission.wait(deadline).await.map_err(|refusal| match refusal {
+            Refusal::HeldUntil(_) => {
+                Error::InvalidState("its method has ended processes under several keys, and is held".to_owned())
+            }
+            Refusal::Busy => waits("another message of its method runs alone"),
+            Refusal::Store(why) => Error::StoreUnavailable(format!("breakers: {why}")),
+        })?;
+        if trial.is_none() && crashes == 0 && message.due >= since {
+            return Ok(None);
+        }
+        let is_marked = self.note(id, Note::Marks(crashes + 1)).await;
+        if is_marked != Ok(true) {
+            trial.into_iter().for_each(|trial| trial.end(rules::Ending::Unfinished));
+            return Err(is_marked.err().unwrap_or_else(|| waits("the message is locked or gone")));
         }
         if crashes > 0 {
             let (kind, key, method) = (&*to.kind, &*to.key, &*message.method);
@@ -60,13 +75,19 @@ impl Storage {
                 "a message that was running when a process ended runs again"
             );
         }
-        Ok(Some(MessageMark { storage: Arc::clone(self), id, crashes, _alone }))
+        Ok(Some(MessageMark { storage: Arc::clone(self), id, crashes, trial, _alone }))
     }
 }
 
 impl MessageMark {
+    /// The message has taken effect, and its mark has gone with its row.
+    pub fn consumed(self) {
+        self.trial.into_iter().for_each(|trial| trial.end(rules::Ending::Finished));
+    }
+
     /// Takes the mark back from a message that was not consumed. One whose method has ended loses the earlier marks too.
     pub async fn end(self, ending: rules::Ending) {
+        self.trial.into_iter().for_each(|trial| trial.end(ending));
         let marks = if ending == rules::Ending::Finished { 0 } else { self.crashes };
         if let Err(error) = self.storage.note(self.id, Note::Marks(marks)).await {
             tracing::warn!(id = self.id, %error, "a message keeps its crash mark");

@@ -8,6 +8,7 @@ mod run;
 mod stopped;
 
 pub use messages::MessageMark;
+pub(super) use rules::SUSPECT;
 pub use rules::{Ending, RETRIED};
 pub(super) use run::Run;
 
@@ -186,16 +187,8 @@ impl Marks {
 
     /// Tries until the lease is over, and at least once. Returns whether that has worked.
     async fn insist(&self, entry: Entry) -> bool {
-        let mut failures = 0;
         // The batches have logged why a write fails.
-        while self.write(entry.clone()).await.is_err() {
-            tokio::select! {
-                biased;
-                _ = self.lease().over() => return false,
-                () = sleep(super::shard::pause(failures)) => failures = failures.saturating_add(1),
-            }
-        }
-        true
+        super::shard::insist(self.lease(), || self.write(entry.clone())).await.is_ok()
     }
 
     fn disable(&self, why: &str) {

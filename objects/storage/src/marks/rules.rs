@@ -15,7 +15,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-const SUSPECT: u32 = 2;
+pub(crate) const SUSPECT: u32 = 2;
 const LONE_CRASHES: u32 = 2;
 pub(super) const STOPPED: u32 = SUSPECT + LONE_CRASHES;
 /// The marks after an operator's retry. The work stays a suspect, and one more crash stops it again.

@@ -2,8 +2,9 @@
 
 use super::Marks;
 use super::rules::{Ending, Verdict};
+use crate::Routine;
+use crate::breaker::{Admission, Refusal, Trial};
 use futures::FutureExt;
-use leasehold_persistence::objects::Error;
 use leasehold_shards::Over;
 use std::sync::Arc;
 use tokio::sync::OwnedSemaphorePermit;
@@ -18,6 +19,7 @@ pub(crate) struct Run {
     /// Whether its mark is stored, or may be.
     is_marked: bool,
     ending: Option<Ending>,
+    trial: Option<Trial>,
     _alone: Option<OwnedSemaphorePermit>,
 }
 
@@ -40,7 +42,14 @@ impl Marks {
         if is_first {
             self.close_at_hand_over();
         }
-        Ok(Run { _alone: admitted?, marks: self.clone(), key: key.clone(), is_marked: false, ending: None })
+        Ok(Run {
+            _alone: admitted?,
+            marks: self.clone(),
+            key: key.clone(),
+            is_marked: false,
+            ending: None,
+            trial: None,
+        })
     }
 }
 
@@ -49,16 +58,19 @@ impl Run {
         &self.marks
     }
 
-    /// Stores its mark, if the key is watched. The work must not run unless this succeeds.
-    pub async fn mark(&mut self) -> Result<(), Error> {
-        let Marks { history, work, kind, .. } = &self.marks;
+    /// Waits for the breaker, and stores its mark if the key is watched. The work must not run unless this succeeds.
+    pub async fn mark(&mut self, due: i64) -> Result<(), Refusal> {
+        let Marks { storage, history, work, kind, .. } = &self.marks;
         let (entry, crashes) = {
             let history = history.borrow();
             (history.entry_before(&self.key), history.marks(&self.key))
         };
+        let (routine, marks) = (Routine { kind: kind.clone(), method: None }, entry.as_ref().map(|_| crashes));
+        let admission = Admission::new(storage, self.marks.lease(), (routine, &self.key), due, marks);
+        self.trial = admission.wait(storage.deadline()).await?;
         if let Some(entry) = entry {
             self.is_marked = true;
-            self.is_marked = self.marks.write(entry).await?;
+            self.is_marked = self.marks.write(entry).await.map_err(Refusal::Store)?;
         }
         if crashes > 0 {
             let (work, kind, key) = (work.as_str(), &**kind, &*self.key);
@@ -73,6 +85,7 @@ impl Run {
         if is_lost && ending == Ending::Unfinished {
             return;
         }
+        self.trial.take().into_iter().for_each(|trial| trial.end(ending));
         let entry = self.marks.history.borrow().entry_after(&self.key, ending);
         if !self.is_marked || self.marks.insist(entry).await {
             self.ending = Some(ending);

@@ -3,7 +3,7 @@
 use super::{Inspector, Summary};
 use crate::objects::entries::Place;
 use crate::objects::messages::MessageId;
-use crate::objects::operations::KEYED_PREFIX;
+use crate::objects::operations::{ARGUMENTS_PREFIX, KEYED_PREFIX};
 use crate::objects::{Error, ObjectId};
 use serde::Deserialize;
 
@@ -127,7 +127,10 @@ impl Inspector {
         let timers = self.sent(&format!("{OF_LIFE} AND life IS NOT NULL"), "due_at", &object, limit).await?;
         let of_sender = format!("{OF_OBJECT} AND shard = {shard} AND number IS NOT NULL");
         let messages = self.sent(&of_sender, "to_kind, to_key, number", &object, limit).await?;
-        let keyed = format!("FROM outcomes WHERE {OF_OBJECT} AND id >= '{KEYED_PREFIX}' AND id < 'key;'");
+        let keyed = format!(
+            "FROM outcomes WHERE {OF_OBJECT} AND id >= '{KEYED_PREFIX}' AND id < 'key;' \
+             AND id NOT LIKE '{ARGUMENTS_PREFIX}%'"
+        );
         let results = results + self.count(&keyed, &object).await?;
         Ok(Details { row, collections, has_more_collections, timers, messages, results })
     }

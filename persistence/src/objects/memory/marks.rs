@@ -3,6 +3,7 @@
 use super::{MemoryObjectStore, Namespace};
 use crate::objects::Error;
 use crate::objects::marks::{Cursor, Entry, MAX_SURVEYED, MarkStore, MarkWrite, Marked, Scope, Survey, Work};
+use crate::objects::messages::Routine;
 use async_trait::async_trait;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -76,5 +77,22 @@ impl MarkStore for MemoryObjectStore {
     /// No time passes here.
     async fn remove_expired_marks(&self, _: u32, _: u32) -> Result<u64, Error> {
         Ok(0)
+    }
+
+    async fn breakers(&self, namespace: &str) -> Result<Vec<(Routine, String)>, Error> {
+        self.within(namespace, |it| Vec::from_iter(it.breakers.clone()))
+    }
+
+    async fn swap_breaker(
+        &self,
+        namespace: &str,
+        routine: &Routine,
+        old: Option<&str>,
+        new: &str,
+    ) -> Result<bool, Error> {
+        self.within(namespace, |it| {
+            let is_unchanged = it.breakers.get(routine).is_none_or(|stored| Some(stored.as_str()) == old);
+            is_unchanged.then(|| it.breakers.insert(routine.clone(), new.to_owned())).is_some()
+        })
     }
 }

@@ -2,7 +2,9 @@
 
 use super::MemoryObjectStore;
 use crate::objects::effects::Effects;
-use crate::objects::messages::{Message, MessageId, MessageRead, MessageStore, NewMessage, Note, Pair, Waiting};
+use crate::objects::messages::{
+    Message, MessageId, MessageRead, MessageStore, NewMessage, Note, Pair, Routine, TimedRead, Waiting,
+};
 use crate::objects::{Error, ObjectId, Written};
 use async_trait::async_trait;
 use std::collections::BTreeSet;
@@ -107,12 +109,13 @@ impl MemoryObjectStore {
 
 #[async_trait]
 impl MessageStore for MemoryObjectStore {
-    async fn timed(&self, namespace: &str, shards: &[(u32, u32)]) -> Result<Vec<Waiting>, Error> {
-        let timed = |all: &Messages, &(shard, limit): &(u32, u32)| {
-            let is_timed = |it: &Waiting| it.pair.shard == shard && (it.is_timer || it.retry_at.is_some());
-            all.first(is_timed, |it| it.retry_at.unwrap_or(it.due), limit)
+    async fn timed(&self, namespace: &str, reads: &[TimedRead]) -> Result<Vec<Waiting>, Error> {
+        let timed = |all: &Messages, TimedRead { shard, times, only, limit }: &TimedRead| {
+            let is_timed = |it: &Waiting| it.pair.shard == *shard && (it.is_timer || it.retry_at.is_some());
+            let is_meant = |it: &Waiting| times.contains(&it.time()) && only.iter().all(|only| it.routine() == *only);
+            all.first(|it| is_timed(it) && is_meant(it), Waiting::time, *limit)
         };
-        self.with_messages(namespace, |all| shards.iter().flat_map(|shard| timed(all, shard)).collect())
+        self.with_messages(namespace, |all| reads.iter().flat_map(|read| timed(all, read)).collect())
     }
 
     async fn pairs(&self, namespace: &str, shards: &[(u32, Option<Pair>)], limit: u32) -> Result<Vec<Pair>, Error> {
@@ -134,6 +137,18 @@ impl MessageStore for MemoryObjectStore {
     async fn failing(&self, namespace: &str, shards: &[u32], limit: u32) -> Result<Vec<Waiting>, Error> {
         let is_failing = |it: &Waiting| it.failures > 0 && shards.contains(&it.pair.shard);
         self.with_messages(namespace, |all| all.first(is_failing, |it| it.due, limit))
+    }
+
+    async fn paused(
+        &self,
+        namespace: &str,
+        shards: &[u32],
+        routine: &Routine,
+        limit: u32,
+    ) -> Result<Vec<MessageId>, Error> {
+        let failing = self.failing(namespace, shards, u32::MAX).await?.into_iter();
+        let paused = failing.filter(|it| it.routine() == *routine && it.retry_at != Some(it.due));
+        Ok(paused.map(|it| it.id).take(limit as usize).collect())
     }
 
     async fn messages(&self, namespace: &str, reads: &[&MessageRead]) -> Result<Vec<Option<Message>>, Error> {

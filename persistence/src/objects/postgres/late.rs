@@ -118,11 +118,13 @@ impl PostgresObjectStore {
             query_as(ASK).bind(SCHEMA.name).bind(late.group.versions).bind(late.tables).bind(late.trigger.is_some());
         let (may_use, may_create): (bool, bool) = self.run(&self.readers, ask).await?.pop().unwrap_or_default();
         if !may_use && !may_create {
-            let (last, others) = late.tables.split_last().expect("a group has tables");
+            let tables = match late.tables.split_last().expect("a group has tables") {
+                (only, []) => format!("table {only}"),
+                (last, others) => format!("tables {} and {last}", others.join(", ")),
+            };
             return Err(Error::Invalid(format!(
-                "this login may not create or write the tables {} and {last} in the schema {}; \
+                "this login may not create or write the {tables} in the schema {}; \
                  let an administrator run the SQL that `shard-manager objects schema` prints",
-                others.join(", "),
                 SCHEMA.name
             )));
         }

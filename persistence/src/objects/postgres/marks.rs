@@ -2,8 +2,9 @@
 
 use super::late::LateGroup;
 use super::{PostgresObjectStore, each, fenced};
-use crate::objects::Error;
 use crate::objects::marks::{Cursor, Entry, MARKS_KEPT_MS, MAX_SURVEYED, MarkStore, MarkWrite, Marked, Scope, Survey};
+use crate::objects::messages::Routine;
+use crate::objects::{Error, columns};
 use crate::postgres::TableGroup;
 use async_trait::async_trait;
 use sqlx::query_as;
@@ -14,6 +15,16 @@ pub(super) const TABLES: LateGroup = LateGroup {
         &[(1, "crash marks", include_str!("../../../migrations/objects_postgres/marks_0001.sql"))],
     ),
     tables: &["begun_work", "crash_marks"],
+    views: &[],
+    trigger: None,
+};
+
+pub(super) const BREAKERS: LateGroup = LateGroup {
+    group: TableGroup::new(
+        "breakers_versions",
+        &[(1, "circuit breakers", include_str!("../../../migrations/objects_postgres/breakers_0001.sql"))],
+    ),
+    tables: &["breakers"],
     views: &[],
     trigger: None,
 };
@@ -85,5 +96,25 @@ impl MarkStore for PostgresObjectStore {
              WHERE expires_at < now() AND marks < $1 ORDER BY expires_at LIMIT $2 FOR UPDATE SKIP LOCKED)) RETURNING 1";
         let statement = query_as(REMOVE).bind(below.cast_signed()).bind(i64::from(limit));
         Ok(self.run_on::<()>(&self.marks, &self.writers, statement, 0).await?.len() as u64)
+    }
+
+    async fn breakers(&self, namespace: &str) -> Result<Vec<(Routine, String)>, Error> {
+        if !self.look_for(&self.breakers).await? {
+            return Ok(Vec::new());
+        }
+        let rows = self.run_on(&self.breakers, &self.readers, query_as(columns::BREAKERS).bind(namespace), 0).await?;
+        Ok(rows.into_iter().map(columns::breaker).collect())
+    }
+
+    async fn swap_breaker(
+        &self,
+        namespace: &str,
+        routine: &Routine,
+        old: Option<&str>,
+        new: &str,
+    ) -> Result<bool, Error> {
+        let statement = query_as(columns::SWAP_BREAKER).bind(namespace).bind(&*routine.kind);
+        let statement = statement.bind(routine.method.as_deref()).bind(new).bind(old);
+        Ok(!self.run_on::<()>(&self.breakers, &self.writers, statement, 0).await?.is_empty())
     }
 }

@@ -1,7 +1,9 @@
 //! Messages and timers in PostgreSQL.
 
 use super::{PostgresObjectStore, Statement, each};
-use crate::objects::messages::{Message, MessageId, MessageRead, MessageStore, Note, Pair, Waiting};
+use crate::objects::messages::{
+    Message, MessageId, MessageRead, MessageStore, Note, Pair, Routine, TimedRead, Waiting,
+};
 use crate::objects::{Error, columns};
 use async_trait::async_trait;
 use sqlx::postgres::PgRow;
@@ -53,16 +55,29 @@ impl PostgresObjectStore {
 
 #[async_trait]
 impl MessageStore for PostgresObjectStore {
-    async fn timed(&self, namespace: &str, shards: &[(u32, u32)]) -> Result<Vec<Waiting>, Error> {
+    async fn timed(&self, namespace: &str, reads: &[TimedRead]) -> Result<Vec<Waiting>, Error> {
         const TIMED: &str = waiting!(
-            "FROM unnest($2::int[], $3::int[]) WITH ORDINALITY AS g (shard, most, n), LATERAL ( \
+            "FROM unnest($2::int[], $3::int[], $4::bigint[], $5::bigint[], $6::text[], $7::text[]) \
+                 WITH ORDINALITY AS g (shard, most, after_ms, before_ms, kind, method, n), LATERAL ( \
                  SELECT * FROM messages WHERE namespace = $1 AND shard = g.shard AND (life IS NOT NULL OR retry_at IS NOT NULL) \
+                     AND coalesce(retry_at, due_at) > 'epoch'::timestamptz + g.after_ms * interval '1 ms' \
+                     AND coalesce(retry_at, due_at) < 'epoch'::timestamptz + g.before_ms * interval '1 ms' \
+                     AND (g.kind IS NULL OR (to_kind, method) = (g.kind, g.method)) \
                  ORDER BY coalesce(retry_at, due_at) LIMIT g.most \
              ) m ORDER BY n, coalesce(m.retry_at, m.due_at)"
         );
-        let (shards, limits): (Vec<_>, Vec<_>) =
-            shards.iter().map(|it| (it.0.cast_signed(), it.1.cast_signed())).unzip();
-        let rows = self.read_messages(query_as(TIMED).bind(namespace).bind(shards).bind(limits)).await?;
+        // Later than any row, and within the range of a timestamp.
+        const LATEST_MS: i64 = 1 << 48;
+        let reads = Vec::from_iter(reads);
+        let statement = query_as(TIMED)
+            .bind(namespace)
+            .bind(each(&reads, |it| it.shard.cast_signed()))
+            .bind(each(&reads, |it| it.limit.cast_signed()))
+            .bind(each(&reads, |it| it.times.start().clamp(&0, &LATEST_MS) - 1))
+            .bind(each(&reads, |it| it.times.end().clamp(&0, &LATEST_MS) + 1))
+            .bind(each(&reads, |it| it.only.as_ref().map(|it| &*it.kind)))
+            .bind(each(&reads, |it| it.only.as_ref()?.method.as_deref()));
+        let rows = self.read_messages(statement).await?;
         Ok(rows.into_iter().map(columns::waiting).collect())
     }
 
@@ -93,6 +108,22 @@ impl MessageStore for PostgresObjectStore {
         let shards = Vec::from_iter(shards.iter().map(|shard| shard.cast_signed()));
         let rows = self.read_messages(query_as(FAILING).bind(namespace).bind(shards).bind(i64::from(limit))).await?;
         Ok(rows.into_iter().map(columns::waiting).collect())
+    }
+
+    async fn paused(
+        &self,
+        namespace: &str,
+        shards: &[u32],
+        routine: &Routine,
+        limit: u32,
+    ) -> Result<Vec<MessageId>, Error> {
+        const PAUSED: &str = "SELECT id FROM unnest($2::int[]) AS g (shard), LATERAL ( \
+                 SELECT id FROM messages WHERE namespace = $1 AND shard = g.shard AND failures > 0 \
+                     AND (to_kind, method) = ($3, $4) AND retry_at IS DISTINCT FROM due_at ORDER BY due_at LIMIT $5 \
+             ) m LIMIT $5";
+        let statement = query_as(PAUSED).bind(namespace).bind(Vec::from_iter(shards.iter().map(|it| it.cast_signed())));
+        let statement = statement.bind(&*routine.kind).bind(routine.method.as_deref()).bind(i64::from(limit));
+        Ok(self.read_messages(statement).await?.into_iter().map(|(id,)| id).collect())
     }
 
     async fn messages(&self, namespace: &str, reads: &[&MessageRead]) -> Result<Vec<Option<Message>>, Error> {

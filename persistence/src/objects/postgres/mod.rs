@@ -71,7 +71,7 @@ const WRITE_WITH_EFFECTS: &str =
 /// The SQL by which an administrator adds the tables that are otherwise made at their first use. It may be run again.
 #[must_use]
 pub fn script() -> String {
-    [marks::TABLES.script(), effects::TABLES.script()].join("\n\n")
+    [marks::TABLES.script(), effects::TABLES.script(), marks::BREAKERS.script()].join("\n\n")
 }
 
 type Statement<'a, T> = QueryAs<'a, Postgres, T, PgArguments>;
@@ -83,6 +83,7 @@ pub(super) struct PostgresObjectStore {
     unsettled: Arc<Unsettled<()>>,
     marks: LateTables,
     effects: LateTables,
+    breakers: LateTables,
     /// For each shard, the start time of the server on which it was acquired last.
     acquired_on: Mutex<HashMap<u32, i64>>,
     _promotions: Option<JoinSet<()>>,
@@ -108,6 +109,7 @@ impl PostgresObjectStore {
             readers,
             marks,
             effects,
+            breakers: LateTables::new(&marks::BREAKERS),
             unsettled: Unsettled::new(),
             acquired_on: Mutex::default(),
             _promotions,

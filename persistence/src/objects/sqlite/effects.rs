@@ -64,10 +64,7 @@ impl SqliteObjectStore {
         if self.is_checked(&self.effects) {
             return Ok(true);
         }
-        // It takes no write lock, so reads go on while another process has that.
-        let (stage, ask) =
-            (self.stage(), query_scalar("SELECT EXISTS (SELECT 1 FROM sqlite_schema WHERE name = 'lives')"));
-        let is_there = self.reader.transaction((), |db, ()| Box::pin(ask.fetch_one(db))).await?;
+        let (stage, is_there) = (self.stage(), self.has_table("lives").await?);
         if is_there && self.has_effects() {
             self.effects.checked_at.store(stage, Ordering::Release);
         } else if is_there {

@@ -1,12 +1,13 @@
 //! Crash marks in SQLite.
 
 use super::{SqliteObjectStore, recorded};
-use crate::objects::Error;
 use crate::objects::marks::{Cursor, Entry, MARKS_KEPT_MS, MAX_SURVEYED, MarkStore, MarkWrite, Marked, Scope, Survey};
+use crate::objects::messages::Routine;
+use crate::objects::{Error, columns};
 use async_trait::async_trait;
 use sqlx::query::Query;
 use sqlx::sqlite::{SqliteArguments, SqliteConnection};
-use sqlx::{Row, Sqlite, query};
+use sqlx::{Row, Sqlite, query, query_as};
 
 /// A statement whose first four parameters are the namespace, work, kind and shard.
 fn scoped(sql: &'static str, namespace: &str, scope: &Scope) -> Query<'static, Sqlite, SqliteArguments> {
@@ -118,5 +119,28 @@ impl MarkStore for SqliteObjectStore {
         self.prepare_marks().await?;
         let remove = query(REMOVE).bind(below).bind(limit);
         Ok(self.writer.transaction((), |db, ()| Box::pin(remove.execute(db))).await?.rows_affected())
+    }
+
+    async fn breakers(&self, namespace: &str) -> Result<Vec<(Routine, String)>, Error> {
+        if !self.has_table("breakers").await? {
+            return Ok(Vec::new());
+        }
+        let select = query_as(columns::BREAKERS).bind(namespace.to_owned());
+        let rows = self.reader.transaction((), |db, ()| Box::pin(select.fetch_all(db))).await?;
+        Ok(rows.into_iter().map(columns::breaker).collect())
+    }
+
+    async fn swap_breaker(
+        &self,
+        namespace: &str,
+        routine: &Routine,
+        old: Option<&str>,
+        new: &str,
+    ) -> Result<bool, Error> {
+        let table = include_str!("../../../migrations/objects/breakers_0001.sql");
+        self.prepare_group(&self.breakers, ("breakers_versions", table)).await?;
+        let swap = query(columns::SWAP_BREAKER).bind(namespace).bind(&*routine.kind);
+        let swap = swap.bind(routine.method.as_deref()).bind(new).bind(old);
+        Ok(!self.writer.transaction((), |db, ()| Box::pin(swap.fetch_all(db))).await?.is_empty())
     }
 }

@@ -2,12 +2,15 @@
 
 use super::SqliteObjectStore;
 use crate::objects::effects::{Effects, Receipt};
-use crate::objects::messages::{Message, MessageId, MessageRead, MessageStore, Note, Pair, Waiting};
+use crate::objects::messages::{
+    Message, MessageId, MessageRead, MessageStore, Note, Pair, Routine, TimedRead, Waiting,
+};
 use crate::objects::{Error, ObjectId, Written, columns};
 use async_trait::async_trait;
 use sqlx::query::QueryAs;
 use sqlx::sqlite::{SqliteArguments, SqliteConnection, SqliteRow};
 use sqlx::{FromRow, Sqlite, query, query_as, query_scalar};
+use tokio::sync::Mutex;
 
 /// The messages of the pair in the first six parameters.
 macro_rules! of_pair {
@@ -97,18 +100,6 @@ pub(super) async fn apply(
     Ok(())
 }
 
-async fn of_shards(
-    db: &mut SqliteConnection,
-    &(sql, namespace, shards): &(&'static str, &str, &[(u32, u32)]),
-) -> sqlx::Result<Vec<Waiting>> {
-    let mut found = Vec::new();
-    for (shard, limit) in shards {
-        let rows = query_as(sql).bind(namespace).bind(shard).bind(limit).fetch_all(&mut *db).await?;
-        found.extend(rows.into_iter().map(columns::waiting));
-    }
-    Ok(found)
-}
-
 async fn pairs(
     db: &mut SqliteConnection,
     namespace: &str,
@@ -183,22 +174,43 @@ async fn note(db: &mut SqliteConnection, namespace: &str, notes: &[&(MessageId, 
 }
 
 impl SqliteObjectStore {
-    async fn waiting(&self, sql: &'static str, namespace: &str, shards: &[(u32, u32)]) -> Result<Vec<Waiting>, Error> {
-        match self.can_use_effects().await? {
-            true => self.reader.transaction((sql, namespace, shards), |db, it| Box::pin(of_shards(db, it))).await,
-            false => Ok(Vec::new()),
+    /// The rows of all `statements`, from one transaction.
+    async fn read_messages<T>(&self, statements: Vec<QueryAs<'_, Sqlite, T, SqliteArguments>>) -> Result<Vec<T>, Error>
+    where
+        T: for<'r> FromRow<'r, SqliteRow> + Send + Unpin + 'static,
+    {
+        if !self.can_use_effects().await? {
+            return Ok(Vec::new());
         }
+        // As an argument, they may borrow.
+        let read = self.reader.transaction(Mutex::new(statements), |db, statements| {
+            Box::pin(async move {
+                let statements = std::mem::take(&mut *statements.lock().await);
+                let mut found = Vec::new();
+                for statement in statements {
+                    found.extend(statement.fetch_all(&mut *db).await?);
+                }
+                Ok(found)
+            })
+        });
+        read.await
     }
 }
 
 #[async_trait]
 impl MessageStore for SqliteObjectStore {
-    async fn timed(&self, namespace: &str, shards: &[(u32, u32)]) -> Result<Vec<Waiting>, Error> {
+    async fn timed(&self, namespace: &str, reads: &[TimedRead]) -> Result<Vec<Waiting>, Error> {
         const TIMED: &str = waiting!(
             "messages m INDEXED BY messages_timed WHERE namespace = ?1 AND shard = ?2 \
-             AND (life IS NOT NULL OR retry_at IS NOT NULL) ORDER BY coalesce(retry_at, due_at) LIMIT ?3"
+             AND (life IS NOT NULL OR retry_at IS NOT NULL) AND coalesce(retry_at, due_at) BETWEEN ?4 AND ?5 \
+             AND (?6 IS NULL OR (to_kind, method) = (?6, ?7)) ORDER BY coalesce(retry_at, due_at) LIMIT ?3"
         );
-        self.waiting(TIMED, namespace, shards).await
+        let selects = reads.iter().map(|TimedRead { shard, times, only, limit }| {
+            let select = query_as(TIMED).bind(namespace).bind(shard).bind(limit).bind(times.start()).bind(times.end());
+            select.bind(only.as_ref().map(|it| &*it.kind)).bind(only.as_ref().and_then(|it| it.method.as_deref()))
+        });
+        let selects = selects.collect();
+        Ok(self.read_messages(selects).await?.into_iter().map(columns::waiting).collect())
     }
 
     async fn pairs(&self, namespace: &str, shards: &[(u32, Option<Pair>)], limit: u32) -> Result<Vec<Pair>, Error> {
@@ -221,11 +233,25 @@ impl MessageStore for SqliteObjectStore {
         const FAILING: &str = waiting!(
             "messages m INDEXED BY messages_failing WHERE namespace = ?1 AND shard = ?2 AND failures > 0 ORDER BY due_at LIMIT ?3"
         );
-        let shards = Vec::from_iter(shards.iter().map(|shard| (*shard, limit)));
-        let mut failing = self.waiting(FAILING, namespace, &shards).await?;
+        let selects = shards.iter().map(|shard| query_as(FAILING).bind(namespace).bind(shard).bind(limit)).collect();
+        let mut failing = Vec::from_iter(self.read_messages(selects).await?.into_iter().map(columns::waiting));
         failing.sort_by_key(|it| it.due);
         failing.truncate(limit as usize);
         Ok(failing)
+    }
+
+    async fn paused(
+        &self,
+        namespace: &str,
+        shards: &[u32],
+        routine: &Routine,
+        limit: u32,
+    ) -> Result<Vec<MessageId>, Error> {
+        const PAUSED: &str = "SELECT id FROM messages INDEXED BY messages_failing WHERE namespace = ? AND failures > 0 \
+             AND shard IN (SELECT value FROM json_each(?)) AND (to_kind, method) = (?, ?) AND retry_at IS NOT due_at LIMIT ?";
+        let select = query_as(PAUSED).bind(namespace).bind(serde_json::Value::from(shards).to_string());
+        let select = select.bind(&*routine.kind).bind(routine.method.as_deref()).bind(limit);
+        Ok(self.read_messages(vec![select]).await?.into_iter().map(|(id,)| id).collect())
     }
 
     async fn messages(&self, namespace: &str, reads: &[&MessageRead]) -> Result<Vec<Option<Message>>, Error> {

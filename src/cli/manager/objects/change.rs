@@ -1,11 +1,11 @@
 //! `shard-manager objects delete` and `drop`. The object's owner carries them out.
 
 use super::ObjectArgs;
-use super::namespace::owners;
+use super::namespace::{HttpsArgs, Namespace, owners};
 use super::text::line;
 use crate::cli::config::ConfigOptions;
 use crate::cli::{Exit, Failure, show};
-use leasehold_objects_calls::{Operation, SecretSource};
+use leasehold_objects_calls::{Client, Operation, SecretSource};
 use leasehold_objects_storage::{Error, Settings, problems};
 use serde_json::json;
 
@@ -15,10 +15,7 @@ const MAX_REASON: usize = 1000;
 pub(super) async fn run(object: ObjectArgs, operation: Operation, options: &ConfigOptions) -> Result<Exit, Failure> {
     let (id, https) = (object.id()?, object.https);
     let (name, namespace) = (problems::name(&id), object.namespace.open(options).await?);
-    let (ask, status) = namespace.cluster().await?;
-    let mut settings = Settings::new(ask.store()?.to_owned());
-    settings.namespace = Some(namespace.name.clone());
-    let owners = owners(ask, &status, SecretSource::Store(settings), https).await?;
+    let (owners, ask) = (reach_owners(&namespace, https).await?, &namespace.ask);
     let what = match operation {
         Operation::Delete => name.to_string(),
         Operation::DropAlarm => format!("the alarm of {name}"),
@@ -40,8 +37,16 @@ pub(super) async fn run(object: ObjectArgs, operation: Operation, options: &Conf
     Ok(if found || deletes { Exit::Fine } else { Exit::Failed })
 }
 
+/// It makes the namespace's secret if there is none.
+pub(super) async fn reach_owners(namespace: &Namespace, https: HttpsArgs) -> Result<Client, Failure> {
+    let (ask, status) = namespace.cluster().await?;
+    let mut settings = Settings::new(ask.store()?.to_owned());
+    settings.namespace = Some(namespace.name.clone());
+    owners(ask, &status, SecretSource::Store(settings), https).await
+}
+
 /// Only exit code 75 leaves open whether something has changed.
-fn failure(what: &str, done: &str, error: &Error) -> Failure {
+pub(super) fn failure(what: &str, done: &str, error: &Error) -> Failure {
     let why = line(&error.to_string(), MAX_REASON);
     if matches!(error, Error::OutcomeUnknown(_)) {
         return Failure::new(Exit::TryAgain, format!("{what} may have been {done}: {why}; run the command again"));

@@ -7,11 +7,9 @@ mod retry;
 mod show;
 mod text;
 
-use super::Change;
 use crate::cli::config::ConfigOptions;
 use crate::cli::{Exit, Failure, number, say};
 use crate::up::database_url;
-use leasehold_model::problem::ObjectName;
 use leasehold_objects_calls::{Operation, stored_secret};
 use leasehold_objects_storage::{Error, ObjectId, Settings, limits};
 use leasehold_persistence::objects::postgres_script;
@@ -69,15 +67,8 @@ pub(super) enum ObjectsCommand {
         #[arg(long, group = "dropped")]
         alarm: bool,
     },
-    /// Run an object's stopped or failing alarm, or its failing messages and timers, again now
-    Retry {
-        /// The object's kind
-        kind: String,
-        /// The object's key
-        key: String,
-        #[command(flatten)]
-        ask: Change,
-    },
+    /// Run stopped, held or failing work again now: an object's alarm, messages and timers, or all of a method
+    Retry(retry::RetryArgs),
     /// Print the SQL that adds to PostgreSQL the tables that are made at first use, for a service that may not create them
     Schema,
     /// Print the secret with which methods are called, for a worker's secret_file. It is made if there is none
@@ -102,9 +93,7 @@ pub(super) async fn run(command: ObjectsCommand, options: &ConfigOptions) -> Res
         ObjectsCommand::Drop { object, message, alarm: _ } => {
             return change::run(object, message.map_or(Operation::DropAlarm, Operation::DropMessage), options).await;
         }
-        ObjectsCommand::Retry { kind, key, ask } => {
-            retry::run(&ObjectName { kind, key }, &ask.find(options).await?).await?
-        }
+        ObjectsCommand::Retry(retry) => return retry::run(retry, options).await,
         ObjectsCommand::Schema => say(&postgres_script())?,
         ObjectsCommand::Secret { store, namespace, replace } => {
             let store = Settings::new(database_url::translate_any(store));

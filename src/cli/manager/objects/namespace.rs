@@ -48,13 +48,18 @@ pub(super) struct Namespace {
 }
 
 impl NamespaceArgs {
-    /// It asks a manager only if nothing else tells which namespace is meant.
     pub async fn open(self, options: &ConfigOptions) -> Result<Namespace, Failure> {
-        let ask = self.ask.find(options).await?;
+        Namespace::open(self.ask.find(options).await?, self.namespace).await
+    }
+}
+
+impl Namespace {
+    /// It asks a manager only if nothing else tells which namespace is meant.
+    pub async fn open(ask: Asked, name: Option<String>) -> Result<Self, Failure> {
         let inspector = Inspector::open(ask.store()?, ask.timeout).await.map_err(unread)?;
         let known = inspector.namespaces().await.map_err(unread)?;
         let listed = Vec::from_iter(known.iter().map(|it| quoted(it))).join(", ");
-        let name = match (self.namespace.or_else(|| ask.cluster().map(ToString::to_string)), &known[..]) {
+        let name = match (name.or_else(|| ask.cluster().map(ToString::to_string)), &known[..]) {
             (_, []) => {
                 return Err(Failure::new(Exit::BadConfiguration, "--store: no service keeps objects in this database"));
             }
@@ -71,7 +76,7 @@ impl NamespaceArgs {
             let why = format!("the database has no namespace {}, but {listed}; give --namespace", quoted(&name));
             return Err(Failure::new(Exit::BadConfiguration, why));
         };
-        Ok(Namespace { name, inspector, shard_count: ShardCount::new(count)?, ask })
+        Ok(Self { name, inspector, shard_count: ShardCount::new(count)?, ask })
     }
 }
 

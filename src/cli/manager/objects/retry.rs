@@ -1,17 +1,67 @@
 //! `shard-manager objects retry`.
 
-use crate::cli::manager::Asked;
+use super::namespace::{HttpsArgs, Namespace};
+use super::{change, usage};
+use crate::cli::config::ConfigOptions;
+use crate::cli::manager::{Asked, Change};
 use crate::cli::{Exit, Failure, show};
 use leasehold_model::problem::ObjectName;
 use leasehold_model::status::Detail;
+use leasehold_objects_storage::{Error, Routine, limits};
 use leasehold_rpc::manager::Manager;
+use serde_json::json;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 const POLL: Duration = Duration::from_millis(50);
 
+#[derive(Debug, clap::Args)]
+#[command(group = clap::ArgGroup::new("retried").required(true))]
+pub(in crate::cli::manager) struct RetryArgs {
+    /// The object's kind
+    kind: String,
+    /// The object's key
+    #[arg(group = "retried")]
+    key: Option<String>,
+    /// All messages and timers for this method of the kind
+    #[arg(long, value_name = "NAME", group = "retried")]
+    method: Option<String>,
+    /// The held alarms of the kind
+    #[arg(long, group = "retried")]
+    alarms: bool,
+    /// Without a key: the namespace of the objects [default: --name, or the only one in the database]
+    #[arg(long, conflicts_with = "key")]
+    namespace: Option<String>,
+    #[command(flatten)]
+    https: HttpsArgs,
+    #[command(flatten)]
+    ask: Change,
+}
+
+pub(super) async fn run(args: RetryArgs, options: &ConfigOptions) -> Result<Exit, Failure> {
+    let RetryArgs { kind, key, method, alarms: _, namespace, https, ask } = args;
+    if let Some(key) = key {
+        return retry_object(&ObjectName { kind, key }, &ask.find(options).await?).await.map(|()| Exit::Fine);
+    }
+    limits::check_name("kind", &kind).map_err(usage)?;
+    method.iter().try_for_each(|method| limits::check_name("--method", method)).map_err(usage)?;
+    let routine = Routine { kind: kind.into(), method: method.map(Into::into) };
+    let namespace = Namespace::open(ask.find(options).await?, namespace).await?;
+    let (owners, ask) = (change::reach_owners(&namespace, https).await?, &namespace.ask);
+    let table = ask.answer(ask.manager().routing()).await?.table;
+    let found = owners.retry(&table, &routine, ask.timeout).await.map_err(|error| {
+        // Other executors may have done their part.
+        change::failure(&routine.to_string(), "retried in part", &Error::OutcomeUnknown(error.to_string()))
+    })?;
+    show(&json!({ "kind": routine.kind, "method": routine.method, "found": found }), ask.json, || match found {
+        true => format!("{routine} is retried"),
+        false => format!("{routine} has nothing to retry; `shard-manager status` names what has"),
+    })?;
+    Ok(if found { Exit::Fine } else { Exit::Failed })
+}
+
 /// The leader only passes the request on, so this waits until the owner has withdrawn the problem.
-pub(super) async fn run(object: &ObjectName, ask: &Asked) -> Result<(), Failure> {
+async fn retry_object(object: &ObjectName, ask: &Asked) -> Result<(), Failure> {
     let (manager, deadline) = (ask.manager(), Instant::now() + ask.timeout);
     let leader = ask.answer(manager.status(Detail::Brief)).await?.manager;
     ask.answer(manager.retry_object(object.clone())).await.map_err(|mut failure| {

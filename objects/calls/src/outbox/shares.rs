@@ -1,0 +1,109 @@
+//! Shares the deliveries of a process between methods (M15). Nothing here does I/O or awaits.
+
+use leasehold_gateway::retry::Retrier;
+use leasehold_gateway::router::RouterSettings;
+use leasehold_objects_storage::{Backlog, Routine, Timetable};
+use leasehold_persistence::objects::messages::{TimedRead, Waiting};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+/// Deliveries under way. A method gets no more than stay free, so that the next one always finds room.
+const MAX_RUNNING: usize = 1024;
+/// Due messages and timers of one method in memory. The others wait in the index of times.
+const MAX_QUEUED: usize = 4096;
+
+/// The work of one method.
+struct Share {
+    queue: Backlog<Waiting>,
+    running: usize,
+    /// Its own, so that its slow receivers do not count against the messages of other methods.
+    retrier: Arc<Retrier>,
+    /// For each shard, the earliest time of what did not fit the queue.
+    overflow: Timetable,
+}
+
+impl Default for Share {
+    fn default() -> Self {
+        let retrier = Arc::new(Retrier::new("deliveries", &RouterSettings::with_calls(MAX_RUNNING / 2)));
+        Self { queue: Backlog::default(), running: 0, retrier, overflow: Timetable::default() }
+    }
+}
+
+impl Share {
+    fn has_overflow(&self) -> bool {
+        self.overflow.first() < i64::MAX
+    }
+
+    fn wants_refill(&self) -> bool {
+        self.has_overflow() && self.queue.iter().len() < MAX_QUEUED / 8
+    }
+}
+
+/// Only methods that have work.
+#[derive(Default)]
+pub(super) struct Shares {
+    all: BTreeMap<Routine, Share>,
+    running: usize,
+}
+
+impl Shares {
+    pub fn has_room_for(&self, message: &Waiting) -> bool {
+        self.all.get(&message.routine()).is_none_or(|share| share.queue.iter().len() < MAX_QUEUED)
+    }
+
+    pub fn push(&mut self, message: Waiting) {
+        self.all.entry(message.routine()).or_default().queue.push(message.due, message);
+    }
+
+    /// The index of times has due work of `routine` in `shard`, from `time` on.
+    pub fn note_overflow(&mut self, routine: Routine, shard: u32, time: i64) {
+        self.all.entry(routine).or_default().overflow.note(shard, time);
+    }
+
+    /// Begins a delivery of the method that has the fewest.
+    pub fn begin(&mut self) -> Option<(Waiting, Arc<Retrier>)> {
+        let share = self.all.values_mut().filter(|share| !share.queue.is_empty()).min_by_key(|share| share.running)?;
+        let message = (share.running < MAX_RUNNING - self.running).then(|| share.queue.pop())??;
+        (share.running, self.running) = (share.running + 1, self.running + 1);
+        Some((message, Arc::clone(&share.retrier)))
+    }
+
+    pub fn end(&mut self, message: &Waiting) {
+        self.all.get_mut(&message.routine()).expect("a method stays while it has deliveries").running -= 1;
+        self.running -= 1;
+        self.forget_idle();
+    }
+
+    pub fn wants_refill(&self) -> bool {
+        self.all.values().any(Share::wants_refill)
+    }
+
+    /// The reads that fill short queues again. Each may first meet all that its method has in memory.
+    pub fn take_refills(&mut self, now: i64) -> Vec<TimedRead> {
+        let refill = |(routine, share): (&Routine, &mut Share)| {
+            let (from, shard) = share.wants_refill().then(|| share.overflow.take_due(i64::MAX))??;
+            Some(TimedRead {
+                shard,
+                times: from..=now.max(from),
+                only: Some(routine.clone()),
+                limit: MAX_QUEUED as u32 / 2,
+            })
+        };
+        let reads = self.all.iter_mut().filter_map(refill).collect();
+        self.forget_idle();
+        reads
+    }
+
+    fn forget_idle(&mut self) {
+        self.all.retain(|_, share| share.running > 0 || !share.queue.is_empty() || share.has_overflow());
+    }
+
+    /// Of each method, the oldest that waits and has not failed.
+    pub fn oldest(&self) -> impl Iterator<Item = &Waiting> {
+        self.all.values().filter_map(|share| share.queue.iter().find(|it| it.failures == 0))
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.all.is_empty()
+    }
+}

@@ -1,0 +1,94 @@
+//! Has `status` show what is held, and carries out an operator's retry.
+
+use super::rules::Breaker;
+use super::stored::FRESH;
+use crate::{Error, RETRIED, Storage, lock, problems};
+use futures::FutureExt;
+use futures::future::try_join_all;
+use leasehold_actors::extension::LeaseExt;
+use leasehold_model::problem::Problem;
+use leasehold_persistence::objects::messages::{Note, Routine};
+use leasehold_shards::Lease;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
+
+/// If no held work has come this long after its pause, none is left.
+const SHOWN_BEYOND_MS: i64 = 30_000;
+const RETRIED_AT_ONCE: u32 = 1000;
+
+fn problem(routine: &Routine) -> Problem {
+    let (what, flag) = match &routine.method {
+        Some(method) => ("messages held", format!("--method {method}")),
+        None => ("alarms held", "--alarms".to_owned()),
+    };
+    let advice = format!(
+        "{routine} keeps ending processes. Fix it, then run `shard-manager objects retry {} {flag}`",
+        routine.kind
+    );
+    Problem::new(what, None, &advice, false)
+}
+
+impl Storage {
+    /// Shows the hold of `routine` for as long as it lasts.
+    pub(super) fn show_hold(self: &Arc<Self>, lease: &Lease, routine: &Routine) {
+        let mut shown = lock(&self.breakers.shown);
+        if shown.get_mut(routine).is_some_and(|task| task.now_or_never().is_none()) {
+            return;
+        }
+        let problem = problem(routine);
+        tracing::error!(%routine, advice = problem.advice, "work that ends processes under several keys is held");
+        let (problem, storage, name) = (lease.report(problem), Arc::downgrade(self), routine.clone());
+        let show = async move {
+            while let Some(storage) = storage.upgrade()
+                && let Some(until) = storage.held_until(&name).await
+                && storage.now_ms() < until.saturating_add(SHOWN_BEYOND_MS)
+            {
+                sleep(FRESH).await;
+            }
+            drop(problem);
+        };
+        shown.insert(routine.clone(), problems::spawn(show));
+    }
+
+    /// When the held work of `routine` is tried next. `None` also while the database is away, which the batches log.
+    pub async fn held_until(&self, routine: &Routine) -> Option<i64> {
+        self.breaker(routine, FRESH / 10).await.ok()?.breaker.held_until()
+    }
+
+    /// Has the held work of `routine` tried now. Returns whether it has any.
+    ///
+    /// # Errors
+    /// Here and below, it may be done in part, and may be repeated.
+    pub async fn retry_held(&self, routine: &Routine) -> Result<bool, Error> {
+        let unavailable = |why| Error::StoreUnavailable(format!("breakers: {why}"));
+        let is_held = match self.breaker(routine, Duration::ZERO).await {
+            Err(leasehold_persistence::objects::Error::Invalid(_)) => false,
+            known => known.map_err(unavailable)?.breaker.held_until().is_some(),
+        };
+        if is_held {
+            self.change_breaker(routine, Breaker::retry).await.map_err(unavailable)?;
+        }
+        Ok(is_held)
+    }
+
+    /// Ends the pause of each failing message of `routine` that was sent in this process's shards. Returns whether it has any.
+    pub async fn retry_failing(&self, routine: &Routine, deadline: Instant) -> Result<bool, Error> {
+        let (shards, mut has_any) = (self.held(), false);
+        let retry = async {
+            while Instant::now() < deadline {
+                let paused = self.store.paused(&self.namespace, &shards, routine, RETRIED_AT_ONCE).await;
+                let paused = paused.map_err(|why| Error::StoreUnavailable(format!("messages: {why}")))?;
+                try_join_all(paused.iter().map(|id| self.note(*id, Note::Retry(RETRIED)))).await?;
+                has_any |= !paused.is_empty();
+                if paused.len() < RETRIED_AT_ONCE as usize {
+                    return Ok(has_any);
+                }
+            }
+            Err(Error::Overloaded(format!("more messages of {routine} fail than can be retried within --timeout")))
+        };
+        let retried = retry.await;
+        shards.into_iter().for_each(|shard| self.look_for_work(shard));
+        retried
+    }
+}
