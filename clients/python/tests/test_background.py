@@ -111,3 +111,24 @@ async def m15_a_hand_over_does_not_wait_for_runs_that_have_not_begun():
         await shop.test.assign(0)
         await shop.test.deliver()
         assert len(burst.done) == COUNT
+
+
+@pytest.mark.parametrize("block_s", [0, BLOCK_S])
+@pytest.mark.parametrize(("waited_ms", "order"), [(999, [1, 2, 3, None]), (1000, [1, None, 2, 99])])
+async def m15_what_falls_due_now_takes_turns_with_a_backlog(block_s, waited_ms, order):
+    now_ms, begun = 100, []
+    shared = scheduler.Scheduler(lambda: now_ms)
+
+    async def work(due):
+        job = scheduler.Job(shared, "method", due)
+        await job.wait()
+        while not job.may_run():
+            await job.wait()
+        begun.append(due)
+        job.charge(scheduler.now() - block_s)
+
+    done = asyncio.gather(*map(work, [1, 2, 3, None, 99, *range(4, 20)]))
+    await asyncio.sleep(0)
+    now_ms += waited_ms
+    await done
+    assert begun[:4] == order

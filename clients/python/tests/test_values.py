@@ -213,8 +213,6 @@ async def m14_migrate_serves_every_reader_of_a_log_and_a_put_stores_its_outcome(
         lambda it: it.log("l").append(1),
         lambda it: it.map("m").put("k", 1),
         lambda it: it.send(note, "b", 1, after=MINUTE),
-        lambda it: setattr(it, "state", [1]),
-        lambda it: setattr(it, "alarm", it.now()),
     ],
 )
 async def what_a_delete_would_throw_away_is_refused_at_once(write):
@@ -227,6 +225,22 @@ async def what_a_delete_would_throw_away_is_refused_at_once(write):
             turn.send(note, "a", "anew")
         await shop.test.deliver()
         assert await rooms.read("a") == ["anew"]
+
+
+@pytest.mark.parametrize("field", ["state", "alarm"])
+async def a_delete_wins_over_a_later_state_or_alarm_with_one_warning(field, caplog):
+    kind = Kind("counter", initial=int)
+    async with opened(kind):
+        for key in "ab":
+            async with kind.open(key) as turn:
+                turn.state = 1
+            async with kind.open(key) as turn:
+                turn.delete()
+                setattr(turn, field, 2 if field == "state" else turn.now())
+            async with kind.open(key) as turn:
+                assert (turn.state, turn.alarm) == (0, None)
+    [warning] = caplog.messages
+    assert "after delete()" in warning
 
 
 async def m1_a_bad_name_or_range_of_a_remote_request_is_not_run():

@@ -104,7 +104,7 @@ def _is_interruption(error: BaseException) -> bool:
 
 async def _run(access: Access, due: int, outcome: _Outcome) -> None:
     cached = access.cached
-    job = access.job = Job(access.store.scheduler, cached.kind)
+    job = access.job = Job(access.store.scheduler, cached.kind, due)
     await access.take_turn_to_run()
     if cached.alarm != due:
         await access.load()  # Either the line is stale, or somebody has repaired the row.

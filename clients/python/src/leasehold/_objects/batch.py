@@ -67,7 +67,7 @@ class Batch(TurnAccess):
         super().__init__(store, assignment, kind, first.line["key"], stays=True)
         # Those that have not begun, by number.
         self._waiting = {first.line["run"]: first}
-        self.job = Job(store.scheduler, first.method) if "message" in first.line else None
+        self.job = Job(store.scheduler, first.method, first.line.get("due")) if "message" in first.line else None
         self._is_async = first.method._is_async
         self._takes_more = not self._is_async
         # How many of the next runs get a commit of their own.

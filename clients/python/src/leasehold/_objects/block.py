@@ -113,6 +113,9 @@ class Block:
             why = " cannot be stored after delete() in the same turn; to begin anew, send this object a message"
             raise self.access.cached.kind.invalid(self.access.cached.key, what, why)
 
+    def warn_after_delete(self) -> None:
+        self.access.cached.kind.warn_after_delete(self.access.cached.key)
+
     def deletion(self) -> Change:
         if self.draft is not None:
             self.draft.keep_messages()

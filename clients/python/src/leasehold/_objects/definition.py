@@ -148,6 +148,11 @@ class Definition:
             log.warning("%s %r: an alarm is set, but it cannot run here: the kind has no on_alarm", self.name, key)
         return alarm
 
+    def warn_after_delete(self, key: str) -> None:
+        if self.rules.is_news("delete"):
+            message = "%s %r: a state or an alarm that is assigned after delete() in the same turn is not stored"
+            log.warning(message, self.name, key)
+
     def encode_result(self, key: str, result: object) -> str:
         try:
             text = to_json(result)

@@ -7,10 +7,10 @@ import heapq
 import itertools
 import types
 from collections import defaultdict
-from collections.abc import Awaitable, Generator
+from collections.abc import Awaitable, Callable, Generator, Iterator
 from contextvars import ContextVar
 from dataclasses import dataclass, field
-from typing import Any, TypeVar
+from typing import Any, NamedTuple, TypeVar
 
 from .._core.caller import Latest
 from .._core.clock import now
@@ -26,6 +26,8 @@ PAUSE_WITH_CALLERS, PAUSE_ALONE, MAX_PAUSE_S = 1.0, 0.02, 1.0
 MIN_WOKEN = 4
 # So many steps of a job go before new jobs. Without a limit, one that keeps yielding would shut those out.
 PREFERRED_STEPS = 32
+# A lane in which jobs have been waiting for so long has a backlog.
+BACKLOG_MS = 1000
 
 # The background work that this task does, or that has started it.
 _job: ContextVar[Job | None] = ContextVar("leasehold.job", default=None)
@@ -39,21 +41,49 @@ def note_activity() -> Job | None:
     return None
 
 
+class Waiter(NamedTuple):
+    """Jobs that have begun sort first, and then the oldest."""
+
+    is_ordinary: bool
+    ticket: int
+    tie_break: int
+    # When it fell due, if it has not begun.
+    due: int | None
+    chosen: asyncio.Future[bool]
+
+
 @dataclass(slots=True, eq=False)
 class Lane:
     """The jobs of one method, or of one kind's alarms."""
 
-    # A heap. Jobs that have begun come first, and then the oldest. The third number only breaks ties.
-    waiting: list[tuple[bool, int, int, asyncio.Future[bool]]] = field(default_factory=list)
+    # A heap, which may still have some that were woken.
+    waiting: list[Waiter] = field(default_factory=list)
+    was_empty_at_ms: int = 0
+    jobs_begun: int = 0
     used_s: float = 0.0
     # How many steps it has run since its last slice began.
     steps: int = 0
+
+    def in_order(self, now_ms: int) -> Iterator[Waiter]:
+        """Yields whom to wake. During a backlog, every other new job is the one that fell due last."""
+        has_backlog = now_ms - self.was_empty_at_ms >= BACKLOG_MS
+        new = sorted((it.due, it) for it in self.waiting if it.due is not None) if has_backlog else []
+        # A woken job may find no room, so only those that began count from slice to slice.
+        turn = self.jobs_begun
+        while self.waiting:
+            takes_latest = new and turn % 2 and self.waiting[0].is_ordinary
+            waiter = new.pop()[1] if takes_latest else heapq.heappop(self.waiting)
+            if not waiter.chosen.done():
+                turn += waiter.due is not None
+                yield waiter
 
 
 class Scheduler:
     """Gives each slice to the waiting lane that has used least time."""
 
-    def __init__(self) -> None:
+    def __init__(self, unix_ms: Callable[[], int]) -> None:
+        # The clock of timers. In the testkit it stands still, so a slow machine causes no backlog there.
+        self.unix_ms = unix_ms
         self.lanes: defaultdict[object, Lane] = defaultdict(Lane)
         # For the jobs that hold a key for which a caller waits.
         self.express = Lane()
@@ -65,10 +95,12 @@ class Scheduler:
     def has_room(self, *, is_chosen: bool) -> bool:
         return (is_chosen or not self._waiting) and self._slice_used_s < SLICE_S and self._pause_end - now() < SLICE_S
 
-    def enqueue(self, lane: Lane, ticket: int, *, is_preferred: bool) -> asyncio.Future[bool]:
+    def enqueue(self, lane: Lane, ticket: int, due: int | None, *, is_preferred: bool) -> asyncio.Future[bool]:
         """The future becomes true when a slice is offered."""
         chosen: asyncio.Future[bool] = asyncio.get_running_loop().create_future()
-        heapq.heappush(lane.waiting, (not is_preferred, ticket, next(self.tickets), chosen))
+        if not lane.waiting:
+            lane.was_empty_at_ms = self.unix_ms()
+        heapq.heappush(lane.waiting, Waiter(not is_preferred, ticket, next(self.tickets), due, chosen))
         # A lane saves up no time while it is idle.
         self._waiting[lane], lane.used_s = None, max(lane.used_s, self._least_used_s)
         self._schedule()
@@ -102,10 +134,8 @@ class Scheduler:
     def _offer_slice(self, lane: Lane) -> None:
         """Wakes about as many as fit. To wake all of them each time would take quadratic time."""
         count, lane.steps, self._least_used_s = max(2 * lane.steps, MIN_WOKEN), 0, lane.used_s
-        while count and lane.waiting:
-            if not (chosen := heapq.heappop(lane.waiting)[-1]).done():
-                chosen.set_result(True)
-                count -= 1
+        for waiter in itertools.islice(lane.in_order(self.unix_ms()), count):
+            waiter.chosen.set_result(True)
         if not lane.waiting:
             del self._waiting[lane]
 
@@ -113,10 +143,11 @@ class Scheduler:
 class Job:
     """The background work of one task. Each step is `may_run`, with a `wait` after each refusal, and then `charge`."""
 
-    __slots__ = ("_chosen", "_is_chosen", "_lane", "_own_lane", "_scheduler", "_steps", "_ticket", "is_running")
+    __slots__ = ("_chosen", "_due", "_is_chosen", "_lane", "_own_lane", "_scheduler", "_steps", "_ticket", "is_running")
 
-    def __init__(self, scheduler: Scheduler, lane: object) -> None:
+    def __init__(self, scheduler: Scheduler, lane: object, due: int | None) -> None:
         self._scheduler = scheduler
+        self._due = scheduler.unix_ms() if due is None else due
         self._lane = self._own_lane = scheduler.lanes[lane]
         # Whether it is within `run`, and whether a slice was offered to it.
         self.is_running = self._is_chosen = False
@@ -130,7 +161,8 @@ class Job:
         """It may return early. The job keeps its place until it has run."""
         self._ticket = self._ticket or next(self._scheduler.tickets)
         is_preferred = self.is_running and self._steps < PREFERRED_STEPS
-        self._chosen = self._scheduler.enqueue(self._lane, self._ticket, is_preferred=is_preferred)
+        due = None if self._steps else self._due
+        self._chosen = self._scheduler.enqueue(self._lane, self._ticket, due, is_preferred=is_preferred)
         self._is_chosen = await self._chosen
 
     def wake(self) -> None:
@@ -146,6 +178,7 @@ class Job:
 
     def charge(self, began: float) -> None:
         self._ticket, self._is_chosen = 0, False
+        self._lane.jobs_begun += self._steps == 0
         self._steps += 1
         self._scheduler.charge(self._lane, began)
 

@@ -46,7 +46,7 @@ class Store:
         self.channel = StoreChannel(
             options["store_timeout_ms"] / 1000, membership.defer_after_stall, lambda: membership.ended
         )
-        self.scheduler = Scheduler()
+        self.scheduler = Scheduler(lambda: self.unix_ms())
         self.alarms = Alarms(self)
         self.runs = Runs(self)
         self.long_turns = LongTurns(self.channel)

@@ -46,7 +46,7 @@ class Turn(Generic[T]):
     @state.setter
     def state(self, state: T) -> None:
         if self._deletes:
-            self._block.refuse_after_delete("state")
+            self._block.warn_after_delete()
         self._state = state
 
     @property
@@ -62,7 +62,7 @@ class Turn(Generic[T]):
     @alarm.setter
     def alarm(self, time: datetime | None) -> None:
         if self._deletes and time is not None:
-            self._block.refuse_after_delete("alarm")
+            self._block.warn_after_delete()
         self._alarm, self._sets_alarm = time, True
 
     @property
@@ -77,8 +77,8 @@ class Turn(Generic[T]):
     def delete(self) -> None:
         """Removes the row, the alarm, the entries and the timers when the turn commits.
 
-        Of the turn's other changes, only its result and its messages are stored. To assign a state or an alarm
-        afterwards, or to add an entry or a timer, raises `ObjectError`.
+        Of the turn's other changes, only its result and its messages are stored. A state or an alarm that is
+        assigned afterwards gets one warning for the kind. To add an entry or a timer afterwards raises `ObjectError`.
         """
         if hasattr(self, "_block"):  # A unit test may make a turn of its own.
             self._deletes = self._block.deletes = True
