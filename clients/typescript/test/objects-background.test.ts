@@ -3,6 +3,7 @@ import { type TestContext, test } from "node:test";
 import { setImmediate as nextIteration, setTimeout as sleep } from "node:timers/promises";
 import { Kind, type Method } from "leasehold";
 import { TestShards } from "leasehold/testkit";
+import { Scheduler } from "#internal/objects/scheduler";
 import { gate, recorder, until } from "./support.js";
 
 const JOBS = 100;
@@ -99,4 +100,22 @@ test("M15: receivers that only wait all run at a time", async (t) => {
   });
   open();
   await done;
+});
+
+test("M15: what falls due now takes turns with a backlog", async () => {
+  const orderAfter = async (waitedMs: number): Promise<number[]> => {
+    let now = 100;
+    const scheduler = new Scheduler({ wallClock: () => now, steadyClock: () => now });
+    const begun: number[] = [];
+    const done = [1, 2, undefined, 9, 3].map(async (due) => {
+      const job = scheduler.job("method", due);
+      await job.admission();
+      job.run(false, () => begun.push(job.due));
+    });
+    now += waitedMs;
+    await Promise.all(done);
+    return begun;
+  };
+  assert.deepEqual(await orderAfter(999), [1, 2, 100, 9, 3]);
+  assert.deepEqual(await orderAfter(1000), [100, 1, 9, 2, 3]);
 });

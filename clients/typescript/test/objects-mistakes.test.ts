@@ -30,8 +30,6 @@ test("M6: what would be lost after delete() is refused at once, and a message is
       () => turn.log("l").append(1),
       () => turn.map("m").put("k", 1),
       () => turn.schedule({ afterMs: 1 }, pay, "b", { amount: 1 }),
-      () => turn.state++,
-      () => Object.assign(turn, { alarm: turn.now() }),
     ];
     for (const write of writes) assert.throws(write, { code: "INVALID_STATE", message: /delete\(\)/ });
     turn.alarm = null;
@@ -40,6 +38,21 @@ test("M6: what would be lost after delete() is refused at once, and a message is
   });
   await cluster.deliver();
   assert.equal(await kind.read("a"), 1);
+});
+
+test("M6: delete() wins over a later state or alarm, with one warning", async () => {
+  for (const assigned of [{ state: 2 }, { alarm: new Date() }]) {
+    const { kind, pay, logs } = await accounts();
+    for (const key of ["a", "b"]) {
+      await pay.call(key, { amount: 9 });
+      await kind.open(key, (turn) => {
+        turn.delete();
+        Object.assign(turn, assigned);
+      });
+      assert.deepEqual(await kind.open(key, (turn) => [turn.state, turn.alarm]), [0, null]);
+    }
+    assert.match(logs.join("\n"), /^warn leasehold: account "a": .*after delete\(\).*$/);
+  }
 });
 
 test("K7: an alarm of a kind without onAlarm is logged once", async () => {

@@ -61,7 +61,7 @@ export class Alarms {
     if (!callback || !held?.admits) return { finished: false };
     const access = new Access(this.#runtime.objectsOf(held).object(due.kind, due.key));
     const progress: Progress = { called: false, returned: false };
-    const job = scheduler.job(`alarms of ${due.kind}`);
+    const job = scheduler.job(`alarms of ${due.kind}`, due.alarm);
     try {
       await run(access, job, due, callback, progress);
       return { finished: progress.returned };

@@ -76,8 +76,8 @@ export interface Turn<T, E = any> {
   /** Aborts when the turn is cancelled: at half the grace of a hand-over, or at a loss. It then never commits. */
   readonly signal: AbortSignal;
   /**
-   * Removes the row, the alarm, entries and timers when the turn commits. After it, assigning a state or an alarm, storing
-   * an entry and setting a timer throw `INVALID_STATE`. Messages are still sent.
+   * Removes the row, the alarm, entries and timers when the turn commits. A state or an alarm that is assigned after it
+   * is dropped, with one warning. A new entry or timer throws `INVALID_STATE`. Messages are still sent.
    */
   delete(): void;
   /** The time for which the timer was set, if one began this turn. */

@@ -74,7 +74,7 @@ export class Draft<T> implements Turn<T, AnyEntries>, EntrySource {
   }
 
   set state(state: T) {
-    this.checkKept("state");
+    this.#warnIfDeleted();
     this.#state = state;
   }
 
@@ -83,7 +83,7 @@ export class Draft<T> implements Turn<T, AnyEntries>, EntrySource {
   }
 
   set alarm(time: Date | null) {
-    if (time !== null) this.checkKept("alarm");
+    if (time !== null) this.#warnIfDeleted();
     this.#alarm = time;
     this.#alarmAssigned = true;
   }
@@ -188,6 +188,12 @@ export class Draft<T> implements Turn<T, AnyEntries>, EntrySource {
     }
     const next = { version, stamp, state, alarm, logs: writes ? writes.logs : row.logs };
     return { next, writes, alarmAssigned: this.#alarmAssigned, deletes: false };
+  }
+
+  #warnIfDeleted(): void {
+    if (!this.#deleted) return;
+    const message = "a state or an alarm that is assigned after delete() in the same turn is not stored";
+    this.#encoding.warnings.once(["delete"], message, this.key);
   }
 
   #checkOpen(): void {

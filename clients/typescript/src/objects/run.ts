@@ -60,7 +60,7 @@ export class Run {
     this.kind = kind;
     this.method = method;
     this.trace = trace;
-    this.job = line.message ? kind.runtime.scheduler.job(method.fullName) : undefined;
+    this.job = line.message ? kind.runtime.scheduler.job(method.fullName, line.due) : undefined;
     this.#args = args;
     this.#reply = reply;
   }

@@ -27,7 +27,7 @@ export class Runtime {
   readonly cache: Cache;
   readonly metrics: Metrics;
   readonly pacer = new Pacer();
-  readonly scheduler = new Scheduler();
+  readonly scheduler: Scheduler;
   readonly wallClock: () => number;
   readonly steadyClock: Clock;
   /** The assignments that have had objects, until their leases are over. */
@@ -40,6 +40,7 @@ export class Runtime {
     this.store = new Store(this.logger, setup.storeTimeoutMs);
     this.cache = new Cache(setup, setup.steadyClock);
     this.metrics = new Metrics(this.cache);
+    this.scheduler = new Scheduler(setup);
     this.wallClock = setup.wallClock;
     this.steadyClock = setup.steadyClock;
   }

@@ -24,6 +24,14 @@ const TRUSTED_PER_FINISHED = 8;
 /** Of async jobs that are cheaper than this, only samples are measured. */
 const CHEAP_MS = 1;
 const SAMPLE_EVERY_MS = 100;
+/** A lane in which jobs have been waiting for this long has a backlog. */
+const BACKLOG_MS = 1000;
+
+/** In the testkit they stand still, so a slow machine causes no backlog there. */
+interface Clocks {
+  readonly wallClock: () => number;
+  readonly steadyClock: () => number;
+}
 
 /** The jobs of one method, or the alarms of one kind. */
 class Lane {
@@ -38,6 +46,21 @@ class Lane {
   #finished = 0;
   #finishedAt = 0;
   #sampledAt = Number.NEGATIVE_INFINITY;
+  #wasEmptyAt = 0;
+  #tookLatest = false;
+
+  add(job: Job, steadyNow: number): void {
+    if (this.waiting.size === 0) this.#wasEmptyAt = steadyNow;
+    this.waiting.add(job);
+  }
+
+  /** The oldest job. During a backlog, every other one is the one that fell due last. */
+  choose(steadyNow: number): Job | undefined {
+    let [chosen] = this.waiting;
+    this.#tookLatest = !this.#tookLatest && steadyNow - this.#wasEmptyAt >= BACKLOG_MS;
+    if (chosen && this.#tookLatest) for (const job of this.waiting) if (job.due >= chosen.due) chosen = job;
+    return chosen;
+  }
 
   expectedMs(now: number): number {
     const isTrusted = this.running + 1 <= TRUSTED_PER_FINISHED * this.#recentlyFinished(now);
@@ -64,6 +87,8 @@ class Lane {
 
 /** One message, timer or alarm. */
 export class Job {
+  /** In Unix milliseconds. */
+  readonly due: number;
   readonly #scheduler: Scheduler;
   readonly #lane: Lane;
   #onAdmitted: (() => void) | undefined;
@@ -71,7 +96,8 @@ export class Job {
   #meter: Meter | undefined;
   #spentMs = 0;
 
-  constructor(scheduler: Scheduler, lane: Lane) {
+  constructor(scheduler: Scheduler, lane: Lane, due: number) {
+    this.due = due;
     this.#scheduler = scheduler;
     this.#lane = lane;
   }
@@ -137,6 +163,7 @@ export class Job {
 }
 
 export class Scheduler {
+  readonly #clocks: Clocks;
   readonly #lanes = new Map<string, Lane>();
   /** The lanes in which jobs may be waiting. */
   readonly #active = new Set<Lane>();
@@ -148,20 +175,24 @@ export class Scheduler {
   #isAwake = false;
   #timer: NodeJS.Timeout | undefined;
 
+  constructor(clocks: Clocks) {
+    this.#clocks = clocks;
+  }
+
   get hasWaitingJobs(): boolean {
     return this.#active.size > 0;
   }
 
   /** Each `name` gets an equal share of the time. */
-  job(name: string): Job {
+  job(name: string, due = this.#clocks.wallClock()): Job {
     const lane = this.#lanes.get(name) ?? new Lane();
     this.#lanes.set(name, lane);
-    return new Job(this, lane);
+    return new Job(this, lane, due);
   }
 
   enqueue(lane: Lane, job: Job): void {
     lane.usedMs = Math.max(lane.usedMs, this.#usedMs);
-    lane.waiting.add(job);
+    lane.add(job, this.#clocks.steadyClock());
     this.#active.add(lane);
     this.wake();
   }
@@ -204,7 +235,7 @@ export class Scheduler {
     }
     if (!next) return false;
     this.#usedMs = Math.max(this.#usedMs, next.usedMs);
-    const [job] = next.waiting;
+    const job = next.choose(this.#clocks.steadyClock());
     job?.admit(now, this.#active.size * (this.#hasCallers(now) ? 2 : 1));
     return true;
   }
