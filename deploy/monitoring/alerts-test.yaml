@@ -229,3 +229,40 @@ tests:
       - expr: count by (job, kind, key) (ALERTS{alertname="LeaseholdMessageFailing",alertstate="firing"})
         eval_time: 80m
         exp_samples: [{labels: '{job="leasehold-bad",kind="cart",key="ann"}', value: 1}]
+
+  - interval: 1m
+    input_series:
+      - {series: 'leasehold_problems{job="leasehold-good",sort="password refused"}', values: _x80 1 stale}
+      - {series: 'leasehold_problems{job="leasehold-good",sort="another"}', values: 1x90}
+      - {series: 'leasehold_problems{job="leasehold-bad",sort="password refused"}', values: _x70 1x19}
+      - {series: 'leasehold_is_leader{job="leasehold-good"}', values: 1x90}
+      - {series: 'leasehold_is_leader{job="leasehold-bad"}', values: 1x90}
+    promql_expr_test:
+      - expr: count by (job) (ALERTS{alertname="LeaseholdPasswordRefused",alertstate="firing"})
+        eval_time: 80m
+        exp_samples: [{labels: '{job="leasehold-bad"}', value: 1}]
+
+  - interval: 1m
+    input_series:
+      - {series: 'leasehold_problems{job="leasehold-good",sort="messages held"}', values: _x80 1 stale}
+      - {series: 'leasehold_problems{job="leasehold-good",sort="another"}', values: 1x90}
+      - {series: 'leasehold_problems{job="leasehold-bad",sort="messages held"}', values: _x70 1x19}
+      - {series: 'leasehold_problems{job="leasehold-bad",sort="alarms held"}', values: _x70 1x19}
+      - {series: 'leasehold_is_leader{job="leasehold-good"}', values: 1x90}
+      - {series: 'leasehold_is_leader{job="leasehold-bad"}', values: 1x90}
+    promql_expr_test:
+      - expr: count by (job) (ALERTS{alertname="LeaseholdWorkHeld",alertstate="firing"})
+        eval_time: 80m
+        exp_samples: [{labels: '{job="leasehold-bad"}', value: 2}]
+
+  - interval: 1m
+    input_series:
+      - {series: 'leasehold_problems{job="leasehold-good",sort="deliveries late"}', values: _x80 1 stale}
+      - {series: 'leasehold_problems{job="leasehold-good",sort="another"}', values: 1x90}
+      - {series: 'leasehold_problems{job="leasehold-bad",sort="deliveries late"}', values: _x70 1x19}
+      - {series: 'leasehold_is_leader{job="leasehold-good"}', values: 1x90}
+      - {series: 'leasehold_is_leader{job="leasehold-bad"}', values: 1x90}
+    promql_expr_test:
+      - expr: count by (job) (ALERTS{alertname="LeaseholdDeliveriesLate",alertstate="firing"})
+        eval_time: 80m
+        exp_samples: [{labels: '{job="leasehold-bad"}', value: 1}]

@@ -91,6 +91,36 @@ groups:
           summary: An object's message or timer keeps failing, or its backlog is full.
           runbook: Run shard-manager objects show KIND KEY for the error. Fix the cause, or drop the message.
 
+      - alert: LeaseholdPasswordRefused
+        expr: >-
+          max by (job, sort) (leasehold_problems{sort="password refused"}
+          and on (job, instance) (leasehold_is_leader == 1)) > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: The database refuses the password, and gives no new session.
+          runbook: Put the right password into the passfile, or restart with it.
+
+      - alert: LeaseholdWorkHeld
+        expr: >-
+          max by (job, sort) (leasehold_problems{sort=~"messages held|alarms held"}
+          and on (job, instance) (leasehold_is_leader == 1)) > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: A method's messages or a kind's alarms are held, because they end processes.
+          runbook: Deploy a fix, then run the command that shard-manager status prints.
+
+      - alert: LeaseholdDeliveriesLate
+        expr: >-
+          max by (job, sort) (leasehold_problems{sort="deliveries late"}
+          and on (job, instance) (leasehold_is_leader == 1)) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: A method's messages keep waiting.
+          runbook: Run shard-manager status for the method. Make it faster, or add executors.
+
       - alert: LeaseholdRidingThrough
         expr: max by (job) (leasehold_witness_riding_through) > 0
         for: 1m
