@@ -9,8 +9,8 @@ fn manual(program: &str, place: &Place, server: &Postgres) -> Output {
     let page = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/docs/run/backup.md")).unwrap();
     let mut blocks = page.split("```").skip(1).step_by(2);
     let block = blocks.find(|block| block.contains(program) && block.contains("manager.dump")).unwrap();
-    let lines: Vec<_> = block.lines().skip(1).filter(|line| !line.starts_with("export ")).collect();
-    let script = lines.join("\n").replace("postgres://leasehold@10.0.0.1/leasehold", &server.url());
+    let lines: Vec<_> = block.lines().skip(1).collect();
+    let script = lines.join("\n").replace("$DATABASE_URL", &server.url());
     Command::new("bash").args(["-ec", &script]).current_dir(place.path()).output().unwrap()
 }
 

@@ -1,6 +1,6 @@
 """`make test-manual`: runs the manual's code blocks, as written, on fresh Debian machines.
 
-The argument `units` runs only the quickstart and the deployment guide.
+The argument `units` runs only the quickstart, and the deployment, operations and backup of units.
 """
 
 import re
@@ -19,6 +19,8 @@ from testbed.waiting import eventually
 SERVERS = ("shard-manager dev\n", "python3 examples/bridge/")
 SEPARATE, BACKUP, AGENTS = "run/separate-processes.md", "run/backup.md", "agents/deployment.md"
 DEPLOYMENT, OPERATIONS, SECURITY = "run/deployment.md", "operations.md", "security.md"
+# The time within which the manual says that each owner has dropped its cache.
+NOTICE_RESTORE = "sleep 10"
 
 
 def one_machine(machine, pages):
@@ -69,7 +71,7 @@ class Machines:
                 place, first, *_ = text.splitlines()
                 expect(place in places, f"{page}: a block does not say where it runs: {place}")
                 for machine in places[place]:
-                    if first.startswith("IP="):
+                    if first.startswith(("IP=", "export $(")):
                         machine.variables += text
                     else:
                         run_block(machine.shell, language, text)
@@ -159,13 +161,35 @@ def units_under_systemd(machines):
     expect(manager("shards") == before, "shards have moved")
     expect_visit(3, 6)
 
+    machines.follow(OPERATIONS, "Run a command")
+    eventually(lambda: manager("status"))
+    machines.follow(OPERATIONS, "See what is where", "Drain an executor")
+    machines.follow(OPERATIONS, "Rolling restart", part=slice(1))
+
+    manager("quota set earlier --capacity 5")
+    machines.follow(BACKUP, "Back up")
+    manager("quota set later --capacity 5")
+    expect_visit(1, 7)
+    machines.follow(BACKUP, "Restore objects")
+    first.shell(NOTICE_RESTORE)
+    expect_visit(2, 7)
+    machines.follow(BACKUP, "Restore the managers' store")
+    expect_visit(3, 8)
+    machines.expect_quotas_of_the_backup()
+
     for heading in ("See objects", "Delete an object"):
         say(f"{OPERATIONS}: {heading}")
         [(_, text)] = sections(OPERATIONS)[heading]
-        ours = text.replace("postgres://app@db/shop", "$DATABASE_URL").replace("cart", "visits").replace("ann", "alice")
-        first.shell(f"export LEASEHOLD_STORE=$DATABASE_URL\n{ours}")
+        first.shell(text.replace("cart", "visits").replace("ann", "alice"))
         machines.ran.add((OPERATIONS, text))
     expect_visit(1, 1)
+
+
+def run_on_schema(machine, schema, words):
+    """Runs the backup page's block with these words, and the variables that it gives separate processes."""
+    page = (ROOT / "docs" / BACKUP).read_text()
+    [(url, passfile)] = re.findall(rf"^\| `{schema}` \| `(.*)` \| `(.*)` \|$", page, flags=re.MULTILINE)
+    machine.shell(f"export DATABASE_URL={url} PGPASSFILE={passfile}\n" + block(f"docs/{BACKUP}", words))
 
 
 def objects_on_postgres(machines):
@@ -173,25 +197,36 @@ def objects_on_postgres(machines):
     first.shell("systemctl start postgresql")
     machines.follow(SEPARATE, "Three machines", "1. PostgreSQL", "2. Managers", "3. Gateways", "4. Your service")
     machines.follow(SEPARATE, "5. Start", "6. Check", "7. Try an outage")
-    machines.follow(OPERATIONS, "See what is where", "Drain an executor", "Rolling restart")
+    machines.follow(OPERATIONS, "See what is where")
+    machines.follow(OPERATIONS, "Rolling restart", part=slice(1, None))
 
+    visit = "curl -s http://10.0.0.2:7491/alice"
     first.shell("shard-manager quota set earlier --capacity 5")
-    machines.follow(BACKUP, "Back up")
+    run_on_schema(first, "leasehold_objects", "--file=objects.dump")
+    run_on_schema(first, "leasehold", "--file=manager.dump")
     first.shell("shard-manager quota set later --capacity 5")
-    # The page's answer is 3 too. It would be 4 without a restore, and 1 after one that loses the rows.
-    machines.expect_answer("curl -s http://10.0.0.1:7491/alice", '{"visits":3}')
-    machines.follow(BACKUP, "Restore objects")
+    machines.expect_answer(visit, '{"visits":3}')
+    run_on_schema(first, "leasehold_objects", "restore.sql objects.dump")
+    # It would be 4 without a restore, and 1 after one that loses the rows.
+    machines.expect_answer(f"{NOTICE_RESTORE}; {visit}", '{"visits":3}')
 
     say("the objects' database is lost")
     machines.each("systemctl stop visits")
     first.shell("runuser -u postgres -- psql -c 'DROP DATABASE visits' -c 'DROP ROLE visits'")
     machines.follow(SEPARATE, "4. Your service", part=slice(1))
-    machines.follow(BACKUP, "Restore objects", part=slice(1))
+    run_on_schema(first, "leasehold_objects", "restore.sql objects.dump")
     machines.each("systemctl start visits")
     eventually(lambda: first.shell("shard-manager status"))
-    machines.follow(BACKUP, "Restore objects", part=slice(1, None))
+    machines.expect_answer(f"{NOTICE_RESTORE}; {visit}", '{"visits":3}')
 
-    machines.follow(BACKUP, "Restore the managers' store")
+    say("the managers' store is restored")
+    machines.each("systemctl stop visits")
+    machines.each("systemctl stop leasehold-manager")
+    run_on_schema(first, "leasehold", "restore.sql manager.dump")
+    machines.each("systemctl start leasehold-manager visits")
+    eventually(lambda: first.shell("shard-manager status"))
+    # The first leader trusts the backup for one lease.
+    machines.expect_answer(f"sleep 13; {visit}", '{"visits":4}')
     machines.expect_quotas_of_the_backup()
     machines.follow(SECURITY, "Set it up", "Your service", "Clients")
 
