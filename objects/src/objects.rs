@@ -26,6 +26,7 @@ pub(crate) struct Declared {
     pub turns: TurnCounters,
     has_callback: AtomicBool,
     callback_warning: Once,
+    deletion_warning: Once,
 }
 
 impl Declared {
@@ -39,6 +40,7 @@ impl Declared {
             cache: Arc::clone(cache),
             has_callback: false.into(),
             callback_warning: Once::new(),
+            deletion_warning: Once::new(),
         }
     }
 
@@ -49,6 +51,12 @@ impl Declared {
                 tracing::warn!(kind = &*self.name, "an alarm is set, but will not run until its kind has an on_alarm");
             });
         }
+    }
+
+    pub fn warn_of_dropped_alarm(&self) {
+        self.deletion_warning.call_once(|| {
+            tracing::warn!(kind = &*self.name, "an alarm that a turn sets after delete() is not stored");
+        });
     }
 
     /// The object of `key`, if its shard is served here.

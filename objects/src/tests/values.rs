@@ -188,7 +188,7 @@ async fn m14_a_log_and_a_map_are_migrated_for_turns_readers_and_followers() {
 }
 
 #[tokio::test]
-async fn m6_what_a_deletion_would_throw_away_is_refused_after_it() {
+async fn m6_what_a_deletion_would_throw_away_is_refused_or_logged_after_it() {
     let bench = Bench::new(TILLS).await;
     bench.store(json!(1)).await;
     let turn = bench.turn(async |it| {
@@ -197,10 +197,11 @@ async fn m6_what_a_deletion_would_throw_away_is_refused_after_it() {
         assert_refused(it.map("lines").put("x", &2), "delete()");
         assert_refused(it.schedule(Timer::after(HOUR), COUNT, "a", ()), "delete()");
         it.set_alarm(it.now());
-        it.send(COUNT, "a", ())
+        Ok(())
     });
-    assert_refused(turn.await, "alarm: this turn has called delete()");
-    assert_eq!(bench.stored().await, [1, 1]);
+    turn.await.unwrap();
+    assert_eq!(bench.warnings_of("after delete()"), 1);
+    assert_eq!(bench.turn(async |it| Ok((it.alarm(), it.log::<u32>("lines").last()))).await, Ok((None, 0)));
 }
 
 #[tokio::test]

@@ -60,7 +60,6 @@ pub struct Turn<T> {
     alarm: Option<i64>,
     is_alarm_set: bool,
     is_deleted: bool,
-    is_alarm_set_after_delete: bool,
     draft: Draft,
     origins: Mutex<Origins>,
     /// A turn changes nothing through it, so a panic leaves it whole.
@@ -91,11 +90,13 @@ impl<T> Turn<T> {
     /// Sets the alarm, to the millisecond, or clears it with `None`. See [`on_alarm`](crate::Objects::on_alarm).
     pub fn set_alarm(&mut self, at: impl Into<Option<SystemTime>>) {
         (self.alarm, self.is_alarm_set) = (at.into().map(unix_ms), true);
-        self.is_alarm_set_after_delete = self.is_deleted && self.alarm.is_some();
+        if self.is_deleted && self.alarm.is_some() {
+            self.base.kind.warn_of_dropped_alarm();
+        }
     }
 
-    /// Removes the row with its alarm, entries and timers, whatever the turn does to the state. Stored results stay, and
-    /// messages are still sent. After it, a new entry or timer is refused, and setting the alarm fails the turn.
+    /// Removes the row with its alarm, entries and timers, whatever else the turn changes. Stored results stay, and
+    /// messages are still sent. After it, a new entry or timer is refused, and a new alarm gets one warning for the kind.
     pub const fn delete(&mut self) {
         self.is_deleted = true;
     }
@@ -176,15 +177,12 @@ impl<T: State> Turn<T> {
             kind.codec.check_initial(&object.id, &before);
         }
         let (alarm, draft, base) = (row.alarm, Draft::default(), AssertUnwindSafe(base));
-        let (is_alarm_set, is_deleted, is_alarm_set_after_delete, origins) = Default::default();
-        Ok((Self { state, alarm, is_alarm_set, is_deleted, is_alarm_set_after_delete, draft, origins, base }, before))
+        let (is_alarm_set, is_deleted, origins) = Default::default();
+        Ok((Self { state, alarm, is_alarm_set, is_deleted, draft, origins, base }, before))
     }
 
     /// What it has changed.
     pub(crate) fn end(mut self, before: &Encoding) -> Result<Changes, Error> {
-        if self.is_alarm_set_after_delete {
-            return Err(self.base.object.invalid("alarm", DELETED));
-        }
         if self.is_deleted {
             self.draft.keep_messages();
         } else if self.is_alarm_set && self.alarm.is_some() {
