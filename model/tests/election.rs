@@ -104,6 +104,20 @@ fn w7_a_leader_that_yields_stays_out_for_a_doubling_pause_while_another_leads() 
     }
 }
 
+#[test]
+fn u11_a_process_that_may_not_stand_only_observes_and_gives_up_what_it_has() {
+    let mut bench = Bench::new();
+    assert_eq!(bench.silently(0, Event::MayStand(false)), [Effect::Observe(None)]);
+    assert_eq!(bench.step(100, Event::MayStand(true)), [Effect::Join(ttl(TTL_MS))]);
+    assert_eq!(bench.step(200, Event::MayStand(false)), []);
+    assert_eq!(bench.step(300, Event::Joined(Ok((ME, ttl(TTL_MS))))), [Effect::Leave(ME)]);
+    let mut bench = Bench::leader(TTL_MS);
+    assert_eq!(bench.step(400, Event::MayStand(false)), [Effect::TakeDown(End::Asked)]);
+    assert_eq!(bench.step(400, Event::Ended(ME, "given up".into())), [Effect::Leave(ME)]);
+    bench.step(400, Event::Left(ME, Ok(())));
+    assert_eq!(bench.step(60_000, Event::Timer), []);
+}
+
 /// R45: whoever keeps the lease alive keeps no leader in office that works for nobody; nor waits until that has ended.
 #[test]
 fn a_leader_that_does_not_say_that_it_works_is_given_up() {

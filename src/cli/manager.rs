@@ -197,14 +197,14 @@ const NO_UNIT: &str = "no-unit.invalid:1";
 
 impl Ask {
     async fn find(self, options: &ConfigOptions) -> Result<Asked, Failure> {
-        let cluster::Cluster { store, name, managers, secret } = self.cluster.clone().find().await?;
-        // The default address may be another cluster's, so a cluster of units is never looked for there.
-        let is_found = self.managers.told()?.is_empty() && (!managers.is_empty() || secret.is_some());
-        let managers = match is_found {
-            true if managers.is_empty() => vec![Address::new(NO_UNIT)?],
-            true => managers,
-            false => self.managers.find(ManagerConfig::BINARY, options)?,
+        let cluster = self.cluster.clone().find().await?;
+        let found = if self.managers.told()?.is_empty() { cluster.managers().await? } else { None };
+        let managers = match found {
+            Some(managers) if managers.is_empty() => vec![Address::new(NO_UNIT)?],
+            Some(managers) => managers,
+            None => self.managers.find(ManagerConfig::BINARY, options)?,
         };
+        let cluster::Cluster { store, name, secret, .. } = cluster;
         let (mut security, mut _tokens) = (options.security(ManagerConfig::BINARY)?, None);
         if let Some((secret, name)) = secret.zip(name.as_ref()) {
             let failed = |error| Failure::new(Exit::Failed, format!("cannot make a temporary folder: {error}"));

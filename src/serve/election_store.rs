@@ -93,13 +93,15 @@ impl<'a> ElectionStore<'a> {
         &self,
         storing: Handle,
         witnesses: Option<&witness::Settings>,
+        is_unit: bool,
     ) -> Result<(Arc<dyn Elections>, Arc<dyn Roster>), Failure> {
         let (cluster, failed) = (&self.config.cluster, |error| store_failure(self.config, &error));
         let options = match &self.backend {
             Backend::Etcd(options) => options,
             Backend::Postgres(options) => {
                 let has_demotion_time = witnesses.is_some_and(|it| it.demotion_time.is_some());
-                let options = PostgresOptions { is_witness: witnesses.is_some(), has_demotion_time, ..options.clone() };
+                let options =
+                    PostgresOptions { is_witness: witnesses.is_some(), has_demotion_time, is_unit, ..options.clone() };
                 let elections = PostgresElections::new(&options, cluster, storing).map_err(failed)?;
                 let roster = elections.roster();
                 return Ok((Arc::new(elections), Arc::new(roster)));

@@ -146,6 +146,7 @@ impl ManagerProcess {
         let mut registry = Registry::default();
         certificate::register_expiry(&mut registry, security, store_url(&config.store, None).certificate());
         let with = ManagerContext {
+            proven: None,
             witnesses: None,
             links: Arc::new(Dialed(Dialer::tcp().secured(security))),
             clock: Arc::new(GranterClock),

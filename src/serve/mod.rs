@@ -8,6 +8,7 @@ pub mod executor;
 pub(crate) mod gateway;
 mod join_tokens;
 pub mod manager;
+mod proven_witnesses;
 pub mod replica;
 mod servers;
 mod uplink;

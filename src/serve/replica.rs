@@ -7,6 +7,7 @@ use super::door::Door;
 use super::election_store::ElectionStore;
 use super::join_tokens::TokenCheck;
 use super::manager::{Dialed, LAST_WRITE, settings, store_failure};
+use super::proven_witnesses::ProvenWitnesses;
 use super::servers::{Servers, told};
 use super::{bind, certificate, limits, load_security};
 use crate::cli::{Exit, Failure};
@@ -16,8 +17,8 @@ use crate::runtime::on_own_thread;
 use actix::Addr;
 use leasehold_actors::clock::{GranterClock, HolderClock};
 use leasehold_actors::manager::{
-    Election, ElectionEnd, ElectionMetrics, ElectionParts, LeaderStatus, ManagerContext, ManagerFront, ManagerMetrics,
-    Peers, Stage, StopElection, TableKeeper, Witness, elect_on_own_thread,
+    Election, ElectionEnd, ElectionMetrics, ElectionParts, KeptTable, LeaderStatus, ManagerContext, ManagerFront,
+    ManagerMetrics, Mandate, Peers, Settings, Stage, StopElection, TableKeeper, Witness, elect_on_own_thread,
 };
 use leasehold_config::{Leadership, Loaded, ManagerConfig, StandbyGrpc};
 use leasehold_gateway::lookup;
@@ -27,7 +28,7 @@ use leasehold_rpc::channel::{Dialer, KeptNames};
 use leasehold_rpc::security::Security;
 use leasehold_rpc::security::rules::Role;
 use leasehold_rpc::server::{Access, ManagerServer};
-use leasehold_rpc::witness::WitnessClient;
+use leasehold_rpc::witness::{WitnessClient, Witnesses};
 use prometheus_client::registry::Registry;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -42,12 +43,22 @@ pub struct ReplicaProcess {
     pub grpc: SocketAddr,
     /// Where HTTP is served.
     pub http: SocketAddr,
+    /// Where others dial it.
+    pub(crate) address: Address,
+    pub(crate) status: watch::Receiver<LeaderStatus>,
     election: Addr<Election>,
     ended: watch::Receiver<Option<ElectionEnd>>,
     signs: Arc<Signs>,
     witness: Witness,
     _witness_names: KeptNames,
     servers: Servers,
+}
+
+/// What the manager of a unit has, and no other.
+pub(crate) struct InUnit {
+    /// `status` shows them while it leads.
+    pub notes: Vec<String>,
+    pub mandate: watch::Receiver<Mandate>,
 }
 
 fn leadership(config: &ManagerConfig) -> Result<&Leadership, Failure> {
@@ -59,8 +70,20 @@ fn listed_witnesses(loaded: &Loaded<ManagerConfig>) -> Vec<Address> {
     loaded.witnesses.iter().flat_map(|it| it.terms.managers.addresses()).cloned().collect()
 }
 
-fn manager_context(dialer: &Dialer, witnesses: Arc<WitnessClient>, registry: &mut Registry) -> ManagerContext {
+/// `proof` is what a unit's manager knows of who uses its database.
+fn manager_context(
+    loaded: &Loaded<ManagerConfig>,
+    dialer: &Dialer,
+    mut witnesses: Arc<dyn Witnesses>,
+    proof: Option<(KeptTable, Arc<dyn Roster>)>,
+    registry: &mut Registry,
+) -> ManagerContext {
+    let (proven, roster) = proof.unzip();
+    if let Some(roster) = roster {
+        witnesses = Arc::new(ProvenWitnesses { inner: witnesses, listed: listed_witnesses(loaded), roster });
+    }
     ManagerContext {
+        proven,
         witnesses: Some(witnesses),
         links: Arc::new(Dialed(dialer.clone())),
         clock: Arc::new(GranterClock),
@@ -85,17 +108,15 @@ impl ReplicaProcess {
     }
 
     pub(crate) async fn launch(loaded: &Loaded<ManagerConfig>, security: &Security) -> Result<Self, Failure> {
-        Self::launch_with_notes(loaded, security, &[]).await
+        Self::launch_for(None, loaded, security).await
     }
 
-    /// `status` shows `notes` while this manager leads.
-    pub(crate) async fn launch_with_notes(
+    pub(crate) async fn launch_for(
+        unit: Option<InUnit>,
         loaded: &Loaded<ManagerConfig>,
         security: &Security,
-        notes: &[String],
     ) -> Result<Self, Failure> {
-        let (config, mut manager) = (&loaded.config, settings(loaded));
-        let leadership = leadership(config)?;
+        let (config, leadership, is_unit) = (&loaded.config, leadership(&loaded.config)?, unit.is_some());
         let store = ElectionStore::new(config, leadership)?;
         certificate::check_manager(security, Some(leadership), config.listen.grpc)?;
         let (grpc_listener, grpc) = bind("listen.grpc", config.listen.grpc).await?;
@@ -103,21 +124,23 @@ impl ReplicaProcess {
         let access = Access::for_listeners(Role::Manager, security, grpc, http);
         let address = leadership.reached_at(grpc);
         let address = address.map_err(|error| Failure::new(Exit::BadConfiguration, error.to_string()))?;
-        let mut servers = Servers::default();
-        let (elections, roster) = store.elections(store_thread(&servers)?, loaded.witnesses.as_ref()).await?;
+        let (mut servers, mut registry, signs) = (Servers::default(), Registry::default(), Arc::<Signs>::default());
+        let (elections, roster) = store.elections(store_thread(&servers)?, loaded.witnesses.as_ref(), is_unit).await?;
         let check = TokenCheck::new(loaded, security, &address, elections, Arc::clone(&roster));
         let (elections, checking) = check.start(servers.shutdown());
         servers.spawn(checking);
-        let mut registry = Registry::default();
         certificate::register_expiry(&mut registry, security, store.certificate());
         // Longer than its own lease no leadership waits for its store.
-        manager.store_patience = leadership.lease_ttl;
+        let manager = Settings { store_patience: leadership.lease_ttl, ..settings(loaded) };
         let (ttl, allowance) = (store.ttl, config.lease.allowance);
         let (dialer, witnesses) = (Dialer::tcp().secured(security), listed_witnesses(loaded));
         let _witness_names = dialer.keep_names(&witnesses);
         let client = Arc::new(WitnessClient::new(dialer.clone()));
         let peers = Peers::new(&manager, client.clone());
+        let keeper = TableKeeper::new(config.cluster.clone(), address.clone(), witnesses, dialer.clone());
+        let proof = is_unit.then(|| (keeper.table(), Arc::clone(&roster)));
         let parts = ElectionParts {
+            mandate: unit.as_ref().map(|unit| unit.mandate.clone()),
             elections,
             // As patient as a successor, who would wait for the lease of one that is dead.
             election: election::Settings { ttl, allowance, patience: leadership.lease_ttl },
@@ -125,13 +148,12 @@ impl ReplicaProcess {
             address: address.clone(),
             clock: Arc::new(HolderClock),
             manager,
-            with: manager_context(&dialer, client, &mut registry),
+            with: manager_context(loaded, &dialer, client, proof, &mut registry),
             stage: Stage::on_this_thread(),
             metrics: ElectionMetrics::register(&mut registry, Arc::new(HolderClock)),
         };
         let (election, standing, ended) = elect_on_own_thread(parts)
             .map_err(|error| Failure::new(Exit::Failed, format!("cannot start the election's thread: {error}")))?;
-        let signs = Arc::<Signs>::default();
         let introduced = introduce(standing.clone(), Arc::clone(&signs));
         servers.spawn(announce(introduced, Arc::clone(&roster), address.clone(), http.port(), servers.stopping()));
         let not_ready = not_ready(standing.clone(), leadership.standby_grpc, Arc::clone(&signs), store.name());
@@ -140,7 +162,7 @@ impl ReplicaProcess {
         let witness = Witness::start(address.clone(), Arc::new(GranterClock), standing.clone(), peers, &mut registry);
         servers.spawn_until_stop(witness.clone().recover());
         let front = ManagerFront::new(standing.clone()).with_roster(roster.clone()).with_witness(witness.clone());
-        let front = front.with_notes(notes);
+        let (front, status) = (front.with_notes(unit.as_ref().map_or(&[], |unit| &unit.notes)), standing.clone());
         let source = Source::Replica(front.clone(), roster, address.clone());
         let page = page::routes(source, security, connections, servers.stopping(), &mut registry);
         let routes = http::operations(Operations { not_ready, registry }).merge(page);
@@ -148,7 +170,6 @@ impl ReplicaProcess {
         let routes = Guarded::new(http::only(routes.merge(lookup::at_manager(front.clone())), PATHS), &access);
         match leadership.standby_grpc {
             StandbyGrpc::Redirect => {
-                let keeper = TableKeeper::new(config.cluster.clone(), address, witnesses, dialer);
                 let front = front.with_table(keeper.table());
                 servers.spawn_until_stop(keeper.run(standing));
                 let server = ManagerServer::new(Arc::new(front)).limits(limits(&config.limits)).access(&access);
@@ -164,7 +185,7 @@ impl ReplicaProcess {
         servers
             .serve("HTTP", http::serve(http_listener, routes, connections, servers.shutdown(), http::Closing::PATIENT));
         tracing::info!(%grpc, %http, "serving");
-        Ok(Self { grpc, http, election, ended, signs, witness, _witness_names, servers })
+        Ok(Self { grpc, http, address, status, election, ended, signs, witness, _witness_names, servers })
     }
 
     /// Why it can never lead, or not be reached where it does, once that is known.

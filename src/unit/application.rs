@@ -1,6 +1,7 @@
 //! Keeps one application running (U4).
 
 use super::child::Children;
+use super::clearance::{self, Clearance};
 use super::joining::Announcements;
 use super::link::Link;
 use super::signals::Recipients;
@@ -76,6 +77,7 @@ impl Application {
         let variables = variables(&launch, folder.path(), &socket)?;
         let Launch { command, times, hung_after, signals_group, dialer, service, port, .. } = launch;
         let announcements = Announcements::listen(&socket, status.clone())?;
+        let clearance = port.as_ref().and(service.as_ref()).map(|it| it.clearance.clone());
         let link = port.map(|_| Link::listen(&socket, status.clone(), dialer, service)).transpose()?;
         let ((orders, ordered), ended) = (watch::channel(Order::Run), Arc::new(SetOnce::new()));
         let supervisor = Supervisor {
@@ -87,6 +89,7 @@ impl Application {
             children: children.clone(),
             status,
             orders: ordered,
+            clearance,
         };
         let (own, own_orders) = (Arc::clone(&ended), orders.clone());
         tokio::task::spawn_local(
@@ -168,6 +171,7 @@ struct Supervisor {
     children: Children,
     status: watch::Sender<Status>,
     orders: watch::Receiver<Order>,
+    clearance: Option<watch::Receiver<Clearance>>,
 }
 
 impl Supervisor {
@@ -224,6 +228,7 @@ impl Supervisor {
         let life = async {
             let (order, exit) = tokio::select! {
                 exit = processes.child.exited() => (Order::Stop, Some(exit)),
+                () = clearance::withdrawn(self.clearance.clone()) => (Order::Stop, None),
                 order = self.order(|order| order != Order::Run) => (order, None),
                 never = self.kill_when_hung(&processes) => match never {},
             };

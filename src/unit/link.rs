@@ -2,7 +2,7 @@
 
 use super::joining::outlast_other_workers;
 use super::service::Verdict;
-use super::{ServiceCheck, Status};
+use super::{ServiceCheck, Status, clearance};
 use crate::cli::{Exit, Failure};
 use leasehold_gateway::probe_service;
 use leasehold_model::message::Owner;
@@ -96,6 +96,9 @@ impl Link {
         // Neither `dev` nor a restart waits for workers that may never come.
         let is_rollout = self.service.is_some() && !self.status.borrow().was_ready;
         outlast_other_workers(&self.status, is_rollout).await;
+        if let Some(service) = &self.service {
+            clearance::granted(service.clearance.clone(), |why| self.note_obstacle(why)).await;
+        }
         if let Some(service) = &self.service
             && let Err(why) = self.recognise(service).await
         {

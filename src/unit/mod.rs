@@ -12,11 +12,13 @@
 //! | its executor joins | It takes no shard until a probe has reached it, and its service is the known one. |
 //! | a second process joins | The first is admitted only if the server outlives that one's refusal. |
 //! | its heartbeats stop | It is not ready, and is killed after `--hung-after`. |
+//! | the unit has no contact with the running ones | Its executor is not admitted. One that was is restarted. |
 //! | it is another service | It is stopped for good. |
 //! | this process is killed | The child gets SIGTERM, and its executor leaves. |
 
 mod application;
 mod child;
+mod clearance;
 mod copies;
 mod joining;
 mod link;
@@ -30,6 +32,7 @@ mod watchdog;
 
 pub(crate) use application::{Application, Launch, worker_variables};
 pub(crate) use child::{Children, Inherited, find_program};
+pub(crate) use clearance::Clearance;
 pub(crate) use copies::{Copies, Statuses};
 pub(crate) use service::ServiceCheck;
 pub(crate) use settings::{GATEWAY_DEFAULTS, Settings, join_options};

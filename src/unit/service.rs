@@ -1,5 +1,6 @@
 //! U7: keeps another service out of a cluster, since any executor can get any shard.
 
+use super::Clearance;
 use leasehold_model::ClusterName;
 use leasehold_model::unit::Service;
 use leasehold_persistence::cluster::Error;
@@ -7,6 +8,7 @@ use leasehold_persistence::election::ClusterValues;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use tokio::sync::watch;
 
 /// The name of [`Known`] among the cluster's values.
 const VALUE: &str = "service";
@@ -76,6 +78,8 @@ pub(crate) struct ServiceCheck {
     pub cluster: ClusterName,
     /// `--allow-service-change`.
     pub allows_change: bool,
+    /// No application is compared or admitted without it.
+    pub clearance: watch::Receiver<Clearance>,
 }
 
 impl ServiceCheck {

@@ -3,6 +3,7 @@
 //! Each unit dials only its own manager, which redirects it to the leader. With `--peers` it dials those.
 
 pub(crate) mod address;
+mod contact;
 pub(crate) mod database_url;
 mod password;
 pub(crate) mod secret;
@@ -12,9 +13,10 @@ pub(crate) use settings::{Options, Plan};
 
 use crate::cli::{Exit, Failure};
 use crate::serve::gateway::{GatewayProcess, Public, service_dialer};
-use crate::serve::replica::ReplicaProcess;
+use crate::serve::replica::{InUnit, ReplicaProcess};
 use crate::serve::{bind, load_security};
 use crate::unit::{Children, Copies, Launch, ServiceCheck, StopTimes, join_options};
+use contact::Contact;
 use futures::future::OptionFuture;
 use leasehold_model::security::SecuritySettings;
 use leasehold_model::status::{Detail, ExecutorStatus};
@@ -46,6 +48,7 @@ pub(crate) struct Unit {
     copies: Copies,
     children: Children,
     managers: Managers,
+    contact: Contact,
     is_stopping: Arc<AtomicBool>,
     _keeping: JoinSet<()>,
     _folder: TempDir,
@@ -67,7 +70,7 @@ impl Unit {
             (load_security(&plan.manager.security)?, load_security(&plan.gateway.security)?);
         let managers = Managers::dial(Dialer::tcp().secured(&security), &plan.gateway.config.route.managers);
         let (manager, gateway, copies, is_stopping) = Default::default();
-        let managers = managers.deadline(LEADER_PATIENCE);
+        let (managers, contact) = (managers.deadline(LEADER_PATIENCE), Contact::new(Arc::clone(&plan.values)));
         let mut unit = Self {
             plan,
             manager,
@@ -76,6 +79,7 @@ impl Unit {
             children,
             managers,
             is_stopping,
+            contact,
             _keeping: keeping,
             _folder: folder,
         };
@@ -83,15 +87,19 @@ impl Unit {
             let plan = &unit.plan;
             if plan.place.runs_manager() {
                 let notes = Vec::from_iter(plan.manager.witnesses.is_none().then(|| NO_PEERS.to_owned()));
-                unit.manager = Some(ReplicaProcess::launch_with_notes(&plan.manager, &security, &notes).await?);
+                let in_unit = Some(InUnit { notes, mandate: unit.contact.mandate() });
+                unit.manager = Some(ReplicaProcess::launch_for(in_unit, &plan.manager, &security).await?);
             }
+            unit.contact.start(plan, unit.manager.as_ref(), Dialer::tcp().secured(&security));
             // The gateway and the application would warn of an election that takes a moment.
             timeout(LEADER_PATIENCE, leader_answers(&unit.managers)).await.ok();
             let dialer = service_dialer(&plan.gateway, &gateway_security)?.unwrap_or_else(Dialer::tcp);
-            unit.copies = Copies::start(plan.launches(dialer), &unit.children)?;
+            unit.copies = Copies::start(plan.launches(dialer, &unit.contact), &unit.children)?;
             if !plan.options.worker {
-                let public = Some(unit.public()?);
-                unit.gateway = Some(GatewayProcess::launch_for(public, &unit.plan.gateway, &gateway_security).await?);
+                let public = unit.public()?;
+                unit.contact.await_readiness(Arc::clone(&public.not_ready));
+                unit.gateway =
+                    Some(GatewayProcess::launch_for(Some(public), &unit.plan.gateway, &gateway_security).await?);
             }
             Ok(())
         };
@@ -111,12 +119,13 @@ impl Unit {
         security.caller_token_file = caller_tokens.filter(|file| !file.starts_with(self._folder.path()));
         let (is_stopping, statuses) = (Arc::clone(&self.is_stopping), self.copies.statuses());
         let own = Arc::clone(&statuses);
+        let clearance = self.contact.clearance();
         Ok(Public {
             security: load_security(&security)?,
             health_path: self.plan.options.health_path.clone(),
             not_ready: Arc::new(move || {
                 let stopping = is_stopping.load(Ordering::Acquire).then(|| "stopping".to_owned());
-                stopping.or_else(|| statuses.not_ready())
+                stopping.or_else(|| clearance.borrow().refusal()).or_else(|| statuses.not_ready())
             }),
             executor: Arc::new(move || own.next_serving()),
         })
@@ -156,6 +165,7 @@ impl Unit {
         if timeout_at(began + cut, OptionFuture::from(self.gateway.map(GatewayProcess::stop))).await.is_err() {
             tracing::warn!("requests have outlasted --stop-within; their connections are cut");
         }
+        self.contact.stop().await;
         let Some(manager) = self.manager else { return };
         let has_time = gives_notice && Instant::now() + 2 * LEADER_POLL < began + cut;
         if has_time && timeout_at(began + cut, others_have_left(&self.managers)).await.is_err() {
@@ -191,7 +201,7 @@ async fn others_have_left(managers: &Managers) {
 }
 
 impl Plan {
-    fn launches(&self, dialer: Dialer) -> impl Iterator<Item = Launch> {
+    fn launches(&self, dialer: Dialer, contact: &Contact) -> impl Iterator<Item = Launch> {
         let (options, cluster) = (&self.options, &self.manager.config.cluster);
         let (values, allows_change) = (Arc::clone(&self.values), options.allow_service_change);
         let (copies, mut ports) =
@@ -205,7 +215,12 @@ impl Plan {
             hung_after: (!options.worker).then(|| options.hung_after.unwrap_or_default()),
             signals_group: options.signal_group,
             dialer: dialer.clone(),
-            service: Some(ServiceCheck { values: Arc::clone(&values), cluster: cluster.clone(), allows_change }),
+            service: Some(ServiceCheck {
+                values: Arc::clone(&values),
+                cluster: cluster.clone(),
+                allows_change,
+                clearance: contact.clearance(),
+            }),
         })
     }
 

@@ -22,7 +22,7 @@ pub(crate) const TOKENS: [(&str, &str); 3] =
     [("cluster.join_token_file", "join"), ("admin.token_file", "admin"), ("route.token_file", "caller")];
 
 const MIN_LENGTH: usize = 16;
-const READ_EVERY: Duration = Duration::from_secs(2);
+pub(super) const READ_EVERY: Duration = Duration::from_secs(2);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 /// The server ends a session that is idle for this long.
 const SESSION_TTL: Duration = Duration::from_secs(10);

@@ -119,7 +119,7 @@ pub async fn manage(
         store_patience: Duration::from_secs(60),
     };
     let metrics = ManagerMetrics::register(&mut prometheus_client::registry::Registry::default());
-    let with = ManagerContext { witnesses: None, links, clock: Arc::new(GranterClock), metrics };
+    let with = ManagerContext { proven: None, witnesses: None, links, clock: Arc::new(GranterClock), metrics };
     let Running { handle, .. } = manager::start(settings, store, with).await?;
     Ok(handle)
 }

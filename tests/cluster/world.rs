@@ -210,6 +210,7 @@ impl World {
             store_patience: LEASE,
         };
         let with = manager::ManagerContext {
+            proven: None,
             witnesses: None,
             links: Arc::new(self.network.clone()),
             clock: Arc::new(ManagersClock {

@@ -5,7 +5,9 @@ from pathlib import Path
 from xxhash import xxh3_64_intdigest
 
 from testbed.calls import call
+from testbed.clusters.units import PARTS
 from testbed.paths import BIN, NODE, PYTHON
+from testbed.ports import free_port
 
 SOURCE = Path(__file__).resolve().with_name("app.py")
 # The end of a command line of `up` or `dev`.
@@ -19,6 +21,13 @@ VISITS = {
 }
 # By language: a command that has `/visits/NAME` and `/hang/HOW`.
 HANGING = {"python": APP, "node": VISITS["node"][0], "rust": ("--", BIN / "examples/hanging-app")}
+
+
+def listed(count):
+    """The variables of so many listed units."""
+    ports = [free_port(len(PARTS)) for _ in range(count)]
+    peers = ",".join(f"127.0.0.1:{it}" for it in ports)
+    return [{"LEASEHOLD_PEERS": peers, "LEASEHOLD_CLUSTER_PORT": it, "LEASEHOLD_STOP_WITHIN": "5s"} for it in ports]
 
 
 def visit(address, name):

@@ -3,22 +3,14 @@
 import stat
 
 import pytest
-from programs import APP, KEY, visit
+from programs import APP, KEY, listed, visit
 
 from testbed.calls import call, passes
-from testbed.clusters.units import PARTS, LocalUnits
-from testbed.ports import free_port
+from testbed.clusters.units import LocalUnits
 from testbed.stores.postgres import postgres_server, postgres_url
 from testbed.waiting import poll, wait_for
 
 SECRET = "0123456789abcdef-chosen"
-
-
-def listed(count):
-    """The variables of so many listed units."""
-    ports = [free_port(len(PARTS)) for _ in range(count)]
-    peers = ",".join(f"127.0.0.1:{it}" for it in ports)
-    return [{"LEASEHOLD_PEERS": peers, "LEASEHOLD_CLUSTER_PORT": it, "LEASEHOLD_STOP_WITHIN": "5s"} for it in ports]
 
 
 def has_manager(unit):

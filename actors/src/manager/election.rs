@@ -40,10 +40,23 @@ pub enum ElectionEnd {
     Failed(StoreError),
 }
 
+/// What a unit lets its manager do in the election.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Mandate {
+    /// It stands, and leads if it wins.
+    Stand,
+    /// It gives its leadership up, and stands again after a pause.
+    Yield,
+    /// It only observes who leads.
+    StayOut,
+}
+
 /// What an `Election` is made of.
 pub struct ElectionParts {
     /// The store's side.
     pub elections: Arc<dyn Elections>,
+    /// `None` for a process that always stands.
+    pub mandate: Option<watch::Receiver<Mandate>>,
     /// Times of the candidacy.
     pub election: election::Settings,
     /// How long one call may take.
@@ -191,6 +204,21 @@ impl Election {
             actor.step(event, ctx);
             if let Some(fatal) = fatal {
                 actor.fail(fatal, ctx);
+            }
+        }));
+    }
+
+    /// Follows `mandate` from now on. The last one stands if its sender goes.
+    fn obey(&mut self, mut mandate: watch::Receiver<Mandate>, ctx: &mut Context<Self>) {
+        let present = *mandate.borrow_and_update();
+        self.step(Event::MayStand(present != Mandate::StayOut), ctx);
+        if let (Mandate::Yield, Some(reign)) = (present, &self.reign) {
+            self.step(Event::Yield(reign.id), ctx);
+        }
+        let changed = async move { mandate.changed().await.map(|()| mandate) };
+        ctx.spawn(changed.into_actor(self).map(|changed, actor, ctx| {
+            if let Ok(mandate) = changed {
+                actor.obey(mandate, ctx);
             }
         }));
     }
@@ -372,7 +400,10 @@ impl Actor for Election {
     type Context = Context<Self>;
 
     fn started(&mut self, ctx: &mut Self::Context) {
-        self.step(Event::Timer, ctx);
+        match self.parts.mandate.take() {
+            Some(mandate) => self.obey(mandate, ctx),
+            None => self.step(Event::Timer, ctx),
+        }
     }
 
     fn stopped(&mut self, _: &mut Self::Context) {

@@ -225,7 +225,7 @@ impl Manager for ManagerHandle {
     async fn routing(&self) -> Result<Routing, CallError> {
         let published = self.published();
         match &published.refusal {
-            Some(refusal) if published.is_outranked => Err(refusal.clone().into()),
+            Some(refusal) if published.is_outranked || published.is_withheld => Err(refusal.clone().into()),
             Some(_) | None => Ok(self.members.routing(&published)),
         }
     }

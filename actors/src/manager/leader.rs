@@ -13,6 +13,7 @@ pub(super) mod placement;
 pub(super) mod polling;
 pub(super) mod quotas;
 mod sessions;
+mod unproven;
 pub(super) mod vouching;
 
 use super::Settings;
@@ -44,6 +45,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{oneshot, watch};
 use tokio::time::timeout;
+use unproven::Unproven;
 
 /// How long the process at a registering address may take to say who it is (R35).
 const PROBE_DEADLINE: Duration = Duration::from_secs(2);
@@ -152,6 +154,7 @@ pub struct Leader {
     push_deadline: Duration,
     sessions: sessions::Sessions,
     followers: Followers,
+    unproven: Unproven,
     polling: polling::Polling,
     pub(super) members: MembersReader,
     replies: HashMap<RequestId, ReplyTo>,
@@ -185,7 +188,8 @@ impl Leader {
         let mut core = leader::Leader::take_over(settings.leader, manager, Arc::clone(&state), now, &mut takeover);
         core.step(now, Event::Utc(wall_ms), &mut takeover);
         core.step(now, Event::ConfigureQuotas(settings.quotas), &mut takeover);
-        let (published, publications) = watch::channel(Arc::new(core.published(state)));
+        let unproven = with.proven.as_ref().map(|proven| Unproven::of(&state, proven)).unwrap_or_default();
+        let (published, publications) = watch::channel(unproven.restrict(core.published(state)));
         let (ended, end) = watch::channel(None);
         let leader = Self {
             core,
@@ -196,6 +200,7 @@ impl Leader {
             push_deadline: settings.push_deadline,
             sessions: sessions::Sessions::default(),
             followers: Followers::default(),
+            unproven,
             polling: polling::Polling::new(with.witnesses),
             members,
             replies: HashMap::new(),
@@ -245,6 +250,7 @@ impl Leader {
                     executor,
                     found: answered_by == Some(executor),
                 }),
+                Effect::OpenSession(executor, _) if self.unproven.contains(executor) => {}
                 Effect::OpenSession(executor, address) => self.open_session(executor, address, ctx),
                 Effect::CloseSession(executor) => {
                     self.followers.close(executor);
@@ -328,12 +334,13 @@ impl Leader {
         }));
     }
 
-    fn publish(&self, state: Arc<ClusterState>, changes: &Changes) {
+    fn publish(&mut self, state: Arc<ClusterState>, changes: &Changes) {
         self.metrics.published(&state, changes);
         self.metrics.members().published(state.members());
         membership::log_tunnels(self.published.borrow().state.members(), state.members());
         super::move_log::log_moves(&state, &changes.moves);
-        self.published.send_replace(Arc::new(self.core.published(state)));
+        self.unproven.follow(&self.published.borrow().state, &state, changes);
+        self.published.send_replace(self.unproven.restrict(self.core.published(state)));
     }
 
     fn end(&mut self, end: LeadershipEnd, ctx: &mut Context<Self>) {
@@ -396,6 +403,7 @@ impl Handler<Register> for Leader {
         if reply.is_closed() {
             return self.metrics.registered(CALLER_LEFT);
         }
+        self.prove_executor(registration.executor, ctx);
         let request = self.request(ReplyTo::Register(place, reply));
         let key_hash = key_hash(&registration.lease_key);
         let at_ms = self.clock.wall_ms();
@@ -414,6 +422,7 @@ impl Handler<Renewals> for Leader {
                 self.metrics.renewed(CALLER_LEFT);
                 continue;
             }
+            self.prove_executor(renewal.executor, ctx);
             let request = self.request(ReplyTo::Renew(reply));
             let key_hash = key_hash(&renewal.lease_key);
             self.step(Event::Renew { request, renewal: Box::new(renewal), key_hash }, ctx);

@@ -33,7 +33,7 @@ mod stage;
 mod table_keeper;
 mod witness;
 
-pub use election::{Election, ElectionEnd, ElectionParts, NewElection, StopElection, elect_on_own_thread};
+pub use election::{Election, ElectionEnd, ElectionParts, Mandate, NewElection, StopElection, elect_on_own_thread};
 pub use election_metrics::ElectionMetrics;
 pub use executor_session::ExecutorSession;
 pub use front::{LeaderStatus, Leadership, ManagerFront};
@@ -99,6 +99,8 @@ pub struct ManagerContext {
     pub links: Arc<dyn ExecutorLinks>,
     /// How witnesses are reached. `None` for a manager that runs alone.
     pub witnesses: Option<Arc<dyn Witnesses>>,
+    /// Set if the store may be a copy of another cluster's. Of its executors, only those in this table are taken on trust.
+    pub proven: Option<KeptTable>,
     /// The granter's clock.
     pub clock: SharedClock,
     /// Counters.

@@ -38,6 +38,7 @@ impl Manager {
         let address = Address::new(format!("127.0.0.1:{}", 7000 + n)).unwrap();
         let mut registry = Registry::default();
         let parts = ElectionParts {
+            mandate: None,
             elections: Arc::clone(&way) as _,
             election: election::Settings {
                 ttl: Ttl::from_duration(TTL).unwrap(),
@@ -49,6 +50,7 @@ impl Manager {
             clock: Arc::new(clock.clone()),
             manager: settings(shards),
             with: ManagerContext {
+                proven: None,
                 witnesses: None,
                 links: Arc::clone(network) as _,
                 clock: Arc::new(VirtualClock::start()),

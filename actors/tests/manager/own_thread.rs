@@ -34,6 +34,7 @@ async fn leading(
 ) {
     let lead = async {
         let parts = ElectionParts {
+            mandate: None,
             elections: Arc::new(elections),
             election: election::Settings {
                 ttl: Ttl::from_duration(ttl).unwrap(),
@@ -45,6 +46,7 @@ async fn leading(
             clock: Arc::new(HolderClock),
             manager: settings(8),
             with: ManagerContext {
+                proven: None,
                 witnesses: None,
                 links: Arc::new(Network::default()),
                 clock: Arc::new(GranterClock),

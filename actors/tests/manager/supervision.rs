@@ -86,6 +86,7 @@ async fn a_dead_persistence_ends_the_leadership() {
         let store = Arc::new(Panicking { inner: MemoryClusterStore::new(), panics: Arc::clone(&panics) });
         let (a, b) = (Scripted::new(1), Scripted::new(2));
         let with = ManagerContext {
+            proven: None,
             witnesses: None,
             links: Arc::new(Nowhere(Arc::clone(&a) as _)),
             clock: Arc::new(VirtualClock::start()),

@@ -275,6 +275,7 @@ impl World {
     async fn start(store: Arc<MemoryClusterStore>, network: Arc<Network>, settings: Settings) -> Self {
         let mut registry = Registry::default();
         let with = ManagerContext {
+            proven: None,
             witnesses: None,
             links: Arc::clone(&network) as _,
             clock: Arc::new(VirtualClock::start()),

@@ -53,6 +53,8 @@ pub enum Event {
     Ended(CandidacyId, String),
     /// The leader asks that a standby take its place.
     Yield(CandidacyId),
+    /// Whether this process may stand from now on. If not, it gives up its place or its leadership, and only observes.
+    MayStand(bool),
     /// [`Effect::Leave`] was answered.
     Left(CandidacyId, Result<(), String>),
     /// The process is to end.

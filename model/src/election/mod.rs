@@ -117,6 +117,7 @@ pub struct Election {
     settings: Settings,
     stage: Stage,
     stopping: bool,
+    may_stand: bool,
     /// Calls that failed, and candidacies that were lost, since something was last acknowledged.
     failures: u32,
     observe: Repeat,
@@ -139,6 +140,7 @@ impl Election {
             settings,
             stage: Stage::Out { retry_at: now },
             stopping: false,
+            may_stand: true,
             failures: 0,
             observe: Repeat::Due(now),
             observe_failures: 0,
@@ -173,7 +175,11 @@ impl Election {
             Event::Ended(id, why) => self.ended(now, id, why, out),
             Event::Yield(id) => self.give_way(now, id, out),
             Event::Left(id, result) => self.left(now, id, result, out),
+            Event::MayStand(may_stand) => self.may_stand = may_stand,
             Event::Stop => self.stop(now, out),
+        }
+        if !self.may_stand {
+            self.withdraw(now, out);
         }
         self.expire(now, out);
         self.forget_leader(now);
@@ -437,19 +443,25 @@ impl Election {
         self.observe = Repeat::Idle;
         match &mut self.stage {
             Stage::Out { .. } | Stage::Joining { .. } => self.out(now, out),
-            Stage::In(member) => match member.role {
-                Role::Candidate => {
-                    let (id, gone) = (member.id, member.gone);
-                    self.depart(now, id, gone, out);
-                }
-                Role::Leading => {
-                    member.role = Role::TakingDown;
-                    out.push(Effect::TakeDown(End::Asked));
-                }
-                Role::TakingDown => {}
-            },
+            Stage::In(_) => self.withdraw(now, out),
             Stage::Leaving { attempt: Repeat::UnderWay, .. } | Stage::Stopped => {}
             Stage::Leaving { .. } => self.out(now, out),
+        }
+    }
+
+    /// Gives up its place in the queue, or its leadership.
+    fn withdraw(&mut self, now: Tick, out: &mut Vec<Effect>) {
+        let Stage::In(member) = &mut self.stage else { return };
+        match member.role {
+            Role::Candidate => {
+                let (id, gone) = (member.id, member.gone);
+                self.depart(now, id, gone, out);
+            }
+            Role::Leading => {
+                member.role = Role::TakingDown;
+                out.push(Effect::TakeDown(End::Asked));
+            }
+            Role::TakingDown => {}
         }
     }
 
@@ -458,7 +470,7 @@ impl Election {
             out.push(Effect::Observe(self.known_leader().cloned()));
         }
         match &mut self.stage {
-            Stage::Out { retry_at } if *retry_at <= now => {
+            Stage::Out { retry_at } if self.may_stand && *retry_at <= now => {
                 self.stage = Stage::Joining { noted: now };
                 out.push(Effect::Join(self.settings.ttl));
             }
@@ -497,7 +509,7 @@ impl Election {
 
     fn arm(&mut self, out: &mut Vec<Effect>) {
         let stage = match &self.stage {
-            Stage::Out { retry_at } => [Some(*retry_at), None, None],
+            Stage::Out { retry_at } => [self.may_stand.then_some(*retry_at), None, None],
             Stage::In(member) => {
                 let deadline = (member.role != Role::TakingDown).then(|| member.lease.deadline());
                 [member.keepalive.at(), member.enlist.at(), deadline]

@@ -19,6 +19,9 @@ const WITHIN_MS: i64 = 15 * 60 * 1000;
 /// Names that came within this time started together.
 const TOGETHER_MS: i64 = 10_000;
 
+/// How long before the end of its lease an executor is taken to have failed at most, if that leader never heard it.
+const UNHEARD_MS: i64 = 10 * 60 * 1000;
+
 /// What is known of one name, in Unix milliseconds.
 #[derive(Debug, Clone, Copy, Default)]
 struct Stay {
@@ -28,6 +31,8 @@ struct Stay {
     is_old: bool,
     /// When it left for good. After a failure, the time of that.
     left: Option<i64>,
+    /// When it last took or handed over a shard.
+    moved: Option<i64>,
     /// When it last served, if it lost its last shards by a failure.
     failed: Option<i64>,
     /// Whether it has begun to hand its shards over for a stop.
@@ -77,11 +82,16 @@ impl History {
                 if let Some(from) = &transfer.from {
                     let stay = stays.entry(from).or_insert(Stay { is_old: true, ..Stay::default() });
                     let failed = [LEASE_LAPSED, RESTARTED, UNFIT].iter().any(|cause| transfer.cause.starts_with(cause));
-                    stay.failed = failed.then(|| transfer.since_ms.unwrap_or(entry.at_ms));
+                    let last_sign = stay.moved.filter(|_| transfer.cause.starts_with(LEASE_LAPSED));
+                    let last_sign =
+                        last_sign.map(|at| at.saturating_add(1).max(entry.at_ms.saturating_sub(UNHEARD_MS)));
+                    stay.failed = failed.then(|| transfer.since_ms.or(last_sign).unwrap_or(entry.at_ms));
+                    stay.moved = if failed { stay.moved } else { Some(entry.at_ms) };
                     stay.is_stopping |= transfer.cause.starts_with(STOPPED);
                 }
                 if let Some(to) = &transfer.to {
                     let stay = stays.entry(to).or_default();
+                    stay.moved = Some(entry.at_ms);
                     (stay.came, stay.failed, stay.is_stopping) = (stay.came.or(Some(entry.at_ms)), None, false);
                 }
             }

@@ -15,13 +15,13 @@ mod postgres;
 pub use etcd::{EtcdElections, EtcdRoster};
 pub use memory::MemoryElections;
 #[cfg(feature = "postgres")]
-pub use postgres::{ClusterValues, FoundCluster, PostgresElections, PostgresOptions, PostgresRoster};
+pub use postgres::{ClusterValues, FoundCluster, PostgresElections, PostgresOptions, PostgresRoster, UnitRow};
 
 use crate::cluster::{Error, StateStore};
 use async_trait::async_trait;
 use futures::future::BoxFuture;
 use leasehold_model::election::{CandidacyId, Kept, Leading};
-use leasehold_model::report::{ManagerStatus, StoreMember};
+use leasehold_model::report::{ManagerRole, ManagerStatus, StoreMember};
 use leasehold_model::{Address, ClusterName, ShardCount, Ttl};
 use std::sync::Arc;
 use std::time::Duration;
@@ -112,6 +112,20 @@ pub trait Roster: Send + Sync + 'static {
     /// # Errors
     /// [`Error::Unavailable`] when the store did not answer; [`Error::Corrupt`] naming a key that cannot be read.
     async fn managers(&self) -> Result<Vec<ManagerStatus>, Error>;
+
+    /// The managers that are known to use this store, and not one of which it is a copy. Some count only from the second call.
+    ///
+    /// # Errors
+    /// As [`Roster::managers`].
+    async fn live_managers(&self) -> Result<Vec<Address>, Error> {
+        Ok(self
+            .managers()
+            .await?
+            .into_iter()
+            .filter(|it| it.role != ManagerRole::Missing)
+            .map(|it| it.address)
+            .collect())
+    }
 
     /// Whether a manager in the queue is too old to lead a store that has reservations of callers.
     ///

@@ -119,6 +119,7 @@ pub fn cluster_by(shards: u32, by: By, test: impl AsyncFnOnce(&World)) {
             store_patience: LEASE,
         };
         let with = manager::ManagerContext {
+            proven: None,
             witnesses: None,
             links: Arc::new(NeverDialled),
             clock: Arc::new(VirtualClock::start()),

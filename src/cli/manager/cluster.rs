@@ -24,8 +24,31 @@ pub(super) struct ClusterArgs {
 pub(super) struct Cluster {
     pub store: Option<String>,
     pub name: Option<ClusterName>,
-    pub managers: Vec<Address>,
     pub secret: Option<Secret>,
+    managers: Managers,
+}
+
+/// Where the addresses of a cluster's managers are.
+#[derive(Default)]
+enum Managers {
+    #[default]
+    Unknown,
+    Stored,
+    Listed(Vec<Address>),
+}
+
+impl Cluster {
+    /// The managers that may be asked. `None` if the configuration has to name them. The default address may be another
+    /// cluster's, so a cluster of units is never looked for there.
+    pub(super) async fn managers(&self) -> Result<Option<Vec<Address>>, Failure> {
+        Ok(match (&self.managers, self.store.as_ref().zip(self.name.as_ref())) {
+            (Managers::Listed(peers), _) => Some(peers.clone()),
+            (Managers::Stored, Some((store, name))) => {
+                Some(secret::values(store, name)?.live_managers().await.map_err(secret::store_failure)?)
+            }
+            (Managers::Stored | Managers::Unknown, _) => self.secret.as_ref().map(|_| Vec::new()),
+        })
+    }
 }
 
 fn variable(name: &str) -> Option<String> {
@@ -58,7 +81,8 @@ impl ClusterArgs {
                 return of_unit(&name, known)?.ok_or(Failure { exit, message });
             }
         };
-        let Some(FoundCluster { name, value, managers }) = self.choose(clusters)? else { return Ok(known) };
+        let Some(FoundCluster { name, value, has_managers }) = self.choose(clusters)? else { return Ok(known) };
+        let managers = if has_managers { Managers::Stored } else { Managers::Unknown };
         Ok(Cluster { name: Some(ClusterName::new(name)?), managers, secret: value.map(Secret), ..known })
     }
 
@@ -84,6 +108,7 @@ fn of_unit(name: &ClusterName, known: Cluster) -> Result<Option<Cluster>, Failur
     let managers = address::peers(&peers, port)?;
     let folder = variable("LEASEHOLD_STATE_DIR").map(Into::into);
     let secret = Local::find(!managers.is_empty() || folder.is_some(), folder, name)?.read()?;
+    let managers = Managers::Listed(managers);
     Ok(secret.map(|secret| Cluster { name: Some(name.clone()), managers, secret: Some(secret.cleaned()), ..known }))
 }
 

@@ -190,6 +190,7 @@ fn lost(answer: &Event) -> Event {
         | Event::LeaderAnswered(_)
         | Event::Ended(..)
         | Event::Yield(_)
+        | Event::MayStand(_)
         | Event::Stop => failure(&Call::Observe(None)),
     }
 }

@@ -46,6 +46,7 @@ impl Handler<BeatGateway> for Leader {
         let hashed =
             |Notice { executor, number, secret, ended }| Notice { executor, number, secret: key_hash(&secret), ended };
         let (from, notices) = ((member.gateway, member.membership), notices.into_iter().map(hashed).collect());
+        self.prove_gateway(member.gateway);
         let request = self.request(ReplyTo::Beat(reply));
         self.step(Event::Gateway(request, GatewayCall::Beat { from, leaving, notices }, key_hash(&member.key)), ctx);
     }

@@ -21,6 +21,8 @@ pub struct Published {
     pub refusal: Option<Refusal>,
     /// Whether it is known to be older. Then nobody gets its table.
     pub is_outranked: bool,
+    /// Whether nobody gets its table because it may name members of another cluster.
+    pub is_withheld: bool,
     table: Mutex<Weak<RoutingTable>>,
 }
 
@@ -37,7 +39,15 @@ impl Published {
     /// Publishes `state` in the name of `manager`.
     #[must_use]
     pub const fn new(manager: ManagerId, state: Arc<ClusterState>, failures: Failures) -> Self {
-        Self { manager, state, failures, refusal: None, is_outranked: false, table: Mutex::new(Weak::new()) }
+        Self {
+            manager,
+            state,
+            failures,
+            refusal: None,
+            is_outranked: false,
+            is_withheld: false,
+            table: Mutex::new(Weak::new()),
+        }
     }
 
     /// The routing table of this state.

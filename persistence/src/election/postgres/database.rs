@@ -48,6 +48,7 @@ pub(super) struct Database {
     pub ttl: Ttl,
     pub request_timeout: Duration,
     pub has_demotion_time: bool,
+    pub is_unit: bool,
     /// Whether a session was opened once, which shows that the configuration is right.
     reached: AtomicBool,
     /// The host that last answered a query, and when that was sent.
@@ -56,7 +57,7 @@ pub(super) struct Database {
 
 impl Database {
     pub fn new(options: &PostgresOptions, cluster: &ClusterName) -> Result<Self, Error> {
-        let PostgresOptions { url, ttl, request_timeout, is_witness, has_demotion_time } = options.clone();
+        let PostgresOptions { url, ttl, request_timeout, is_witness, has_demotion_time, is_unit } = options.clone();
         let options = Options { connect_timeout: request_timeout, always_replicate: true, ..Options::default() };
         let server = Arc::new(setup::server(&url, cluster, &options)?);
         if is_witness {
@@ -68,6 +69,7 @@ impl Database {
             ttl,
             request_timeout,
             has_demotion_time,
+            is_unit,
             reached: AtomicBool::new(false),
             answered: None.into(),
         })

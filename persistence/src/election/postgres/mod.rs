@@ -6,12 +6,15 @@
 mod database;
 mod join_tokens;
 mod observation;
+mod presence;
 mod probe;
 mod reserve;
 mod roster;
+mod units;
 mod values;
 
 pub use roster::PostgresRoster;
+pub use units::UnitRow;
 pub use values::{ClusterValues, FoundCluster};
 
 use super::Elections;
@@ -24,6 +27,7 @@ use leasehold_model::election::{CandidacyId, Kept, Leading};
 use leasehold_model::state::Head;
 use leasehold_model::{Address, ClusterName, Revision, ShardCount, Ttl};
 use observation::{LoneLeader, Observation, Vacancy, Watch};
+use presence::LeaderProof;
 use reserve::Reserve;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
 use std::time::Duration;
@@ -50,13 +54,15 @@ pub struct PostgresOptions {
     pub is_witness: bool,
     /// Whether `leadership.demotion_time` is set. If not, the roster notes when a failover can lose commits.
     pub has_demotion_time: bool,
+    /// Whether this is the manager of a unit. The database has its tokens, so a copy must not lead it to the original's managers.
+    pub is_unit: bool,
 }
 
 impl PostgresOptions {
     /// Without witnesses.
     #[must_use]
     pub const fn new(url: String, ttl: Ttl, request_timeout: Duration) -> Self {
-        Self { url, ttl, request_timeout, is_witness: false, has_demotion_time: false }
+        Self { url, ttl, request_timeout, is_witness: false, has_demotion_time: false, is_unit: false }
     }
 }
 
@@ -69,6 +75,7 @@ pub struct PostgresElections {
     _promotions: JoinSet<()>,
     watch: Mutex<Watch>,
     lone_leader: Mutex<LoneLeader>,
+    proof: Mutex<LeaderProof>,
     candidacy: Mutex<Option<Arc<Candidacy>>>,
     /// Where leaderships write, so that no keepalive waits behind a large write.
     storing: Handle,
@@ -124,9 +131,9 @@ impl PostgresElections {
     pub fn new(options: &PostgresOptions, cluster: &ClusterName, storing: Handle) -> Result<Self, Error> {
         let database = Arc::new(Database::new(options, cluster)?);
         let link = Link::new(Arc::clone(&database));
-        let (reserve, watch, lone_leader, candidacy) = Default::default();
+        let (reserve, watch, lone_leader, proof, candidacy) = Default::default();
         let promotions = promotions::watch(&database.server, &storing, promotions::MANAGER);
-        Ok(Self { database, link, reserve, _promotions: promotions, watch, lone_leader, candidacy, storing })
+        Ok(Self { database, link, reserve, _promotions: promotions, watch, lone_leader, proof, candidacy, storing })
     }
 
     /// The roster of this process. It follows the election to a new primary.
@@ -148,7 +155,11 @@ impl PostgresElections {
         if let Some(leader) = locked(&self.lone_leader).newly_found(&observation, ttl, now) {
             tracing::warn!(%leader, "the leader runs without leadership.standbys, so it is not replaced if it freezes; set it there too");
         }
-        let judged = locked(&self.watch).judge(observation, now);
+        let is_proven = !self.database.is_unit || locked(&self.proof).accepts(observation.signs(), ttl, now);
+        let judged = locked(&self.watch).judge(observation, now).map(|vacancy| match vacancy {
+            Vacancy::Taken(leader) => Vacancy::Taken(leader.filter(|_| is_proven)),
+            Vacancy::NotYet | Vacancy::Open => vacancy,
+        });
         judged.map_err(|why| Error::Unavailable(format!("{}: {why}", self.database.server.place)))
     }
 
@@ -205,6 +216,10 @@ impl PostgresElections {
         let (mut session, mut writer) = (session.connection, writer.connection);
         self.database.set_idle_timeout(&mut writer, None).await?;
         let (cluster, token) = (&self.database.cluster, observation::token(candidacy.id));
+        if self.database.is_unit {
+            let held = server.bounded(presence::hold_token(&mut session, token)).await;
+            held.map_err(|failed| self.database.outage(&failed))?;
+        }
         let title = lock::take_over(server, cluster, &mut session, token, Some(address.as_str())).await?;
         let lock = lock::spawn(server, session, key, title.timeline, self.database.ttl.as_duration());
         let heartbeat = Heartbeat { title, ttl: self.database.ttl };

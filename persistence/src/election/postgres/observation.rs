@@ -1,6 +1,7 @@
 //! What one look at the database shows, and whether it lets a standby take over.
 
 use super::database::Query;
+use super::presence::LeaderSigns;
 use leasehold_model::election::{CandidacyId, Leading};
 use leasehold_model::{Address, ClusterName};
 use sqlx::postgres::PgRow;
@@ -34,6 +35,7 @@ pub(super) fn leading(token: &[u8; 16], address: Address) -> Leading {
 pub(super) struct Observation {
     read_only: bool,
     locked: bool,
+    holds_token: bool,
     owner: Option<Leading>,
     heartbeat: Option<LastHeartbeat>,
 }
@@ -52,6 +54,8 @@ impl Observation {
     pub fn query(cluster: &ClusterName) -> Query<'_, Self> {
         const OBSERVE: &str = "SELECT current_setting('transaction_read_only')::boolean AS read_only, \
              NOT pg_try_advisory_xact_lock_shared(hashtextextended($2, 0)) AS locked, head.owner, head.owner_address, \
+             NOT pg_try_advisory_xact_lock_shared(hashtextextended('leasehold leader ' || encode(head.owner, 'hex'), 0)) \
+             AS holds_token, \
              beat.owner AS beat_owner, beat.number, beat.ttl_ms, beat.server = pg_postmaster_start_time() AS on_this_server \
              FROM (SELECT) AS one LEFT JOIN head ON head.cluster = $1 LEFT JOIN heartbeats AS beat ON beat.cluster = head.id";
         sqlx::query_as(OBSERVE).bind(cluster.as_str()).bind(crate::cluster::postgres::lock::name(cluster))
@@ -60,6 +64,11 @@ impl Observation {
     /// Who holds the lock. For a moment after it has changed hands, this is still the predecessor.
     pub fn leader(&self) -> Option<Leading> {
         self.owner.clone().filter(|_| self.locked)
+    }
+
+    pub fn signs(&self) -> LeaderSigns {
+        let heartbeat = self.heartbeat.map(|beat| (candidacy(&beat.id.0), beat.id.1));
+        LeaderSigns { leader: self.leader().map(|it| it.candidacy), holds_token: self.holds_token, heartbeat }
     }
 
     /// The leader, if the last heartbeat is not its own: it has just won, or it runs without standbys.
@@ -82,6 +91,7 @@ impl FromRow<'_, PgRow> for Observation {
         Ok(Self {
             read_only: row.try_get("read_only")?,
             locked: row.try_get("locked")?,
+            holds_token: row.try_get::<Option<bool>, _>("holds_token")? == Some(true),
             owner: owner.zip(address).map(|(token, address)| leading(&token, address)),
             heartbeat: row.try_get::<Option<[u8; 16]>, _>("beat_owner")?.map(heartbeat).transpose()?,
         })
@@ -157,7 +167,7 @@ mod tests {
     fn seen(locked: bool, number: i64, on_this_server: bool) -> Observation {
         let owner = Some(leading(&TOKEN, Address::new("a:1").unwrap()));
         let heartbeat = Some(LastHeartbeat { id: (TOKEN, number), ttl: TTL, on_this_server });
-        Observation { read_only: false, locked, owner, heartbeat }
+        Observation { read_only: false, locked, holds_token: false, owner, heartbeat }
     }
 
     #[test]

@@ -3,11 +3,12 @@
 //! Each manager renews its row in the table `managers`, and deletes it when it stops cleanly. A row whose session is gone, or that
 //! is not renewed, is a manager that vanished.
 
-use super::PostgresOptions;
 use super::database::{Database, Link};
 use super::join_tokens::TokenTable;
 use super::observation::Observation;
+use super::presence::ManagerProof;
 use super::probe::{DEADLINE, Loss, Probe, State, Writable};
+use super::{PostgresOptions, locked};
 use crate::cluster::Error;
 use crate::election::{Findings, JoinTokens, Roster};
 use crate::postgres::Failed;
@@ -32,6 +33,7 @@ pub struct PostgresRoster {
     database: Arc<Database>,
     link: Link,
     tokens: TokenTable,
+    proof: std::sync::Mutex<ManagerProof>,
     probes: Mutex<Option<(Instant, Vec<Probe>)>>,
 }
 
@@ -84,22 +86,42 @@ impl PostgresRoster {
 
     pub(super) fn of(database: Arc<Database>) -> Self {
         let (link, tokens) = (Link::new(Arc::clone(&database)), TokenTable::new(Arc::clone(&database)));
-        Self { link, tokens, database, probes: Mutex::default() }
+        Self { link, tokens, database, proof: Default::default(), probes: Mutex::default() }
     }
 
     fn cluster(&self) -> &str {
         self.database.cluster.as_str()
     }
 
-    /// Waits for no replica: each attempt would leave a session behind while that is down.
-    async fn renew(&self, address: &Address, http_port: u16) -> Result<(), Error> {
+    /// Waits for no replica: each attempt would leave a session behind while that is down. Returns whether the row is new.
+    async fn renew(&self, address: &Address, http_port: u16) -> Result<bool, Error> {
         const RENEW: &str = "WITH expired AS (DELETE FROM managers WHERE cluster = $1 AND address <> $2 \
              AND seen < now() - make_interval(secs => $4)) \
              INSERT INTO managers (cluster, address, http_port, pid, seen) VALUES ($1, $2, $3, pg_backend_pid(), now()) \
              ON CONFLICT (cluster, address) DO UPDATE SET http_port = excluded.http_port, pid = excluded.pid, \
-             seen = excluded.seen RETURNING set_config('synchronous_commit', 'off', true)";
-        let renew = query_as::<_, ()>(RENEW).bind(self.cluster()).bind(address.as_str()).bind(i32::from(http_port));
-        self.link.fetch(renew.bind(MISSING_REPORTED_FOR.as_secs_f64())).await.map(drop)
+             seen = excluded.seen RETURNING xmax = 0, set_config('synchronous_commit', 'off', true), CASE WHEN $5 THEN \
+             pg_try_advisory_lock(hashtextextended('leasehold manager ' || cluster || ' ' || address, 0)) END";
+        let renew =
+            query_as::<_, (bool,)>(RENEW).bind(self.cluster()).bind(address.as_str()).bind(i32::from(http_port));
+        let renew = renew.bind(MISSING_REPORTED_FOR.as_secs_f64()).bind(self.database.is_unit);
+        Ok(self.link.fetch(renew).await? == [(true,)])
+    }
+
+    /// After so long without a renewal, a manager is missing.
+    fn silence(&self) -> Duration {
+        self.database.ttl.as_duration() + RENEW_EVERY
+    }
+
+    /// Units come back at other addresses. So one that `arrived` at a new address takes the place of a manager that had
+    /// vanished before. Returns whether to look again, since a vanished machine's session lasts for a while.
+    async fn replace_missing(&self, arrived: Instant) -> Result<bool, Error> {
+        const REPLACE: &str = "DELETE FROM managers WHERE cluster = $1 AND address = (SELECT address FROM managers \
+             WHERE cluster = $1 AND seen < now() - make_interval(secs => $2) AND (seen < now() - make_interval(secs => $3) \
+             OR pid NOT IN (SELECT pid FROM pg_stat_activity WHERE datname = current_database())) \
+             ORDER BY seen LIMIT 1 FOR UPDATE SKIP LOCKED) RETURNING set_config('synchronous_commit', 'off', true)";
+        let (age, silence) = (arrived.elapsed(), self.silence());
+        let replace = query_as::<_, ()>(REPLACE).bind(self.cluster()).bind(age.as_secs_f64());
+        Ok(self.link.fetch(replace.bind(silence.as_secs_f64())).await?.is_empty() && age <= silence)
     }
 
     async fn probes(&self) -> Vec<Probe> {
@@ -120,9 +142,20 @@ impl Roster for PostgresRoster {
         const REMOVE: &str = "DELETE FROM managers WHERE cluster = $1 AND address = $2 \
              RETURNING set_config('synchronous_commit', 'off', true)";
         let keep_listed = async {
-            let mut listed = true;
+            let (mut listed, mut arrived) = (true, None);
             loop {
-                let renewed = self.renew(address, http_port).await;
+                let renew = async {
+                    if self.renew(address, http_port).await? && self.database.is_unit {
+                        arrived = Some(Instant::now());
+                    }
+                    if let Some(at) = arrived
+                        && !self.replace_missing(at).await?
+                    {
+                        arrived = None;
+                    }
+                    Ok::<_, Error>(())
+                };
+                let renewed = renew.await;
                 if let (Err(error), true) = (&renewed, listed) {
                     tracing::warn!(%error, "this manager's entry for `status` was not renewed; trying again");
                 }
@@ -148,9 +181,9 @@ impl Roster for PostgresRoster {
 
     async fn managers(&self) -> Result<Vec<ManagerStatus>, Error> {
         const LIST: &str = "SELECT address, seen > now() - make_interval(secs => $2) \
-             AND pid IN (SELECT pid FROM pg_stat_activity) AS present FROM managers WHERE cluster = $1 \
-             ORDER BY present DESC, address LIMIT 1024";
-        let silence = (self.database.ttl.as_duration() + RENEW_EVERY).as_secs_f64();
+             AND pid IN (SELECT pid FROM pg_stat_activity WHERE datname = current_database()) AS present \
+             FROM managers WHERE cluster = $1 ORDER BY present DESC, address LIMIT 1024";
+        let silence = self.silence().as_secs_f64();
         let read = async {
             let observation = self.link.fetch(Observation::query(&self.database.cluster)).await?.remove(0);
             let listed =
@@ -168,6 +201,11 @@ impl Roster for PostgresRoster {
             }
         }
         Ok(managers)
+    }
+
+    async fn live_managers(&self) -> Result<Vec<Address>, Error> {
+        let rows = bounded(self.link.fetch(ManagerProof::query(self.cluster()))).await?;
+        Ok(locked(&self.proof).accepted(&rows))
     }
 
     /// Every build that has this election reads the present format.

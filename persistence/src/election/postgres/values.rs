@@ -1,25 +1,38 @@
 //! What the units of a cluster agree on, such as its secret: the table `cluster_values`. The first unit makes it.
 
 use super::PostgresOptions;
-use super::database::{Database, Link};
+use super::database::{Database, Link, Query};
 use super::join_tokens::TokenTable;
+use super::presence::ManagerProof;
+use super::units::UNITS;
 use crate::cluster::Error;
 use crate::postgres::schema::{Table, add_table};
 use leasehold_model::{Address, ClusterName};
-use sqlx::postgres::PgConnection;
-use sqlx::{query_as, query_scalar};
+use sqlx::postgres::{PgConnection, PgRow};
+use sqlx::{FromRow, query_as, query_scalar};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
 
 const VALUES: Table = ("cluster_values", "cluster TEXT, name TEXT, value TEXT NOT NULL, PRIMARY KEY (cluster, name)");
 
+/// How long a command waits for a manager's row to advance, and how often it looks.
+const PROOF_PATIENCE: Duration = Duration::from_secs(3);
+const PROOF_POLL: Duration = Duration::from_millis(100);
+/// The most managers that a command is told of.
+const MAX_MANAGERS: usize = 16;
+
+/// A table, and whether it is known to exist. After a failure it is looked for again, since a restore can remove it.
+pub(super) struct LazyTable(Table, AtomicBool);
+
 /// The named values of one cluster. It keeps one session, and checks the server as a manager does.
 pub struct ClusterValues {
-    database: Arc<Database>,
+    pub(super) database: Arc<Database>,
     link: Link,
     tokens: TokenTable,
-    /// After a failure the table is looked for again, since a restore can remove it.
-    exists: AtomicBool,
+    values: LazyTable,
+    pub(super) units: LazyTable,
 }
 
 /// A cluster as an operator's command finds it.
@@ -29,8 +42,8 @@ pub struct FoundCluster {
     pub name: String,
     /// The value that was asked for, if it has one.
     pub value: Option<String>,
-    /// Its managers, those that were heard last first.
-    pub managers: Vec<Address>,
+    /// Whether any manager has a row. [`ClusterValues::live_managers`] says which of them count.
+    pub has_managers: bool,
 }
 
 impl ClusterValues {
@@ -41,7 +54,8 @@ impl ClusterValues {
     pub fn new(options: &PostgresOptions, cluster: &ClusterName) -> Result<Self, Error> {
         let database = Arc::new(Database::new(options, cluster)?);
         let (link, tokens) = (Link::new(Arc::clone(&database)), TokenTable::new(Arc::clone(&database)));
-        Ok(Self { database, link, tokens, exists: AtomicBool::new(false) })
+        let [values, units] = [VALUES, UNITS].map(|table| LazyTable(table, AtomicBool::new(false)));
+        Ok(Self { database, link, tokens, values, units })
     }
 
     /// Each server of the URL as `HOST:PORT`. A Unix socket has its path as the host.
@@ -59,21 +73,27 @@ impl ClusterValues {
         self.database.server.refuses_password().await
     }
 
-    async fn make(&self) -> Result<(), Error> {
-        if !self.exists.load(Ordering::Relaxed) {
+    pub(super) async fn fetch_from<T>(
+        &self,
+        LazyTable(table, exists): &LazyTable,
+        query: Query<'_, T>,
+    ) -> Result<Vec<T>, Error>
+    where
+        T: for<'r> FromRow<'r, PgRow> + Send + Unpin,
+    {
+        if !exists.load(Ordering::Relaxed) {
             let (database, mut session) = (&self.database, self.database.session().await?);
-            let added = database.server.bounded(add_table(&mut session.connection, VALUES)).await;
+            let added = database.server.bounded(add_table(&mut session.connection, *table)).await;
             added.map_err(|failed| database.server.refused(&failed))?;
-            self.exists.store(true, Ordering::Relaxed);
+            exists.store(true, Ordering::Relaxed);
         }
-        Ok(())
+        self.link.fetch(query).await.inspect_err(|_| exists.store(false, Ordering::Relaxed))
     }
 
     async fn fetch(&self, sql: &'static str, arguments: &[Option<&str>]) -> Result<Option<String>, Error> {
-        self.make().await?;
         let query = query_as::<_, (String,)>(sql).bind(self.database.cluster.as_str());
-        let rows = self.link.fetch(arguments.iter().fold(query, |query, argument| query.bind(*argument))).await;
-        Ok(rows.inspect_err(|_| self.exists.store(false, Ordering::Relaxed))?.pop().map(|(value,)| value))
+        let query = arguments.iter().fold(query, |query, argument| query.bind(*argument));
+        Ok(self.fetch_from(&self.values, query).await?.pop().map(|(value,)| value))
     }
 
     /// # Errors
@@ -100,6 +120,27 @@ impl ClusterValues {
         Ok(!self.tokens.read(&self.link).await?.is_empty())
     }
 
+    /// The managers that show within a few seconds that they use this database, those heard last first. It changes nothing.
+    ///
+    /// # Errors
+    /// As [`Self::read`].
+    pub async fn live_managers(&self) -> Result<Vec<Address>, Error> {
+        let Database { server, cluster, .. } = &*self.database;
+        let mut session = server.connect().await.map_err(|failed| server.refused(&failed))?;
+        let (began, mut proof) = (Instant::now(), ManagerProof::default());
+        loop {
+            let rows = server.bounded(ManagerProof::query(cluster.as_str()).fetch_all(&mut session.connection)).await;
+            let rows = rows.map_err(|failed| server.refused(&failed))?;
+            let live = proof.accepted(&rows);
+            // One unit is enough, since it names the leader. Other standbys may have their ports closed.
+            let has_unit = rows.iter().any(|(.., holds_lock)| *holds_lock);
+            if has_unit || live.len() >= rows.len().max(1) || began.elapsed() >= PROOF_PATIENCE {
+                return Ok(live.into_iter().take(MAX_MANAGERS).collect());
+            }
+            sleep(PROOF_POLL).await;
+        }
+    }
+
     /// Up to 1,000 clusters of this database that have the value `name`, or managers with standbys. It changes nothing.
     ///
     /// # Errors
@@ -115,20 +156,17 @@ impl ClusterValues {
 async fn find_clusters(connection: &mut PgConnection, name: &str) -> sqlx::Result<Vec<FoundCluster>> {
     const HAS: &str = "SELECT EXISTS (SELECT FROM pg_tables WHERE schemaname = 'leasehold' AND tablename = $1)";
     const READ_VALUES: &str = "SELECT cluster, value FROM leasehold.cluster_values WHERE name = $1 LIMIT 1000";
-    const READ_MANAGERS: &str = "SELECT cluster, (array_agg(address ORDER BY seen DESC))[:16] \
-         FROM leasehold.managers GROUP BY cluster LIMIT 1000";
+    const READ_MANAGERS: &str = "SELECT DISTINCT cluster FROM leasehold.managers LIMIT 1000";
     let mut found = std::collections::BTreeMap::new();
-    let new = |name: &String| FoundCluster { name: name.clone(), value: None, managers: Vec::new() };
+    let new = |name: &String| FoundCluster { name: name.clone(), value: None, has_managers: false };
     if query_scalar(HAS).bind(VALUES.0).fetch_one(&mut *connection).await? {
         for (cluster, value) in query_as(READ_VALUES).bind(name).fetch_all(&mut *connection).await? {
             found.entry(cluster).or_insert_with_key(new).value = Some(value);
         }
     }
     if query_scalar(HAS).bind("managers").fetch_one(&mut *connection).await? {
-        for (cluster, managers) in query_as::<_, (String, Vec<String>)>(READ_MANAGERS).fetch_all(connection).await? {
-            let managers = managers.into_iter().map(Address::new).collect::<Result<_, _>>();
-            found.entry(cluster).or_insert_with_key(new).managers =
-                managers.map_err(|error| sqlx::Error::Decode(error.into()))?;
+        for cluster in query_scalar(READ_MANAGERS).fetch_all(connection).await? {
+            found.entry(cluster).or_insert_with_key(new).has_managers = true;
         }
     }
     Ok(found.into_values().collect())

@@ -80,6 +80,7 @@ fn start(site: &Site, machine: &Machine) -> Started {
     let witnesses = Arc::new(WitnessClient::new(dialer()));
     let peers = Peers::new(&manager, witnesses.clone());
     let parts = ElectionParts {
+        mandate: None,
         elections: Arc::new(SimElections::new(Connection::new(&site.storage, &machine.host))),
         election: election::Settings {
             ttl: Ttl::from_duration(ELECTION_TTL).expect("a lease of seconds"),
@@ -91,6 +92,7 @@ fn start(site: &Site, machine: &Machine) -> Started {
         clock: Arc::clone(&holder) as _,
         manager,
         with: ManagerContext {
+            proven: None,
             witnesses: Some(witnesses),
             links: Arc::new(links),
             clock: Arc::new(machine.clock.sleepless()),

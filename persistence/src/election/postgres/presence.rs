@@ -1,0 +1,121 @@
+//! U10: which stored addresses of managers belong to processes that use this database now.
+//!
+//! A copy of a database has the original's rows, however recent, but none of its locks. So a unit's manager holds an advisory lock
+//! that is named after its row. Other managers, and those of 0.1.3, count once their row has advanced.
+
+use super::database::Query;
+use leasehold_model::Address;
+use leasehold_model::election::CandidacyId;
+use sqlx::postgres::PgConnection;
+use std::collections::BTreeMap;
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// Shows, for as long as `connection` lasts, that the leader with `token` has a session here.
+pub(super) async fn hold_token(connection: &mut PgConnection, token: [u8; 16]) -> sqlx::Result<()> {
+    const HOLD: &str = "SELECT pg_advisory_lock(hashtextextended('leasehold leader ' || encode($1, 'hex'), 0))";
+    sqlx::query(HOLD).bind(token).execute(connection).await.map(drop)
+}
+
+/// What one look shows of the leader that the cluster's row names.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct LeaderSigns {
+    /// `None` while the cluster's lock is free.
+    pub leader: Option<CandidacyId>,
+    /// See [`hold_token`].
+    pub holds_token: bool,
+    /// Who made the last heartbeat, and its number.
+    pub heartbeat: Option<(CandidacyId, i64)>,
+}
+
+/// The cluster's lock alone proves nothing: for a moment after it is taken, the row still names the leader before.
+#[derive(Debug, Default)]
+pub(super) struct LeaderProof {
+    proven: Option<CandidacyId>,
+    last_number: Option<i64>,
+    /// A leader without standbys makes no heartbeat. It counts once it has been named for longer than a takeover lasts.
+    lone_since: Option<(CandidacyId, Instant)>,
+}
+
+impl LeaderProof {
+    /// Whether the leader of `signs` has shown that it uses this database.
+    pub fn accepts(&mut self, signs: LeaderSigns, ttl: Duration, now: Instant) -> bool {
+        let before = self.last_number.replace(signs.heartbeat.map_or(0, |(_, number)| number));
+        self.lone_since.take_if(|(lone, _)| Some(*lone) != signs.leader);
+        let Some(leader) = signs.leader else { return false };
+        let is_live = match signs.heartbeat {
+            // A restore changes the number too, but hardly by one.
+            Some((by, number)) if by == leader => before == Some(number - 1),
+            Some(_) | None => now - self.lone_since.get_or_insert((leader, now)).1 > ttl,
+        };
+        if is_live || signs.holds_token {
+            self.proven = Some(leader);
+        }
+        self.proven == Some(leader)
+    }
+}
+
+/// A manager's address, when it last renewed its row, and whether it holds that row's lock.
+pub(super) type ManagerRow = (String, String, bool);
+
+/// The managers' rows at the first look.
+#[derive(Debug, Default)]
+pub(super) struct ManagerProof(BTreeMap<String, String>);
+
+impl ManagerProof {
+    /// The rows that name a session of this database, the latest first. On another server that may be chance.
+    pub fn query(cluster: &str) -> Query<'_, ManagerRow> {
+        const LIST: &str = "SELECT address, extract(epoch FROM seen)::text, \
+             NOT pg_try_advisory_xact_lock_shared(hashtextextended('leasehold manager ' || cluster || ' ' || address, 0)) \
+             FROM leasehold.managers WHERE cluster = $1 \
+             AND pid IN (SELECT pid FROM pg_stat_activity WHERE datname = current_database()) ORDER BY seen DESC LIMIT 1024";
+        sqlx::query_as(LIST).bind(cluster)
+    }
+
+    /// The managers of `rows` that have shown that they use this database.
+    pub fn accepted(&mut self, rows: &[ManagerRow]) -> Vec<Address> {
+        self.0.retain(|known, _| rows.iter().any(|(address, ..)| address == known));
+        let is_live = |(address, seen, holds_lock): &&ManagerRow| {
+            self.0.entry(address.clone()).or_insert_with(|| seen.clone()) != seen || *holds_lock
+        };
+        // `status` reports a row that has no address.
+        rows.iter().filter(is_live).filter_map(|(address, ..)| Address::new(address).ok()).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn u10_a_leader_counts_by_its_lock_or_its_next_heartbeat() {
+        let (a, b, ttl, start) = (CandidacyId(1), CandidacyId(2), Duration::from_secs(5), Instant::now());
+        let look = |leader, by, number| LeaderSigns { leader, holds_token: false, heartbeat: Some((by, number)) };
+        let (stored, next, lone) = (look(Some(a), a, 7), look(Some(b), b, 8), look(Some(b), a, 7));
+        for (case, looks, expected) in [
+            ("a copy during a takeover", [look(None, a, 7), stored, stored], [false, false, false]),
+            ("a unit", [LeaderSigns { holds_token: true, ..stored }, stored, look(None, a, 7)], [true, true, false]),
+            ("an older successor", [stored, next, next], [false, true, true]),
+            ("a restore", [stored, next, look(Some(a), a, 900)], [false, true, false]),
+            ("no standbys", [lone, lone, lone], [false, false, true]),
+        ] {
+            let mut proof = LeaderProof::default();
+            assert_eq!(
+                [0, 1, 2].map(|at| proof.accepts(looks[at as usize], ttl, start + ttl * at)),
+                expected,
+                "{case}"
+            );
+        }
+    }
+
+    #[test]
+    fn u10_a_manager_counts_by_its_lock_or_once_its_row_has_advanced() {
+        let mut proof = ManagerProof::default();
+        let mut look = |seen| {
+            let rows = [("unit:1", "1", true), ("older:1", seen, false), ("copied:1", "1", false)];
+            let rows = rows.map(|(address, seen, holds_lock)| (address.to_owned(), seen.to_owned(), holds_lock));
+            Vec::from_iter(proof.accepted(&rows).iter().map(Address::to_string)).join(" ")
+        };
+        assert_eq!(["1", "1", "2", "2"].map(&mut look), ["unit:1", "unit:1", "unit:1 older:1", "unit:1 older:1"]);
+    }
+}

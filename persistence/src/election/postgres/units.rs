@@ -1,0 +1,65 @@
+//! What each running unit tells the others: the table `units`. The first unit makes it, and no write waits for a replica.
+//!
+//! A row is live while it is renewed and its unit holds the advisory lock that is named after it. A copy has no such lock.
+
+use super::ClusterValues;
+use crate::cluster::Error;
+use crate::postgres::schema::Table;
+use sqlx::query_as;
+use std::time::Duration;
+
+pub(super) const UNITS: Table = (
+    "units",
+    "id TEXT PRIMARY KEY, cluster TEXT NOT NULL, note TEXT NOT NULL, started TIMESTAMPTZ NOT NULL, \
+     seen TIMESTAMPTZ NOT NULL",
+);
+
+/// The row of a live unit.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct UnitRow {
+    /// One run of that unit.
+    pub id: String,
+    /// What it says.
+    pub note: String,
+    /// When it last said that, on the server's clock.
+    pub seen_ms: i64,
+}
+
+impl UnitRow {
+    /// How long a row counts that is not renewed.
+    pub const LIVE_FOR: Duration = Duration::from_secs(5);
+}
+
+impl ClusterValues {
+    /// Renews the row of the unit `id` and removes dead ones, in one statement. Returns the live rows, the oldest unit's first.
+    /// They include its own.
+    ///
+    /// # Errors
+    /// As [`Self::read`].
+    pub async fn renew_unit(&self, id: &str, note: &str) -> Result<Vec<UnitRow>, Error> {
+        const RENEW: &str = "WITH dead AS (DELETE FROM units WHERE id IN (SELECT id FROM units WHERE cluster = $1 \
+             AND id <> $2 AND seen < now() - interval '1 hour' FOR UPDATE SKIP LOCKED)), \
+             own AS (INSERT INTO units VALUES ($2, $1, $3, now(), now()) \
+             ON CONFLICT (id) DO UPDATE SET note = excluded.note, seen = excluded.seen \
+             RETURNING id, note, started, seen, set_config('synchronous_commit', 'off', true), \
+             pg_try_advisory_lock(hashtextextended('leasehold unit ' || id, 0))), \
+             recent AS MATERIALIZED (SELECT id, note, started, seen FROM units WHERE cluster = $1 AND id <> $2 \
+             AND seen > now() - make_interval(secs => $4) ORDER BY started LIMIT 1024) \
+             SELECT id, note, (extract(epoch FROM seen) * 1000)::bigint FROM (SELECT id, note, started, seen FROM own \
+             UNION ALL SELECT * FROM recent \
+             WHERE NOT pg_try_advisory_xact_lock_shared(hashtextextended('leasehold unit ' || id, 0))) AS live \
+             ORDER BY started, id";
+        let renew = query_as(RENEW).bind(self.database.cluster.as_str()).bind(id).bind(note);
+        let rows = self.fetch_from(&self.units, renew.bind(UnitRow::LIVE_FOR.as_secs_f64())).await?;
+        Ok(rows.into_iter().map(|(id, note, seen_ms)| UnitRow { id, note, seen_ms }).collect())
+    }
+
+    /// Removes the row of the unit `id`.
+    ///
+    /// # Errors
+    /// As [`Self::read`].
+    pub async fn remove_unit(&self, id: &str) -> Result<(), Error> {
+        const REMOVE: &str = "DELETE FROM units WHERE id = $1 RETURNING set_config('synchronous_commit', 'off', true)";
+        self.fetch_from(&self.units, query_as::<_, ()>(REMOVE).bind(id)).await.map(drop)
+    }
+}

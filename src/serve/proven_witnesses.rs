@@ -1,0 +1,42 @@
+//! U10: keeps a leader on a copy of the database from the original's witnesses, which stored leases name.
+//!
+//! A poll is not harmless: it can have executors refused, and a later timeline stops the original's leader.
+
+use async_trait::async_trait;
+use leasehold_model::Address;
+use leasehold_model::error::CallError;
+use leasehold_model::witness::{ExtensionAnswer, ExtensionRequest, Poll, PollAnswer};
+use leasehold_persistence::election::Roster;
+use leasehold_rpc::witness::Witnesses;
+use std::sync::Arc;
+
+/// Calls only the witnesses that this manager's own settings list, or that use its store.
+pub(super) struct ProvenWitnesses {
+    pub inner: Arc<dyn Witnesses>,
+    pub listed: Vec<Address>,
+    pub roster: Arc<dyn Roster>,
+}
+
+impl ProvenWitnesses {
+    async fn check(&self, witness: &Address) -> Result<(), CallError> {
+        if self.listed.contains(witness) {
+            return Ok(());
+        }
+        let live = self.roster.live_managers().await.map_err(|error| CallError::Unreachable(error.to_string()))?;
+        let why = "it is not asked, because it is neither in --peers nor seen to use this database";
+        live.contains(witness).then_some(()).ok_or_else(|| CallError::Unreachable(why.to_owned()))
+    }
+}
+
+#[async_trait]
+impl Witnesses for ProvenWitnesses {
+    async fn extend(&self, request: ExtensionRequest) -> Result<ExtensionAnswer, CallError> {
+        self.check(&request.witness).await?;
+        self.inner.extend(request).await
+    }
+
+    async fn poll(&self, poll: Poll) -> Result<PollAnswer, CallError> {
+        self.check(&poll.witness).await?;
+        self.inner.poll(poll).await
+    }
+}
