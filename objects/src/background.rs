@@ -7,7 +7,6 @@ use crate::lock;
 use leasehold_objects_storage::{Backlog, Routine};
 use std::collections::HashMap;
 use std::future::poll_fn;
-use std::pin::pin;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::runtime::Handle;
@@ -19,6 +18,9 @@ const PARTS: u32 = 32;
 const PART: Duration = Duration::from_micros(250);
 /// Work that blocks for less needs no rest: the runtime gets to callers soon enough.
 const SLOW: Duration = Duration::from_millis(2);
+const MAX_COST: Duration = Duration::from_secs(1);
+/// Later steps of a run are not measured. Among many, a busy machine would always make one look slow.
+const MEASURED_STEPS: u32 = 8;
 /// Work whose key is busy gives its part back after this long.
 const KEY_PATIENCE: Duration = Duration::from_millis(50);
 
@@ -98,18 +100,18 @@ async fn give_back(room: OwnedSemaphorePermit, lane: Arc<Mutex<Lane>>, threads: 
 }
 
 impl Pass {
-    /// Runs `work`, and notes how long it blocks.
-    pub async fn run<T>(self, work: impl Future<Output = T>) -> T {
-        let (mut work, mut unbegun, mut blocked) = (pin!(work), Some(self.unbegun), Duration::ZERO);
-        poll_fn(|context| {
-            let began = Instant::now();
-            let polled = work.as_mut().poll(context);
-            blocked = blocked.max(began.elapsed());
-            let mut lane = lock(&self.lane);
-            lane.cost = blocked.max(if polled.is_ready() { lane.cost / 2 } else { lane.cost });
-            drop(unbegun.take());
+    /// Runs `work`, and notes how long it blocks. The cost rises at once, and falls with each run that begins.
+    pub fn run<T>(self, work: impl Future<Output = T>) -> impl Future<Output = T> {
+        let (mut work, mut unbegun, mut steps) = (Box::pin(work), Some(self.unbegun), 0..MEASURED_STEPS);
+        poll_fn(move |context| {
+            let (began, polled) = (Instant::now(), work.as_mut().poll(context));
+            if let Some(step) = steps.next() {
+                let mut lane = lock(&self.lane);
+                let earlier = if step == 0 { lane.cost * 3 / 4 } else { lane.cost };
+                lane.cost = began.elapsed().min(MAX_COST).max(earlier);
+                drop(unbegun.take());
+            }
             polled
         })
-        .await
     }
 }

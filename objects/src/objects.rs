@@ -213,7 +213,7 @@ impl<T: State> Objects<T> {
         let alarms = self.kind.cache.storage.alarms(&self.kind.name, max_alarms, move |due: Due| {
             let (own, callback, key) = (objects.clone(), Arc::clone(&callback), due.id.key.to_string());
             let call = async move { callback(own, key).await.map_err(|error| format!("{error:#}")) };
-            tokio::spawn(alarm::run(Arc::clone(&objects.kind.cache), due, call));
+            tokio::spawn(alarm::run(Arc::clone(&objects.kind.cache), due, call.boxed()));
         })?;
         if self.kind.has_callback.swap(true, Ordering::Relaxed) {
             return Err(Error::InvalidField(format!("on_alarm: {} has a callback already", self.kind.name)));

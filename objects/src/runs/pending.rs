@@ -46,7 +46,7 @@ impl Pending {
     /// Runs the method on `row`. A plain one does not wait. It has changes only if it has returned a result.
     pub async fn attempt(&mut self, object: &Arc<Object>, row: Row) -> (Ended, Option<Changes>) {
         match self.pass.take() {
-            Some(pass) => pass.run(Box::pin(self.run_method(object, row))).await,
+            Some(pass) => pass.run(self.run_method(object, row)).await,
             None => self.run_method(object, row).await,
         }
     }
