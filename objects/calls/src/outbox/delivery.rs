@@ -1,5 +1,6 @@
 //! One attempt to deliver a message or a timer, from its method's queue to the pause after a failure (M9).
 
+use super::shares::WINDOW_STEP;
 use super::{Outbox, STORE_PAUSE, Work};
 use leasehold_gateway::retry::Retrier;
 use leasehold_model::backoff::{doubled, jittered};
@@ -74,8 +75,20 @@ impl Outbox {
                 own.end_delivery(message, again);
             });
         }
+        if work.shares.has_waiting() {
+            self.has_waiting.notify_one();
+        }
         if work.shares.wants_refill() {
             self.times_changed.notify_one();
+        }
+    }
+
+    /// Windows also grow while no delivery ends.
+    pub(super) async fn widen_windows(self: &Arc<Self>) {
+        loop {
+            self.has_waiting.notified().await;
+            sleep(WINDOW_STEP).await;
+            self.begin_deliveries(self.work());
         }
     }
 

@@ -49,6 +49,7 @@ pub(crate) struct Outbox {
     client: Client,
     work: Mutex<Work>,
     has_ready: Notify,
+    has_waiting: Notify,
     may_scan: Notify,
     times_changed: Notify,
     problems: Problems,
@@ -95,9 +96,19 @@ impl Work {
 
 impl Outbox {
     pub fn new(storage: &Arc<Storage>, client: Client, metrics: Metrics) -> Arc<Self> {
-        let (work, has_ready, may_scan, times_changed, problems) = Default::default();
+        let (work, has_ready, has_waiting, may_scan, times_changed, problems) = Default::default();
         let storage = Arc::clone(storage);
-        let outbox = Arc::new(Self { storage, client, work, has_ready, may_scan, times_changed, problems, metrics });
+        let outbox = Arc::new(Self {
+            storage,
+            client,
+            work,
+            has_ready,
+            has_waiting,
+            may_scan,
+            times_changed,
+            problems,
+            metrics,
+        });
         let observer = Arc::downgrade(&outbox);
         outbox.storage.observe(move |shard| observer.upgrade().into_iter().for_each(|outbox| outbox.look_at(shard)));
         outbox.look_at_all();
@@ -118,6 +129,7 @@ impl Outbox {
             self.serve_timed(),
             self.report_failing(),
             self.report_late(),
+            self.widen_windows(),
             reread
         );
     }

@@ -6,9 +6,15 @@ use leasehold_objects_storage::{Backlog, Routine, Timetable};
 use leasehold_persistence::objects::messages::{TimedRead, Waiting};
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::Instant;
 
 /// Deliveries under way. A method gets no more than stay free, so that the next one always finds room.
 const MAX_RUNNING: usize = 1024;
+/// A burst begins with so many deliveries, so that its requests and loads do not all stand before a caller's. One more is
+/// allowed for each that ends, and for each [`WINDOW_STEP`].
+const FIRST_WINDOW: usize = 32;
+pub(super) const WINDOW_STEP: Duration = Duration::from_millis(20);
 /// Due messages and timers of one method in memory. The others wait in the index of times.
 const MAX_QUEUED: usize = 4096;
 
@@ -16,6 +22,8 @@ const MAX_QUEUED: usize = 4096;
 struct Share {
     queue: Backlog<Waiting>,
     running: usize,
+    /// When its burst began, and how many deliveries it may have apart from the time since.
+    window: (Instant, usize),
     /// Its own, so that its slow receivers do not count against the messages of other methods.
     retrier: Arc<Retrier>,
     /// For each shard, the earliest time of what did not fit the queue.
@@ -25,11 +33,21 @@ struct Share {
 impl Default for Share {
     fn default() -> Self {
         let retrier = Arc::new(Retrier::new("deliveries", &RouterSettings::with_calls(MAX_RUNNING / 2)));
-        Self { queue: Backlog::default(), running: 0, retrier, overflow: Timetable::default() }
+        Self {
+            queue: Backlog::default(),
+            running: 0,
+            window: (Instant::now(), FIRST_WINDOW),
+            retrier,
+            overflow: Timetable::default(),
+        }
     }
 }
 
 impl Share {
+    fn is_window_open(&self) -> bool {
+        self.running < self.window.1 + self.window.0.elapsed().div_duration_f32(WINDOW_STEP) as usize
+    }
+
     fn has_overflow(&self) -> bool {
         self.overflow.first() < i64::MAX
     }
@@ -52,7 +70,12 @@ impl Shares {
     }
 
     pub fn push(&mut self, message: Waiting) {
-        self.all.entry(message.routine()).or_default().queue.push(message.due, message);
+        let share = self.all.entry(message.routine()).or_default();
+        // A method that always has some deliveries must not save up a window.
+        if share.queue.is_empty() && share.window.0.elapsed() > WINDOW_STEP * FIRST_WINDOW as u32 {
+            share.window = (Instant::now(), share.running + FIRST_WINDOW);
+        }
+        share.queue.push(message.due, message);
     }
 
     /// The index of times has due work of `routine` in `shard`, from `time` on.
@@ -62,16 +85,25 @@ impl Shares {
 
     /// Begins a delivery of the method that has the fewest.
     pub fn begin(&mut self) -> Option<(Waiting, Arc<Retrier>)> {
-        let share = self.all.values_mut().filter(|share| !share.queue.is_empty()).min_by_key(|share| share.running)?;
+        let share = self
+            .all
+            .values_mut()
+            .filter(|share| !share.queue.is_empty() && share.is_window_open())
+            .min_by_key(|share| share.running)?;
         let message = (share.running < MAX_RUNNING - self.running).then(|| share.queue.pop())??;
         (share.running, self.running) = (share.running + 1, self.running + 1);
         Some((message, Arc::clone(&share.retrier)))
     }
 
     pub fn end(&mut self, message: &Waiting) {
-        self.all.get_mut(&message.routine()).expect("a method stays while it has deliveries").running -= 1;
+        let share = self.all.get_mut(&message.routine()).expect("a method stays while it has deliveries");
+        (share.running, share.window.1) = (share.running - 1, (share.window.1 + 1).min(MAX_RUNNING));
         self.running -= 1;
         self.forget_idle();
+    }
+
+    pub fn has_waiting(&self) -> bool {
+        self.all.values().any(|share| !share.queue.is_empty())
     }
 
     pub fn wants_refill(&self) -> bool {

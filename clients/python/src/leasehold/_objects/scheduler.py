@@ -19,8 +19,8 @@ T = TypeVar("T")
 
 # How long background work may run in one iteration of the event loop.
 SLICE_S = 0.005
-# Callers count as active for so long after the last one came.
-ACTIVE_S = 0.25
+# Callers count as active for so long after the last one came. It must outlast a call on a busy machine.
+ACTIVE_S = 2.0
 # The pause that follows each second of work. Even without callers, a heartbeat needs several iterations.
 PAUSE_WITH_CALLERS, PAUSE_ALONE, MAX_PAUSE_S = 1.0, 0.02, 1.0
 MIN_WOKEN = 4
