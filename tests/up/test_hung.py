@@ -41,8 +41,9 @@ def test_u12_k7_work_that_always_hangs_is_stopped_and_the_service_returns(
 ) -> None:
     # Python loses its shards before the kill, and the others do not.
     unit = units.up("a", *SOON, *KEY, *HANGING[language], APP_STALL_S=2).await_ready()
+    stopped = "alarm stopped" if work == "alarm" else "is stopped until"
     with contextlib.closing(send(unit.public, f"GET /hang/{work}")):
-        wait_for("the work to be stopped", lambda: f"{work} stopped" in units.run("status").stdout, 3, patience=240)
+        wait_for("the work to be stopped", lambda: stopped in units.run("status").stdout, 3, patience=240)
     await_service(unit, "poison")
     assert unit.output().count(KILLED) >= 2
 
