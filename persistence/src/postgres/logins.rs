@@ -14,6 +14,8 @@ impl Logins {
         let mut hosts = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let was_refused = hosts.remove(endpoint) == Some(true);
         match failure {
+            // A login that took too long says nothing against the last refusal.
+            Some(Failed::Silent(_)) if was_refused => {}
             Some(failed) if !is_refused_password(failed) => return,
             Some(_) if !was_refused => tracing::error!(server = endpoint, "{PASSWORD_REFUSED}: {PASSWORD_ADVICE}"),
             None if was_refused => tracing::info!(server = endpoint, "the database accepts the password again"),

@@ -256,6 +256,9 @@ impl Roster for PostgresRoster {
         }
         Some(match full {
             Some(_) => format!("PostgreSQL: {}. Only a manager that has its sessions can lead", reasons.join("; ")),
+            None if self.database.server.primary.logins.were_refused() => {
+                format!("PostgreSQL: {PASSWORD_REFUSED}, so no manager can lead: {PASSWORD_ADVICE}")
+            }
             None => format!("PostgreSQL: {}. No manager can lead until one does", Failed::NoPrimary(reasons)),
         })
     }
