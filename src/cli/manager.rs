@@ -245,7 +245,10 @@ impl Asked {
     /// Awaits the managers' answer; says of whom it was asked, and whether there can be a manager at all, when there is none.
     async fn answer<T>(&self, call: impl Future<Output = Result<T, CallError>>) -> Result<T, Failure> {
         if let (Some(name), NO_UNIT) = (&self.cluster, self.managers[0].as_str()) {
-            let why = format!("no unit of {name} runs, as far as the database knows; start one, or give --manager");
+            let why = format!(
+                "no unit of {name} runs, as far as the database knows; start one, or give --manager. \
+                 If units do run, look for \"password refused\" in their log"
+            );
             return Err(Failure::new(Exit::NobodyAnswers, why));
         }
         let began = Instant::now();

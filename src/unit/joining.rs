@@ -1,12 +1,14 @@
 //! Learns which processes of an application join, and notices a server that forks its own workers.
 
 use super::Status;
+use super::child::POLL;
 use super::link::{RETRY_PAUSE, listen};
 use super::processes::{Processes, pid_of};
 use crate::cli::Failure;
 use futures::StreamExt;
 use leasehold_model::unit::{Announcement, announcement_socket};
 use leasehold_rpc::platform::Platform;
+use rustix::process::test_kill_process;
 use std::convert::Infallible;
 use std::io;
 use std::path::Path;
@@ -21,8 +23,8 @@ const MAX_OPEN: usize = 256;
 const MAX_BYTES: u64 = 4096;
 /// How much later than the first worker of a server a second one may begin to join.
 const SIBLING_PATIENCE: Duration = Duration::from_secs(5);
-/// A second worker is refused well within this time.
-const REFUSED_WITHIN: Duration = Duration::from_secs(30);
+/// A second worker that ends for its refusal is reaped well within this time.
+const REAPED_WITHIN: Duration = Duration::from_secs(40);
 /// A server that ends for a refused worker has begun to by then.
 const CRASHES_WITHIN: Duration = Duration::from_secs(5);
 const FORKS: &str = "the application forks its own workers, and only one of them can join; let it run one worker, and \
@@ -96,8 +98,13 @@ pub(super) async fn outlast_other_workers(status: &watch::Sender<Status>, is_pat
     if workers.len() > 1 {
         tracing::error!("{FORKS}");
         status.send_modify(|status| status.obstacle = Some(FORKS.to_owned()));
-        let are_refused = |status: &Status| workers.iter().filter(|pid| status.joining.contains(pid)).count() <= 1;
-        timeout(REFUSED_WITHIN, changes.wait_for(are_refused)).await.ok();
+        // A server has noticed a worker's end only when it reaps it. uvicorn may first wait seconds for a health check.
+        let reaped = async {
+            while workers.iter().all(|pid| test_kill_process(*pid).is_ok()) {
+                sleep(POLL).await;
+            }
+        };
+        timeout(REAPED_WITHIN, reaped).await.ok();
         sleep(CRASHES_WITHIN).await;
     }
 }

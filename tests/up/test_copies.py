@@ -68,16 +68,17 @@ def test_u12_u13_wrong_values_are_refused_by_their_flag(units: LocalUnits) -> No
 @pytest.mark.parametrize(
     "words",
     [
-        "uvicorn --workers 4 --timeout-worker-healthcheck 60 --host $HOST --port $PORT --factory app:build",
+        "uvicorn --workers 2 --timeout-worker-healthcheck 20 --host $HOST --port $PORT --factory app:build",
         "gunicorn --workers 2 --bind $HOST:$PORT -k uvicorn_worker.UvicornWorker 'app:build()'",
     ],
     ids=["uvicorn", "gunicorn"],
 )
 def test_u13_a_server_that_crashes_for_its_workers_never_turns_ready(units: LocalUnits, words: str) -> None:
     unit = units.up("a", "--", "sh", "-c", f"exec {PYTHON} -m {words}", PYTHONPATH=SOURCE.parent)
+    unit.await_output(FORKS)
     unit.await_output("the application has ended")
     assert "the application is ready" not in unit.output()
-    assert FORKS in unit.output() and "run one worker and set --copies" in unit.output()
+    assert "run one worker and set --copies" in unit.output()
     assert {it["epoch"] for it in units.assignments()} == {None}
 
 

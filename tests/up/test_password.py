@@ -40,9 +40,9 @@ def end_sessions(units: LocalUnits, name: str = "%") -> None:
     assert units.sql(f"SELECT pg_terminate_backend(pid) FROM {sessions}")
 
 
-def await_status(units: LocalUnits, words: str) -> None:
+def await_status(units: LocalUnits, words: str, *flags: str) -> None:
     def says() -> bool:
-        status = units.run("status")
+        status = units.run("status", *flags)
         return status.returncode != 0 and words in status.stdout + status.stderr
 
     wait_for(f"status to say {words!r}", says, 1)
@@ -62,7 +62,7 @@ def test_u12_a_refused_password_is_named_and_every_part_reads_the_file_again(
     await_status(units, f"{REFUSED} on 127.0.0.1")
     end_sessions(units)
     wait_for("the leader to go", lambda: not unit.leads())
-    await_status(units, REFUSED)
+    await_status(units, f"PostgreSQL: {REFUSED}", "--manager", unit.address("manager_grpc"))
     write_passfile(units, "new")
     wait_for("a visit", lambda: unit.must_run() or succeeds(unit.public, "GET /visits/bob"), 0.5)
     wait_for("no problem", lambda: units.run("status").returncode == 0, 1)
