@@ -202,6 +202,7 @@ def slow_receivers(trial: LedgerTrial) -> None:
 def crash(trial: LedgerTrial, method: str, *jobs: int) -> None:
     trial.start()
     with faults.bad_jobs(trial, method, *jobs):
+        trial.until("the first crash", lambda: trial.site.printed("the ledger crashes"))
         trial.wait(CRASHES_S)
         trial.expect_count("processes ended in two minutes", trial.site.printed("the ledger crashes"), ENDED_BY_MANY)
         trial.expect_service(HANG_S - HUNG_AFTER_S, "before the fix, all shards serve within")

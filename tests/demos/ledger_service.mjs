@@ -9,6 +9,7 @@ import { setTimeout as sleep } from "node:timers/promises";
 
 const { CursorLost, join, Kind, NotRun, ShardMiddleware } = await import(process.argv[2]);
 const [BLOCK_MS, WAIT_MS, HANG_MS, KEEPALIVE_MS] = [30, 15_000, 3_600_000, 2000];
+const [ALARM_MS, JOB_ALARM_MS] = [1000, 10_000];
 
 const print = (line) => writeSync(1, `${line}\n`);
 const blockFor = (ms) => Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, ms);
@@ -27,7 +28,8 @@ function crashIfDefective(method) {
 }
 
 function setAlarm(turn, id) {
-  if (turn.state.armed.length === 0) turn.alarm = new Date(turn.now().getTime() + 1000);
+  const afterMs = turn.key.startsWith("arm_crash") ? JOB_ALARM_MS : ALARM_MS;
+  if (turn.state.armed.length === 0) turn.alarm = new Date(turn.now().getTime() + afterMs);
   turn.state.armed.push(id);
 }
 

@@ -26,6 +26,8 @@ from starlette.responses import JSONResponse, Response, StreamingResponse
 from starlette.routing import Route
 
 BLOCK_S, WAIT_S, HANG_S, KEEPALIVE_S = 0.03, 15, 3600, 2
+# All alarms of jobs are set before the first is due. One that is set after a crash is new work, which is not held.
+ALARM_S, JOB_ALARM_S = 1, 10
 TASK = ("sh", "-c", "echo the task has begun; exec sleep 4")
 
 
@@ -51,7 +53,7 @@ def crash_if_defective(method: str) -> None:
 def set_alarm(turn: Turn[dict], id: str) -> None:
     """It leaves a pending alarm alone, so that one that is lost stays lost."""
     if not turn.state["armed"]:
-        turn.alarm = turn.now() + timedelta(seconds=1)
+        turn.alarm = turn.now() + timedelta(seconds=JOB_ALARM_S if turn.key.startswith("arm_crash") else ALARM_S)
     turn.state["armed"].append(id)
 
 

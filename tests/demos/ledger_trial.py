@@ -15,6 +15,7 @@ from ledger_database import read_rows
 from ledger_release import STYLES, Release
 
 from testbed.checks import Failed, expect
+from testbed.commands import output
 from testbed.rows import Finding
 from testbed.workloads.ledger_judge import Evidence, Post, judge
 
@@ -129,7 +130,9 @@ class LedgerTrial(SiteTrial):
     def expect_work_done(self, due_by: float) -> None:
         """Call it once service has returned. A doubling back-off is at most as long as the failures before it."""
         while self.retries:
-            self.say(self.site.admin("objects", "retry", "job", *self.retries.pop()).strip())
+            retry = self.site.run("objects", "retry", "job", *self.retries.pop())
+            # The defect may have ended before any work was stopped.
+            self.say((retry.stdout if "nothing to retry" in retry.stdout else output(retry)).strip())
         since = time.monotonic()
         bound = round(min(since - self.healthy_at, BACK_OFF_S)) + 2 * DELIVERY_S
         try:
