@@ -11,8 +11,8 @@ import { Meter } from "./meter.js";
 /** How long jobs may begin in one iteration of the event loop. Within these bounds, as long as the rest of it took. */
 const MIN_SLICE_MS = 5;
 const MAX_SLICE_MS = 50;
-/** Callers count as active for this long after the last one. */
-const CALLERS_ACTIVE_MS = 250;
+/** Callers count as active for this long after the last one. It must outlast a call on a busy machine. */
+const CALLERS_ACTIVE_MS = 2000;
 /** The longest pause in favour of callers. */
 const MAX_PAUSE_MS = 1000;
 /** How far ahead one method may book the event loop. */
