@@ -39,7 +39,7 @@ class Cart:
 
 def imported(text, monkeypatch):
     monkeypatch.setitem(sys.modules, "service", module := ModuleType("service"))
-    exec(HEAD + text, vars(module))  # noqa: S102
+    exec(HEAD + text, vars(module))
     return module
 
 
