@@ -98,6 +98,8 @@ impl Signals {
 
     /// R37: awaits `stopping`, unless a later Ctrl-C forces the end with exit code 1.
     pub(super) async fn unless_forced<T>(&mut self, stopping: impl Future<Output = T>) -> Result<T, Failure> {
+        // A process may stop by itself. Its platform's SIGTERM is then no second request.
+        self.first_request.get_or_insert_with(Instant::now);
         tokio::select! {
             end = stopping => Ok(end),
             signal = self.recv() => Err(Failure::new(Exit::Failed, format!("a second signal ({signal}): stopped at once"))),

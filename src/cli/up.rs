@@ -43,6 +43,7 @@ pub(super) async fn run(args: UpArgs, config: &ConfigOptions, log: &LogOptions) 
     tokio::select! {
         signal = signals.recv() => tracing::info!(%signal, ?within, "stopping; a later Ctrl-C stops at once"),
         failure = unit.ended() => {
+            tracing::error!(%failure, ?within, "the unit cannot go on, and stops");
             signals.unless_forced(unit.stop(false)).await?;
             return Err(failure);
         }

@@ -147,8 +147,8 @@ def test_m6_namespaces_in_one_database_share_no_entries_and_no_messages(fresh: C
     with fresh.files("fail-a"):
         app.run("a", note("first"), tell("b", ["fail", "a"], ["add", 1]))
         fresh.fails("a")
-        fresh.add_spare(namespace="second")
-        app = fresh.move()
+        fresh.kill_with_children(app)
+        app = fresh.boot(namespace="second")
     assert app.run("a", page("log"), note("second"), tell("b", ["add", 10]))[:2] == [[], 1]
     wait_for("the second message", lambda: app.ask("b").value == {"n": 10})
     assert fresh.sql("SELECT namespace FROM messages") == [("leasehold",)]

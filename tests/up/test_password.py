@@ -1,5 +1,6 @@
 """The database changes the password of running units."""
 
+import signal
 from collections.abc import Iterator
 
 import pytest
@@ -80,6 +81,15 @@ def test_u12_by_an_option_a_unit_exits_once_it_can_serve_nothing(
         unit.application().kill()
     else:
         end_sessions(units, lost)
+    assert REFUSED in unit.refusal(TRY_AGAIN)
+
+
+def test_u12_sigterm_does_not_cut_that_exit_short(units: LocalUnits, login: tuple[str, str]) -> None:
+    unit = units.up("a", EXITS, *login, *KEY, *APP).await_ready()
+    units.sql("ALTER ROLE app PASSWORD 'new'")
+    units.sql("SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE usename = 'app'")
+    wait_for("the stop to begin", lambda: "cannot go on" in unit.log.read_text())
+    unit.signal(signal.SIGTERM)
     assert REFUSED in unit.refusal(TRY_AGAIN)
 
 
