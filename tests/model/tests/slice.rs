@@ -25,7 +25,7 @@ fn no_invariant_breaks_within_the_first_steps_of_any_world(part: Part) {
         assert!(report.complete || report.steps >= 500, "{world}: {} steps", report.steps);
     }
 }
-in_parts!(no_invariant_breaks_within_the_first_steps_of_any_world: a b c d e f g h);
+in_parts!(no_invariant_breaks_within_the_first_steps_of_any_world: a b c d e f g h i j k l m n o p q r s);
 
 /// Q1, Q3, Q4 and Q7, in the first walks with each kind of resource.
 fn quotas_stay_within_their_limits_in_walks_that_use_them_up(part: Part) {
@@ -79,7 +79,7 @@ fn planted_bugs_are_found_by_the_invariant_that_they_break(part: Part) {
         assert_eq!(found, Some(bug.breaks()), "{bug:?}");
     }
 }
-in_parts!(planted_bugs_are_found_by_the_invariant_that_they_break: a b c d e);
+in_parts!(planted_bugs_are_found_by_the_invariant_that_they_break: a b c d e f g h i);
 
 /// A bug names an invariant that is looked for, in a world that there is.
 #[test]
