@@ -87,6 +87,8 @@ def test_the_requests_of_an_object_are_carried_out_in_order(client: Client) -> N
     for number, (line, _) in enumerate(exchange, 10):
         objects.send(line | {"line": number})
     answers = sorted((objects.receive() for _ in exchange), key=lambda it: it["to"])
+    stamps = [it.pop("stamp", None) for it in answers]
+    assert len(set(stamps) - {None}) == 3, "each load has its own, and a commit without a base has none"
     assert answers == [expected | {"to": number} for number, (_, expected) in enumerate(exchange, 10)]
 
 
