@@ -72,7 +72,7 @@ test("M15: without callers jobs get all the time, between iterations, and a chea
   await plan(cheap, "other");
   await kind.open("first", (turn) => turn.send(cheap, "first"));
   await cluster.deliver();
-  clock.now += 1000;
+  clock.now += 10_000;
   const done = cluster.advance(1);
   for (let iterations = 0; clock.jobs < JOBS; iterations++) {
     assert.ok(iterations < 2 * JOBS, "the jobs pause");
