@@ -74,7 +74,7 @@ def test_u12_u13_wrong_values_are_refused_by_their_flag(units: LocalUnits) -> No
     ids=["uvicorn", "gunicorn"],
 )
 def test_u13_a_server_that_crashes_for_its_workers_never_turns_ready(units: LocalUnits, words: str) -> None:
-    unit = units.up("a", "--", "sh", "-c", f"exec {PYTHON} -m {words}", PYTHONPATH=SOURCE.parent)
+    unit = units.up("a", "--", "sh", "-c", f'cd "$0" && exec {PYTHON} -B -m {words}', SOURCE.parent)
     unit.await_output(FORKS)
     unit.await_output("the application has ended")
     assert "the application is ready" not in unit.output()

@@ -1,7 +1,6 @@
 """A copy of the database, made while the original's units run, is another cluster."""
 
 import contextlib
-import subprocess
 from collections.abc import Iterator
 
 import pytest
@@ -11,6 +10,7 @@ from testbed.calls import call
 from testbed.clusters.units import LocalUnits, Unit
 from testbed.commands import run
 from testbed.stores.postgres import PROGRAMS, UNPRIVILEGED, PostgresServer, postgres_url
+from testbed.stores.sql import Postgres
 from testbed.waiting import wait_for
 
 
@@ -75,10 +75,8 @@ def test_u10_units_workers_and_commands_on_a_copy_change_only_the_copy(units, se
 def test_u10_the_originals_leader_is_not_followed_while_a_takeover_holds_the_copys_lock(units, server):
     units.up("a").await_ready()
     with staging_on(dump(units, server), units) as staging:
-        psql = [PROGRAMS / "psql", "-XAtq", staging.store]
-        with subprocess.Popen(psql, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as taker:
-            print("SELECT pg_advisory_lock(hashtextextended('leasehold cluster shop', 0));", file=taker.stdin, flush=True)
-            taker.stdout.readline()
+        with contextlib.closing(Postgres(staging.store)) as taker:
+            taker.sql("SELECT pg_advisory_lock(hashtextextended('leasehold cluster shop', 0))")
             unit = staging.up("s")
             unit.await_output("no heartbeat has committed")
         assert staging.leader() is unit and "another leader is followed" not in unit.output()

@@ -16,12 +16,16 @@ SHELL = ("--", "sh", "-c", '"$@"; echo the shell goes on')
 DEAF_SCRIPT = ("--", "sh", "-c", 'trap : TERM; "$@"; echo "it ended with $?"')
 # As a task queue does, it lets its pool finish.
 QUEUE = """
-import signal, subprocess
+import multiprocessing, signal, time
+pool = multiprocessing.get_context("fork")
+stopping = pool.Semaphore(0)
+task = pool.Process(target=lambda: (stopping.acquire(), time.sleep(1)))
+task.start()
 signal.signal(signal.SIGUSR2, lambda *_: print("got SIGUSR2", flush=True))
-task = subprocess.Popen(["sh", "-c", "read line; sleep 1"], stdin=subprocess.PIPE)
-signal.signal(signal.SIGTERM, lambda *_: task.stdin.close())
+signal.signal(signal.SIGTERM, lambda *_: stopping.release())
 print("a task runs", flush=True)
-print("the task ended with", task.wait(), flush=True)
+task.join()
+print("the task ended with", task.exitcode, flush=True)
 """
 
 
