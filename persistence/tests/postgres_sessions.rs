@@ -86,6 +86,8 @@ async fn w11_a_write_that_finds_its_session_read_only_also_ends_the_busy_readers
     })
     .await;
     name.redirect(promoted.port());
+    assert_eq!(create(&*objects, "a").await, Ok(vec![Written::OtherFence]), "it was acquired on another server");
+    acquire(&*objects, fence(0, 5)).await;
     assert_eq!(create(&*objects, "a").await, Ok(vec![Written::Applied]));
     assert_eq!(version(&*objects, "a", 100).await, Ok(1));
 }
