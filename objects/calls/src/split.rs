@@ -11,7 +11,8 @@ use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use leasehold_actors::extension::Reach;
 use leasehold_model::message::RoutingTable;
-use leasehold_model::{ExecutorId, ShardId};
+use leasehold_model::routing::shard_of_key;
+use leasehold_model::{ExecutorId, ShardCount, ShardId};
 use leasehold_objects_storage::{AnyShards, Database, Error, ObjectId, Storage};
 use leasehold_rpc::manager::Manager;
 use leasehold_rpc::managers::Managers;
@@ -28,7 +29,8 @@ const PAUSES: [Duration; 4] =
 const LEADER_PATIENCE: Duration = Duration::from_secs(1);
 const OWNER_PATIENCE: Duration = Duration::from_secs(3);
 const RECORD_PATIENCE: Duration = Duration::from_millis(100);
-const MAX_ASKED: usize = 3;
+/// So many keys are read, because the shards of some may be on their way to the newcomer.
+const ASKED_KEYS: u32 = 16;
 const REMEDY: &str =
     "Give all executors the same `store`; a SQLite file serves one machine, and needs an absolute path";
 
@@ -71,10 +73,13 @@ async fn owner_elsewhere(
     none_is_recorded().await?;
     let client = &Client::new(None, Some(reach), Arc::new(Secret::of_executor((store, namespace))), Metrics::default());
     let mut answers = FuturesUnordered::new();
-    for (executor, key) in others.iter().take(MAX_ASKED) {
-        let object = ObjectId { kind: "leasehold".into(), key: key.clone() };
+    let count = ShardCount::new(u32::try_from(table.routes.len()).ok()?).ok()?;
+    for key in (0..ASKED_KEYS).map(|number| Arc::from(number.to_string())).chain(others.values().take(1).cloned()) {
+        let owner = table.owner(shard_of_key(&key, count)).map(|(owner, _)| owner.executor);
+        let Some(executor) = owner.filter(|executor| others.contains_key(executor)) else { continue };
+        let object = ObjectId { kind: "leasehold".into(), key };
         answers
-            .push(async move { (*executor, client.query(object, Query::State { seen: None }, OWNER_PATIENCE).await) });
+            .push(async move { (executor, client.query(object, Query::State { seen: None }, OWNER_PATIENCE).await) });
     }
     while let Some((executor, answer)) = answers.next().await {
         // Another database has another secret. A copy has ours, but the read has made the owner record its shard.
