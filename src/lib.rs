@@ -27,6 +27,8 @@ mod http;
 mod log_queue;
 mod open_files;
 pub mod page;
+#[doc(hidden)]
+pub mod programs;
 pub mod runtime;
 pub mod serve;
 #[cfg(feature = "testkit")]

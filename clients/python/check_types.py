@@ -71,6 +71,7 @@ async def calls() -> None:
 async def reads() -> None:
     lobby = rooms.at("lobby")
     assert_type(await lobby.read(), Room)
+    assert_type(await lobby.read_cached(), Room)
     assert_type(await anext(lobby.watch()), Room)
     assert_type(await anext(lobby.log("chat", Line).follow()), tuple[Cursor, Line])
     assert_type(await anext(await lobby.log("chat", Line).follow()), tuple[Cursor, Line])

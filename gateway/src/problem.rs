@@ -1,5 +1,6 @@
 //! Errors over HTTP: `application/problem+json` (RFC 9457) with the fields of the error contract.
 
+pub(super) use crate::direct::hop::EXECUTOR;
 use crate::router::{Attempts, RouterError, gateway_refused};
 use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
@@ -15,8 +16,6 @@ use std::time::Duration;
 
 /// The epoch under which the shard is owned.
 pub(super) const EPOCH: HeaderName = HeaderName::from_static("leasehold-epoch");
-/// The executor that answered.
-pub(super) const EXECUTOR: HeaderName = HeaderName::from_static("leasehold-executor");
 /// The owner by the routing table, or by the refusal.
 pub(super) const OWNER: HeaderName = HeaderName::from_static("leasehold-owner");
 /// Whether the answer was read from the oplog instead of running the call again.

@@ -79,7 +79,7 @@ fn reply(to: u64, answer: Answer) -> Reply {
         Answer::State(state) => Reply::State { to, state },
         Answer::Entries(entries) => Reply::Entries { to, entries },
         Answer::Appended(appended) => Reply::Appended { to, appended },
-        Answer::Delivered | Answer::Operated(_) | Answer::Turn(_) => {
+        Answer::Delivered | Answer::DeliveredWith(_) | Answer::Operated(_) | Answer::Turn(_) => {
             Reply::refusal(to, "UNREACHABLE", "the owner has answered another request")
         }
     }

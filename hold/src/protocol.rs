@@ -9,7 +9,8 @@ use std::sync::Arc;
 
 pub(crate) const VERSION: u32 = 1;
 /// An older holder ignores the fields and lines of these, so a client checks that they are listed.
-pub(crate) const FEATURES: &[&str] = &["entries", "calls", "messages", "follow", "operations", "strict_idempotency"];
+pub(crate) const FEATURES: &[&str] =
+    &["entries", "calls", "messages", "follow", "operations", "strict_idempotency", "ends_at_commit"];
 /// Bytes of one line without its end. A claim of 65,536 shards takes about half.
 pub(crate) const MAX_LINE: usize = 8 * 1024 * 1024;
 /// Bytes of a complaint. The parser's own quote the input.
@@ -50,6 +51,12 @@ pub struct Hello {
     /// Whether it finds the turns for operations.
     #[serde(default)]
     pub(crate) operations: bool,
+    /// Whether it answers `peek`.
+    #[serde(default)]
+    pub(crate) peeks: bool,
+    /// Whether a run may end with its commit, before its `ran`.
+    #[serde(default)]
+    pub(crate) ends_at_commit: bool,
     #[serde(default)]
     pub(crate) options: serde_json::Map<String, serde_json::Value>,
 }
@@ -264,6 +271,12 @@ pub(crate) enum Reply {
         key: Arc<str>,
         epoch: u64,
     },
+    Peek {
+        run: u64,
+        kind: Arc<str>,
+        key: Arc<str>,
+        epoch: u64,
+    },
     Withdraw {
         run: u64,
     },
@@ -289,6 +302,8 @@ impl Reply {
                 | Self::Result { .. }
                 | Self::Committed { .. }
                 | Self::Run(_)
+                | Self::Peek { .. }
+                | Self::State { .. }
                 | Self::Outcome { .. }
                 | Self::Served { .. }
         )
@@ -319,6 +334,8 @@ pub(crate) struct RunLine {
     pub(crate) due: Option<i64>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) trace: Option<Arc<str>>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) successors: Vec<leasehold_objects_calls::Successor>,
 }
 
 /// The whole truth, in answer to a claim.

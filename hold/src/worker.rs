@@ -38,6 +38,7 @@ pub(crate) async fn serve(Greeted { mut connection, hello, .. }: Greeted) {
             | Request::CacheDropped(_)
             | Request::Serve { .. }
             | Request::LongTurns(_)
+            | Request::Peeked(..)
             | Request::Ran(..) => Err(Error::InvalidField("type: a worker holds no shards".to_owned())),
         });
         match (begun, line) {

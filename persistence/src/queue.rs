@@ -5,6 +5,7 @@
 
 use crate::oplog::Error;
 use std::collections::{HashSet, VecDeque};
+use std::ops::RangeInclusive;
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
@@ -133,6 +134,16 @@ impl<J: Queued> Queue<J> {
                 return;
             }
             idle_yields += usize::from(idle);
+        }
+    }
+
+    /// Follows a batch of `answered` calls. If that and the waiting calls show the least of `callers` at work, it waits for
+    /// all of them or the most of `callers`, but no longer than `limit`.
+    pub async fn linger(&mut self, answered: usize, callers: RangeInclusive<usize>, limit: Duration) {
+        let at_work = (answered + self.waiting.len() + self.incoming.len()).min(*callers.end());
+        if callers.contains(&at_work) {
+            let fill = async { while self.waiting.len() < at_work && self.receive().await {} };
+            tokio::time::timeout(limit, fill).await.ok();
         }
     }
 

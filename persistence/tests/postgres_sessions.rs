@@ -199,3 +199,33 @@ async fn a_lost_statement_is_given_up_long_before_a_long_store_timeout_and_its_s
     let there = format!("SELECT count(*) FROM pg_stat_activity WHERE pid = {writer}");
     eventually(async || (server.sql(&there) == "0").then_some(())).await;
 }
+
+#[tokio::test]
+async fn objects_add_a_session_for_a_caller_that_waits_and_give_it_back_when_the_server_fills() {
+    let server = Postgres::start();
+    let store = objects_at(&server.url(), HOUR).await;
+    let count = |condition: &str| {
+        server.sql(&format!(
+            "SELECT count(*) FROM pg_stat_activity WHERE application_name = 'leasehold-objects' AND {condition}"
+        ))
+    };
+    eventually(async || (count("true") == "1").then_some(())).await;
+    server.sql(
+        "CREATE TABLE public.gate (); CREATE FUNCTION wait() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN \
+             WHILE NOT EXISTS (TABLE public.gate) LOOP PERFORM pg_sleep(0.01); END LOOP; RETURN NEW; END $$; \
+         CREATE TRIGGER wait BEFORE INSERT ON leasehold_objects.objects FOR EACH ROW EXECUTE FUNCTION wait()",
+    );
+    let read_meanwhile = async {
+        eventually(async || (count("wait_event = 'PgSleep'") == "1").then_some(())).await;
+        assert_eq!(version(&*store, "a", 100).await, Ok(0));
+        server.sql("INSERT INTO public.gate DEFAULT VALUES");
+    };
+    assert_eq!(tokio::join!(create(&*store, "a"), read_meanwhile).0, Ok(vec![Written::Applied]));
+    server.sql("ALTER DATABASE leasehold CONNECTION LIMIT 7");
+    // Both are in use, so neither is closed for being idle.
+    eventually(async || {
+        assert_eq!(tokio::join!(version(&*store, "a", 100), version(&*store, "b", 100)), (Ok(1), Ok(0)));
+        (count("true") == "1").then_some(())
+    })
+    .await;
+}

@@ -1,14 +1,11 @@
 //! `shard-manager`: decides which executor owns which shard.
 
-use leasehold::cli::{self, abort_on_panic, keep_private};
-use leasehold::runtime;
 use std::process::ExitCode;
 
+/// The gateway of a unit spends much of its time allocating, on several threads.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 fn main() -> ExitCode {
-    abort_on_panic("shard-manager");
-    keep_private();
-    match cli::parse::<cli::manager::Cli>() {
-        Ok(command) => runtime::run(cli::manager::run(command)),
-        Err(code) => code,
-    }
+    leasehold::programs::manager()
 }

@@ -1,6 +1,7 @@
 //! The store on which several managers elect their leader: what a configuration becomes, for etcd and for PostgreSQL.
 
 use super::manager::{configured, store_failure};
+use super::replica::InUnit;
 use super::store_url;
 use crate::cli::{Exit, Failure};
 use leasehold_config::{EtcdAccess, Leadership, ManagerConfig, StorageUrl};
@@ -14,6 +15,7 @@ use leasehold_persistence::etcd::{EtcdConnection, EtcdOptions, EtcdTls};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::runtime::Handle;
+use tokio::sync::watch;
 use tokio::time::timeout;
 
 /// How long a starting process waits for etcd's first answer before it serves HTTP: its probes are not to fail for longer.
@@ -93,17 +95,25 @@ impl<'a> ElectionStore<'a> {
         &self,
         storing: Handle,
         witnesses: Option<&witness::Settings>,
-        is_unit: bool,
+        unit: Option<&InUnit>,
+        hears_leader: watch::Receiver<bool>,
     ) -> Result<(Arc<dyn Elections>, Arc<dyn Roster>), Failure> {
         let (cluster, failed) = (&self.config.cluster, |error| store_failure(self.config, &error));
         let options = match &self.backend {
             Backend::Etcd(options) => options,
             Backend::Postgres(options) => {
                 let has_demotion_time = witnesses.is_some_and(|it| it.demotion_time.is_some());
-                let options =
-                    PostgresOptions { is_witness: witnesses.is_some(), has_demotion_time, is_unit, ..options.clone() };
-                let elections = PostgresElections::new(&options, cluster, storing).map_err(failed)?;
-                let roster = elections.roster();
+                let options = PostgresOptions {
+                    is_witness: witnesses.is_some(),
+                    has_demotion_time,
+                    is_unit: unit.is_some(),
+                    ..options.clone()
+                };
+                let elections = PostgresElections::hearing(&options, cluster, storing, hears_leader).map_err(failed)?;
+                let roster = match unit.and_then(|it| it.values.as_deref()) {
+                    Some(values) => elections.roster().sharing_session(values),
+                    None => elections.roster(),
+                };
                 return Ok((Arc::new(elections), Arc::new(roster)));
             }
         };

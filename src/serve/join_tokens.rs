@@ -18,7 +18,7 @@ use std::time::Duration;
 use tokio::sync::SetOnce;
 use tokio::time::{Instant, sleep, timeout};
 
-/// How often the entry is renewed. A rotation of tokens shows in it so soon.
+/// How often the entry is renewed after a failure, or a rotation of tokens. Otherwise it waits twice as long.
 const RENEW_EVERY: Duration = Duration::from_secs(1);
 /// The longest pause between two comparisons.
 const PAUSE: Duration = Duration::from_millis(500);
@@ -97,12 +97,16 @@ impl TokenCheck {
         }
         let mut was_listed = true;
         loop {
-            let listed = self.roster.list_join_tokens(&self.own()).await;
+            let own = self.own();
+            let listed = self.roster.list_join_tokens(&own).await;
             if let (Err(error), true) = (&listed, was_listed) {
                 tracing::warn!(%error, "this manager's join tokens are not listed for starting managers; trying again");
             }
             was_listed = listed.is_ok();
             sleep(RENEW_EVERY).await;
+            if was_listed && self.own().fingerprints == own.fingerprints {
+                sleep(RENEW_EVERY).await;
+            }
         }
     }
 

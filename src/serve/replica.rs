@@ -23,7 +23,7 @@ use leasehold_actors::manager::{
 use leasehold_config::{Leadership, Loaded, ManagerConfig, StandbyGrpc};
 use leasehold_gateway::lookup;
 use leasehold_model::{Address, election};
-use leasehold_persistence::election::Roster;
+use leasehold_persistence::election::{ClusterValues, Roster};
 use leasehold_rpc::channel::{Dialer, KeptNames};
 use leasehold_rpc::security::Security;
 use leasehold_rpc::security::rules::Role;
@@ -59,6 +59,8 @@ pub(crate) struct InUnit {
     /// `status` shows them while it leads.
     pub notes: Vec<String>,
     pub mandate: watch::Receiver<Mandate>,
+    /// The unit's own session, if that is on the managers' store.
+    pub values: Option<Arc<ClusterValues>>,
 }
 
 fn leadership(config: &ManagerConfig) -> Result<&Leadership, Failure> {
@@ -122,10 +124,14 @@ impl ReplicaProcess {
         let (grpc_listener, grpc) = bind("listen.grpc", config.listen.grpc).await?;
         let (http_listener, http) = bind("listen.http", config.listen.http).await?;
         let access = Access::for_listeners(Role::Manager, security, grpc, http);
-        let address = leadership.reached_at(grpc);
-        let address = address.map_err(|error| Failure::new(Exit::BadConfiguration, error.to_string()))?;
+        let address = leadership.reached_at(grpc).map_err(|it| Failure::new(Exit::BadConfiguration, it.to_string()))?;
         let (mut servers, mut registry, signs) = (Servers::default(), Registry::default(), Arc::<Signs>::default());
-        let (elections, roster) = store.elections(store_thread(&servers)?, loaded.witnesses.as_ref(), is_unit).await?;
+        let (dialer, witnesses) = (Dialer::tcp().secured(security), listed_witnesses(loaded));
+        let _witness_names = dialer.keep_names(&witnesses);
+        let keeper = TableKeeper::new(config.cluster.clone(), address.clone(), witnesses, dialer.clone());
+        let (elections, roster) = store
+            .elections(store_thread(&servers)?, loaded.witnesses.as_ref(), unit.as_ref(), keeper.hears_leader())
+            .await?;
         let check = TokenCheck::new(loaded, security, &address, elections, Arc::clone(&roster));
         let (elections, checking) = check.start(servers.shutdown());
         servers.spawn(checking);
@@ -133,11 +139,8 @@ impl ReplicaProcess {
         // Longer than its own lease no leadership waits for its store.
         let manager = Settings { store_patience: leadership.lease_ttl, ..settings(loaded) };
         let (ttl, allowance) = (store.ttl, config.lease.allowance);
-        let (dialer, witnesses) = (Dialer::tcp().secured(security), listed_witnesses(loaded));
-        let _witness_names = dialer.keep_names(&witnesses);
         let client = Arc::new(WitnessClient::new(dialer.clone()));
         let peers = Peers::new(&manager, client.clone());
-        let keeper = TableKeeper::new(config.cluster.clone(), address.clone(), witnesses, dialer.clone());
         let proof = is_unit.then(|| (keeper.table(), Arc::clone(&roster)));
         let parts = ElectionParts {
             mandate: unit.as_ref().map(|unit| unit.mandate.clone()),

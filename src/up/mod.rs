@@ -87,7 +87,8 @@ impl Unit {
             let plan = &unit.plan;
             if plan.place.runs_manager() {
                 let notes = Vec::from_iter(plan.manager.witnesses.is_none().then(|| NO_PEERS.to_owned()));
-                let in_unit = Some(InUnit { notes, mandate: unit.contact.mandate() });
+                let values = plan.has_one_store().then(|| Arc::clone(&plan.values));
+                let in_unit = Some(InUnit { notes, mandate: unit.contact.mandate(), values });
                 unit.manager = Some(ReplicaProcess::launch_for(in_unit, &plan.manager, &security).await?);
             }
             unit.contact.start(plan, unit.manager.as_ref(), Dialer::tcp().secured(&security));

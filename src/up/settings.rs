@@ -188,6 +188,11 @@ impl Plan {
         })
     }
 
+    /// Whether the managers use the database of `--store` too.
+    pub(super) fn has_one_store(&self) -> bool {
+        matches!(&self.manager.config.store, StorageUrl::Postgres(url) if *url == self.store)
+    }
+
     /// The option from which the default of `key` follows, unless it is a constant.
     pub(crate) fn origin(&self, key: &str) -> Option<&'static str> {
         Some(match key {

@@ -38,7 +38,11 @@ def proved(secret: str, key: str, *steps: Step, method: str = "run", valid_ms: i
     """The repeat of a call, as another process sends it. Later releases must understand it too."""
     call = {"method": method, "args": json.dumps([steps]), "is_repeat": True, "holds": False}
     fields = {"id": secrets.token_hex(16), "expires": now_ms() + valid_ms, "within_ms": 60_000}
-    body = json.dumps(fields | {"kind": "room", "key": key, "wants": {"call": call}}).encode()
+    return signed(secret, fields | {"kind": "room", "key": key, "wants": {"call": call}})
+
+
+def signed(secret: str, content: object) -> Request:
+    body = json.dumps(content).encode()
     proof = base64.urlsafe_b64encode(hmac.digest(secret.encode(), body, "sha256")).decode().rstrip("=")
     return Request({"Content-Type": CONTENT_TYPE, "Leasehold-Proof": proof}, body)
 
@@ -69,6 +73,8 @@ class Handler(BaseHTTPRequestHandler):
 
 class Front(ThreadingHTTPServer):
     """Each request gets the next treatment in `planned`, or else the `usual` one."""
+
+    request_queue_size = 64
 
     def __init__(self) -> None:
         super().__init__(("127.0.0.1", 0), Handler)

@@ -122,7 +122,7 @@ async fn work() -> Done {
 
 async fn read(client: Client) -> Done {
     let lobby = client.at(ROOMS, "lobby");
-    let state = lobby.read().await?;
+    let state = lobby.read_cached().await?;
     let newest = lobby.log::<Line>("chat").page(Page::last(20)).await?;
     let number = lobby.map::<u64>("latest").get("ann").await?;
     Ok(())

@@ -87,6 +87,7 @@ const STEPS = {
   get: (room, form, name, at) => room[form](name).get(at),
   page: (room, form, name, range) => room[form](name).page(range),
   trim: (room, form, name, range) => room[form](name).deleteRange(range),
+  cached: (room) => room.readCached(),
   hold: (_, tag) => hold(tag),
   call: async (_, key) => void (await add.call(key, 1)),
   ask: async (_, key) => (await rooms.at(key).read()).n,

@@ -156,6 +156,8 @@ async def open_turn(body: Body, _: Request) -> Any:
 
 async def ask(body: Body, _: Request) -> Any:
     room = rooms.at(body["key"])
+    if body.get("step") == ["cached"]:
+        return await room.read_cached()
     return await (take_async(room, body["step"]) if "step" in body else room.read())
 
 

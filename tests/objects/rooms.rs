@@ -193,6 +193,9 @@ async fn open(
 
 async fn read(room: Remote<Room>, step: Option<Step>) -> Result<Value, Error> {
     let Some(step) = step else { return Ok(json!(room.read().await?)) };
+    if text(&step, 0)? == "cached" {
+        return Ok(json!(room.read_cached().await?));
+    }
     let (log, map) = (room.log::<Value>(text(&step, 2)?), room.map::<Value>(text(&step, 2)?));
     Ok(match (text(&step, 0)?, text(&step, 1)?, &step[3..]) {
         ("get", "log", [at]) => json!(log.get(typed(at)?).await?),

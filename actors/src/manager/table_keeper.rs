@@ -44,19 +44,26 @@ pub struct TableKeeper {
     witnesses: Vec<Address>,
     dialer: Dialer,
     table: KeptTable,
+    hears_leader: watch::Sender<bool>,
 }
 
 impl TableKeeper {
     /// The keeper of the manager at `own`.
     #[must_use]
     pub fn new(cluster: ClusterName, own: Address, witnesses: Vec<Address>, dialer: Dialer) -> Self {
-        Self { cluster, own, witnesses, dialer, table: KeptTable::default() }
+        Self { cluster, own, witnesses, dialer, table: KeptTable::default(), hears_leader: watch::Sender::new(false) }
     }
 
     /// What it keeps.
     #[must_use]
     pub fn table(&self) -> KeptTable {
         self.table.clone()
+    }
+
+    /// Whether it has an open stream from a leader. That ends when the leader resigns, or its process does.
+    #[must_use]
+    pub fn hears_leader(&self) -> watch::Receiver<bool> {
+        self.hears_leader.subscribe()
     }
 
     /// Keeps the table until the election ends.
@@ -78,6 +85,7 @@ impl TableKeeper {
                         changed = status.changed() => changed,
                         never = self.follow(leader) => match never {},
                     };
+                    self.hears_leader.send_replace(false);
                 }
             }
         }
@@ -94,6 +102,7 @@ impl TableKeeper {
             if let Err(error) = self.watch(&managers, &mut backoff).await {
                 tracing::debug!(%error, "this standby cannot watch the routing table");
             }
+            self.hears_leader.send_replace(false);
             if self.table.get().is_none() {
                 match managers.last_routing().await {
                     Ok(LastRouting { routing, age }) => self.keep(routing, age),
@@ -112,6 +121,7 @@ impl TableKeeper {
                 return Err(CallError::Unreachable(format!("a manager of cluster {} answered", routing.table.cluster)));
             }
             self.keep(routing, Duration::ZERO);
+            self.hears_leader.send_replace(true);
             backoff.reset();
         }
         Ok(())

@@ -1,10 +1,11 @@
 //! A forwarded request as the retry policy sees it.
 
 use super::access_log::Visit;
-use super::hop::Destination;
-use super::owners::Owners;
 use super::replay::Replay;
-use super::{Forwarder, Port, verdict};
+use super::{Forwarder, Port};
+use crate::direct::hop::Destination;
+use crate::direct::owners::Owners;
+use crate::direct::verdict;
 use crate::http::IDEMPOTENCY_KEY;
 use crate::retry::{Call, Deadline, Repeat, Target};
 use crate::router::Attempts;

@@ -1,7 +1,7 @@
 //! The body of a service's answer on its way to the caller. When it is cut, it fails, and so never looks complete.
 
 use super::access_log::Visit;
-use super::hop::Destination;
+use crate::direct::hop::Destination;
 use axum::BoxError;
 use axum::body::{Bytes, HttpBody};
 use futures::FutureExt;

@@ -10,37 +10,32 @@
 
 mod access_log;
 mod call;
-pub mod direct;
 mod download;
 mod head;
-mod hop;
 mod key;
 mod length;
-mod owners;
-mod probe;
 mod replay;
-mod services;
 mod spool;
 #[cfg(test)]
 mod tests;
-mod verdict;
 mod websocket;
 
 use crate::cors::CrossOrigin;
-use crate::http::{text, within};
+use crate::direct::hop::{self, Destination, FAILURE, Hops};
+use crate::direct::services::Services;
+use crate::http::{text, unauthorized, within};
 use crate::problem::{EXECUTOR, Problem};
 use crate::reachability::{self, Prober};
 use crate::retry::{Deadline, Retrier, Target, Unanswered};
 use crate::router::{Router, RouterSettings};
 use access_log::Visit;
-use axum::http::{HeaderMap, Request, Response, StatusCode, Uri, header};
+use axum::http::{HeaderMap, HeaderValue, Request, Response, StatusCode, Uri, header};
 use axum::response::IntoResponse;
 use call::Forwarded;
 use download::Download;
 use futures::FutureExt;
 use futures::future::{BoxFuture, RemoteHandle, Shared};
 use head::Sender;
-use hop::{Destination, Hops};
 use http_body_util::BodyExt;
 use hyper::body::Body as _;
 use key::{KEY, Sources};
@@ -51,16 +46,15 @@ use leasehold_model::message::Owner;
 use leasehold_rpc::channel::Dialer;
 use leasehold_rpc::http1::{UPGRADE, WEBSOCKET};
 use leasehold_rpc::middleware::{CALL_PATH, MEMBER, PROBE_PATH};
-use leasehold_rpc::security::HeldTokens;
 use leasehold_rpc::security::peer::is_from_peer;
 use leasehold_rpc::security::rules::Rule;
+use leasehold_rpc::security::{Denied, HeldTokens};
 use leasehold_rpc::server::{Access, Peer};
 use leasehold_rpc::tunnel::Body;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::registry::Registry;
 use replay::Replay;
-use services::Services;
 use spool::Spool;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -214,7 +208,7 @@ impl Forwarder {
     /// Whether an answer of [`Self::answer`] is a gateway's error, and not the service's.
     #[must_use]
     pub fn is_own_error<B>(response: &Response<B>) -> bool {
-        response.headers().contains_key(hop::FAILURE)
+        response.headers().contains_key(FAILURE)
     }
 
     /// How long a request may wait. An invalid `Leasehold-Timeout` is refused later.
@@ -227,7 +221,7 @@ impl Forwarder {
     #[must_use]
     pub fn too_many_connections(limit: usize) -> Response<Body> {
         let (resource, limit) = ("connections".to_owned(), limit as u64);
-        hop::failure(Problem::refused(&Refusal::Overloaded { resource, used: limit, limit }).may_have_run(false))
+        failure(Problem::refused(&Refusal::Overloaded { resource, used: limit, limit }).may_have_run(false))
     }
 
     /// Adds the metric `forwarded_requests`.
@@ -257,7 +251,7 @@ impl Forwarder {
         if let Err(denied) = self.access.check("a request with Leasehold-Key", rule, peer, &head.headers) {
             visit.failed(denied.reason());
             visit.answered(StatusCode::UNAUTHORIZED);
-            return hop::denied(denied);
+            return refuse_credentials(denied);
         }
         // The first gateway watches the caller's token. A new join token must not cut what it relays.
         let held = if from_gateway { HeldTokens::default() } else { self.access.held_tokens(rule, &head.headers) };
@@ -278,7 +272,7 @@ impl Forwarder {
             Err(problem) => {
                 outcome(problem.reason()).inc();
                 visit.failed(problem.reason());
-                let response = hop::failure(problem);
+                let response = failure(problem);
                 visit.answered(response.status());
                 response
             }
@@ -413,4 +407,14 @@ impl Forwarder {
             problem
         }
     }
+}
+
+/// The gateway's own answer to a request that no owner has answered.
+fn failure(problem: Problem) -> Response<Body> {
+    ([(FAILURE, HeaderValue::from_static(problem.reason()))], problem).into_response().map(Body::new)
+}
+
+/// The same for a request that lacks credentials.
+fn refuse_credentials(denied: Denied) -> Response<Body> {
+    ([(FAILURE, HeaderValue::from_static(denied.reason()))], unauthorized(denied)).into_response().map(Body::new)
 }

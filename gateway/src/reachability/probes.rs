@@ -1,7 +1,7 @@
 //! One probe of one host, on the way that its calls take. It enters no shard, so a slow shard cannot fail it.
 
 use crate::router::{Host, Router};
-use axum::http::{Request, StatusCode, header};
+use http::{Request, StatusCode, header};
 use leasehold_model::compat::follower_mark::kind_of;
 use leasehold_model::error::CallError;
 use leasehold_model::follow::ExecutorKind;

@@ -2,7 +2,7 @@
 
 use super::request::Request;
 use crate::cores::{LANES, lane};
-use crate::tunnels::registry::Registry;
+use crate::router::tunnels::Registry;
 use leasehold_model::Address;
 use leasehold_model::error::{CallError, Refusal};
 use leasehold_model::message::{InvocationAnswer, Owner};

@@ -1,7 +1,7 @@
 //! What a gateway knows of each host besides its shards: whether it has failed, and whether it answers probes.
 
 use crate::reachability::FailedCalls;
-use axum::http::HeaderValue;
+use http::HeaderValue;
 use leasehold_model::message::RoutingTable;
 use leasehold_model::routing::Failure;
 use leasehold_model::{ExecutorId, Revision};

@@ -20,6 +20,7 @@ mod request;
 mod table;
 #[cfg(test)]
 mod tests;
+pub(crate) mod tunnels;
 
 pub use call::{MayHaveRun, set_may_have_run};
 pub use connections::ExecutorDialer;
@@ -33,7 +34,6 @@ pub use request::{Request, deleted};
 pub use table::Located;
 
 use crate::retry::Retrier;
-use crate::tunnels::registry::Registry;
 use async_trait::async_trait;
 use call::AgentCall;
 use connections::Connections;
@@ -47,6 +47,7 @@ use leasehold_rpc::invoker::Invoker;
 use leasehold_rpc::managers::Managers;
 use std::sync::Arc;
 use std::time::Duration;
+use tunnels::Registry;
 
 use tokio::sync::watch;
 use tokio::time::Instant;

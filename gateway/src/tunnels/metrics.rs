@@ -1,6 +1,6 @@
 //! What a gateway counts of its tunnels.
 
-use super::registry::Registry;
+use crate::router::tunnels::Registry;
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::DescriptorEncoder;
 use prometheus_client::metrics::MetricType;

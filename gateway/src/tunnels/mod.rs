@@ -12,13 +12,13 @@ mod driver;
 mod listener;
 mod member;
 mod metrics;
-pub(crate) mod registry;
 mod session;
 #[cfg(test)]
 mod tests;
 
 use crate::forward::Forwarder;
 use crate::router::Router;
+use crate::router::tunnels::Registry;
 use driver::Driver;
 use futures::Stream;
 use leasehold_model::Address;
@@ -32,7 +32,6 @@ use leasehold_rpc::server::Access;
 use leasehold_rpc::tunnel::{Carrier, Rejection, Timing};
 use member::Status;
 use metrics::Metrics;
-use registry::Registry;
 use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;

@@ -42,6 +42,8 @@ pub(crate) enum Request {
     },
     /// How the run with this number has ended.
     Ran(u64, Result<Arc<str>, Error>),
+    /// The state for the `peek` with this number.
+    Peeked(u64, Option<Encoded>),
     /// All turns that have run for long.
     LongTurns(Vec<LongTurn>),
     /// From a later version of a client.
@@ -99,6 +101,7 @@ enum Type {
     Abandon,
     Serve,
     Ran,
+    Peeked,
     Operate,
     LongTurns,
     #[serde(other)]
@@ -149,6 +152,8 @@ struct Fields {
     holds: Option<bool>,
     trace: Option<Arc<str>>,
     seen: Option<String>,
+    #[serde(default)]
+    cached: bool,
     cursor: Option<String>,
     last: Option<u32>,
     wait: Option<bool>,
@@ -193,7 +198,13 @@ impl Fields {
             Type::CacheDropped => return Ok(Request::CacheDropped(required("drop", self.drop)?)),
             Type::Unknown => return Ok(Request::Unknown),
             Type::Call => return Ok(Request::Ask(Ask::Call(self.call(id?, timeout?)?))),
-            Type::Read => return Ok(Request::Ask(Ask::Query(id?, Query::State { seen: self.seen }, timeout?))),
+            Type::Read => {
+                return Ok(Request::Ask(Ask::Query(
+                    id?,
+                    Query::State { seen: self.seen, cached: self.cached },
+                    timeout?,
+                )));
+            }
             Type::Page => return Ok(Request::Ask(Ask::Query(id?, Query::Page(self.range()), timeout?))),
             Type::Follow => {
                 let (log, wait) = (required("log", self.log)?, self.wait.unwrap_or(false));
@@ -221,6 +232,7 @@ impl Fields {
                 let changed = range.checked().and_then(|span| changes(&span.of, changed));
                 Call::Entries(range, changed.map_err(|why| why.to_string())?)
             }
+            Type::Peeked => return Ok(Request::Peeked(required("run", self.run)?, self.state()?)),
             Type::LongTurns => return Ok(Request::LongTurns(required("turns", self.turns)?)),
             Type::Operate => Call::Operate(required("run", self.run)?),
             Type::Load => Call::Load,
@@ -267,13 +279,16 @@ impl Fields {
         Ok(Draft { entries: entries.collect::<Result<_, _>>()?, sends, cancels })
     }
 
-    fn commit(self, id: ObjectId) -> Result<Commit, String> {
-        let bytes = self.bytes.map(|it| BASE64_STANDARD.decode(it)).transpose();
-        let state = match (self.json, bytes.map_err(|why| format!("bytes: it is not Base64: {why}"))?) {
-            (Some(_), Some(_)) => return Err("bytes: a state is json or bytes, not both".to_owned()),
-            (json, bytes) => json.map(Encoded::Json).or_else(|| Some(Encoded::Bytes(bytes?.into()))),
-        };
-        let change = match (state, self.alarm) {
+    fn state(&mut self) -> Result<Option<Encoded>, String> {
+        let bytes = self.bytes.take().map(|it| BASE64_STANDARD.decode(it)).transpose();
+        match (self.json.take(), bytes.map_err(|why| format!("bytes: it is not Base64: {why}"))?) {
+            (Some(_), Some(_)) => Err("bytes: a state is json or bytes, not both".to_owned()),
+            (json, bytes) => Ok(json.map(Encoded::Json).or_else(|| Some(Encoded::Bytes(bytes?.into())))),
+        }
+    }
+
+    fn commit(mut self, id: ObjectId) -> Result<Commit, String> {
+        let change = match (self.state()?, self.alarm) {
             _ if self.delete => Change::Delete,
             (None, None) => Change::Keep,
             (state, alarm) => Change::Save { state, alarm },

@@ -7,16 +7,23 @@ use leasehold_objects_storage::{Error, ObjectId};
 use leasehold_shards::Lease;
 use tokio::sync::mpsc;
 
-/// Which lines the application has said that it takes. A client of 0.1.2 takes neither.
-#[derive(Clone, Copy)]
+/// Which lines the application has said that it takes. A client of 0.1.2 takes none.
+#[derive(Clone, Copy, Default)]
 pub(crate) struct Takes {
     runs: bool,
     operations: bool,
+    peeks: bool,
+    pub ends_at_commit: bool,
 }
 
 impl From<&Hello> for Takes {
     fn from(hello: &Hello) -> Self {
-        Self { runs: hello.runs, operations: hello.operations }
+        Self {
+            runs: hello.runs,
+            operations: hello.operations,
+            peeks: hello.peeks,
+            ends_at_commit: hello.ends_at_commit,
+        }
     }
 }
 
@@ -49,15 +56,34 @@ impl Runner for Lines {
 
     fn run(
         &self,
-        Run { number, lease, object, method, args, keep, is_message, due, holds, trace }: Run,
+        Run { number, lease, object, method, args, keep, is_message, due, holds, trace, successors }: Run,
     ) -> Result<(), Error> {
         if !self.takes.runs {
             return Err(Error::UnknownMethod("the owner's package runs no methods; upgrade it".to_owned()));
         }
         let (kind, key, epoch) = (object.kind, object.key, lease.epoch());
-        let line =
-            RunLine { run: number, kind, key, epoch, method, args, keep, message: is_message, holds, due, trace };
+        let line = RunLine {
+            run: number,
+            kind,
+            key,
+            epoch,
+            method,
+            args,
+            keep,
+            message: is_message,
+            holds,
+            due,
+            trace,
+            successors,
+        };
         self.send(Reply::Run(Box::new(line)))
+    }
+
+    fn peek(&self, number: u64, lease: &Lease, ObjectId { kind, key }: &ObjectId) -> Result<(), Error> {
+        if !self.takes.peeks {
+            return Err(Error::UnknownMethod("the owner's package does not read from memory".to_owned()));
+        }
+        self.send(Reply::Peek { run: number, kind: kind.clone(), key: key.clone(), epoch: lease.epoch() })
     }
 
     fn withdraw(&self, number: u64) {

@@ -36,6 +36,7 @@ pub(super) struct Server {
     shards: AnyShards,
     order: Order,
     connection: Option<Connection>,
+    takes: Takes,
     alarms: Alarms,
     cache_drop: Option<CacheDrop>,
     speaking: SpeakingTime,
@@ -84,6 +85,7 @@ impl Server {
             shards,
             order: Order::default(),
             connection: None,
+            takes: Takes::default(),
             alarms: Alarms::new(),
             cache_drop: None,
             speaking,
@@ -122,6 +124,7 @@ impl Server {
             Ok(stream) => self.connection = Some(Connection::new(stream)),
             Err(error) => tracing::warn!(%error, "a connection for objects is closed"),
         }
+        self.takes = takes;
         self.send(hello);
         self.send_cache_drop();
         let lines =
@@ -194,6 +197,10 @@ impl Server {
                 self.calls.ran(run, ended);
                 Ok(())
             }
+            Request::Peeked(run, state) => {
+                self.calls.peeked(run, state);
+                Ok(())
+            }
             Request::LongTurns(turns) => {
                 self.calls.note_long_turns(turns);
                 Ok(())
@@ -217,11 +224,21 @@ impl Server {
         let shard = self.shards.shard_of(&id.key);
         let not_held = || Error::TurnCancelled(format!("this holder does not have shard {shard} at epoch {epoch}"));
         let lease = self.shards.lease(shard).filter(|lease| lease.epoch() == epoch).ok_or_else(not_held)?;
+        let ends = if let (Call::Commit(.., runs), true) = (&call, self.takes.ends_at_commit) {
+            runs.clone()
+        } else {
+            Vec::new()
+        };
+        let calls = Arc::clone(&self.calls);
         let (answer, replies) = (self.answer(lease, to, id.clone(), call)?, self.replies());
         self.order.run(id, async move {
             let reply = answer.await.unwrap_or_else(|error| refusal(to, &error));
+            let is_committed = matches!(reply, Reply::Committed { .. });
             // An application that gets no answer takes a commit's outcome for unknown.
-            send(replies.as_ref(), reply);
+            if send(replies.as_ref(), reply) && is_committed {
+                // Their answers follow on the same connection, so the application's cache has the commit by then.
+                ends.into_iter().for_each(|(run, outcome)| calls.ran(run, Ok(outcome)));
+            }
         });
         Ok(())
     }

@@ -25,14 +25,17 @@ mod wire;
 
 pub use client::{Call, Client, Posted, TestNetwork};
 pub use outcome::Outcome;
-pub use owner::{LONG_TURN, LongTurn, MAX_LONG_TURNS, Run, Runner};
+pub use owner::{LONG_TURN, LongTurn, MAX_LONG_TURNS, Run, Runner, Successor};
 pub use secret::{SecretSource, stored_secret};
 pub use split::refuse_other_store;
 pub use wire::{Answer, Appended, CONTENT_TYPE, Follow, MAX_REQUEST_BYTES, Operation, Query, RunningTurn, State};
 
 use futures::FutureExt;
 use http::StatusCode;
-use leasehold_objects_storage::{AnyShards, Change, Commit, Draft, Error, ObjectId, Row, Stamp, Storage};
+use leasehold_objects_storage::{
+    AnyShards, Change, Commit, Draft, Encoded, Error, ObjectId, Row, Stamp, Storage, unix_ms,
+};
+use leasehold_persistence::objects::effects::Expiry;
 use leasehold_shards::Lease;
 use metrics::Metrics;
 use outbox::Outbox;
@@ -40,6 +43,7 @@ use owner::Owner;
 use secret::Secret;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::SystemTime;
 use tokio::time::Instant;
 
 /// The calls and messages of one membership.
@@ -90,7 +94,13 @@ impl Calls {
         self.owner.runs.end(number, ended);
     }
 
-    /// Adds to `commit` what its turns have drafted, and the outcome of each run that it completes.
+    /// Answers [`Runner::peek`] with the committed state, if the object has a row.
+    pub fn peeked(&self, number: u64, state: Option<Encoded>) {
+        self.owner.runs.end_peek(number, state);
+    }
+
+    /// Adds to `commit` what its turns have drafted, and the outcome of each run that it completes. A run's further outcomes
+    /// are those of its [successors](Run::successors).
     ///
     /// # Errors
     /// The draft is invalid, or a run is not open.
@@ -105,6 +115,14 @@ impl Calls {
         self.owner.runs.complete(&commit.id, runs, &mut effects)?;
         if commit.change == Change::Keep && !effects.entries.is_empty() {
             commit.change = Change::Save { state: None, alarm: None };
+        }
+        if matches!(commit.change, Change::Save { .. }) {
+            let needed_until = unix_ms(SystemTime::now() + self.storage.timeout() + wire::CLOCK_MARGIN / 2);
+            let lasts = |expiry| match expiry {
+                Expiry::At(time) => time >= needed_until,
+                Expiry::After(ms) => ms >= effects.receipt_kept_ms,
+            };
+            effects.receipt_outcome = effects.outcomes.last().filter(|it| lasts(it.expiry)).map(|it| it.id.clone());
         }
         Ok(Commit { effects: Some(Arc::new(effects)), ..commit })
     }
@@ -138,14 +156,17 @@ impl Calls {
 
     /// Answers a POST of the reserved path, whose header `Leasehold-Proof` is `proof`.
     pub async fn serve(&self, proof: &str, body: &[u8]) -> (StatusCode, String) {
-        let request = match self.secret.check(proof, body).await {
-            Ok(()) => wire::Request::read(body),
-            Err(Error::BadSecret(why)) => return (StatusCode::FORBIDDEN, wire::unread("BAD_SECRET", why)),
-            Err(error) => Err(error),
-        };
-        match request {
-            Ok(request) => (StatusCode::OK, wire::response(request.id.clone(), self.owner.execute(request).await)),
-            Err(error) => (error.status(), wire::unread(error.code(), error.to_string())),
+        match async {
+            self.secret.check(proof, body).await?;
+            self.owner.respond(body).await
+        }
+        .await
+        {
+            Ok(response) => (StatusCode::OK, response),
+            Err(error) => {
+                let status = if matches!(error, Error::BadSecret(_)) { StatusCode::FORBIDDEN } else { error.status() };
+                (status, wire::Response::new(None, Err(error)).text())
+            }
         }
     }
 

@@ -78,8 +78,9 @@ async fn owner_elsewhere(
         let owner = table.owner(shard_of_key(&key, count)).map(|(owner, _)| owner.executor);
         let Some(executor) = owner.filter(|executor| others.contains_key(executor)) else { continue };
         let object = ObjectId { kind: "leasehold".into(), key };
-        answers
-            .push(async move { (executor, client.query(object, Query::State { seen: None }, OWNER_PATIENCE).await) });
+        answers.push(async move {
+            (executor, client.query(object, Query::State { seen: None, cached: false }, OWNER_PATIENCE).await)
+        });
     }
     while let Some((executor, answer)) = answers.next().await {
         // Another database has another secret. A copy has ours, but the read has made the owner record its shard.

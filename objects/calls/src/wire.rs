@@ -1,4 +1,6 @@
 //! What a process and an owner say to each other at the reserved path. Processes of different releases must understand it.
+//!
+//! A body is one [`Request`], or a bundle: an array of them, which gets an array of responses.
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use leasehold_objects_storage::entries::{Listing, Range};
@@ -13,6 +15,8 @@ pub const CONTENT_TYPE: &str = "application/x-leasehold";
 pub const MAX_REQUEST_BYTES: usize = 4 << 20;
 /// The same for a state or a page.
 pub(crate) const MAX_RESPONSE_BYTES: usize = 24 << 20;
+/// The requests of one bundle.
+pub(crate) const MAX_BUNDLED: usize = 64;
 /// How far the clocks of a caller, an owner and the database may differ.
 pub(crate) const CLOCK_MARGIN: Duration = Duration::from_secs(300);
 /// The longest that an owner holds a request back, until there is something new.
@@ -29,6 +33,9 @@ pub(crate) struct Request {
     pub kind: Arc<str>,
     pub key: Arc<str>,
     pub wants: Wants,
+    /// How many of the pair's next messages a delivery may consume too. Owners before 0.1.4 take none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub successors: Option<u32>,
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -45,6 +52,8 @@ pub(crate) enum Wants {
     },
     /// The message with this id, which the owner reads from the database.
     Delivery(i64),
+    /// The response that a bundle has left for later, under this number.
+    Collect(u64),
     Query(Query),
     Operation(Operation),
     /// The turn that has the object, if that is a long one.
@@ -89,6 +98,9 @@ pub enum Query {
     State {
         /// With the tag of an earlier answer, it waits a while for another.
         seen: Option<String>,
+        /// Whether the owner's memory will do. Owners before 0.1.4 read the database.
+        #[serde(default)]
+        cached: bool,
     },
     /// Some of its entries.
     Page(Range),
@@ -117,6 +129,8 @@ pub enum Answer {
     Outcome(Arc<str>),
     /// The message has been consumed, now or earlier.
     Delivered,
+    /// So have its successors, which were sent at these times.
+    DeliveredWith(Vec<i64>),
     /// Of [`Query::State`].
     State(State),
     /// Of [`Query::Page`].
@@ -176,7 +190,7 @@ pub struct Appended {
 impl Query {
     /// Whether the owner may hold it back.
     pub(crate) const fn waits(&self) -> bool {
-        matches!(self, Self::State { seen: Some(_) } | Self::Follow(Follow { wait: true, .. }))
+        matches!(self, Self::State { seen: Some(_), .. } | Self::Follow(Follow { wait: true, .. }))
     }
 }
 
@@ -184,7 +198,7 @@ impl Request {
     /// The first attempt of a request that has `timeout`.
     pub fn new(ObjectId { kind, key }: ObjectId, wants: Wants, timeout: Duration) -> Self {
         let (id, expires) = (format!("{:032x}", rand::random::<u128>()), SystemTime::now() + timeout + CLOCK_MARGIN);
-        Self { id: id.into(), expires: unix_ms(expires), within_ms: 0, kind, key, wants }
+        Self { id: id.into(), expires: unix_ms(expires), within_ms: 0, kind, key, wants, successors: None }
     }
 
     pub fn read(body: &[u8]) -> Result<Self, Error> {
@@ -203,29 +217,32 @@ impl Request {
     }
 }
 
-#[derive(Serialize, Deserialize)]
+#[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct Response {
     /// The id of the request. `None` if that was not read, and so nothing has run.
     pub answers: Option<Arc<str>>,
     pub with: Result<Answer, Refusal>,
+    /// Whether the owner takes bundles.
+    #[serde(default)]
+    pub bundles: bool,
+    /// In a bundle: the real response must be collected under this number.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub later: Option<u64>,
 }
 
-#[derive(Serialize, Deserialize)]
+#[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct Refusal {
     pub code: String,
     pub message: String,
 }
 
-fn text(response: &Response) -> String {
-    serde_json::to_string(response).expect("it has no map, and nothing that can fail")
-}
+impl Response {
+    pub fn new(answers: Option<Arc<str>>, answer: Result<Answer, Error>) -> Self {
+        let with = answer.map_err(|error| Refusal { code: error.code().to_owned(), message: error.to_string() });
+        Self { bundles: answers.is_some(), answers, with, later: None }
+    }
 
-pub(crate) fn response(id: Arc<str>, answer: Result<Answer, Error>) -> String {
-    let with = answer.map_err(|error| Refusal { code: error.code().to_owned(), message: error.to_string() });
-    text(&Response { answers: Some(id), with })
-}
-
-/// The response to a request that was not read.
-pub(crate) fn unread(code: &str, message: String) -> String {
-    text(&Response { answers: None, with: Err(Refusal { code: code.to_owned(), message }) })
+    pub fn text(&self) -> String {
+        serde_json::to_string(self).expect("it has no map, and nothing that can fail")
+    }
 }

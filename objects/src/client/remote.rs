@@ -64,7 +64,21 @@ impl<T> Remote<T> {
 impl<T: State> Remote<T> {
     /// The state, or the initial one if the object has no row.
     pub async fn read(&self) -> Result<T, Error> {
-        let (_, state) = watch::read(self.asker.ask(Query::State { seen: None }).await?)?;
+        self.read_state(false).await
+    }
+
+    /// The same from the owner's memory, which spares the database. It has every commit, but not what SQL has changed by hand.
+    pub async fn read_cached(&self) -> Result<T, Error> {
+        match self.read_state(true).await {
+            // A row that cannot be decoded may have been repaired.
+            Err(Error::InvalidState(_)) => {}
+            read => return read,
+        }
+        self.read().await
+    }
+
+    async fn read_state(&self, cached: bool) -> Result<T, Error> {
+        let (_, state) = watch::read(self.asker.ask(Query::State { seen: None, cached }).await?)?;
         self.decoder()(state.as_ref())
     }
 

@@ -29,13 +29,13 @@ impl StateFeed {
 }
 
 async fn keep_reading(asker: &Asker, latest: &watch::Sender<Latest>) -> Result<std::convert::Infallible, Error> {
-    let (mut answer, mut seen) = (asker.ask(Query::State { seen: None }).await?, None);
+    let (mut answer, mut seen) = (asker.ask(Query::State { seen: None, cached: false }).await?, None);
     loop {
         let (tag, state) = read(answer)?;
         if seen.replace(tag) != seen {
             latest.send_replace(Some(Ok(state)));
         }
-        answer = asker.insist(&Query::State { seen: seen.clone() }).await?;
+        answer = asker.insist(&Query::State { seen: seen.clone(), cached: false }).await?;
     }
 }
 

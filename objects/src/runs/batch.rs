@@ -3,12 +3,13 @@
 use super::pending::{Ended, Pending};
 use super::{Shared, not_here};
 use crate::cache::InUse;
+use crate::methods::Table;
 use crate::object::TurnGuard;
 use crate::turn::Changes;
 use crate::{Error, lock};
 use futures::FutureExt;
 use leasehold_actors::extension::LeaseExt;
-use leasehold_objects_calls::Run;
+use leasehold_objects_calls::{Run, Successor};
 use leasehold_objects_storage::{Change, Row};
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex};
@@ -20,6 +21,8 @@ use tokio::time::Instant;
 const MAX_RUNS: usize = 256;
 const MAX_OUTCOME_BYTES: usize = 4 << 20;
 const LONGEST_SLICE: Duration = Duration::from_millis(10);
+/// Successors wait for no share of the background time, so they get little.
+const SUCCESSORS_SLICE: Duration = Duration::from_millis(2);
 
 /// The runs that have not begun. It takes further ones until its turn begins.
 pub(crate) struct Batch {
@@ -75,8 +78,29 @@ impl Batch {
         queue.waiting.pop_front()
     }
 
+    /// They are the next to run, except for successors. Returns how many that are.
+    fn put_back(&self, runs: impl IntoIterator<Item = Pending, IntoIter: DoubleEndedIterator>) -> usize {
+        let waiting = &mut lock(&self.queue).waiting;
+        let before = waiting.len();
+        runs.into_iter().rev().filter(|it| !it.is_successor).for_each(|pending| waiting.push_front(pending));
+        waiting.len() - before
+    }
+
     fn is_empty(&self) -> bool {
         lock(&self.queue).waiting.is_empty()
+    }
+}
+
+/// The messages that may follow the one that has just run.
+struct Successors {
+    first: Run,
+    next: std::vec::IntoIter<Successor>,
+    until: Instant,
+}
+
+impl Successors {
+    fn next(&mut self, methods: &Table) -> Option<Pending> {
+        Pending::successor(&self.first, self.next.next().filter(|_| Instant::now() < self.until)?, methods)
     }
 }
 
@@ -150,17 +174,34 @@ impl Serving {
     async fn run_methods(&self, committed: &Row, most: usize) -> Group {
         let mut group = Group { begun: Vec::new(), changes: Changes::none(), outcomes: Vec::new() };
         let (object, until, mut outcome_bytes) = (self.object.shared(), Instant::now() + LONGEST_SLICE, 0);
-        while let Some(mut pending) = self.batch.next() {
+        let mut successors = None::<Successors>;
+        while let Some(mut pending) =
+            successors.as_mut().and_then(|it| it.next(&self.shared.methods)).or_else(|| self.batch.next())
+        {
+            let began = Instant::now();
             let is_async = pending.is_async;
             let attempt = object.lease.watched(pending.attempt(&object, group.changes.applied_to(committed)));
             let attempt = if is_async { object.until_cancelled(attempt).await } else { Ok(attempt.await) };
             let (ended, changes) = attempt.unwrap_or_else(|cancelled| (Ended::refused(cancelled), None));
+            if ended.failure.is_some() && pending.is_successor {
+                successors = None;
+                continue;
+            }
             let has_changed = changes.as_ref().map(|it| !it.is_empty());
             let deletes = changes.as_ref().is_some_and(|it| it.change == Change::Delete);
             // One turn alone always fits, so this one begins the next commit afresh.
             if changes.is_some_and(|changes| group.changes.add(changes, committed).is_err()) {
-                lock(&self.batch.queue).waiting.push_front(pending);
+                self.batch.put_back([pending]);
                 break;
+            }
+            if !pending.is_successor {
+                let next = std::mem::take(&mut pending.run.successors).into_iter();
+                let may_follow = !is_async && ended.failure.is_none() && next.len() > 0;
+                successors = may_follow.then(|| Successors {
+                    first: pending.run.clone(),
+                    next,
+                    until: began + SUCCESSORS_SLICE,
+                });
             }
             outcome_bytes += ended.outcome.as_ref().map_or(0, |it| it.len());
             group.outcomes.extend(pending.to_store(&ended, has_changed == Some(true)));
@@ -183,9 +224,7 @@ impl Serving {
         let (count, is_final) =
             (begun.len(), matches!(committed, Ok(()) | Err(Error::OutcomeUnknown(_) | Error::TurnCancelled(_))));
         if count > 1 && !is_final {
-            let mut queue = lock(&self.batch.queue);
-            begun.into_iter().rev().for_each(|(pending, ..)| queue.waiting.push_front(pending));
-            return count;
+            return self.batch.put_back(begun.into_iter().map(|(pending, ..)| pending));
         }
         self.object.lease.add_cost(count.try_into().unwrap_or(u32::MAX));
         for (pending, ended, has_changed) in begun {

@@ -2,11 +2,11 @@
 
 use crate::Error;
 use crate::background::Pass;
-use crate::methods::{Attempt, Bound, Served};
+use crate::methods::{Attempt, Bound, Served, Table};
 use crate::object::{Object, Waiting};
 use crate::trace::RunTrace;
 use crate::turn::{Base, Changes};
-use leasehold_objects_calls::{Outcome, Run};
+use leasehold_objects_calls::{Outcome, Run, Successor};
 use leasehold_objects_storage::Row;
 use std::sync::Arc;
 use tracing::Instrument;
@@ -15,6 +15,8 @@ pub(super) struct Pending {
     pub run: Run,
     pub served: Arc<Served>,
     pub is_async: bool,
+    /// Whether it only follows a message in its commit, and so has no place in a queue.
+    pub is_successor: bool,
     pub trace: RunTrace,
     /// For its first attempt. The method takes its arguments, so another attempt decodes them again.
     bound: Option<Bound>,
@@ -40,7 +42,33 @@ impl Ended {
 impl Pending {
     pub fn new(run: &Run, served: &Arc<Served>, bound: Bound, waiting: Waiting, pass: Option<Pass>) -> Self {
         let (is_async, trace, served) = (matches!(bound, Bound::Async(_)), RunTrace::begin(run), Arc::clone(served));
-        Self { run: run.clone(), served, is_async, trace, bound: Some(bound), waiting: Some(waiting), pass }
+        Self {
+            run: run.clone(),
+            served,
+            is_async,
+            is_successor: false,
+            trace,
+            bound: Some(bound),
+            waiting: Some(waiting),
+            pass,
+        }
+    }
+
+    /// `None` if it cannot share a commit. If it is invalid, its own delivery says so.
+    pub fn successor(first: &Run, Successor { method, args, trace }: Successor, methods: &Table) -> Option<Self> {
+        let served = Arc::clone(methods.get(&*first.object.kind)?.get(&*method)?);
+        let bound = Some((served.bind)(&args).ok().filter(|it| matches!(it, Bound::Plain(_)))?);
+        let run = Run { method, args, trace, ..first.clone() };
+        Some(Self {
+            trace: RunTrace::begin(&run),
+            run,
+            served,
+            is_async: false,
+            is_successor: true,
+            bound,
+            waiting: None,
+            pass: None,
+        })
     }
 
     /// Runs the method on `row`. A plain one does not wait. It has changes only if it has returned a result.

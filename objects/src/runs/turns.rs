@@ -49,6 +49,18 @@ impl Runner for Turns {
         self.queues.as_ref().ok_or_else(not_here)?.run(&self.cache, run)
     }
 
+    fn peek(&self, number: u64, lease: &Lease, id: &ObjectId) -> Result<(), Error> {
+        let (calls, object) = (Arc::clone(&self.cache.calls), self.cache.object(lease, id));
+        tokio::spawn(async move {
+            object.lease.add_cost(1);
+            match object.row().await.and_then(|row| object.check_lease().map(|()| row)) {
+                Ok(row) => calls.peeked(number, row.state),
+                Err(error) => calls.ran(number, Err(error)),
+            }
+        });
+        Ok(())
+    }
+
     fn withdraw(&self, number: u64) {
         lock(&self.withdrawals).remove(&number);
         self.queues.iter().for_each(|queues| queues.withdraw(number));

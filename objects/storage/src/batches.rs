@@ -4,12 +4,16 @@ use futures::future::BoxFuture;
 use leasehold_persistence::objects::{Acquired, Error, Fence, Found, ObjectStore, Read, Wanted, Write, Written};
 use leasehold_persistence::queue::{self, BatchLimits, KeyHash, Queue, Queued, Submitter};
 use leasehold_shards::Lease;
+use std::ops::RangeInclusive;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, timeout_at};
 
 const BATCH: BatchLimits = BatchLimits { calls: 512, bytes: 4 << 20, idle_yields: 2 };
+/// With so many callers at work, commits wait this long for each other. Most of a small batch's cost is the statement's.
+const BUSY_CALLERS: RangeInclusive<usize> = 4..=16;
+const LINGER: Duration = Duration::from_millis(2);
 /// The pause after a batch that failed, so that a database that is away is not dialled for every call.
 const PAUSE: Duration = Duration::from_millis(50);
 
@@ -18,6 +22,9 @@ pub(super) type Answers<'a, T> = BoxFuture<'a, Result<Vec<T>, Error>>;
 /// What the store takes in batches.
 pub(super) trait Call: Send + Sync + 'static {
     type Answer: Send;
+
+    /// Whether a batch waits for more calls while many callers are at work.
+    const LINGERS: bool = false;
 
     /// A batch has one call of each key at most.
     fn key(&self) -> KeyHash;
@@ -64,6 +71,8 @@ impl Call for Read {
 impl Call for Write {
     /// With whether the shard's record has counted it.
     type Answer = (Written, bool);
+
+    const LINGERS: bool = true;
 
     fn key(&self) -> KeyHash {
         queue::hash(&self.1.id.kind) ^ queue::hash(&self.1.id.key)
@@ -129,7 +138,7 @@ async fn run<C: Call>(store: Arc<dyn ObjectStore>, namespace: Arc<str>, mut queu
         let is_wanted =
             |job: &Job<C>| !job.reply.is_closed() && job.lease.as_ref().is_none_or(|it| !it.valid_for().is_zero());
         batch.retain(|job| *job.is_sent.get_or_init(|| is_wanted(job)));
-        let mut parts = vec![batch];
+        let (answered, mut parts) = (batch.len(), vec![batch]);
         while let Some(mut part) = parts.pop().filter(|part| !part.is_empty()) {
             let calls = Vec::from_iter(part.iter().map(|job| &job.call));
             // A caller that has left needs no answer.
@@ -150,6 +159,9 @@ async fn run<C: Call>(store: Arc<dyn ObjectStore>, namespace: Arc<str>, mut queu
                     }
                 }
             }
+        }
+        if C::LINGERS {
+            queue.linger(answered, BUSY_CALLERS, LINGER).await;
         }
     }
 }

@@ -42,6 +42,22 @@ impl Call for MessageRead {
     }
 }
 
+impl Call for (MessageId, u32) {
+    type Answer = Vec<MessageId>;
+
+    fn key(&self) -> KeyHash {
+        self.0.cast_unsigned()
+    }
+
+    fn bytes(&self) -> usize {
+        0
+    }
+
+    fn send<'a>(store: &'a dyn ObjectStore, namespace: &'a str, calls: &'a [&Self]) -> Answers<'a, Self::Answer> {
+        store.successors(namespace, calls)
+    }
+}
+
 impl Call for (MessageId, Note) {
     type Answer = bool;
 
@@ -61,13 +77,14 @@ impl Call for (MessageId, Note) {
 pub(super) struct Calls {
     firsts: Batches<Pair>,
     reads: Batches<MessageRead>,
+    successors: Batches<(MessageId, u32)>,
     notes: Batches<(MessageId, Note)>,
 }
 
 impl Calls {
     pub fn start(store: &Arc<dyn ObjectStore>, namespace: &Arc<str>) -> Self {
         let (firsts, reads) = (Batches::start(store, namespace), Batches::start(store, namespace));
-        Self { firsts, reads, notes: Batches::start(store, namespace) }
+        Self { firsts, reads, successors: Batches::start(store, namespace), notes: Batches::start(store, namespace) }
     }
 }
 
@@ -89,6 +106,16 @@ impl Storage {
             Some(Message { args: Err(bytes @ ..=MAX_VALUE_BYTES), .. }) => read(bytes).await.map_err(unavailable),
             found => Ok(found),
         }
+    }
+
+    /// Up to `most` of the messages that follow `id` in its pair, without a gap. Large arguments are left out.
+    pub async fn successors(&self, id: MessageId, most: u32) -> Result<Vec<(MessageId, Message)>, Error> {
+        let ids = self.messages.successors.call((id, most), None, self.deadline()).await.map_err(unavailable)?;
+        let read = |id: &MessageId| {
+            self.messages.reads.call(MessageRead { id: *id, max_bytes: SMALL_BYTES }, None, self.deadline())
+        };
+        let found = futures::future::try_join_all(ids.iter().map(read)).await.map_err(unavailable)?;
+        Ok(ids.into_iter().zip(found).map_while(|(id, message)| Some((id, message?))).collect())
     }
 
     /// Changes a message. Returns whether it was there, and not locked.

@@ -191,7 +191,12 @@ impl<'a> Request<'a> {
     /// K5: looks a write up after its fence was retired. `None` if that cannot be done in time, or somebody else has written.
     async fn was_applied(&mut self, commit: &Commit, generation: u64) -> Option<bool> {
         if let Some(effects) = &commit.effects {
-            return Some(self.read(Wanted::Outcome(effects.receipt_id())).await.ok()?.state.is_some());
+            let is_stored = self.read(Wanted::Outcome(effects.receipt_id())).await.ok()?.state.is_some();
+            if is_stored && effects.receipt_outcome.is_some() {
+                // Another attempt of that call may have stored its outcome. The row tells, unless somebody else has written.
+                return (self.looks_applied(commit).await? && !self.shard.has_forked_since(generation)).then_some(true);
+            }
+            return Some(is_stored);
         }
         // Without a receipt, an equal commit of another history looks the same.
         self.looks_applied(commit).await.filter(|is_applied| !is_applied || !self.shard.has_forked_since(generation))

@@ -22,6 +22,7 @@ macro_rules! effects_conformance {
             m6_a_new_object_under_the_key_inherits_nothing,
             m8_messages_keep_their_order_outlive_their_sender_and_are_consumed_once,
             m9_a_full_backlog_refuses_the_whole_commit_and_no_other,
+            m8_successors_are_the_next_messages_of_the_pair_in_order,
             m9_a_scan_finds_each_pair_once_and_failures_are_listed,
             m10_a_name_replaces_or_cancels_a_timer_and_a_deletion_cancels_all,
             m11_the_tables_are_made_by_the_first_commit_that_needs_them,
@@ -371,4 +372,16 @@ pub async fn m15_a_breaker_is_replaced_only_by_who_has_read_it(store: &dyn Objec
     stored.sort();
     assert_eq!(stored, routines.map(|routine| (routine, "3".to_owned())));
     assert_eq!(store.breakers("other").await.unwrap(), []);
+}
+
+/// Timers and other pairs do not count, and a gap does no harm.
+pub async fn m8_successors_are_the_next_messages_of_the_pair_in_order(store: &dyn ObjectStore) {
+    let sent =
+        sends([message(9, "b"), message(8, "c"), timer(7, 0, None), message(6, "b"), message(5, "b"), message(4, "a")]);
+    assert_eq!(store.write(NAMESPACE, &[&with("a", 0, save("1"), sent)]).await, Ok(vec![Written::Applied]));
+    let found = store.successors(NAMESPACE, &[&(9, 9), &(1, 9), &(9, 1), &(7, 9), &(5, 9)]).await;
+    assert_eq!(found, Ok(vec![vec![6, 5], vec![], vec![6], vec![], vec![]]));
+    assert_eq!(store.write(NAMESPACE, &[&with("b", 0, save("1"), consumes(6))]).await, Ok(vec![Written::Applied]));
+    assert_eq!(store.successors(NAMESPACE, &[&(9, 9)]).await, Ok(vec![vec![5]]));
+    assert_eq!(store.successors("other", &[&(9, 9)]).await, Ok(vec![vec![]]));
 }

@@ -24,6 +24,8 @@ pub struct Effects {
     pub receipt: Receipt,
     /// For how long. It must outlast the commit's deadline.
     pub receipt_kept_ms: i64,
+    /// One of its outcomes that outlasts that deadline too. With the row's new version, it stands in for the receipt.
+    pub receipt_outcome: Option<Arc<str>>,
     /// One for each log or map.
     pub entries: Vec<EntryChanges>,
     /// In order. A timer replaces the one that has its name.
@@ -57,10 +59,10 @@ pub enum Expiry {
 }
 
 impl Effects {
-    /// The id under which the receipt is stored.
+    /// The id of an outcome that is stored if this commit is.
     #[must_use]
     pub fn receipt_id(&self) -> Arc<str> {
-        format!("receipt:{}", self.receipt).into()
+        self.receipt_outcome.clone().unwrap_or_else(|| format!("receipt:{}", self.receipt).into())
     }
 
     /// The size of its entries, arguments and outcomes.
@@ -88,10 +90,14 @@ impl Effects {
         self.entries.iter().filter(|it| it.of.is_log).map(|it| (it.of.name.clone(), it.last)).collect()
     }
 
-    /// The outcomes, and the receipt as one more.
+    /// The outcomes, and the receipt as one more if it needs a row.
     pub(super) fn stored_outcomes(&self) -> impl Iterator<Item = CallOutcome> {
         let (id, expiry) = (self.receipt_id(), Expiry::After(self.receipt_kept_ms));
-        self.outcomes.iter().cloned().chain([CallOutcome { id, outcome: "null".into(), expiry }])
+        self.outcomes.iter().cloned().chain(self.receipt_outcome.is_none().then(|| CallOutcome {
+            id,
+            outcome: "null".into(),
+            expiry,
+        }))
     }
 
     /// Each send, and which one of its pair it is in this commit, from 1. A timer has 0.

@@ -174,6 +174,9 @@ pub trait MessageStore {
     /// The oldest message of each pair.
     async fn first_messages(&self, namespace: &str, pairs: &[&Pair]) -> Result<Vec<Option<Waiting>>, Error>;
 
+    /// For each message, up to so many of those that follow it in its pair, in order. One that is gone has none.
+    async fn successors(&self, namespace: &str, firsts: &[&(MessageId, u32)]) -> Result<Vec<Vec<MessageId>>, Error>;
+
     /// Up to `limit` messages and timers of these shards that have failed, the oldest first.
     async fn failing(&self, namespace: &str, shards: &[u32], limit: u32) -> Result<Vec<Waiting>, Error>;
 

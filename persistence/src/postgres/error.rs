@@ -8,7 +8,7 @@ use std::io::ErrorKind;
 use std::time::Duration;
 
 /// The SQLSTATE of "permission denied".
-pub(super) const DENIED: &str = "42501";
+pub(crate) const DENIED: &str = "42501";
 /// The SQLSTATE of a write on a read-only session.
 const READ_ONLY: &str = "25006";
 
@@ -84,6 +84,11 @@ pub(crate) fn is_misconfiguration(failed: &Failed) -> bool {
 pub(crate) fn is_refused_password(failed: &Failed) -> bool {
     let Failed::Sql(sqlx::Error::Database(said)) = failed else { return false };
     code(failed) == Some("28P01") || (code(failed) == Some("08P01") && said.message().contains("authentication failed"))
+}
+
+/// Whether a connection failed because the server, the database or the role has no free one.
+pub(crate) fn is_full(failed: &Failed) -> bool {
+    code(failed) == Some("53300")
 }
 
 /// Whether a connection failed for the way that TLS is set up.

@@ -7,7 +7,7 @@
 //! | `primary`, `timeline`, `promotions`, `history` | Which host is the primary, and which must not be used |
 //! | `server` | One store's database: its timeouts, new sessions, and errors that say what to do |
 //! | `session`, `backend` | A connection, and its process at the server |
-//! | `pool`, `progress`, `unsettled` | Shared sessions, slow statements, and sessions that were lost during a write |
+//! | `pool`, `growth`, `progress`, `unsettled` | Shared sessions and their number, slow statements, and sessions that were lost during a write |
 //! | `schema` | Groups of tables and their versions |
 //! | `pooler`, `durability` | Checks of the server at the start |
 //! | `error` | Whether a failed write was refused, or has an unknown outcome |
@@ -16,6 +16,7 @@ pub(crate) mod address;
 pub(crate) mod backend;
 pub(crate) mod durability;
 pub(crate) mod error;
+mod growth;
 mod history;
 pub(crate) mod host;
 mod logins;

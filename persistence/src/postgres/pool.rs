@@ -1,18 +1,22 @@
 //! A few sessions of one purpose, handed out one at a time.
 //!
-//! Reads and writes have sessions of their own, so that neither waits for the other's.
+//! Reads and writes have pools of their own, so that neither waits for the other. Elastic pools share their sessions, and
+//! can all work on one.
 
 use super::backend::{Backend, Fate};
 use super::error::{hit_read_only, keeps_session};
+use super::growth::{self, Growth};
 use super::{Error, Failed, Server, Session, TableGroup, history, progress};
+use futures::FutureExt;
+use futures::future::BoxFuture;
 use leasehold_model::timeline::Timeline;
 use sqlx::postgres::{PgArguments, PgConnection, PgRow};
 use sqlx::query::Query;
-use sqlx::{AssertSqlSafe, Connection, Postgres, raw_sql};
-use std::sync::{Arc, Mutex, PoisonError};
+use sqlx::{AssertSqlSafe, Postgres, raw_sql};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
-use tokio::time::{Instant, timeout};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
+use tokio::time::{Instant, timeout, timeout_at};
 
 /// A session that was idle for so long is checked before anything is written on it: else the first write
 /// after a restart of the server had an unknown outcome.
@@ -62,14 +66,56 @@ struct Member {
     checked_after: u64,
     /// The grant with which its timeline was compared last.
     granted: Option<Timeline>,
+    _counted: Counted,
+}
+
+/// Counts a session from before it is opened until it is dropped.
+struct Counted(watch::Sender<usize>);
+
+impl Counted {
+    fn new(count: &watch::Sender<usize>) -> Self {
+        count.send_modify(|count| *count += 1);
+        Self(count.clone())
+    }
+}
+
+impl Drop for Counted {
+    fn drop(&mut self) {
+        self.0.send_modify(|count| *count -= 1);
+    }
 }
 
 /// See the module's documentation.
+#[derive(Clone)]
 pub(crate) struct Pool {
     pub server: Arc<Server>,
     purpose: Purpose,
     permits: Arc<Semaphore>,
+    sessions: Arc<Sessions>,
+}
+
+#[derive(Default)]
+struct Sessions {
+    /// The one that was used last is at the end.
     idle: Mutex<Vec<Member>>,
+    /// How many there are. It also signals that one has become idle.
+    count: watch::Sender<usize>,
+    /// Only an elastic pool has it.
+    growth: Option<Mutex<Growth>>,
+    /// Its callers wait here in order of arrival.
+    queue: tokio::sync::Mutex<()>,
+    /// Held while it opens an extra session.
+    adding: Arc<tokio::sync::Mutex<()>>,
+}
+
+/// Where a caller gets its session.
+enum Source {
+    Idle(Box<Member>),
+    New(Counted),
+}
+
+fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// A session in use. Unless it is given back it is closed.
@@ -92,9 +138,30 @@ impl Pool {
     /// A pool of up to `size` sessions, of which `first` is one. That is not set up yet.
     pub async fn open(server: &Arc<Server>, size: usize, purpose: Purpose, first: Session) -> Result<Self, Error> {
         let permits = Arc::new(Semaphore::new(size));
-        let pool = Self { server: Arc::clone(server), purpose, permits, idle: Mutex::default() };
-        pool.put(pool.set_up(first).await.map_err(|failed| server.unwritten(&server.place, &failed))?);
-        Ok(pool)
+        let pool = Self { server: Arc::clone(server), purpose, permits, sessions: Arc::default() };
+        pool.adopt(first).await.map(|()| pool)
+    }
+
+    /// Pools that lend up to `sizes` sessions at a time. They have more than `first` only as [`growth`] allows.
+    pub async fn open_elastic(
+        server: &Arc<Server>,
+        sizes: [usize; 2],
+        purpose: Purpose,
+        first: Session,
+    ) -> Result<[Self; 2], Error> {
+        let sessions = Arc::new(Sessions { growth: Some(Growth::new(Instant::now()).into()), ..Sessions::default() });
+        let pools = sizes.map(|size| Self {
+            server: Arc::clone(server),
+            purpose,
+            permits: Arc::new(Semaphore::new(size)),
+            sessions: Arc::clone(&sessions),
+        });
+        pools[0].adopt(first).await.map(|()| pools)
+    }
+
+    async fn adopt(&self, first: Session) -> Result<(), Error> {
+        let member = self.set_up(first, self.count()).await;
+        member.map(|it| self.put(it)).map_err(|failed| self.server.unwritten(&self.server.place, &failed))
     }
 
     /// See [`TableGroup::prepare`].
@@ -126,11 +193,16 @@ impl Pool {
     }
 
     fn put(&self, member: Member) {
-        self.idle.lock().unwrap_or_else(PoisonError::into_inner).push(member);
+        locked(&self.sessions.idle).push(member);
+        self.sessions.count.send_modify(|_| {});
+    }
+
+    fn count(&self) -> Counted {
+        Counted::new(&self.sessions.count)
     }
 
     fn pop(&self) -> Option<Member> {
-        self.idle.lock().unwrap_or_else(PoisonError::into_inner).pop()
+        locked(&self.sessions.idle).pop()
     }
 
     /// A session that lives and is on the primary, as far as can be told.
@@ -138,32 +210,111 @@ impl Pool {
     /// # Errors
     /// [`Error::Unavailable`] when there is none.
     pub async fn lend(&self) -> Result<Lent, Error> {
-        let limit = self.server.timeouts().silence;
-        let waiting = timeout(limit, Arc::clone(&self.permits).acquire_owned()).await;
-        let permit = match waiting {
-            Ok(Ok(permit)) => permit,
-            // The semaphore is never closed.
-            Ok(Err(_)) | Err(_) => {
-                let what = format!("{}: no session was free within {limit:?}", self.server.place);
-                return Err(Error::Unavailable(what));
-            }
-        };
-        let granted = self.granted();
-        self.idle.lock().unwrap_or_else(PoisonError::into_inner).retain(|member| self.is_current(member));
-        while let Some(mut member) = self.pop() {
-            // Reads never fail for being on a read-only server, so they rely on what other sessions have found.
-            let is_trusted =
-                member.used.elapsed() < ASK_AFTER && member.checked_after == self.server.read_only_sessions();
-            let new_grant = granted.filter(|_| std::mem::replace(&mut member.granted, granted) != granted);
-            if (is_trusted || self.check(&mut member).await.is_ok())
-                && history::check(&mut member.session, new_grant, limit).await.is_ok()
-                && self.is_current(&member)
-            {
+        let (limit, place) = (self.server.timeouts().silence, &self.server.place);
+        let (busy, deadline) =
+            (|_| Error::Unavailable(format!("{place}: no session was free within {limit:?}")), Instant::now() + limit);
+        let permit = timeout_at(deadline, Arc::clone(&self.permits).acquire_owned())
+            .await
+            .map_err(busy)?
+            .expect("it is never closed");
+        locked(&self.sessions.idle).retain(|member| self.is_current(member));
+        loop {
+            let member = match timeout_at(deadline, self.source()).await.map_err(busy)? {
+                Source::Idle(member) => self.if_usable(*member).await,
+                Source::New(counted) => {
+                    Some(self.fresh(counted).await.map_err(|failed| self.server.unwritten(place, &failed))?)
+                }
+            };
+            if let Some(member) = member {
                 return Ok(Lent { member, permit });
             }
         }
-        let member = self.fresh().await.map_err(|failed| self.server.unwritten(&self.server.place, &failed))?;
-        Ok(Lent { member, permit })
+    }
+
+    async fn source(&self) -> Source {
+        let (_first, mut count) = (self.sessions.queue.lock().await, self.sessions.count.subscribe());
+        loop {
+            let (has_none, began) = (*count.borrow_and_update() == 0, Instant::now());
+            if let Some(member) = self.pop() {
+                return Source::Idle(Box::new(member));
+            }
+            let Some(growth) = self.sessions.growth.as_ref().filter(|_| !has_none) else {
+                return Source::New(self.count());
+            };
+            let due = locked(growth).due(began);
+            if timeout_at(due, count.changed()).await.is_ok() {
+                locked(growth).note_wait(began.elapsed());
+                continue;
+            }
+            locked(growth).begin(Instant::now());
+            if let Ok(alone) = Arc::clone(&self.sessions.adding).try_lock_owned() {
+                let pool = self.clone();
+                tokio::spawn(async move {
+                    pool.add_extra().await;
+                    drop(alone);
+                });
+            }
+        }
+    }
+
+    /// Callers meanwhile take whichever session is free first.
+    async fn add_extra(&self) {
+        let added = match self.fresh(self.count()).await {
+            Ok(member) => self.if_room(member).await,
+            Err(failed) => {
+                tracing::debug!(place = self.server.place, %failed, "the store goes on with the sessions that it has");
+                self.pause_growth();
+                None
+            }
+        };
+        added.into_iter().for_each(|member| self.put(member));
+    }
+
+    fn pause_growth(&self) {
+        self.sessions.growth.iter().for_each(|growth| locked(growth).pause(Instant::now()));
+    }
+
+    /// Closes an extra session unless the server has room for it.
+    async fn if_room(&self, mut member: Member) -> Option<Member> {
+        let has_room = self.server.bounded(growth::has_room(&mut member.session.connection)).await;
+        match has_room {
+            Ok(false) if *self.sessions.count.borrow() > 1 => {
+                self.pause_growth();
+                self.close_later(member);
+                None
+            }
+            // A server that hides its limits refuses a session when it is full.
+            _ => keeps_session(&has_room).then_some(member),
+        }
+    }
+
+    fn close_later(&self, Member { session, .. }: Member) {
+        let server = Arc::clone(&self.server);
+        tokio::spawn(async move { server.close(session).await });
+    }
+
+    async fn if_usable(&self, mut member: Member) -> Option<Member> {
+        if let Some(growth) = &self.sessions.growth
+            && *self.sessions.count.borrow() > 1
+            && locked(growth).take_check(Instant::now())
+        {
+            locked(&self.sessions.idle)
+                .extract_if(.., |it| it.used.elapsed() > growth::IDLE_FOR)
+                .for_each(|it| self.close_later(it));
+            member = self.if_room(member).boxed().await?;
+        }
+        // Reads never fail for being on a read-only server, so they rely on what other sessions have found.
+        let is_trusted = member.used.elapsed() < ASK_AFTER && member.checked_after == self.server.read_only_sessions();
+        let granted = self.granted();
+        let new_grant = granted.filter(|_| std::mem::replace(&mut member.granted, granted) != granted);
+        let is_usable = (is_trusted || self.check(&mut member).boxed().await.is_ok())
+            && (new_grant.is_none()
+                || history::check(&mut member.session, new_grant, self.server.timeouts().silence)
+                    .boxed()
+                    .await
+                    .is_ok())
+            && self.is_current(&member);
+        is_usable.then_some(member)
     }
 
     fn granted(&self) -> Option<Timeline> {
@@ -174,16 +325,18 @@ impl Pool {
         self.server.is_current(&member.session) && self.server.history.is_on_newest_server(member.backend)
     }
 
-    async fn fresh(&self) -> Result<Member, Failed> {
-        self.set_up(self.server.connect().await?).await
+    /// Boxed, because connecting would enlarge the future of every statement.
+    fn fresh(&self, counted: Counted) -> BoxFuture<'_, Result<Member, Failed>> {
+        Box::pin(async { self.set_up(self.server.connect().await?, counted).await })
     }
 
-    async fn set_up(&self, mut session: Session) -> Result<Member, Failed> {
+    async fn set_up(&self, mut session: Session, _counted: Counted) -> Result<Member, Failed> {
         let (server, connection) = (&self.server, &mut session.connection);
         server.set_up(connection).await?;
         server.bounded(raw_sql(AssertSqlSafe(self.purpose.settings())).execute(&mut *connection)).await?;
         let backend = server.bounded(Backend::of(connection)).await?;
-        let mut member = Member { session, backend, used: Instant::now(), checked_after: 0, granted: self.granted() };
+        let mut member =
+            Member { session, backend, used: Instant::now(), checked_after: 0, granted: self.granted(), _counted };
         self.check(&mut member).await?;
         // A grant that does not bind only has the older sessions replaced.
         history::check(&mut member.session, member.granted.filter(|it| it.is_binding), server.timeouts().silence)
@@ -240,7 +393,7 @@ impl Pool {
     }
 
     async fn end(&self, backend: Backend) -> Result<Fate, Failed> {
-        let mut member = self.fresh().await?;
+        let mut member = self.fresh(self.count()).await?;
         loop {
             match self.server.bounded(backend.end(&mut member.session.connection)).await? {
                 Fate::Ending => tokio::time::sleep(LOOK_EVERY).await,
@@ -256,7 +409,7 @@ impl Pool {
     /// Says good-bye, so that the server need not notice.
     pub async fn close(&self) {
         while let Some(member) = self.pop() {
-            let _ = timeout(self.server.timeouts().connect, member.session.connection.close()).await;
+            self.server.close(member.session).await;
         }
     }
 }

@@ -6,8 +6,9 @@ use sqlx::Connection;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::runtime::Handle;
+use tokio::sync::watch;
 use tokio::task::JoinSet;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 /// How closely the hosts are watched.
 #[derive(Clone, Copy)]
@@ -22,6 +23,8 @@ pub(crate) const MANAGER: Pace = Pace { ask: Duration::from_millis(200), reconne
 /// There may be many executors, and their grants tell them too.
 pub(crate) const EXECUTOR: Pace = Pace { ask: Duration::from_millis(500), reconnect: Duration::from_secs(30) };
 
+/// The further pause of a standby that hears its leader.
+const RECONNECT_BESIDE_LEADER: Duration = Duration::from_secs(30);
 /// The pause before a host is tried again that could not be asked.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 /// How often a host is connected to that refuses to tell its timeline. It logs each refusal.
@@ -29,17 +32,31 @@ const RECONNECT_AFTER_REFUSAL: Duration = Duration::from_secs(60);
 
 /// Keeps [`Server::primary`] current until the returned tasks are dropped.
 pub(crate) fn watch(server: &Arc<Server>, runtime: &Handle, pace: Pace) -> JoinSet<()> {
+    watch_unless(server, runtime, pace, &watch::channel(false).1)
+}
+
+/// The same, but a writable host is seldom connected to again while `leader_watches`. A leader that finds a promotion resigns.
+pub(crate) fn watch_unless(
+    server: &Arc<Server>,
+    runtime: &Handle,
+    pace: Pace,
+    leader_watches: &watch::Receiver<bool>,
+) -> JoinSet<()> {
     let mut tasks = JoinSet::new();
     for index in 0..server.host_count() {
-        tasks.spawn_on(watch_host(Arc::clone(server), index, pace), runtime);
+        tasks.spawn_on(watch_host(Arc::clone(server), index, pace, leader_watches.clone()), runtime);
     }
     tasks
 }
 
-async fn watch_host(server: Arc<Server>, index: usize, pace: Pace) {
+async fn watch_host(server: Arc<Server>, index: usize, pace: Pace, mut leader_watches: watch::Receiver<bool>) {
     loop {
         let pause = match wait_until_writable(&server, index, pace).await {
-            Ok(Some(_)) => pace.reconnect,
+            Ok(Some(_)) => {
+                sleep(pace.reconnect).await;
+                timeout(RECONNECT_BESIDE_LEADER, leader_watches.wait_for(|it| !it)).await.ok();
+                continue;
+            }
             Ok(None) => RECONNECT_AFTER_REFUSAL,
             Err(failed) => {
                 // `status` reports the host.

@@ -2,7 +2,7 @@
 
 use super::address::Address;
 use super::durability::{WAIT_FOR_DISK, WAIT_FOR_REPLICAS};
-use super::error::{DENIED, code, is_damage, is_misconfiguration, is_rolled_back, is_tls, refused};
+use super::error::{DENIED, code, is_damage, is_full, is_misconfiguration, is_rolled_back, is_tls, refused};
 use super::history::History;
 use super::primary::Primary;
 use super::session::is_read_only;
@@ -113,8 +113,7 @@ impl Server {
     /// Logs in, only to see whether the password is refused.
     pub async fn refuses_password(&self) -> bool {
         if let Ok(session) = self.connect().await {
-            // A failed good-bye leaves the session to the server.
-            self.bounded(sqlx::Connection::close(session.connection)).await.ok();
+            self.close(session).await;
         }
         self.primary.logins.were_refused()
     }
@@ -125,6 +124,32 @@ impl Server {
         let mut second = self.connect().await.map_err(|failed| self.refused(&failed))?;
         pooler::refuse(self, &mut first.connection, &mut second.connection).await?;
         Ok((first, second))
+    }
+
+    /// The same for a store that can work on one session.
+    pub async fn connect_first(&self) -> Result<Session, Error> {
+        let mut first = self.connect().await.map_err(|failed| self.refused(&failed))?;
+        self.refuse_pooler(&mut first).await.map(|()| first)
+    }
+
+    /// It takes a second session for a moment. A server that has none left says so itself, which shows that it is no pooler.
+    pub async fn refuse_pooler(&self, first: &mut Session) -> Result<(), Error> {
+        let address = self.address().await;
+        let host = address.hosts.iter().find(|it| it.endpoint() == first.endpoint).unwrap_or(&address.hosts[0]);
+        let mut second = match self.primary.dial(host, address.connect_timeout.unwrap_or(self.timeouts().connect)).await
+        {
+            Ok(second) => second,
+            Err(failed) if is_full(&failed) => return Ok(()),
+            Err(failed) => return Err(self.refused(&failed)),
+        };
+        pooler::refuse(self, &mut first.connection, &mut second.connection).await?;
+        self.close(second).await;
+        Ok(())
+    }
+
+    /// Says good-bye. If that fails, the server ends the session when it notices.
+    pub async fn close(&self, session: Session) {
+        within(self.timeouts().connect, sqlx::Connection::close(session.connection)).await.ok();
     }
 
     /// Sets a session's schema, timeouts and durability. `idle_session_timeout` exists from PostgreSQL 14 on.

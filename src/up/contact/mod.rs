@@ -11,7 +11,7 @@ use super::secret::{self, READ_EVERY};
 use crate::serve::replica::ReplicaProcess;
 use crate::unit::Clearance;
 use leasehold_actors::manager::{LeaderStatus, Mandate};
-use leasehold_config::{StandbyGrpc, StorageUrl};
+use leasehold_config::StandbyGrpc;
 use leasehold_model::error::{CallError, Refusal};
 use leasehold_model::witness::Poll;
 use leasehold_model::{Address, Ttl};
@@ -84,7 +84,7 @@ impl Contact {
         let rounds = Rounds {
             shared: Arc::clone(&self.shared),
             has_application: !plan.options.command.is_empty(),
-            elects_elsewhere: !matches!(&config.store, StorageUrl::Postgres(url) if *url == plan.store),
+            elects_elsewhere: !plan.has_one_store(),
             leader: manager.map(|it| it.status.clone()),
             client: Arc::new(WitnessClient::new(dialer)),
             note: Note { manager: manager.filter(|_| is_open).map(|it| it.address.clone()), ..Note::default() },

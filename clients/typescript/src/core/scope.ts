@@ -54,6 +54,10 @@ export class Scope {
     callers++;
   }
 
+  get hasBegun(): boolean {
+    return this.#began !== Number.POSITIVE_INFINITY;
+  }
+
   /** F1: whether work outside this scope may have entered a shard for the request, which is now refused `shard`. */
   mayHaveEnteredElsewhere(shard: number): boolean {
     const isRefusedElsewhere = !this.refusal && latest.refusal > this.#began;

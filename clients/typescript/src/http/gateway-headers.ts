@@ -22,10 +22,31 @@ export function takeGatewayHeaders(request: IncomingMessage): GatewayHeaders {
   const taken = { member: headers[MEMBER_HEADER], expects: "expect" in headers, isExpectAdded };
   if (taken.member === undefined && !(EXPECT_HEADER in headers)) return taken;
   const hidden = [MEMBER_HEADER, EXPECT_HEADER, ...(isExpectAdded ? ["expect"] : [])];
-  // Node.js builds both objects on first use, and expects the raw headers to have their first length.
-  for (const fields of [headers, request.headersDistinct]) for (const name of hidden) delete fields[name];
-  request.rawHeaders = request.rawHeaders.filter(
-    (_, at, all) => !hidden.includes(all[at - (at % 2)]?.toLowerCase() ?? ""),
-  );
+  for (const name of hidden) if (name in headers) delete headers[name];
+  const { rawHeaders } = request;
+  request.rawHeaders = [];
+  for (let at = 0; at < rawHeaders.length; at += 2) {
+    const [name = "", value = ""] = [rawHeaders[at], rawHeaders[at + 1]];
+    if (!hidden.includes(name.toLowerCase())) request.rawHeaders.push(name, value);
+  }
+  Object.defineProperty(request, "headersDistinct", DISTINCT);
   return taken;
 }
+
+/** Node.js would expect the raw headers to have their first length. Few applications ask for this, so it is made on first use. */
+const DISTINCT: PropertyDescriptor & ThisType<IncomingMessage> = {
+  configurable: true,
+  get() {
+    const fields: Record<string, string[]> = Object.create(null);
+    for (let at = 0; at < this.rawHeaders.length; at += 2) {
+      const [name = "", value = ""] = [this.rawHeaders[at]?.toLowerCase(), this.rawHeaders[at + 1]];
+      fields[name] ??= [];
+      fields[name].push(value);
+    }
+    this.headersDistinct = fields;
+    return fields;
+  },
+  set(value) {
+    Object.defineProperty(this, "headersDistinct", { value, configurable: true, writable: true });
+  },
+};

@@ -50,7 +50,7 @@ export class PlainExchange<S, L> extends Exchange<S, L> {
     if (response.headersSent) this.#break();
     else this.#send(problem);
     this.#output = "dropped";
-    for (const name of HEADER_SETTERS) Object.assign(response, { [name]: () => response });
+    if (this.scope.hasBegun) for (const name of HEADER_SETTERS) Object.assign(response, { [name]: () => response });
     this.answered();
   }
 

@@ -32,6 +32,8 @@ export class Batch {
   #isFull = false;
   /** How many of the parts are messages or timers. Only the first of them is in the key's queue. */
   #messages = 0;
+  /** Successors count only here. */
+  #successors = 0;
 
   constructor(access: Access, row: Row) {
     this.#access = access;
@@ -53,6 +55,7 @@ export class Batch {
     }
     this.#access.object.alarmAssigned ||= this.#alarmAssigned;
     for (const { run, attempt, changes } of this.#firstLast()) {
+      run.isCommitted = changes;
       const outcome = changes ? "committed" : "unchanged";
       run.answer(attempt.verdict, attempt.effect ? outcome : "failed", attempt.failure);
     }
@@ -60,23 +63,40 @@ export class Batch {
 
   #addWaiting(until: number): void {
     while (!this.#isFull && performance.now() < until) {
+      if (!this.#addSuccessors(until)) return;
       const access = this.#nextToShare();
       const run = access?.run;
       if (!run) return;
-      const attempt = run.attempt(access, this.#next) as Attempt;
-      const writes = attempt.effect?.writes;
-      if (writes && this.#writes && !this.#writes.hasRoomFor(writes)) {
-        run.waitAgain();
-        return;
-      }
-      this.#add(run, attempt);
+      if (!this.#addIfItFits(run, access)) return;
     }
+  }
+
+  /** Those of the last part. Returns whether the batch may take more. */
+  #addSuccessors(until: number): boolean {
+    const last = this.#parts.at(-1);
+    if (!last?.run.line.successors || last.attempt.failure) return true;
+    for (const run of last.run.successors()) {
+      if (!this.#addIfItFits(run, this.#access)) break;
+      if (this.#isFull || performance.now() >= until) return false;
+    }
+    return true;
+  }
+
+  #addIfItFits(run: Run, access: Access): boolean {
+    const attempt = run.attempt(access, this.#next) as Attempt;
+    const writes = attempt.effect?.writes;
+    if ((run.isSuccessor && attempt.failure) || (writes && this.#writes && !this.#writes.hasRoomFor(writes))) {
+      run.waitAgain();
+      return false;
+    }
+    this.#add(run, attempt);
+    return true;
   }
 
   /** Callers come first. A message that the scheduler has admitted brings along those behind it. */
   #nextToShare(): Access | undefined {
     const { queue, backlog } = this.#access.object;
-    const queued = queue[this.#parts.length - Math.max(0, this.#messages - 1)];
+    const queued = queue[this.#parts.length - this.#successors - Math.max(0, this.#messages - 1)];
     if (queued && mayFollow(queued)) return queued;
     const message = this.#messages > 0 ? backlog?.[this.#messages] : undefined;
     return message && mayFollow(message) ? message : undefined;
@@ -86,7 +106,8 @@ export class Batch {
     const { effect, verdict } = attempt;
     const changes = effect !== undefined && this.#apply(effect);
     this.#parts.push({ run, attempt, changes });
-    if (run.job) this.#messages++;
+    if (run.isSuccessor) this.#successors++;
+    else if (run.job) this.#messages++;
     if ("outcome" in verdict) this.#outcomesLength += verdict.outcome.length;
     this.#isFull ||= this.#parts.length >= MAX_RUNS || this.#outcomesLength > MAX_OUTCOMES_LENGTH;
     run.trace?.step("commit");

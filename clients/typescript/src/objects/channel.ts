@@ -8,7 +8,15 @@ import type { Feature, Greeting, Incoming, Outgoing } from "./wire.js";
 
 const MAX_LINE_BYTES = 32 * 1024 * 1024;
 const MAX_UNSENT_LENGTH = 256 * 1024 * 1024;
-const NOTICES = new Set<Outgoing["type"]>(["alarms", "alarm_done", "cache_dropped", "ran", "abandon", "long_turns"]);
+const NOTICES = new Set<Outgoing["type"]>([
+  "alarms",
+  "alarm_done",
+  "cache_dropped",
+  "ran",
+  "peeked",
+  "abandon",
+  "long_turns",
+]);
 
 /** This process's end of the connection. */
 export interface Endpoint {

@@ -13,6 +13,7 @@ import { hasCode, OutcomeUnknown } from "./errors.js";
 import { LocalKind } from "./local.js";
 import { LongTurns } from "./long-turns.js";
 import type { Metrics } from "./metrics.js";
+import { onPeek } from "./peeks.js";
 import { Runs } from "./runs.js";
 import { type ObjectsSetup, Runtime } from "./runtime.js";
 import type { Store, Write } from "./store.js";
@@ -110,6 +111,7 @@ export class ObjectsLayer implements Endpoint {
   receive(line: Exclude<Incoming, Greeting>): void {
     if (line.type === "run") this.#runs.onRun(line);
     else if (line.type === "operation") this.#runs.onOperation(line);
+    else if (line.type === "peek") onPeek(this.#runtime, line);
     else if (line.type === "withdraw") this.#runs.onWithdraw(line.run);
     else if (line.type === "alarm") this.#alarms.onDue(line);
     else if (line.type === "drop_cache") {

@@ -8,6 +8,7 @@ import { Channel } from "./channel.js";
 import type { ObjectsLayer } from "./layer.js";
 
 const RECONNECT_AFTER_MS = 20;
+const ABILITIES = { runs: true, operations: true, peeks: true, ends_at_commit: true };
 
 export class ObjectsLink implements SecondConnection {
   readonly #objects: ObjectsLayer;
@@ -27,7 +28,7 @@ export class ObjectsLink implements SecondConnection {
   /** Connects unless it is connected. Each answer of a holder that has joined calls it, which repeats a failed attempt. */
   open(): void {
     if (this.#channel || this.#objects.store.closed) return;
-    const hello = { application: this.#application, channel: "objects", runs: true, operations: true };
+    const hello = { application: this.#application, channel: "objects", ...ABILITIES };
     this.#channel = new Channel(this.#path, hello, HELLO_WITHIN_MS, this.#objects);
     void this.#channel.closed.then((error) => this.#onClosed(error));
   }

@@ -115,12 +115,15 @@ export class CachedObject {
 
   /** `next` is the row after `change`, with the version before it. Only the holder of the turn may call this. */
   async commit(change: Change, next: Row): Promise<void> {
+    const { kind, key, epoch } = this.address;
     const { cache } = this.shard.runtime;
     const { drops } = cache;
     try {
       const { version, stamp } = await this.#ask({
         type: "commit",
-        ...this.address,
+        kind,
+        key,
+        epoch,
         version: next.version,
         base: next.stamp,
         ...change,

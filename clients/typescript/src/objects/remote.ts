@@ -7,8 +7,9 @@ import { DEFAULT_TIMEOUT_MS } from "./caller.js";
 import { checkKey, checkName, checkOptionNames, checkSignal } from "./checks.js";
 import type { KindDefinition } from "./definition.js";
 import { encoded, stateIn } from "./encoding.js";
-import { asNotRun, noted } from "./errors.js";
+import { asNotRun, hasCode, noted } from "./errors.js";
 import type { SharedRequest } from "./feed.js";
+import { peek } from "./peeks.js";
 import { checkWhole, oneEntry, pageRange } from "./ranges.js";
 import type { AnyEntries, EntryReader, PageOptions } from "./turn.js";
 import type { Collection, Follow, Position, Range, Target } from "./wire.js";
@@ -48,6 +49,20 @@ export class RemoteObject<T, E = AnyEntries> {
       const { caller, encoding } = this.#kind.binding;
       return encoding.decode(stateIn(await caller.read({ type: "read", ...this.#target() })));
     });
+  }
+
+  /** The same from the owner's memory, which spares the database. It has every commit, but not what SQL has changed by hand. */
+  async readCached(): Promise<T> {
+    try {
+      const { caller, encoding, local } = this.#kind.binding;
+      const target = this.#target();
+      const row = local && peek(local.runtime, target.kind, target.key);
+      return encoding.decode(row ? row.state : stateIn(await caller.read({ type: "read", cached: true, ...target })));
+    } catch (error) {
+      // A row that cannot be decoded may have been repaired.
+      if (hasCode(error, "INVALID_STATE")) return this.read();
+      throw noted(asNotRun(error));
+    }
   }
 
   /** The state now and after each change, through moves and crashes, until this process leaves. It may skip states. */

@@ -12,7 +12,7 @@ import type { LocalKind } from "./local.js";
 import type { TurnCounts } from "./metrics.js";
 import type { Row } from "./object.js";
 import type { Job } from "./scheduler.js";
-import type { RunTrace } from "./traces.js";
+import { type RunTrace, traceRun } from "./traces.js";
 import type { Refusal, RunLine, Verdict } from "./wire.js";
 
 const MAX_MESSAGE_LENGTH = 2000;
@@ -31,10 +31,11 @@ export interface Attempt {
 export interface RunSetup {
   readonly kind: LocalKind<unknown>;
   readonly method: MethodDefinition;
-  readonly args: unknown[];
+  /** If they are decoded already. */
+  readonly args: unknown[] | undefined;
   readonly trace: RunTrace | undefined;
-  /** Sends the `ran` line. */
-  readonly reply: (run: Run, verdict: Verdict) => void;
+  /** Sends the `ran` line. A successor has none. */
+  readonly reply?: (run: Run, verdict: Verdict) => void;
 }
 
 export class Run {
@@ -50,6 +51,8 @@ export class Run {
   stage: "waiting" | "begun" | "answered" = "waiting";
   /** Whether a commit that it shared was refused. */
   isAlone = false;
+  /** Whether the holder has confirmed a commit with its changes. */
+  isCommitted = false;
   readonly #reply: RunSetup["reply"];
   /** Unset once the method has had them, and may have changed them. */
   #args: unknown[] | undefined;
@@ -65,23 +68,40 @@ export class Run {
     this.#reply = reply;
   }
 
+  /** Whether it only follows a message in its commit, and so has no place in a queue. */
+  get isSuccessor(): boolean {
+    return this.#reply === undefined;
+  }
+
+  /** They end before the first that cannot share a commit. */
+  *successors(): Generator<Run, void, undefined> {
+    const { successors = [], trace: _, ...first } = this.line;
+    for (const successor of successors) {
+      const method = this.method.kind.methods.get(successor.method);
+      if (!method || method.isAsync) return;
+      const line = { ...first, ...successor };
+      yield new Run(line, { kind: this.kind, method, args: undefined, trace: traceRun(line) });
+    }
+  }
+
   /** Refuses it if it waits. If it has begun, this counts only should it have to wait again. */
   interrupt(refusal: Refusal): void {
     this.#interruption ??= refusal;
     if (this.stage === "waiting") this.answer(refusal, "refused");
   }
 
-  /** Its attempt is forgotten, and it keeps its place in the queue. */
+  /** Its attempt is forgotten, and it keeps its place in the queue. A successor is left to a later delivery. */
   waitAgain(): void {
     this.stage = "waiting";
-    this.trace?.step("wait");
+    if (this.isSuccessor) this.trace?.end({ code: "WITHDRAWN", message: "it is left to a later delivery" });
+    else this.trace?.step("wait");
     if (this.#interruption) this.answer(this.#interruption, "refused");
   }
 
   answer(verdict: Verdict, outcome: keyof TurnCounts, failure?: Attempt["failure"]): void {
     this.stage = "answered";
     this.kind.turns[outcome]++;
-    this.#reply(this, verdict);
+    this.#reply?.(this, verdict);
     this.trace?.end(verdict, failure);
     this.job?.end();
     this.access?.end();

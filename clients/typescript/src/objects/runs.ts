@@ -66,6 +66,7 @@ export class Runs {
     const id = run.line.run;
     if (this.#open.get(id) !== run) return;
     this.#open.delete(id);
+    if (run instanceof Run && run.isCommitted && this.#runtime.store.has("ends_at_commit")) return;
     this.#runtime.store.tell({ type: "ran", run: id, ...verdict });
   };
 

@@ -53,6 +53,10 @@ export class Store {
     return this.#write !== undefined;
   }
 
+  has(feature: Feature): boolean {
+    return this.#features.includes(feature);
+  }
+
   connect(write: Write, features: readonly Feature[]): void {
     this.#write = write;
     this.#features = features;

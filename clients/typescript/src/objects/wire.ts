@@ -3,7 +3,7 @@
 import type { Failure, Hello, WireInteger } from "../core/wire.js";
 
 /** What a holder can do beyond rows and alarms. */
-export type Feature = "entries" | "calls" | "messages" | "follow" | "operations";
+export type Feature = "entries" | "calls" | "messages" | "follow" | "operations" | "ends_at_commit";
 export type Greeting = Omit<Hello, "features"> & { features?: Feature[] };
 
 export interface Address {
@@ -89,7 +89,7 @@ export interface Call extends Target {
   trace?: string;
 }
 
-export type Read = Target & { type: "read"; seen?: string };
+export type Read = Target & { type: "read"; seen?: string; cached?: true };
 export type Follow = Target & { type: "follow"; log: string; cursor?: string; last?: number; wait?: true };
 export type Reading = Read | Follow | (Target & Range & { type: "page" });
 export type Serve = { type: "serve"; proof: string; body: string };
@@ -107,6 +107,7 @@ export type Notice =
   | ({ type: "alarm_done" } & AlarmOutcome & Address)
   | { type: "cache_dropped"; drop: number }
   | ({ type: "ran"; run: number } & Verdict)
+  | ({ type: "peeked"; run: number } & WireState)
   | { type: "abandon"; request: number }
   | { type: "long_turns"; turns: LongTurn[] };
 export interface LongTurn extends Address {
@@ -155,11 +156,22 @@ export interface RunLine extends Address {
   due?: number;
   holds?: boolean;
   trace?: string;
+  /** The pair's next messages, which may share this one's commit. */
+  successors?: { method: string; args: string; trace?: string }[];
 }
 
 export type Answer = Answers[keyof Answers];
 export type OperationLine = { type: "operation"; run: number } & Address;
+export type PeekLine = { type: "peek"; run: number } & Address;
 export type DueAlarm = { type: "alarm"; alarm: number } & Address;
 export type DropCache = { type: "drop_cache"; drop: number };
 export type Incoming =
-  Greeting | Answer | DueAlarm | DropCache | RunLine | OperationLine | { type: "withdraw"; run: number } | Failure;
+  | Greeting
+  | Answer
+  | DueAlarm
+  | DropCache
+  | RunLine
+  | OperationLine
+  | PeekLine
+  | { type: "withdraw"; run: number }
+  | Failure;

@@ -111,7 +111,8 @@ export class TestHolder {
 
   #receive(line: Outgoing): void {
     const to = line.line;
-    if (line.type === "alarms" || line.type === "cache_dropped" || line.type === "long_turns") return;
+    if (line.type === "alarms" || line.type === "cache_dropped" || line.type === "long_turns" || line.type === "peeked")
+      return;
     if (line.type === "alarm_done") this.#onAlarmDone(line);
     else if (line.type === "ran") this.#runner.onRan(line.run, line);
     else if (line.type === "abandon") this.#longPolls.delete(line.request);

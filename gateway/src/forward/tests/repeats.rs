@@ -1,6 +1,7 @@
 //! What is sent again, and what the caller is told (F1 to F3).
 
 use super::world::{Act, SECOND, Server, World, owned_by, request};
+use crate::parts::{Part, in_parts};
 use axum::http::Request;
 use futures::future::join_all;
 use leasehold_model::message::Route;
@@ -117,10 +118,10 @@ async fn random_request(seed: u64) -> (Option<bool>, usize) {
     (serde_json::from_slice::<serde_json::Value>(&answer).ok().map(|it| it["may_have_run"].as_bool().unwrap()), runs)
 }
 
-#[tokio::test(start_paused = true)]
-async fn may_have_run_false_is_never_wrong_for_a_forwarded_request() {
+#[tokio::main(flavor = "current_thread", start_paused = true)]
+async fn may_have_run_false_is_never_wrong_for_a_forwarded_request(part: Part) {
     let mut seen = std::collections::BTreeSet::new();
-    for seed in 0..1000 {
+    for seed in part.of(0..1000) {
         let (may_have_run, runs) = random_request(seed).await;
         assert!(may_have_run != Some(false) || runs == 0, "seed {seed}: it ran {runs} times");
         assert!(may_have_run.is_some() || runs > 0, "seed {seed}: an answer without a run");
@@ -129,3 +130,4 @@ async fn may_have_run_false_is_never_wrong_for_a_forwarded_request() {
     let wanted = [(Some(false), 0), (Some(true), 1), (Some(true), 2), (None, 1), (None, 2)];
     assert!(wanted.iter().all(|end| seen.contains(end)), "the faults reached only {seen:?}");
 }
+in_parts!(may_have_run_false_is_never_wrong_for_a_forwarded_request: a b c);

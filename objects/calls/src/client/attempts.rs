@@ -1,21 +1,16 @@
 //! One request as the retry policy sees it.
 
-use super::{Posted, Shared, TestNetwork};
-use crate::secret::Secret;
-use crate::wire::{Answer, CONTENT_TYPE, MAX_RESPONSE_BYTES, Request, Response, Wants};
-use bytes::Bytes;
+use super::Shared;
+use super::post::{Destination, Part};
+use crate::wire::{Answer, Request, Response, Wants};
 use futures::FutureExt;
-use http::{StatusCode, header};
-use http_body_util::{BodyExt, Full, Limited};
-use leasehold_gateway::forward::direct::{Chosen, Course};
+use leasehold_gateway::direct::Course;
 use leasehold_gateway::retry::{Call, Deadline, Repeat, Target, Unanswered};
 use leasehold_gateway::router::Attempts as History;
 use leasehold_gateway::router::policy::Outcome;
 use leasehold_model::ShardId;
 use leasehold_model::error::Refusal;
 use leasehold_objects_storage::Error;
-use leasehold_rpc::middleware::{CALL_PATH, PROOF};
-use leasehold_rpc::tunnel::Body;
 use leasehold_shards::Lease;
 use std::pin::pin;
 use std::sync::Arc;
@@ -30,7 +25,7 @@ const PAUSE_AFTER_BREAK: Duration = Duration::from_secs(1);
 const SECRET_PATIENCE: Duration = Duration::from_secs(1);
 
 pub(super) struct Attempts<'a> {
-    client: &'a Shared,
+    client: &'a Arc<Shared>,
     key: &'a str,
     request: Request,
     /// Set once an attempt was to leave the process.
@@ -45,12 +40,11 @@ pub(super) struct Attempts<'a> {
 
 pub(super) enum Way {
     Here,
-    There(Chosen),
-    Test(Arc<dyn TestNetwork>),
+    There(Destination),
 }
 
 impl<'a> Attempts<'a> {
-    pub const fn new(client: &'a Shared, key: &'a str, request: Request) -> Self {
+    pub const fn new(client: &'a Arc<Shared>, key: &'a str, request: Request) -> Self {
         Self {
             client,
             key,
@@ -99,84 +93,41 @@ impl<'a> Attempts<'a> {
         if let Wants::Call { is_repeat, .. } = &mut self.request.wants {
             *is_repeat = self.may_have_run;
         }
-        if matches!(way, Way::Here) {
+        let Way::There(to) = way else {
             let owner = self.client.local.as_ref().expect("only an executor has a lease");
             let late = || Outcome::Unknown(format!("it has not ended within {:?}", deadline.within()));
             return deadline.limit(pin!(owner.execute(self.request.clone()))).await.ok_or_else(late);
-        }
+        };
         let key = match deadline.limit(pin!(self.client.secret.key(self.proof_refused_at.is_some()))).await {
             Some(Ok(key)) => key,
             Some(Err(error)) => return Ok(Err(error)),
             None => return Err(Outcome::Unreachable("the secret could not be read in time".to_owned())),
         };
-        let body = Bytes::from(serde_json::to_vec(&self.request).expect("it has no map, and nothing that can fail"));
-        if let Way::Test(network) = way {
-            let posted = deadline.limit(pin!(network.post(self.key, Secret::proof(&key, &body), body))).await;
-            return Box::pin(read(test_response(posted)?, &self.request.id)).await;
-        }
-        let (Way::There(chosen), Some(course)) = (way, &mut self.course) else {
-            unreachable!("a course has chosen it")
+        let (client, request, part) = (self.client, &self.request, Part::of(&self.request));
+        let is_first = !self.may_have_run && self.proof_refused_at.is_none();
+        let exchange = async {
+            let response = match is_first.then(|| client.bundle(&to, &key, request, &part)).flatten() {
+                Some(response) => response.await?,
+                // The last try must not meet a pooled connection that the executor is just closing.
+                None => client.post(&to, &key, !self.may_have_run, &[&part]).await.remove(0)?,
+            };
+            let Some(number) = response.later else { return Ok(response) };
+            let collect = Part::of(&Request { wants: Wants::Collect(number), ..request.clone() });
+            let collected = client.post(&to, &key, true, &[&collect]).await.remove(0);
+            // The request has arrived, so a refusal of this one proves nothing. The bundle's response says "unknown".
+            Ok(collected.ok().filter(|it| it.answers.is_some()).unwrap_or(response))
         };
-        let request = http::Request::post(CALL_PATH)
-            .header(header::CONTENT_TYPE, CONTENT_TYPE)
-            .header(header::CONTENT_LENGTH, body.len())
-            .header(PROOF, Secret::proof(&key, &body))
-            .body(Body::new(Full::new(body)))
-            .expect("the path and the headers are ASCII");
-        let id = &self.request.id;
-        Box::pin(course.attempt((chosen, deadline), request, self.may_have_run, |response| read(response, id))).await
-    }
-}
-
-fn test_response(posted: Option<Posted>) -> Result<http::Response<Body>, Outcome> {
-    match posted {
-        Some(Posted::Answered(status, body)) => {
-            let response = http::Response::builder().status(status).header(header::CONTENT_TYPE, CONTENT_TYPE);
-            Ok(response.body(Body::new(Full::new(Bytes::from(body)))).expect("the header is ASCII"))
-        }
-        Some(Posted::NotSent) => Err(Outcome::Unreachable("the test has not sent the request".to_owned())),
-        Some(Posted::Unanswered) | None => Err(Outcome::Unknown("the test has lost the answer".to_owned())),
-    }
-}
-
-/// M1: only an answer that names the request counts.
-async fn read(response: http::Response<Body>, id: &str) -> Result<Result<Answer, Error>, Outcome> {
-    let status = response.status();
-    if response.headers().get(header::CONTENT_TYPE).is_none_or(|it| !it.as_bytes().starts_with(CONTENT_TYPE.as_bytes()))
-    {
-        return match status {
-            StatusCode::SERVICE_UNAVAILABLE | StatusCode::TOO_MANY_REQUESTS | StatusCode::MISDIRECTED_REQUEST => {
-                Err(Outcome::Unreachable(format!("the owner's server answered {status}")))
+        let Response { with, .. } = match (&to, &mut self.course) {
+            (Destination::Executor(chosen), Some(course)) => {
+                course.attempt((chosen, deadline), &part.is_sent, exchange).boxed().await?
             }
-            StatusCode::NOT_IMPLEMENTED => Ok(Err(not_served(status))),
-            // A proxy or outer middleware may say this after it has passed the request on.
-            _ if status.is_server_error() || status == StatusCode::REQUEST_TIMEOUT => {
-                Err(Outcome::Unknown(format!("the owner's server answered {status}")))
-            }
-            _ => Ok(Err(not_served(status))),
+            _ => deadline
+                .limit(exchange.boxed())
+                .await
+                .ok_or_else(|| Outcome::Unknown("no answer came".to_owned()))??,
         };
+        Ok(with.map_err(|refusal| Error::from_code(&refusal.code, refusal.message)))
     }
-    let body = Limited::new(response.into_body(), MAX_RESPONSE_BYTES).collect().await;
-    let body = body.map_err(|why| Outcome::Unknown(format!("the answer broke off: {why}")))?.to_bytes();
-    match serde_json::from_slice::<Response>(&body) {
-        Ok(Response { answers, with }) if answers.as_deref().map_or(with.is_err(), |it| it == id) => {
-            Ok(with.map_err(|refusal| Error::from_code(&refusal.code, refusal.message)))
-        }
-        // A catch-all route has sent the request back.
-        _ if serde_json::from_slice::<Request>(&body).is_ok() => Ok(Err(not_served(status))),
-        _ if status == StatusCode::SERVICE_UNAVAILABLE => {
-            Err(Outcome::Unreachable("the owner has no holder".to_owned()))
-        }
-        _ if status.is_client_error() => Ok(Err(not_served(status))),
-        Ok(_) | Err(_) => Err(Outcome::Unknown(format!("the owner answered {status}, and did not name the call"))),
-    }
-}
-
-fn not_served(status: StatusCode) -> Error {
-    Error::UnknownMethod(format!(
-        "the owner serves no calls, and answered {status}: it needs the middleware of Leasehold 0.1.3 or later, \
-         and POST {CALL_PATH} must reach that"
-    ))
 }
 
 impl Call for Attempts<'_> {
@@ -188,7 +139,7 @@ impl Call for Attempts<'_> {
         match self.request.wants {
             Wants::Call { .. } => 1,
             // A second deletion could remove what a turn has stored after the first.
-            Wants::Delivery(_) | Wants::Operation(_) | Wants::Retry { .. } => 0,
+            Wants::Delivery(_) | Wants::Collect(_) | Wants::Operation(_) | Wants::Retry { .. } => 0,
             Wants::Query(_) | Wants::Turn => u32::MAX,
         }
     }
@@ -200,13 +151,15 @@ impl Call for Attempts<'_> {
         }
         let Some(direct) = self.client.direct() else {
             let unassigned = || Outcome::Unreachable("the test has not assigned its shard".to_owned());
-            return (Target::default(), self.client.test_network.get().cloned().map(Way::Test).ok_or_else(unassigned));
+            let to =
+                self.client.test_network.get().map(|network| Destination::Test(Arc::clone(network), self.key.into()));
+            return (Target::default(), to.map(Way::There).ok_or_else(unassigned));
         };
         // A shard that is leaving can still be read.
         let takes_leaving =
             matches!(self.request.wants, Wants::Call { holds: true, .. } | Wants::Query(_) | Wants::Turn);
         let (target, chosen) = self.course.get_or_insert_with(|| direct.course(self.key, takes_leaving)).locate();
-        (target, chosen.map(Way::There))
+        (target, chosen.map(Destination::Executor).map(Way::There))
     }
 
     async fn attempt(&mut self, way: Way, deadline: &Deadline) -> Result<Answer, Outcome> {

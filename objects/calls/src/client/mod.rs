@@ -1,7 +1,9 @@
 //! Takes calls, messages and reads to the owner of their object (M1, M2).
 
 mod attempts;
+mod bundles;
 mod network;
+mod post;
 
 pub use network::{Posted, TestNetwork};
 
@@ -10,9 +12,10 @@ use crate::owner::Owner;
 use crate::secret::{Secret, SecretSource};
 use crate::wire::{Answer, LONG_POLL, Operation, Query, Request, RunningTurn, Wants};
 use attempts::Attempts;
+use bundles::Bundles;
 use futures::future::{BoxFuture, try_join_all};
 use leasehold_actors::extension::Reach;
-use leasehold_gateway::forward::direct::Direct;
+use leasehold_gateway::direct::Direct;
 use leasehold_gateway::retry::{Deadline, Retrier};
 use leasehold_gateway::router::{RouterSettings, WITHIN_MOST};
 use leasehold_model::message::RoutingTable;
@@ -61,6 +64,7 @@ struct Shared {
     direct: OnceLock<Direct>,
     test_network: OnceLock<Arc<dyn TestNetwork>>,
     secret: Arc<Secret>,
+    bundles: Bundles,
     /// Each sort has places of its own, so that none can crowd another out.
     calls: Retrier,
     polls: Retrier,
@@ -81,8 +85,8 @@ impl Client {
         // A long poll is silent by design, so that says nothing about its owner.
         let polls = RouterSettings { calls_most: MAX_CALLS, waiting_most: MAX_CALLS, ..RouterSettings::default() };
         let polls = Retrier::new("followed and watched objects", &polls);
-        let (direct, test_network) = Default::default();
-        Self(Arc::new(Shared { local, reach, direct, test_network, secret, calls, polls, metrics }))
+        let (direct, test_network, bundles) = Default::default();
+        Self(Arc::new(Shared { local, reach, direct, test_network, secret, bundles, calls, polls, metrics }))
     }
 
     /// For a test: reaches the keys of other executors through `network`.
@@ -119,6 +123,7 @@ impl Client {
         let outcome = self.send(&self.0.calls, to, wants, checked(timeout)?).await.and_then(|answer| match answer {
             Answer::Outcome(outcome) => Ok(outcome),
             Answer::Delivered
+            | Answer::DeliveredWith(_)
             | Answer::State(_)
             | Answer::Entries(_)
             | Answer::Appended(_)
@@ -187,12 +192,22 @@ impl Client {
         if let Answer::Turn(turn) = answer { Ok(turn) } else { Err(mixed_up()) }
     }
 
-    /// Has the message `id` run by its receiver.
-    pub(crate) async fn deliver(&self, retrier: &Retrier, to: ObjectId, id: i64) -> Result<(), Error> {
-        self.send(retrier, to, Wants::Delivery(id), DELIVERY_TIMEOUT).await.map(drop)
+    /// Has the message `id` run by its receiver, and up to so many `successors`. Returns when those were sent that have.
+    pub(crate) async fn deliver(
+        &self,
+        retrier: &Retrier,
+        to: ObjectId,
+        id: i64,
+        successors: u32,
+    ) -> Result<Vec<i64>, Error> {
+        let request = Request {
+            successors: (successors > 0).then_some(successors),
+            ..Request::new(to, Wants::Delivery(id), DELIVERY_TIMEOUT)
+        };
+        let answer = self.run(retrier, request, DELIVERY_TIMEOUT).await?;
+        Ok(if let Answer::DeliveredWith(times) = answer { times } else { Vec::new() })
     }
 
-    /// Boxed, or the types of its callers' futures would be too deep for the compiler.
     fn send<'a>(
         &'a self,
         retrier: &'a Retrier,
@@ -200,8 +215,19 @@ impl Client {
         wants: Wants,
         timeout: Duration,
     ) -> BoxFuture<'a, Result<Answer, Error>> {
+        self.run(retrier, Request::new(to, wants, timeout), timeout)
+    }
+
+    /// Boxed, or the types of its callers' futures would be too deep for the compiler.
+    fn run<'a>(
+        &'a self,
+        retrier: &'a Retrier,
+        request: Request,
+        timeout: Duration,
+    ) -> BoxFuture<'a, Result<Answer, Error>> {
         Box::pin(async move {
-            let mut attempts = Attempts::new(&self.0, &to.key, Request::new(to.clone(), wants, timeout));
+            let key = request.key.clone();
+            let mut attempts = Attempts::new(&self.0, &key, request);
             let answer = retrier.run(&mut attempts, &Deadline::after(timeout)).await;
             answer.map_err(|unanswered| attempts.error(&unanswered, timeout))
         })

@@ -141,11 +141,11 @@ impl Outbox {
     async fn attempt(&self, message: &Waiting, retrier: &Retrier) -> Option<Note> {
         let Waiting { id, pair: Pair { from, to, .. }, method, failures, .. } = message;
         let (outcome, pause, error) = match self.send(message, retrier).await {
-            Ok(()) => {
-                self.metrics.messages.get_or_create(&[("outcome", "delivered")]).inc();
-                self.metrics
-                    .message_lateness
-                    .observe(self.storage.now_ms().saturating_sub(message.due) as f64 / 1000.0);
+            Ok(successors) => {
+                for due in successors.into_iter().chain([message.due]) {
+                    self.metrics.messages.get_or_create(&[("outcome", "delivered")]).inc();
+                    self.metrics.message_lateness.observe(self.storage.now_ms().saturating_sub(due) as f64 / 1000.0);
+                }
                 self.problems.may_have_changed_if(*failures > 0);
                 return None;
             }
@@ -177,13 +177,16 @@ impl Outbox {
         Some(Note::Postpone { until, failures, error })
     }
 
-    async fn send(&self, Waiting { id, pair: Pair { to, .. }, .. }: &Waiting, retrier: &Retrier) -> Result<(), Error> {
+    /// Returns the times of the successors that have taken effect with it.
+    async fn send(&self, message: &Waiting, retrier: &Retrier) -> Result<Vec<i64>, Error> {
+        let (to, offered) = (&message.pair.to, self.work().offers.next(message));
         let ahead = *self.work().receivers.entry(to.clone()).and_modify(|count| *count += 1).or_insert(1) - 1;
         let delivered = match ahead < MAX_FOR_ONE_RECEIVER {
-            true => self.client.deliver(retrier, to.clone(), *id).await,
+            true => self.client.deliver(retrier, to.clone(), message.id, offered).await,
             false => Err(Error::Overloaded("the receiver has too many deliveries".to_owned())),
         };
         let mut work = self.work();
+        delivered.iter().for_each(|taken| work.offers.note(message, offered, taken.len().min(offered as usize) as u32));
         match work.receivers.get_mut(to) {
             Some(count @ 2..) => *count -= 1,
             Some(_) | None => drop(work.receivers.remove(to)),

@@ -7,12 +7,13 @@
 //! | --- | --- |
 //! | a timer, or a message whose pause ends | the index of times, read when the shard's time comes |
 //! | a pair with a new message | the commit that sent it |
-//! | a pair's next message | the delivery of the one before |
+//! | a pair's next message | the delivery of the one before, which may consume it too |
 //! | the pairs of a new shard, or those that did not fit the list | a scan, which jumps from pair to pair |
 //! | what did not fit its method's queue | the index of times, read for that method when the queue is short |
 
 mod delivery;
 mod late;
+mod offers;
 mod problems;
 mod shares;
 mod timed;
@@ -24,6 +25,7 @@ use hashlink::LinkedHashSet;
 use late::Late;
 use leasehold_objects_storage::{Change, Commit, ObjectId, Storage, Timetable, lock};
 use leasehold_persistence::objects::messages::{MessageId, Pair};
+use offers::Offers;
 use problems::Problems;
 use shares::Shares;
 use std::collections::{BTreeMap, HashMap, HashSet};
@@ -64,6 +66,7 @@ struct Work {
     pages: HashMap<u32, u32>,
     shares: Shares,
     late: Late,
+    offers: Offers,
     ready: LinkedHashSet<Pair>,
     /// For each shard, the pair after which its scan goes on, and whether it must then begin again.
     scans: BTreeMap<u32, (Option<Pair>, bool)>,

@@ -1,6 +1,8 @@
 //! Carries out the requests for the objects of this process, whoever has sent them.
 
 mod arguments;
+mod bundles;
+mod deliveries;
 mod follow;
 mod long_turns;
 mod operations;
@@ -9,27 +11,24 @@ mod runs;
 mod twins;
 mod waits;
 
+pub(crate) use deliveries::MAX_SUCCESSORS;
 pub use long_turns::{LONG_TURN, LongTurn, MAX_LONG_TURNS};
-pub use runs::{Run, Runner};
+pub use runs::{Run, Runner, Successor};
 
 use crate::metrics::Metrics;
-use crate::outcome::Outcome;
 use crate::wire::{Answer, Request, Wants};
 use arguments::Arguments;
+use bundles::Uncollected;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use leasehold_gateway::router::WITHIN_MOST;
-use leasehold_objects_storage::{
-    AnyShards, Commit, Ending, Error, MessageMark, ObjectId, Routine, Storage, error, limits,
-};
+use leasehold_objects_storage::{AnyShards, Commit, Error, Routine, Storage, limits};
 use leasehold_persistence::objects::RESULTS_KEPT_MS;
 use leasehold_persistence::objects::effects::Expiry;
-use leasehold_persistence::objects::messages::{Message, MessageId};
 use leasehold_persistence::objects::operations::{CALL_PREFIX, ERASED_OUTCOME, KEYED_PREFIX};
 use leasehold_shards::Lease;
 use long_turns::LongTurns;
 use runs::{Completion, Runs};
-use serde::de::IgnoredAny;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Semaphore;
@@ -53,13 +52,27 @@ pub(crate) struct Owner {
     waits: Waits,
     long_turns: LongTurns,
     room: Arc<Semaphore>,
+    room_for_successors: Semaphore,
+    uncollected: Uncollected,
 }
 
 impl Owner {
     pub fn new(storage: &Arc<Storage>, shards: AnyShards, metrics: &Metrics) -> Self {
         let (waits, room) = (Waits::new(metrics.long_polls.clone()), Arc::new(Semaphore::new(MAX_OPEN)));
-        let (runs, arguments, twins, long_turns) = Default::default();
-        Self { storage: Arc::clone(storage), shards, runs, arguments, twins, waits, long_turns, room }
+        let (runs, arguments, twins, long_turns, uncollected) = Default::default();
+        let room_for_successors = Semaphore::new(deliveries::MAX_SUCCESSORS_AT_ONCE);
+        Self {
+            storage: Arc::clone(storage),
+            shards,
+            runs,
+            arguments,
+            twins,
+            waits,
+            long_turns,
+            room,
+            room_for_successors,
+            uncollected,
+        }
     }
 
     /// Whether this process has left the cluster.
@@ -75,7 +88,10 @@ impl Owner {
     /// [`Error::Unreachable`] says "not here, or not now". A method goes on when this is dropped.
     pub async fn execute(self: &Arc<Self>, request: Request) -> Result<Answer, Error> {
         let (object, within) = (request.object(), Duration::from_millis(request.within_ms).min(WITHIN_MOST));
-        let (deadline, Request { id, expires, wants, .. }) = (Instant::now() + within, request);
+        let (deadline, Request { id, expires, wants, successors, .. }) = (Instant::now() + within, request);
+        if matches!(wants, Wants::Collect(_)) {
+            return Err(Error::OutcomeUnknown("the owner has not kept its response".to_owned()));
+        }
         limits::check_keys(&object, None)?;
         let not_here =
             || Error::Unreachable(format!("the executor does not serve shard {}", self.shards.shard_of(&object.key)));
@@ -84,6 +100,7 @@ impl Owner {
         let own = Arc::clone(self);
         let answer = match wants {
             Wants::Query(query) => self.read(&lease, &object, &query, deadline).boxed().await,
+            Wants::Collect(_) => unreachable!("it is answered above"),
             Wants::Turn => Ok(Answer::Turn(self.long_turns.of(&object, &lease))),
             Wants::Call { holds: false, .. } | Wants::Delivery(_) | Wants::Operation(_) if is_leaving => {
                 Err(not_here())
@@ -93,7 +110,13 @@ impl Owner {
             }
             Wants::Delivery(id) => {
                 let deadline = Instant::now() + within.mul_f64(BEGIN_WITHIN);
-                match self.detached(async move { own.deliver(lease, object, id, deadline).await }.boxed()).await {
+                match self
+                    .detached(
+                        async move { own.deliver(lease, object, (id, successors.unwrap_or(0)), deadline).await }
+                            .boxed(),
+                    )
+                    .await
+                {
                     // Waiting for its turn is not the message's failure.
                     Err(Error::Unreachable(why)) if within > SHORTEST_WAIT && Instant::now() >= deadline => {
                         Err(Error::Overloaded(why))
@@ -112,8 +135,19 @@ impl Owner {
                     Some(key) => (format!("{KEYED_PREFIX}{method}:{key}"), Expiry::After(RESULTS_KEPT_MS)),
                     None => (format!("{CALL_PREFIX}{id}"), Expiry::At(expires)),
                 };
-                let run =
-                    Run { number: 0, lease, object, method, args, keep, is_message: false, due: None, holds, trace };
+                let run = Run {
+                    number: 0,
+                    lease,
+                    object,
+                    method,
+                    args,
+                    keep,
+                    is_message: false,
+                    due: None,
+                    holds,
+                    trace,
+                    successors: Vec::new(),
+                };
                 self.detached(async move { own.call(run, id.into(), expiry, deadline).await }.boxed()).await
             }
         };
@@ -150,65 +184,6 @@ impl Owner {
         ticket.run(run, deadline).await.unwrap_or_else(|| Err(crashed())).map(Answer::Outcome)
     }
 
-    /// M8: the commit removes the message, and is refused if that is gone.
-    async fn deliver(&self, lease: Lease, object: ObjectId, id: MessageId, deadline: Instant) -> Result<Answer, Error> {
-        let _twin = self.twins.enter(&object, &format!("message:{id}").into(), deadline).await?;
-        // It is opened before the read, so that it hears of each commit that cancels a timer afterwards.
-        let ticket = self.runs.open(&object, Completion::Message(id))?;
-        let Some(message) = self.storage.message(id).await?.filter(|it| it.pair.to == object) else {
-            return Ok(Answer::Delivered);
-        };
-        let too_large = |bytes| Error::InvalidArgument(format!("args: they have {bytes} bytes; the limit is 1 MiB"));
-        let args = message.args.clone().map_err(too_large)?;
-        let mark = self.storage.mark_message(&lease, id, &message, deadline).await?;
-        let Message { pair, method, due, is_timer, name, trace, .. } = message;
-        if is_timer && pair.from == object {
-            ticket.is_own_timer(name);
-        }
-        let (due, about) = (is_timer.then_some(due), |what: String| error::about(&object, &lease, what));
-        let (own_lease, to, name) = (lease.clone(), object.clone(), method.clone());
-        let run = Run {
-            number: 0,
-            lease: own_lease,
-            object: to,
-            method: name,
-            args,
-            keep: false,
-            is_message: true,
-            due,
-            holds: false,
-            trace,
-        };
-        let ended = ticket.run(run, deadline).await.ok_or_else(crashed)?;
-        let (ending, failure) = match ended.map(|text| serde_json::from_str::<Outcome<IgnoredAny>>(&text)) {
-            Ok(Ok(Outcome::Result(_))) => return Ok(consumed(mark)),
-            Ok(Ok(Outcome::Rejected { code, message })) => {
-                let (kind, key, method) = (&*object.kind, &*object.key, &*method);
-                tracing::warn!(
-                    kind,
-                    key,
-                    method,
-                    id,
-                    code,
-                    why = message,
-                    "a method has rejected a message, which is consumed"
-                );
-                return Ok(consumed(mark));
-            }
-            Ok(Ok(Outcome::Error { name, message })) => {
-                (Ending::Finished, Error::InvalidState(format!("{name}: {message}")))
-            }
-            Ok(Err(why)) => (Ending::Finished, Error::InvalidState(about(format!("outcome: {why}")))),
-            Err(refusal) => (Ending::Unfinished, refusal),
-        };
-        // A method that was cancelled because its lease was lost keeps its mark, since it may have caused that.
-        let is_lost = matches!(lease.over().now_or_never(), Some(leasehold_shards::Over::Lost(_)));
-        if let Some(mark) = mark.filter(|_| ending == Ending::Finished || !is_lost) {
-            mark.end(ending).await;
-        }
-        Err(failure)
-    }
-
     /// `commit` is stored, or may be.
     pub fn note_commit(&self, commit: &Commit) {
         self.runs.withdraw_ended_timers(commit);
@@ -222,11 +197,6 @@ impl Owner {
             self.waits.wake_all();
         }
     }
-}
-
-fn consumed(mark: Option<MessageMark>) -> Answer {
-    mark.into_iter().for_each(MessageMark::consumed);
-    Answer::Delivered
 }
 
 fn crashed() -> Error {

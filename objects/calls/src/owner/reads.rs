@@ -1,14 +1,35 @@
 //! Answers queries from the database (M7). They need no turn and no application, and hold up no hand-over.
+//! A cached read asks the application first.
 
 use super::Owner;
 use crate::wire::{Answer, LONG_POLL, Query, State};
+use futures::FutureExt;
 use leasehold_objects_storage::entries::Changes;
 use leasehold_objects_storage::{Error, ObjectId};
 use leasehold_shards::Lease;
+use std::time::Duration;
 use tokio::time::{Instant, sleep_until};
+
+/// After so long, a cached read goes to the database.
+const PEEK_PATIENCE: Duration = Duration::from_secs(1);
 
 impl Owner {
     pub(super) async fn read(
+        &self,
+        lease: &Lease,
+        object: &ObjectId,
+        query: &Query,
+        deadline: Instant,
+    ) -> Result<Answer, Error> {
+        if matches!(query, Query::State { seen: None, cached: true })
+            && let Some(state) = self.runs.peek(lease, object, deadline.min(Instant::now() + PEEK_PATIENCE)).await
+        {
+            return Ok(Answer::State(State::new(state)));
+        }
+        self.read_stored(lease, object, query, deadline).boxed().await
+    }
+
+    async fn read_stored(
         &self,
         lease: &Lease,
         object: &ObjectId,
@@ -38,7 +59,7 @@ impl Owner {
     async fn read_now(&self, lease: &Lease, object: &ObjectId, query: &Query) -> Result<(Answer, bool), Error> {
         let deadline = self.storage.deadline();
         Ok(match query {
-            Query::State { seen } => {
+            Query::State { seen, .. } => {
                 let state = State::new(self.storage.load(lease, object, deadline).await?.state);
                 let is_news = seen.as_ref() != Some(&state.tag);
                 (Answer::State(state), is_news)

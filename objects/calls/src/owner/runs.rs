@@ -1,12 +1,12 @@
 //! The runs of methods that were given to the application, and what their commits must store.
 
 use super::operations::Progress;
-use leasehold_objects_storage::{Change, Commit, Error, ObjectId, lock};
+use leasehold_objects_storage::{Change, Commit, Encoded, Error, ObjectId, lock};
 use leasehold_persistence::objects::effects::{CallOutcome, Effects, Expiry};
 use leasehold_persistence::objects::messages::MessageId;
 use leasehold_shards::Lease;
 use std::collections::{BTreeMap, HashMap, HashSet};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
 
@@ -33,6 +33,21 @@ pub struct Run {
     pub holds: bool,
     /// A W3C `traceparent`.
     pub trace: Option<Arc<str>>,
+    /// The next messages of its pair. Each may run directly after the one before it, in the same commit, if both are plain and
+    /// that one has not failed. They get no answer of their own.
+    pub successors: Vec<Successor>,
+}
+
+/// See [`Run::successors`].
+#[derive(Debug, Clone, serde::Serialize)]
+pub struct Successor {
+    /// The method's name.
+    pub method: Arc<str>,
+    /// A JSON array, as text.
+    pub args: Arc<str>,
+    /// A W3C `traceparent`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub trace: Option<Arc<str>>,
 }
 
 /// Runs methods, and finds the turns for operations. No function may wait, or call back at once.
@@ -53,6 +68,12 @@ pub trait Runner: Send + Sync {
     /// Why it will not run.
     fn run(&self, run: Run) -> Result<(), Error>;
 
+    /// Asks for an object's state in memory. It ends with [`Calls::peeked`](crate::Calls::peeked), or as a refused run does.
+    ///
+    /// # Errors
+    /// Why it will not be answered.
+    fn peek(&self, number: u64, lease: &Lease, object: &ObjectId) -> Result<(), Error>;
+
     /// The run must not begin. Unless it has begun, it ends with [`Error::Unreachable`].
     fn withdraw(&self, number: u64);
 }
@@ -65,9 +86,18 @@ pub(super) enum Completion {
         /// The hash of its arguments, if it has an idempotency key.
         arguments: Option<CallOutcome>,
     },
-    Message(MessageId),
+    Message(Arc<Mutex<Consumed>>),
+    /// It has no commit, and gets a state.
+    Peek(Arc<OnceLock<Option<Encoded>>>),
     /// No turn of the application commits it.
     Operation(Arc<Progress>),
+}
+
+/// A message and its successors.
+pub(super) struct Consumed {
+    pub ids: Vec<MessageId>,
+    /// Of as many as the last commit has tried to consume.
+    pub outcomes: Vec<Arc<str>>,
 }
 
 type Ended = Result<Arc<str>, Error>;
@@ -132,7 +162,9 @@ impl Runs {
 
     pub(super) fn open(&self, object: &ObjectId, completion: Completion) -> Result<Ticket<'_>, Error> {
         let (mut state, (ended, receiver)) = (lock(&self.0), oneshot::channel());
-        let is_able = |runner: &Arc<dyn Runner>| runner.takes_runs() || matches!(completion, Completion::Operation(_));
+        let is_able = |runner: &Arc<dyn Runner>| {
+            runner.takes_runs() || matches!(completion, Completion::Operation(_) | Completion::Peek(_))
+        };
         let runner = state
             .runner
             .clone()
@@ -152,6 +184,21 @@ impl Runs {
         lock(&self.0).open.remove(&number).map(|open| open.ended.send(ended));
     }
 
+    /// The state in the runner's memory. `None` if it has not given that by `deadline`, whatever the reason.
+    pub(super) async fn peek(&self, lease: &Lease, object: &ObjectId, deadline: Instant) -> Option<Option<Encoded>> {
+        let state = Arc::new(OnceLock::new());
+        let mut ticket = self.open(object, Completion::Peek(Arc::clone(&state))).ok()?;
+        ticket.runner.peek(ticket.number, lease, object).ok()?;
+        drop(timeout_at(deadline, &mut ticket.ended).await);
+        state.get().cloned()
+    }
+
+    pub fn end_peek(&self, number: u64, found: Option<Encoded>) {
+        if let Some(Open { completion: Completion::Peek(state), .. }) = &lock(&self.0).open.remove(&number) {
+            state.get_or_init(|| found);
+        }
+    }
+
     /// Adds to a commit of `object` what completes these runs.
     pub fn complete(&self, object: &ObjectId, runs: Vec<(u64, Arc<str>)>, effects: &mut Effects) -> Result<(), Error> {
         let state = lock(&self.0);
@@ -161,8 +208,16 @@ impl Runs {
                     effects.outcomes.extend(arguments.clone());
                     effects.outcomes.push(CallOutcome { id: id.clone(), outcome, expiry: *expiry })
                 }
-                Some(Completion::Message(id)) => effects.consumes.push(*id),
-                Some(Completion::Operation(_)) | None => {
+                Some(Completion::Message(consumed)) => {
+                    let Consumed { ids, outcomes } = &mut *lock(consumed);
+                    if !effects.consumes.contains(&ids[0]) {
+                        outcomes.clear();
+                    }
+                    let too_many = || Error::InvalidField(format!("runs: {number} has more outcomes than messages"));
+                    effects.consumes.push(*ids.get(outcomes.len()).ok_or_else(too_many)?);
+                    outcomes.push(outcome);
+                }
+                Some(Completion::Operation(_) | Completion::Peek(_)) | None => {
                     return Err(Error::TurnCancelled(format!("runs: {number} is not open, so nothing was stored")));
                 }
             }

@@ -80,6 +80,12 @@ impl Storage {
 }
 
 impl MessageMark {
+    /// Whether a crash during its run must be blamed on this message alone.
+    #[must_use]
+    pub const fn is_suspect(&self) -> bool {
+        self.crashes > 0 || self.trial.is_some()
+    }
+
     /// The message has taken effect, and its mark has gone with its row.
     pub fn consumed(self) {
         self.trial.into_iter().for_each(|trial| trial.end(rules::Ending::Finished));

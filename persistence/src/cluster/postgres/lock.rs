@@ -161,6 +161,11 @@ impl LockHandle {
         self.ask(Some(heartbeat)).await
     }
 
+    /// Whether it is known to be lost. It asks nobody.
+    pub fn is_lost(&self) -> bool {
+        self.lost.get().is_some()
+    }
+
     /// Drops the connection at once, whatever is under way on it and whoever else has a handle.
     pub fn release(&self) {
         self.end(RELEASED.to_owned());

@@ -4,17 +4,16 @@ use super::observation::READ_ONLY;
 use super::{PostgresOptions, locked};
 use crate::cluster::Error;
 use crate::cluster::postgres::{Options, setup};
-use crate::postgres::error::is_transient;
 use crate::postgres::primary::Role;
 use crate::postgres::schema::{Table, add_table};
-use crate::postgres::{Failed, Server, Session, pooler, within};
+use crate::postgres::{Failed, Server, Session, within};
+use futures::FutureExt;
 use leasehold_model::{ClusterName, Ttl};
 use sqlx::postgres::{PgArguments, PgConnection, PgRow};
 use sqlx::{AssertSqlSafe, FromRow, Postgres, raw_sql};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
-use tokio::sync::Mutex;
 use tokio::time::{Instant, timeout};
 
 /// The first version with `idle_session_timeout`.
@@ -75,13 +74,21 @@ impl Database {
         })
     }
 
+    /// How often a session is used that has nothing else to do. The server ends it after the ttl.
+    pub fn renewal_pause(&self) -> Duration {
+        (self.ttl.as_duration() * 2 / 5).clamp(Duration::from_secs(1), Duration::from_secs(2))
+    }
+
     /// A new session.
     ///
     /// # Errors
     /// [`Error::Incompatible`] when the configuration is wrong, or a newer build wrote the tables.
     pub async fn session(&self) -> Result<Session, Error> {
         let ttl = self.ttl.as_duration();
-        timeout(ttl, self.open()).await.unwrap_or_else(|_| Err(self.outage(&Failed::Silent(ttl)))).map_err(as_outage)
+        timeout(ttl, self.open().boxed())
+            .await
+            .unwrap_or_else(|_| Err(self.outage(&Failed::Silent(ttl))))
+            .map_err(as_outage)
     }
 
     async fn open(&self) -> Result<Session, Error> {
@@ -90,10 +97,10 @@ impl Database {
         if role.map_err(|failed| self.outage(&failed))? == Role::ReadOnly {
             return Err(Error::Unavailable(format!("{}: {READ_ONLY}", server.place)));
         }
-        let connection = &mut session.connection;
         if !self.reached.load(Ordering::Relaxed) {
-            pooler::refuse(server, connection, &mut self.connect().await?.connection).await?;
+            server.refuse_pooler(&mut session).await?;
         }
+        let connection = &mut session.connection;
         if let Some(version) = connection.server_version_num().map(|it| it / 10_000).filter(|it| *it < OLDEST_VERSION) {
             let why = format!("leadership.standbys needs PostgreSQL {OLDEST_VERSION} or later, and this is {version}");
             return Err(Error::Incompatible(format!("{}: {why}", server.place)));
@@ -138,35 +145,5 @@ impl Database {
         let rows = within(self.request_timeout, query.fetch_all(&mut session.connection)).await?;
         *locked(&self.answered) = Some((session.endpoint.clone(), sent));
         Ok(rows)
-    }
-}
-
-/// One session. It is opened again after a failover, and when a statement is dropped or fails for another reason than load.
-pub(super) struct Link {
-    database: Arc<Database>,
-    session: Mutex<Option<Session>>,
-}
-
-impl Link {
-    pub fn new(database: Arc<Database>) -> Self {
-        Self { database, session: Mutex::default() }
-    }
-
-    pub async fn fetch<T>(&self, query: Query<'_, T>) -> Result<Vec<T>, Error>
-    where
-        T: for<'r> FromRow<'r, PgRow> + Send + Unpin,
-    {
-        let mut kept = self.session.lock().await;
-        let mut session = match kept.take().filter(|it| self.database.server.is_current(it)) {
-            Some(session) => session,
-            None => self.database.session().await?,
-        };
-        let rows = self.database.fetch(&mut session, query).await;
-        *kept = rows.as_ref().err().is_none_or(is_transient).then_some(session);
-        rows.map_err(|failed| self.database.outage(&failed))
-    }
-
-    pub async fn disconnect(&self) {
-        *self.session.lock().await = None;
     }
 }

@@ -1,9 +1,10 @@
 //! The join tokens of live managers: the table `join_tokens`. The first manager that has tokens makes it.
 
-use super::database::{Database, Link};
+use super::database::Database;
+use super::link::Link;
 use crate::cluster::Error;
 use crate::election::JoinTokens;
-use crate::postgres::schema::{Table, add_table};
+use crate::postgres::schema::Table;
 use leasehold_model::Address;
 use sqlx::query_as;
 use std::sync::Arc;
@@ -29,11 +30,9 @@ impl TokenTable {
         Self { database, process: Uuid::new_v4().to_string(), exists: AtomicBool::new(false) }
     }
 
-    async fn make(&self) -> Result<(), Error> {
+    async fn make(&self, link: &Link) -> Result<(), Error> {
         if !self.exists.load(Ordering::Relaxed) {
-            let (database, mut session) = (&self.database, self.database.session().await?);
-            let added = database.server.bounded(add_table(&mut session.connection, JOIN_TOKENS)).await;
-            added.map_err(|failed| database.outage(&failed))?;
+            link.add_table(JOIN_TOKENS).await?;
             self.exists.store(true, Ordering::Relaxed);
         }
         Ok(())
@@ -50,7 +49,7 @@ impl TokenTable {
              INSERT INTO join_tokens (process, cluster, address, fingerprints, seen) VALUES ($1, $2, $3, $4, now()) \
              ON CONFLICT (process) DO UPDATE SET fingerprints = excluded.fingerprints, seen = excluded.seen \
              RETURNING set_config('synchronous_commit', 'off', true)";
-        self.make().await?;
+        self.make(link).await?;
         let renew = query_as::<_, ()>(RENEW).bind(&self.process).bind(self.database.cluster.as_str());
         self.note(link.fetch(renew.bind(tokens.address.as_str()).bind(&tokens.fingerprints)).await).map(drop)
     }
@@ -67,7 +66,7 @@ impl TokenTable {
     pub async fn read(&self, link: &Link) -> Result<Vec<JoinTokens>, Error> {
         const READ: &str = "SELECT address, fingerprints FROM join_tokens WHERE cluster = $1 \
              AND seen > now() - make_interval(secs => $2) ORDER BY address LIMIT 1024";
-        self.make().await?;
+        self.make(link).await?;
         let read = query_as(READ).bind(self.database.cluster.as_str()).bind(JoinTokens::LISTED_FOR.as_secs_f64());
         let decode = |(address, fingerprints): (String, Vec<String>)| {
             let place = format!("{}, table join_tokens", self.database.server.place);

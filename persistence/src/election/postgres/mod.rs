@@ -1,10 +1,11 @@
 //! The election on PostgreSQL: whoever holds the cluster's advisory lock leads. See docs/internals/decisions/0012.
 //!
-//! There is no queue. Each process looks at the lock ten times a second, and an enlisted one takes it when it is free. The leader's
+//! There is no queue. Each standby looks at the lock, and an enlisted one takes it on that session when it is free. The leader's
 //! keepalive is a committed heartbeat. The server ends the session of a leader that says nothing for the ttl, which frees the lock.
 
 mod database;
 mod join_tokens;
+mod link;
 mod observation;
 mod presence;
 mod probe;
@@ -20,26 +21,32 @@ pub use values::{ClusterValues, FoundCluster};
 use super::Elections;
 use crate::cluster::postgres::lock::{self, Heartbeat};
 use crate::cluster::{Error, PostgresClusterStore, StateStore, check_head};
-use crate::postgres::{Session, promotions};
+use crate::postgres::{Failed, Session, promotions};
 use async_trait::async_trait;
-use database::{Database, Link, as_outage};
+use database::{Database, as_outage};
 use leasehold_model::election::{CandidacyId, Kept, Leading};
 use leasehold_model::state::Head;
 use leasehold_model::{Address, ClusterName, Revision, ShardCount, Ttl};
+use link::Link;
 use observation::{LoneLeader, Observation, Vacancy, Watch};
 use presence::LeaderProof;
 use reserve::Reserve;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
 use std::time::Duration;
 use tokio::runtime::Handle;
+use tokio::sync::watch;
 use tokio::task::JoinSet;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 use uuid::Uuid;
 
 /// The pause between two looks at the lock.
 const POLL: Duration = Duration::from_millis(100);
-/// How often a standby uses its reserved sessions. At most half of the shortest ttl.
-const REFRESH_EVERY: Duration = Duration::from_secs(1);
+/// The same while nothing points to a takeover: the leader is heard, and its heartbeats are on time.
+const CALM_POLL: Duration = Duration::from_millis(500);
+/// How often a leader asks whether it has the lock, beside its heartbeats and grants.
+const LEADER_POLL: Duration = Duration::from_secs(1);
+/// The pause after the reserved session could not be opened.
+const RESERVE_RETRY: Duration = Duration::from_secs(1);
 
 /// Where the election is held, and its times.
 #[derive(Clone)]
@@ -73,6 +80,7 @@ pub struct PostgresElections {
     /// Locked during a takeover.
     reserve: Arc<tokio::sync::Mutex<Reserve>>,
     _promotions: JoinSet<()>,
+    hears_leader: watch::Receiver<bool>,
     watch: Mutex<Watch>,
     lone_leader: Mutex<LoneLeader>,
     proof: Mutex<LeaderProof>,
@@ -105,7 +113,7 @@ fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Keeps the reserved sessions open until `candidacy` wins or ends.
+/// Keeps the reserved session open until `candidacy` wins or ends.
 async fn keep_reserve(candidacy: Weak<Candidacy>, reserve: Arc<tokio::sync::Mutex<Reserve>>, database: Arc<Database>) {
     let mut was_ready = true;
     loop {
@@ -119,7 +127,7 @@ async fn keep_reserve(candidacy: Weak<Candidacy>, reserve: Arc<tokio::sync::Mute
             tracing::warn!(%error, "this standby lacks a session that it needs to lead; trying again");
         }
         was_ready = refreshed.is_ok();
-        sleep(REFRESH_EVERY).await;
+        sleep(if was_ready { database.renewal_pause() } else { RESERVE_RETRY }).await;
     }
 }
 
@@ -129,11 +137,35 @@ impl PostgresElections {
     /// # Errors
     /// [`Error::Incompatible`] when the URL is none, or names a file that cannot be used.
     pub fn new(options: &PostgresOptions, cluster: &ClusterName, storing: Handle) -> Result<Self, Error> {
+        Self::hearing(options, cluster, storing, watch::channel(false).1)
+    }
+
+    /// The same for a process that knows whether it has a stream from the leader. It asks the database less often while it has.
+    ///
+    /// # Errors
+    /// As [`Self::new`].
+    pub fn hearing(
+        options: &PostgresOptions,
+        cluster: &ClusterName,
+        storing: Handle,
+        hears_leader: watch::Receiver<bool>,
+    ) -> Result<Self, Error> {
         let database = Arc::new(Database::new(options, cluster)?);
         let link = Link::new(Arc::clone(&database));
         let (reserve, watch, lone_leader, proof, candidacy) = Default::default();
-        let promotions = promotions::watch(&database.server, &storing, promotions::MANAGER);
-        Ok(Self { database, link, reserve, _promotions: promotions, watch, lone_leader, proof, candidacy, storing })
+        let promotions = promotions::watch_unless(&database.server, &storing, promotions::MANAGER, &hears_leader);
+        Ok(Self {
+            database,
+            link,
+            reserve,
+            _promotions: promotions,
+            hears_leader,
+            watch,
+            lone_leader,
+            proof,
+            candidacy,
+            storing,
+        })
     }
 
     /// The roster of this process. It follows the election to a new primary.
@@ -151,7 +183,7 @@ impl PostgresElections {
     }
 
     fn judge(&self, observation: Observation) -> Result<Vacancy, Error> {
-        let (ttl, now) = (self.database.ttl.as_duration(), tokio::time::Instant::now());
+        let (ttl, now) = (self.database.ttl.as_duration(), Instant::now());
         if let Some(leader) = locked(&self.lone_leader).newly_found(&observation, ttl, now) {
             tracing::warn!(%leader, "the leader runs without leadership.standbys, so it is not replaced if it freezes; set it there too");
         }
@@ -167,13 +199,44 @@ impl PostgresElections {
         let judged = self.judge(self.link.fetch(Observation::query(&self.database.cluster)).await?.remove(0));
         if judged.is_err() {
             // Another host may be the primary by now.
-            self.link.disconnect().await;
+            self.link.replace(None).await;
         }
         judged
     }
 
+    /// The leadership of this process with its lock, unless that is known to be lost.
+    fn own_leadership(&self) -> Option<(Leading, lock::LockHandle)> {
+        let candidacy = locked(&self.candidacy).clone()?;
+        let (store, heartbeat) = candidacy.won.get().filter(|(store, _)| !store.lock().is_lost())?;
+        Some((observation::leading(&heartbeat.title.owner, candidacy.address.get()?.clone()), store.lock().clone()))
+    }
+
+    /// Waits for the next look.
+    async fn pause(&self) {
+        let (began, ttl) = (Instant::now(), self.database.ttl.as_duration());
+        let is_calm = || match self.own_leadership() {
+            Some(_) => began.elapsed() < LEADER_POLL,
+            None => {
+                began.elapsed() < CALM_POLL
+                    && *self.hears_leader.borrow()
+                    && locked(&self.watch).has_seen_one(ttl / 2, Instant::now())
+            }
+        };
+        sleep(POLL).await;
+        while is_calm() {
+            sleep(POLL).await;
+        }
+    }
+
     /// Who leads now. Lets this process's candidacy try for a lock that is free.
     async fn leader(&self) -> Result<Option<Leading>, Error> {
+        if let Some((own, lock)) = self.own_leadership() {
+            let limit = self.database.request_timeout;
+            match timeout(limit, lock.confirm()).await.map_err(|_| self.database.outage(&Failed::Silent(limit)))? {
+                Err(Error::NotOwner(_)) => {}
+                confirmed => return confirmed.map(|()| Some(own)),
+            }
+        }
         let vacancy = self.look().await?;
         let waiting = locked(&self.candidacy).clone().filter(|candidacy| candidacy.won.get().is_none());
         match (vacancy, waiting) {
@@ -207,13 +270,14 @@ impl PostgresElections {
         if candidacy.won.get().is_some() {
             return Ok(None);
         }
-        let (mut session, writer) = reserve.take(&self.database).await?;
+        reserve.refresh(&self.database).await?;
         let _turn = candidacy.turn.lock().await;
+        let mut session = self.link.take().await?;
         let Some(key) = self.try_lock(&mut session).await? else {
-            reserve.put_back(session, writer);
+            self.link.replace(Some(session)).await;
             return Ok(None);
         };
-        let (mut session, mut writer) = (session.connection, writer.connection);
+        let (mut session, mut writer) = (session.connection, reserve.take().connection);
         self.database.set_idle_timeout(&mut writer, None).await?;
         let (cluster, token) = (&self.database.cluster, observation::token(candidacy.id));
         if self.database.is_unit {
@@ -266,7 +330,12 @@ impl Elections for PostgresElections {
         let Some(candidacy) = self.candidacy(id) else { return Ok(Kept::Gone) };
         let _turn = candidacy.turn.lock().await;
         let kept = match candidacy.won.get() {
-            Some((store, heartbeat)) => store.lock().beat(*heartbeat).await,
+            Some((store, heartbeat)) => {
+                if !store.lock().is_lost() {
+                    locked(&self.watch).note_own(heartbeat.title.owner, Instant::now());
+                }
+                store.lock().beat(*heartbeat).await
+            }
             None => self.look().await.map(drop),
         };
         if let Err(Error::NotOwner(_)) = kept {
@@ -282,7 +351,7 @@ impl Elections for PostgresElections {
             if leader.as_ref() != known {
                 return Ok(leader);
             }
-            sleep(POLL).await;
+            self.pause().await;
         }
     }
 

@@ -111,9 +111,23 @@ pub(super) enum Vacancy {
 
 /// The last heartbeat that this process has seen, and when it first saw it. The heartbeat began before then.
 #[derive(Debug, Default)]
-pub(super) struct Watch(Option<(([u8; 16], i64), Instant)>);
+pub(super) struct Watch {
+    seen: Option<(([u8; 16], i64), Instant)>,
+    /// The token with which this process has led last, and when it began its last heartbeat.
+    own: Option<([u8; 16], Instant)>,
+}
 
 impl Watch {
+    /// A leader does not look at its own heartbeats, so it notes when each begins.
+    pub const fn note_own(&mut self, token: [u8; 16], now: Instant) {
+        self.own = Some((token, now));
+    }
+
+    /// Whether a new heartbeat was seen `within` so long.
+    pub fn has_seen_one(&self, within: Duration, now: Instant) -> bool {
+        self.seen.is_some_and(|(_, at)| now - at < within)
+    }
+
     /// R7 across a failover of the database. On one server a free lock proves that the last leader confirms nothing any more. A leader
     /// that is cut off with a former primary still confirms there, but only for the ttl of its last heartbeat.
     ///
@@ -129,8 +143,9 @@ impl Watch {
         let Some(heartbeat) = observation.heartbeat else {
             return Ok(if observation.locked { Vacancy::Taken(leader) } else { Vacancy::Open });
         };
-        self.0.take_if(|(seen, _)| *seen != heartbeat.id);
-        let age = now.duration_since(self.0.get_or_insert((heartbeat.id, now)).1);
+        self.seen.take_if(|(seen, _)| *seen != heartbeat.id);
+        let begun_by = self.own.filter(|(token, _)| *token == heartbeat.id.0).map_or(now, |(_, at)| at);
+        let age = now.duration_since(self.seen.get_or_insert((heartbeat.id, begun_by)).1);
         if !observation.locked {
             return Ok(if heartbeat.on_this_server || age >= heartbeat.ttl { Vacancy::Open } else { Vacancy::NotYet });
         }

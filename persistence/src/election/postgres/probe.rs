@@ -2,7 +2,7 @@
 
 use super::database::Database;
 use crate::postgres::durability::Durability;
-use crate::postgres::error::{code, refused};
+use crate::postgres::error::{is_full, refused};
 use crate::postgres::host::Host;
 use crate::postgres::session::fetch_as_login;
 use crate::postgres::{Failed, primary, within};
@@ -12,9 +12,8 @@ use tokio::time::{Instant, sleep_until, timeout_at};
 
 /// How long the database may take to answer. `status` divides its time among all managers, so this is short.
 pub(super) const DEADLINE: Duration = Duration::from_millis(800);
-/// When a probe that failed is repeated, from its start. The election has looked at its server again by then.
+/// When a probe that failed is repeated, from its start. The roster's session has answered by then.
 const REPEAT_AFTER: Duration = Duration::from_millis(300);
-const TOO_MANY_CONNECTIONS: &str = "53300";
 
 /// How one server answered.
 #[derive(Clone)]
@@ -53,9 +52,9 @@ pub(super) enum Loss {
 }
 
 impl Probe {
-    /// Ends within [`DEADLINE`].
-    pub async fn of(database: &Database, host: &Host) -> Self {
-        let (began, endpoint) = (Instant::now(), host.endpoint());
+    /// Ends within [`DEADLINE`] of `began`.
+    pub async fn of(database: &Database, host: &Host, began: Instant) -> Self {
+        let endpoint = host.endpoint();
         let twice = async {
             if let Ok(state) = ask(database, host).await {
                 return Ok(state);
@@ -66,7 +65,7 @@ impl Probe {
         let state = match timeout_at(began + DEADLINE, twice).await.unwrap_or(Err(Failed::Silent(DEADLINE))) {
             Ok(state) => state,
             Err(_) if database.has_answered(&endpoint, began) => State::InUse,
-            Err(failed) if code(&failed) == Some(TOO_MANY_CONNECTIONS) => State::Full,
+            Err(failed) if is_full(&failed) => State::Full,
             Err(failed) => State::Failed(failed.to_string()),
         };
         Self { endpoint, state }

@@ -3,12 +3,13 @@
 //! Each manager renews its row in the table `managers`, and deletes it when it stops cleanly. A row whose session is gone, or that
 //! is not renewed, is a manager that vanished.
 
-use super::database::{Database, Link};
+use super::database::Database;
 use super::join_tokens::TokenTable;
+use super::link::Link;
 use super::observation::Observation;
 use super::presence::ManagerProof;
 use super::probe::{DEADLINE, Loss, Probe, State, Writable};
-use super::{PostgresOptions, locked};
+use super::{ClusterValues, PostgresOptions, locked};
 use crate::cluster::Error;
 use crate::election::{Findings, JoinTokens, Roster};
 use crate::postgres::Failed;
@@ -23,12 +24,12 @@ use std::time::Duration;
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep, timeout};
 
-/// How often a manager renews its row. At most half of the shortest ttl.
+/// How often a manager renews its row. That of a unit may wait longer, since its lock shows that it lives.
 const RENEW_EVERY: Duration = Duration::from_secs(1);
 /// For how long the servers' answers are reused, so that many reports open no more connections than one.
 const PROBES_KEPT_FOR: Duration = Duration::from_millis(500);
 
-/// The roster of one cluster. It has its own session, so that it delays neither the election nor a write.
+/// The roster of one cluster. Its session is not the election's, so that it delays neither that nor a write.
 pub struct PostgresRoster {
     database: Arc<Database>,
     link: Link,
@@ -89,6 +90,12 @@ impl PostgresRoster {
         Self { link, tokens, database, proof: Default::default(), probes: Mutex::default() }
     }
 
+    /// Uses the session of `values`, which must have the same URL.
+    #[must_use]
+    pub fn sharing_session(self, values: &ClusterValues) -> Self {
+        Self { link: values.link.shared_with(Arc::clone(&self.database)), ..self }
+    }
+
     fn cluster(&self) -> &str {
         self.database.cluster.as_str()
     }
@@ -130,7 +137,10 @@ impl PostgresRoster {
             return probes.clone();
         }
         let hosts = self.database.server.address().await.hosts;
-        let probes = join_all(hosts.iter().map(|host| Probe::of(&self.database, host))).await;
+        let (link, began) = (self.link.clone(), Instant::now());
+        // Shows that a server works which gives no new session. A task of its own, since a dropped statement costs the session.
+        tokio::spawn(async move { link.ping().await });
+        let probes = join_all(hosts.iter().map(|host| Probe::of(&self.database, host, began))).await;
         *kept = Some((Instant::now(), probes.clone()));
         probes
     }
@@ -160,7 +170,12 @@ impl Roster for PostgresRoster {
                     tracing::warn!(%error, "this manager's entry for `status` was not renewed; trying again");
                 }
                 listed = renewed.is_ok();
-                sleep(RENEW_EVERY).await;
+                sleep(if listed && arrived.is_none() && self.database.is_unit {
+                    self.database.renewal_pause()
+                } else {
+                    RENEW_EVERY
+                })
+                .await;
             }
         };
         tokio::select! {

@@ -1,12 +1,13 @@
 //! What the units of a cluster agree on, such as its secret: the table `cluster_values`. The first unit makes it.
 
 use super::PostgresOptions;
-use super::database::{Database, Link, Query};
+use super::database::{Database, Query};
 use super::join_tokens::TokenTable;
+use super::link::Link;
 use super::presence::ManagerProof;
 use super::units::UNITS;
 use crate::cluster::Error;
-use crate::postgres::schema::{Table, add_table};
+use crate::postgres::schema::Table;
 use leasehold_model::{Address, ClusterName};
 use sqlx::postgres::{PgConnection, PgRow};
 use sqlx::{FromRow, query_as, query_scalar};
@@ -29,7 +30,7 @@ pub(super) struct LazyTable(Table, AtomicBool);
 /// The named values of one cluster. It keeps one session, and checks the server as a manager does.
 pub struct ClusterValues {
     pub(super) database: Arc<Database>,
-    link: Link,
+    pub(super) link: Link,
     tokens: TokenTable,
     values: LazyTable,
     pub(super) units: LazyTable,
@@ -82,9 +83,7 @@ impl ClusterValues {
         T: for<'r> FromRow<'r, PgRow> + Send + Unpin,
     {
         if !exists.load(Ordering::Relaxed) {
-            let (database, mut session) = (&self.database, self.database.session().await?);
-            let added = database.server.bounded(add_table(&mut session.connection, *table)).await;
-            added.map_err(|failed| database.server.refused(&failed))?;
+            self.link.add_table(*table).await?;
             exists.store(true, Ordering::Relaxed);
         }
         self.link.fetch(query).await.inspect_err(|_| exists.store(false, Ordering::Relaxed))

@@ -134,6 +134,15 @@ impl MessageStore for MemoryObjectStore {
         self.with_messages(namespace, |all| pairs.iter().map(|pair| first(all, pair)).collect())
     }
 
+    async fn successors(&self, namespace: &str, firsts: &[&(MessageId, u32)]) -> Result<Vec<Vec<MessageId>>, Error> {
+        let next = |all: &Messages, &(id, most): &(MessageId, u32)| {
+            let pair = all.0.iter().find(|it| it.waiting.id == id).map(|it| &it.waiting.pair);
+            let ids = pair.into_iter().flat_map(|pair| all.of_pair(pair)).map(|it| it.id);
+            Vec::from_iter(ids.skip_while(|it| *it != id).skip(1).take(most as usize))
+        };
+        self.with_messages(namespace, |all| firsts.iter().map(|first| next(all, first)).collect())
+    }
+
     async fn failing(&self, namespace: &str, shards: &[u32], limit: u32) -> Result<Vec<Waiting>, Error> {
         let is_failing = |it: &Waiting| it.failures > 0 && shards.contains(&it.pair.shard);
         self.with_messages(namespace, |all| all.first(is_failing, |it| it.due, limit))

@@ -1,7 +1,8 @@
 //! The effects of commits in PostgreSQL, and the secret.
 
 use super::late::{LateGroup, Trigger};
-use super::{PostgresObjectStore, Statement, each};
+use super::template::Binder;
+use super::{PostgresObjectStore, each};
 use crate::objects::effects::{EXPIRY_MARGIN_MS, Effects};
 use crate::objects::{Commit, Error, SecretChange, columns};
 use crate::postgres::TableGroup;
@@ -48,7 +49,7 @@ impl<P> Parts<P> {
 }
 
 /// Adds the parameters of write_effects.sql.
-pub(super) fn bind<'a, T>(statement: Statement<'a, T>, commits: &[&'a Commit]) -> Statement<'a, T> {
+pub(super) fn bind<'a, T>(binder: Binder<'a, T>, commits: &[&'a Commit]) -> Binder<'a, T> {
     let entries = Parts::of(commits, |it| {
         it.entries.iter().flat_map(|entries| entries.changes.iter().map(|change| (&*entries.of.name, change)))
     });
@@ -57,7 +58,7 @@ pub(super) fn bind<'a, T>(statement: Statement<'a, T>, commits: &[&'a Commit]) -
     let outcomes = Parts::of(commits, Effects::stored_outcomes);
     let consumes = Parts::of(commits, |it| it.consumes.iter().copied());
     let logs = |effects: &Effects| Some(effects.logs()).filter(|it| !it.is_empty()).map(|it| columns::logs(&it));
-    statement
+    binder
         .bind(each(commits, |it| it.effects.as_ref().map_or(0, |it| it.receipt)))
         .bind(each(commits, |it| it.effects.as_deref().is_some_and(Effects::needs_life)))
         .bind(each(commits, |it| it.effects.as_deref().and_then(logs)))

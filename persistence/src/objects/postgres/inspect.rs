@@ -18,7 +18,7 @@ impl Reader {
         let setup =
             Setup { application: "leasehold-operator".into(), schema: &SCHEMA, timeouts, always_replicate: false };
         let server = Arc::new(Server::new(url, None, setup)?);
-        let (first, _) = server.connect_pair().await?;
+        let first = server.connect_first().await?;
         Ok(Self(Pool::open(&server, 1, Purpose::Lookups, first).await?))
     }
 }

@@ -88,15 +88,32 @@ impl MessageStore for PostgresObjectStore {
     }
 
     async fn first_messages(&self, namespace: &str, pairs: &[&Pair]) -> Result<Vec<Option<Waiting>>, Error> {
+        // A former owner's floor may lie within the numbers of its successor. A message just below it shows that.
         const FIRST: &str = waiting!(
-            "FROM unnest($2::int[], $3::text[], $4::text[], $5::text[], $6::text[]) AS g (shard, kind, key, to_kind, to_key), LATERAL ( \
-                 SELECT * FROM messages WHERE number IS NOT NULL AND (namespace, shard, kind, key, to_kind, to_key) \
-                     = ($1, g.shard, g.kind, g.key, g.to_kind, g.to_key) ORDER BY number LIMIT 1 \
+            "FROM unnest($2::int[], $3::text[], $4::text[], $5::text[], $6::text[], $7::bigint[]) \
+                 AS g (shard, kind, key, to_kind, to_key, floor), LATERAL ( \
+                 SELECT * FROM messages WHERE (namespace, shard, kind, key, to_kind, to_key) \
+                     = ($1, g.shard, g.kind, g.key, g.to_kind, g.to_key) AND number >= coalesce(( \
+                     SELECT 0 FROM messages WHERE (namespace, shard, kind, key, to_kind, to_key, number) \
+                         = ($1, g.shard, g.kind, g.key, g.to_kind, g.to_key, g.floor - 1) LIMIT 1 \
+                 ), g.floor) ORDER BY number LIMIT 1 \
              ) m"
         );
-        let rows = self.read_messages(of_pairs(FIRST, namespace, &each(pairs, |it| (it.shard, Some(it))))).await?;
+        let statement = of_pairs(FIRST, namespace, &each(pairs, |it| (it.shard, Some(it))));
+        let rows = self.read_messages(statement.bind(each(pairs, |it| self.floors.of(namespace, it)))).await?;
         let found: HashMap<_, _> = rows.into_iter().map(columns::waiting).map(|it| (it.pair.clone(), it)).collect();
         Ok(each(pairs, |pair| found.get(pair).cloned()))
+    }
+
+    async fn successors(&self, namespace: &str, firsts: &[&(MessageId, u32)]) -> Result<Vec<Vec<MessageId>>, Error> {
+        const NEXT: &str = "SELECT ARRAY( \
+                 SELECT id FROM messages WHERE number > f.number AND (namespace, shard, kind, key, to_kind, to_key) \
+                     = ($1, f.shard, f.kind, f.key, f.to_kind, f.to_key) ORDER BY number LIMIT g.most \
+             ) FROM unnest($2::bigint[], $3::int[]) WITH ORDINALITY AS g (id, most, n) \
+             LEFT JOIN LATERAL (SELECT * FROM messages WHERE id = g.id LIMIT 1) f ON f.namespace = $1 ORDER BY n";
+        let statement =
+            query_as(NEXT).bind(namespace).bind(each(firsts, |it| it.0)).bind(each(firsts, |it| it.1.cast_signed()));
+        Ok(self.run_on(&self.effects, &self.readers, statement, 0).await?.into_iter().map(|(ids,)| ids).collect())
     }
 
     async fn failing(&self, namespace: &str, shards: &[u32], limit: u32) -> Result<Vec<Waiting>, Error> {

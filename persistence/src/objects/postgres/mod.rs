@@ -2,16 +2,16 @@
 
 mod effects;
 mod entries;
+mod floors;
 pub(super) mod inspect;
 mod late;
 mod marks;
 mod messages;
 mod operations;
+mod template;
+mod write;
 
-use super::{
-    Acquired, Alarm, Change, Error, Fence, Found, ObjectStore, RESULTS_KEPT_MS, Read, SecretChange, Write, Written,
-    columns,
-};
+use super::{Acquired, Alarm, Error, Fence, Found, ObjectStore, Read, SecretChange, Write, Written, columns};
 use crate::postgres::error::{code, is_rolled_back};
 use crate::postgres::pool::Lent;
 use crate::postgres::server::Keepalives;
@@ -20,6 +20,7 @@ use crate::postgres::{
     self, Failed, Pool, Purpose, Schema, Server, Setup, TableGroup, Timeouts, durability, promotions,
 };
 use async_trait::async_trait;
+use floors::Floors;
 use late::LateTables;
 use leasehold_model::timeline::Timeline;
 use sqlx::postgres::{PgArguments, PgRow};
@@ -60,13 +61,6 @@ static READ: LazyLock<[String; 2]> = LazyLock::new(|| {
     [("NULL::text", ""), (LOGS, OUTCOMES)]
         .map(|(logs, outcomes)| include_str!("read.sql").replace("{logs}", logs).replace("{outcomes}", outcomes))
 });
-const WRITE: &str = concat!(
-    include_str!("write_checks.sql"),
-    ", judged AS NOT MATERIALIZED (SELECT *, verdict AS outcome FROM checked)\n",
-    include_str!("write_rows.sql")
-);
-const WRITE_WITH_EFFECTS: &str =
-    concat!(include_str!("write_checks.sql"), include_str!("write_effects.sql"), include_str!("write_rows.sql"));
 
 /// The SQL by which an administrator adds the tables that are otherwise made at their first use. It may be run again.
 #[must_use]
@@ -86,6 +80,7 @@ pub(super) struct PostgresObjectStore {
     breakers: LateTables,
     /// For each shard, the start time of the server on which it was acquired last.
     acquired_on: Mutex<HashMap<u32, i64>>,
+    floors: Floors,
     _promotions: Option<JoinSet<()>>,
 }
 
@@ -95,10 +90,9 @@ impl PostgresObjectStore {
         let setup =
             Setup { application: "leasehold-objects".into(), schema: &SCHEMA, timeouts, always_replicate: false };
         let server = Arc::new(Server::new(url, None, setup)?);
-        let (mut first, second) = server.connect_pair().await?;
+        let mut first = server.connect_first().await?;
         let warnings = durability::check(&server, &mut first.connection).await?;
-        let writers = Pool::open(&server, WRITERS, Purpose::Lookups, first).await?;
-        let readers = Pool::open(&server, READERS, Purpose::Lookups, second).await?;
+        let [writers, readers] = Pool::open_elastic(&server, [WRITERS, READERS], Purpose::Lookups, first).await?;
         writers.prepare(&TABLES).await?;
         warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
         let (marks, effects) = (LateTables::new(&marks::TABLES), LateTables::new(&effects::TABLES));
@@ -112,6 +106,7 @@ impl PostgresObjectStore {
             breakers: LateTables::new(&marks::BREAKERS),
             unsettled: Unsettled::new(),
             acquired_on: Mutex::default(),
+            floors: Floors::default(),
             _promotions,
         })
     }
@@ -174,7 +169,7 @@ impl PostgresObjectStore {
         let answer = sessions.await_answer(lent.backend(), bytes, statement.fetch_all(lent.connection())).await;
         // A lost session may keep records locked, and it takes up a connection at the server.
         if let Some(lost) = sessions.give_back(lent, &answer)
-            && let Some(lost) = sessions.bury(lost).await
+            && let Some(lost) = Box::pin(sessions.bury(lost)).await
         {
             self.unsettled.watch(&sessions.server, lost, HashSet::new());
         }
@@ -232,16 +227,6 @@ fn of_shards<'a, T: for<'r> FromRow<'r, PgRow>>(
     query_as(sql).bind(namespace).bind(kind).bind(shards).bind(limits)
 }
 
-/// The action, time and failures of write_checks.sql.
-const fn action(change: &Change) -> (&'static str, Option<i64>, i32) {
-    match *change {
-        Change::Keep => ("keep", None, 0),
-        Change::Save { alarm, .. } => ("save", alarm.flatten(), 0),
-        Change::Delete => ("delete", None, 0),
-        Change::Postpone { until, failures } => ("postpone", Some(until), failures.cast_signed()),
-    }
-}
-
 #[async_trait]
 impl ObjectStore for PostgresObjectStore {
     async fn refuses_password(&self) -> bool {
@@ -263,6 +248,7 @@ impl ObjectStore for PostgresObjectStore {
         let (lent, statement) = (self.writers.lend().await?, fenced(include_str!("acquire.sql"), namespace, fences));
         let server = lent.backend().started;
         let rows = self.transfer_on(lent, &self.writers, statement, 0).await?;
+        self.floors.clear();
         if fences.iter().any(|fence| fence.generation > 1) {
             // The database may have been restored.
             self.effects.doubt();
@@ -300,37 +286,7 @@ impl ObjectStore for PostgresObjectStore {
     }
 
     async fn write(&self, namespace: &str, writes: &[&Write]) -> Result<Vec<Written>, Error> {
-        let (commits, changes) = (each(writes, |(_, commit)| commit), each(writes, |(_, commit)| &commit.change));
-        let has_effects = commits.iter().any(|commit| commit.effects.is_some());
-        let sql = if has_effects { WRITE_WITH_EFFECTS } else { WRITE };
-        let fences = each(writes, |(fence, _)| fence);
-        let statement = fenced(sql, namespace, &fences)
-            .bind(each(&commits, |it| &*it.id.kind))
-            .bind(each(&commits, |it| &*it.id.key))
-            .bind(each(&commits, |it| it.version.cast_signed()))
-            .bind(each(&changes, |it| action(it).0))
-            .bind(each(&changes, columns::json))
-            .bind(each(&changes, columns::bytes))
-            .bind(each(&changes, |it| it.alarm().is_some()))
-            .bind(each(&changes, |it| action(it).1))
-            .bind(each(&changes, |it| action(it).2))
-            .bind(each(&commits, |it| it.result.as_ref().map(|(key, _)| &**key)))
-            .bind(each(&commits, |it| it.result.as_ref().map(|(_, result)| &**result)))
-            .bind(RESULTS_KEPT_MS);
-        let written = |(outcome,): (String,)| match outcome.as_str() {
-            "applied" => Written::Applied,
-            "conflict" => Written::Conflict,
-            "locked" => Written::Locked,
-            "expired" => Written::Expired,
-            other => other
-                .strip_prefix("backlog ")
-                .and_then(|at| at.parse().ok())
-                .map_or(Written::OtherFence, Written::Backlog),
-        };
-        let bytes = commits.iter().map(|it| it.bytes()).sum();
-        let statement = if has_effects { effects::bind(statement, &commits) } else { statement };
-        let rows = self.transfer_fenced((&fences, has_effects), &self.writers, statement, bytes).await?;
-        Ok(rows.map_or_else(|| vec![Written::OtherFence; writes.len()], |rows| rows.into_iter().map(written).collect()))
+        self.write_batch(namespace, writes).await
     }
 
     async fn alarms(&self, namespace: &str, kind: &str, shards: &[(u32, u32)]) -> Result<Vec<Alarm>, Error> {

@@ -1,4 +1,4 @@
--- The first part of a write. `judged` follows, with the outcome of each, and then write_rows.sql.
+-- The first part of a write. write_effects.sql follows, and then write_rows.sql. write.rs chooses between `#if` and `#else`.
 --
 -- Each write first locks its shard's record, on the condition that it is the writer's. So the next owner's acquisition comes
 -- wholly before it or wholly after it. Nothing waits for a lock, so one key cannot hold up the others.
@@ -7,10 +7,16 @@
 -- Rows are looked up one by one and changed by ctid, which gives the same plan for a table of any size.
 WITH given AS (
     SELECT *, 'epoch'::timestamptz + time_ms * interval '1 ms' AS at
-    FROM unnest($2::int[], $3::bigint[], $4::text[], $5::bigint[], $6::text[], $7::text[], $8::bigint[], $9::text[],
-                $10::text[], $11::bytea[], $12::bool[], $13::bigint[], $14::int[], $15::text[], $16::text[])
-         WITH ORDINALITY AS g (shard, epoch, writer, generation, kind, key, version, action,
-                               state, bytes, sets_alarm, time_ms, failures, idempotency_key, result, n)
+    -- In FROM, each unnest would first store its rows.
+    FROM (
+        SELECT generate_subscripts($2::int[], 1) AS n, unnest($2::int[]) AS shard, unnest($3::bigint[]) AS epoch,
+            unnest($4::text[]) AS writer, unnest($5::bigint[]) AS generation, unnest($6::text[]) AS kind, unnest($7::text[]) AS key,
+            unnest($8::bigint[]) AS version, unnest($9::text[]) AS action, unnest($10::text[]) AS state,
+-- #if uncommon
+            unnest($14::int[]) AS failures, unnest($15::text[]) AS idempotency_key, unnest($16::text[]) AS result,
+-- #end
+            unnest($11::bytea[]) AS bytes, unnest($12::bool[]) AS sets_alarm, unnest($13::bigint[]) AS time_ms
+    ) g
 ), checked AS MATERIALIZED (
     SELECT g.*, o.place, CASE
         WHEN (
@@ -19,9 +25,11 @@ WITH given AS (
             FOR NO KEY UPDATE SKIP LOCKED
         ) IS NULL THEN 'other fence'
         WHEN g.action <> 'postpone' AND g.version <> coalesce(o.version, 0) THEN 'conflict'
+-- #if uncommon
         WHEN g.idempotency_key IS NOT NULL AND (
             SELECT true FROM results WHERE namespace = $1 AND kind = g.kind AND key = g.key AND idempotency_key = g.idempotency_key
         ) THEN 'conflict'
+-- #end
         -- A row that changed since this statement began has another ctid.
         WHEN o.place IS DISTINCT FROM (SELECT ctid FROM objects WHERE ctid = o.place FOR UPDATE SKIP LOCKED) THEN 'locked'
         ELSE 'applied'

@@ -1,6 +1,15 @@
--- The middle part of a write with effects. `n` is the number of a commit. Its values are taken from arrays by that number,
+-- The middle part of a write. `n` is the number of a commit. Its values are taken from arrays by that number,
 -- because a join of two lists could take quadratic time.
-, living AS MATERIALIZED (
+-- #if effects
+, given_outcomes AS MATERIALIZED (
+    SELECT n, ($6::text[])[n] AS kind, ($7::text[])[n] AS key, id, outcome,
+           coalesce('epoch'::timestamptz + at_ms * interval '1 ms', now() + kept_ms * interval '1 ms') AS expires_at
+    FROM (
+        SELECT unnest($38::int[]) AS n, unnest($39::text[]) AS id, unnest($40::text[]) AS outcome,
+            unnest($41::bigint[]) AS at_ms, unnest($42::bigint[]) AS kept_ms
+    ) o
+-- #if lives
+), living AS MATERIALIZED (
     SELECT c.n, l.place, coalesce(l.life, c.receipt) AS life
     FROM unnest($6::text[], $7::text[], $18::bigint[]) WITH ORDINALITY AS c (kind, key, receipt, n) LEFT JOIN LATERAL (
         SELECT ctid AS place, life FROM lives
@@ -8,20 +17,28 @@
     ) l ON true
 ), life_of AS MATERIALIZED (
     SELECT array_agg(life ORDER BY n) AS lives FROM living
+-- #end
+-- #if sends
+), pairs AS MATERIALIZED (
+    -- An empty pair begins at the time in µs, which is above its removed rows. No message is below `floor`.
+    SELECT array_agg(oldest ORDER BY at) AS oldest, array_agg(newest ORDER BY at) AS newest FROM (
+        SELECT p.at, coalesce((
+            SELECT number FROM messages WHERE number >= p.floor AND (namespace, shard, kind, key, to_kind, to_key)
+                = ($1, ($2::int[])[p.n], ($6::text[])[p.n], ($7::text[])[p.n], p.to_kind, p.to_key) ORDER BY number LIMIT 1
+        ), greatest(p.floor, now_us)) AS oldest, coalesce((
+            SELECT number FROM messages WHERE number >= p.floor AND (namespace, shard, kind, key, to_kind, to_key)
+                = ($1, ($2::int[])[p.n], ($6::text[])[p.n], ($7::text[])[p.n], p.to_kind, p.to_key) ORDER BY number DESC LIMIT 1
+        ), greatest(p.floor, now_us) - 1) AS newest
+        FROM unnest($46::int[], $47::text[], $48::text[], $49::bigint[]) WITH ORDINALITY AS p (n, to_kind, to_key, floor, at),
+            (SELECT (date_part('epoch', now()) * 1000000)::bigint AS now_us) clock
+    ) ends
 ), sends AS MATERIALIZED (
-    SELECT s.*, coalesce(p.newest, 0) AS newest, coalesce(p.newest - p.oldest + 1, 0) AS backlog
-    FROM unnest($25::int[], $26::bigint[], $27::text[], $28::text[], $29::text[], $30::text[], $31::bigint[], $32::int[],
-                $33::text[], $34::text[], $35::int[])
-         WITH ORDINALITY AS s (n, id, to_kind, to_key, method, args, due_ms, nth, name, trace, max_backlog, at)
-    LEFT JOIN LATERAL (
-        SELECT (
-            SELECT number FROM messages WHERE number IS NOT NULL AND (namespace, shard, kind, key, to_kind, to_key)
-                = ($1, ($2::int[])[s.n], ($6::text[])[s.n], ($7::text[])[s.n], s.to_kind, s.to_key) ORDER BY number LIMIT 1
-        ) AS oldest, (
-            SELECT number FROM messages WHERE number IS NOT NULL AND (namespace, shard, kind, key, to_kind, to_key)
-                = ($1, ($2::int[])[s.n], ($6::text[])[s.n], ($7::text[])[s.n], s.to_kind, s.to_key) ORDER BY number DESC LIMIT 1
-        ) AS newest WHERE s.nth > 0 LIMIT 1
-    ) p ON true
+    SELECT s.*, newest[pair] AS newest, newest[pair] - oldest[pair] + 1 AS backlog
+    FROM pairs, unnest($25::int[], $26::bigint[], $27::text[], $28::text[], $29::text[], $30::text[], $31::bigint[], $32::int[],
+                       $33::text[], $34::text[], $35::int[], $45::int[])
+        WITH ORDINALITY AS s (n, id, to_kind, to_key, method, args, due_ms, nth, name, trace, max_backlog, pair, at)
+-- #end
+-- #if removals
 ), removals AS MATERIALIZED (
     -- The lock on a timer's life makes the deletion of its sender come wholly before this or wholly after it.
     SELECT r.n, r.place, CASE
@@ -32,33 +49,39 @@
     END AS why FROM (
         SELECT c.n, m.place, m.life FROM unnest($43::int[], $44::bigint[]) AS c (n, id)
         LEFT JOIN LATERAL (SELECT ctid AS place, life FROM messages WHERE id = c.id LIMIT 1) m ON true
+-- #if lives
         UNION ALL
         SELECT c.n, m.place, NULL FROM life_of, unnest($36::int[], $37::text[]) AS c (n, name),
         -- The order names the index. With `=`, a plan that was made for an empty table would read all of messages_timed.
         LATERAL (
             SELECT ctid AS place FROM messages WHERE life = life_of.lives[c.n] AND name BETWEEN c.name AND c.name ORDER BY name LIMIT 1
         ) m
+-- #end
     ) r
-), given_outcomes AS MATERIALIZED (
-    SELECT n, ($6::text[])[n] AS kind, ($7::text[])[n] AS key, id, outcome,
-           coalesce('epoch'::timestamptz + at_ms * interval '1 ms', now() + kept_ms * interval '1 ms') AS expires_at
-    FROM unnest($38::int[], $39::text[], $40::text[], $41::bigint[], $42::bigint[]) AS o (n, id, outcome, at_ms, kept_ms)
+-- #end
 ), refusals AS MATERIALIZED (
     SELECT n, 'conflict' AS why FROM given_outcomes g
     WHERE (SELECT true FROM outcomes WHERE namespace = $1 AND kind = g.kind AND key = g.key AND id = g.id)
     UNION ALL SELECT n, 'expired' FROM given_outcomes WHERE expires_at < clock_timestamp()
+-- #if removals
     UNION ALL SELECT n, why FROM removals WHERE why IS NOT NULL
+-- #end
+-- #if lives
     -- A deletion's trigger would wait for this lock, and two batches for each other.
     UNION ALL SELECT n, 'locked' FROM living l WHERE ($9::text[])[n] = 'delete'
         AND l.place IS DISTINCT FROM (SELECT ctid FROM lives WHERE ctid = l.place FOR UPDATE SKIP LOCKED)
+-- #end
+-- #if sends
     UNION ALL SELECT n, 'backlog ' || (min(at) - array_position($25::int[], n)) FROM sends
     WHERE nth > 0 AND backlog + nth > max_backlog GROUP BY n
+-- #end
 ), judged AS MATERIALIZED (
     SELECT c.*, CASE WHEN verdict <> 'applied' THEN verdict
         ELSE coalesce((SELECT why FROM refusals WHERE n = c.n LIMIT 1), 'applied') END AS outcome
     FROM checked c
 ), outcome_of AS MATERIALIZED (
     SELECT array_agg(outcome = 'applied' ORDER BY n) AS applied FROM judged
+-- #if lives
 ), begun AS (
     INSERT INTO lives (namespace, kind, key, life, logs)
     SELECT $1, ($6::text[])[n], ($7::text[])[n], life, coalesce(($20::text[])[n], '{}')::jsonb FROM outcome_of, living
@@ -77,15 +100,27 @@
     DELETE FROM stored_entries WHERE ctid = ANY (ARRAY(
         SELECT (SELECT ctid FROM stored_entries WHERE (life, name, place) = (c.life, c.name, c.place)) FROM changes c WHERE value IS NULL
     ))
+-- #end
+-- #if removals
 ), removed AS (
     DELETE FROM messages WHERE ctid = ANY (ARRAY(SELECT place FROM outcome_of, removals WHERE applied[n]))
+-- #end
+-- #if sends
 ), sent AS (
-    INSERT INTO messages (id, namespace, shard, kind, key, to_kind, to_key, method, args, due_at, number, life, name, trace)
+    INSERT INTO messages (id, namespace, shard, kind, key, to_kind, to_key, method, args, due_at, number, name, trace, life)
     SELECT id, $1, ($2::int[])[n], ($6::text[])[n], ($7::text[])[n], to_kind, to_key, method, args::json,
-           'epoch'::timestamptz + due_ms * interval '1 ms', CASE WHEN nth > 0 THEN newest + nth END,
-           CASE WHEN nth = 0 THEN lives[n] END, name, trace
-    FROM outcome_of, life_of, sends WHERE applied[n]
+           'epoch'::timestamptz + due_ms * interval '1 ms', CASE WHEN nth > 0 THEN newest + nth END, name, trace,
+-- #if lives
+        CASE WHEN nth = 0 THEN (SELECT lives[n] FROM life_of) END
+-- #else
+        NULL
+-- #end
+    FROM outcome_of, sends WHERE applied[n]
+-- #end
 ), ended AS (
     INSERT INTO outcomes (namespace, kind, key, id, outcome, expires_at)
     SELECT $1, kind, key, id, outcome::json, expires_at FROM outcome_of, given_outcomes WHERE applied[n]
 )
+-- #else
+, judged AS NOT MATERIALIZED (SELECT *, verdict AS outcome FROM checked)
+-- #end

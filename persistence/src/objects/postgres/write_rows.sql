@@ -2,10 +2,12 @@
 , counted AS (
     UPDATE shards SET generation = generation + 1
     WHERE namespace = $1 AND shard = (SELECT shard FROM judged WHERE outcome = 'applied' ORDER BY n LIMIT 1)
+-- #if creates
 ), created AS (
     INSERT INTO objects (namespace, kind, key, shard, version, state, bytes, alarm_at)
     SELECT $1, kind, key, shard, 1, state::json, bytes, at FROM judged
     WHERE outcome = 'applied' AND action = 'save' AND place IS NULL
+-- #end
 ), saved AS (
     UPDATE objects o SET
         version = o.version + 1,
@@ -16,6 +18,7 @@
         alarm_failures = CASE WHEN j.sets_alarm THEN 0 ELSE o.alarm_failures END,
         alarm_retry_at = CASE WHEN NOT j.sets_alarm THEN o.alarm_retry_at END
     FROM judged j WHERE j.outcome = 'applied' AND j.action = 'save' AND o.ctid = j.place
+-- #if uncommon
 ), postponed AS (
     UPDATE objects o SET alarm_failures = j.failures, alarm_retry_at = j.at
     FROM judged j WHERE j.outcome = 'applied' AND j.action = 'postpone' AND o.ctid = j.place
@@ -25,5 +28,10 @@
     INSERT INTO results (namespace, kind, key, idempotency_key, result, expires_at)
     SELECT $1, kind, key, idempotency_key, result::json, now() + $17::bigint * interval '1 ms' FROM judged
     WHERE outcome = 'applied' AND idempotency_key IS NOT NULL
+-- #end
 )
-SELECT outcome FROM judged ORDER BY n
+-- #if sends
+SELECT outcome, CASE WHEN n = 1 THEN (SELECT oldest FROM pairs) END FROM judged ORDER BY n
+-- #else
+SELECT outcome, NULL::bigint[] FROM judged ORDER BY n
+-- #end

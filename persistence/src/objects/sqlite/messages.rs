@@ -229,6 +229,19 @@ impl MessageStore for SqliteObjectStore {
         }
     }
 
+    async fn successors(&self, namespace: &str, firsts: &[&(MessageId, u32)]) -> Result<Vec<Vec<MessageId>>, Error> {
+        const NEXT: &str = "SELECT ?4, m.id FROM messages f CROSS JOIN messages m USING (namespace, shard, kind, key, to_kind, to_key) \
+             WHERE f.namespace = ?1 AND f.id = ?2 AND m.number > f.number ORDER BY m.number LIMIT ?3";
+        let select = |(at, (id, most)): (u32, &&(MessageId, u32))| {
+            query_as::<_, (u32, MessageId)>(NEXT).bind(namespace).bind(*id).bind(*most).bind(at)
+        };
+        let mut found = vec![Vec::new(); firsts.len()];
+        for (at, id) in self.read_messages((0..).zip(firsts).map(select).collect()).await? {
+            found[at as usize].push(id);
+        }
+        Ok(found)
+    }
+
     async fn failing(&self, namespace: &str, shards: &[u32], limit: u32) -> Result<Vec<Waiting>, Error> {
         const FAILING: &str = waiting!(
             "messages m INDEXED BY messages_failing WHERE namespace = ?1 AND shard = ?2 AND failures > 0 ORDER BY due_at LIMIT ?3"

@@ -194,14 +194,18 @@ class Access:
         """Joins the load that is under way, or begins one. Only the turn's owner may load what is loaded already."""
         cached = self.cached
         while True:
-            if not cached.loading:
-                cached.loading = True
-                self._ask("load", {}, partial(self._loaded, self.store.cache.drops))
+            self.begin_load()
             await self.listen()
             if self._load_failure is not None:
                 raise self._read_error(self._load_failure)
             if cached.loaded and not cached.loading:
                 return
+
+    def begin_load(self) -> None:
+        """Unless one is under way. It goes on after `close`."""
+        if not self.cached.loading:
+            self.cached.loading = True
+            self._ask("load", {}, partial(self._loaded, self.store.cache.drops))
 
     def _loaded(self, drops: int, answer: Message) -> None:
         cached, failed = self.cached, answer["type"] == "error"

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import Mapping
+from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
 from .._core.clock import now
@@ -149,7 +150,10 @@ class Batch(TurnAccess):
                 self.cached.alarm_sets += change.sets_alarm
         except ObjectError as error:
             if len(begun) > 1 and error.code not in ("OUTCOME_UNKNOWN", "TURN_CANCELLED"):
-                self._alone, self._waiting = len(begun), {run.line["run"]: run for run in begun} | self._waiting
+                again = {run.line["run"]: run for run in begun if not run.is_successor}
+                self._alone, self._waiting = len(again), again | self._waiting
+                for run in begun:
+                    run.forget_attempt()
                 self._count_sharing()
             else:
                 self._answer(begun, error)
@@ -191,18 +195,32 @@ class Batch(TurnAccess):
     def _run_plain(self, base: Uncommitted, begun: list[Run]) -> None:
         most, began = 1 if self._alone else MAX_RUNS, now()
         self._alone = max(self._alone - 1, 0)
-        for number, run in list(self._waiting.items())[:most]:
-            run.attempt(self, base, self._load)
-            try:
-                base.add(run)
-            except OverflowError:
+
+        def has_room() -> bool:
+            return len(begun) < most and not base.change.deletes and base.size <= MAX_OUTCOMES and now() <= began + SLICE_S
+
+        for number, run in list(self._waiting.items()):
+            if not self._add_if_it_fits(run, base):
                 break
             begun.append(self._waiting.pop(number))
-            if base.change.deletes or base.size > MAX_OUTCOMES or now() > began + SLICE_S:
+            if "successors" in run.line and not run.has_failed:
+                successors = run.successors(self.cached.kind)
+                while has_room() and (successor := next(successors, None)) and self._add_if_it_fits(successor, base):
+                    begun.append(successor)
+            if not has_room():
                 break
         if self.job is not None:
             self.job.charge(began)
         self._count_sharing()
+
+    def _add_if_it_fits(self, run: Run, base: Uncommitted) -> bool:
+        run.attempt(self, base, self._load)
+        if not (run.is_successor and run.has_failed):
+            with suppress(OverflowError):
+                base.add(run)
+                return True
+        run.forget_attempt()
+        return False
 
     def _answer(self, begun: list[Run], failure: ObjectError | None) -> None:
         self.assignment.count_call(len(begun))

@@ -170,10 +170,17 @@ class Cache:
         if self._timer is None:
             self._sweep()
 
-    def touch(self, cached: Cached, time: float) -> None:
+    def at_hand(self, kind: Definition, key: str) -> Cached | None:
+        """The object, if this thread may read it now without waiting. That counts as a use."""
+        cached, time = self.objects.get((kind, key)), now()
+        if cached is None or not cached.loaded or cached.undecodable or cached.shard.assignment.ending:
+            return None
+        if not self.membership.is_valid_on_loop(time):
+            return None
         if not cached.pins:
             cached.used_at = time
             self._unpinned.move_to_end(cached)
+        return cached
 
     def set_data(self, cached: Cached, data: Encoded | None) -> None:
         if not cached.shard.assignment.ended:

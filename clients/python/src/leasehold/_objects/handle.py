@@ -8,7 +8,6 @@ from datetime import datetime
 from typing import Generic, TypeVar
 
 from .._core.caller import noted
-from .._core.clock import now
 from .access import Access, ShardLeft
 from .cache import Cached
 from .definition import Definition, time_at
@@ -56,12 +55,8 @@ class Objects(Generic[T]):
         store = self._runtime.store
         note_activity()
         try:
-            cached = store.cache.objects.get((self._kind, key)) if isinstance(key, str) else None
-            if cached is not None and cached.loaded and not cached.undecodable and not cached.shard.assignment.ending:
-                time = now()
-                if store.membership.is_valid_on_loop(time):
-                    store.cache.touch(cached, time)
-                    return self._serve(cached)
+            if isinstance(key, str) and (cached := store.cache.at_hand(self._kind, key)):
+                return self._serve(cached)
             await store.wait_after_stall()
             with closing(self._access(key)) as access:
                 if not access.cached.loaded:

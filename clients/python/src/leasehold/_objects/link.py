@@ -20,6 +20,7 @@ MAX_LINE_BYTES = 32 * 1024 * 1024
 MAX_UNSENT_BYTES = 3 * MAX_OPEN_BYTES
 READ_BYTES = 256 * 1024
 HELLO_TIMEOUT_S = 10.0
+ABILITIES = {"runs": True, "operations": True, "peeks": True, "ends_at_commit": True}
 MIN_PAUSE_S, MAX_PAUSE_S = 0.01, 0.25
 
 
@@ -40,7 +41,7 @@ class StoreLink:
     async def run(self, address: HolderAddress) -> None:
         """Runs until it is cancelled, or the membership has ended."""
         pause, logged, membership = MIN_PAUSE_S, "", self._store.membership
-        hello = address.hello | {"channel": "objects", "runs": True, "operations": True}
+        hello = address.hello | {"channel": "objects"} | ABILITIES
         while not membership.ended and not self._forked:
             connection = Connection(self._store, address.path, hello, address.holder)
             try:

@@ -9,10 +9,12 @@ from .._core.channel import Message
 from . import feeds
 from .calls import Call, bad_argument, before_sending, check_argument, method_line
 from .definition import MAX_KEY_BYTES, Definition, Encoded, check_name
+from .errors import ObjectError
 from .feeds import Follower, Following
 from .json import BadValue
 from .ranges import MAX_PAGE, Named, check_number
 from .requests import DEFAULT_TIMEOUT_S, Requests, timeout_ms
+from .scheduler import note_activity
 from .values import bounded_json, values_of
 
 T = TypeVar("T")
@@ -47,6 +49,36 @@ class RemoteObject(Generic[T]):
             timeout: For how many seconds it waits for the owner.
         """
         return self._decode(feeds.state_in(self._requests().ask_blocking(self._line("read", timeout))))
+
+    async def read_cached(self, *, timeout: float = DEFAULT_TIMEOUT_S) -> T:
+        """Like `read`, from the owner's memory. That has every commit, but not what SQL has changed by hand.
+
+        Args:
+            timeout: For how many seconds it waits for the owner.
+        """
+        requests, line = self._requests(), self._line("read", timeout)
+        if requests.cache is not None and (cached := requests.cache.at_hand(self._kind, self._key)):
+            note_activity()
+            cached.shard.assignment.count_call()
+            data = cached.data
+        else:
+            data = feeds.state_in(await requests.ask(line | {"cached": True}))
+        try:
+            return self._decode(data)
+        except ObjectError:  # The row may have been repaired.
+            return await self.read(timeout=timeout)
+
+    def read_cached_blocking(self, *, timeout: float = DEFAULT_TIMEOUT_S) -> T:
+        """Like `read_cached`.
+
+        Args:
+            timeout: For how many seconds it waits for the owner.
+        """
+        data = feeds.state_in(self._requests().ask_blocking(self._line("read", timeout) | {"cached": True}))
+        try:
+            return self._decode(data)
+        except ObjectError:  # The row may have been repaired.
+            return self.read_blocking(timeout=timeout)
 
     def watch(self) -> AsyncGenerator[T, None]:
         """Yields a copy of the state now and after each change, through moves and crashes. A slow reader skips states."""

@@ -16,6 +16,7 @@ from .pacer import Pacer
 from .scheduler import note_activity
 
 if TYPE_CHECKING:
+    from .cache import Cache
     from .store import Store
 
 DEFAULT_TIMEOUT_S, MAX_TIMEOUT_S = 30.0, 3600.0
@@ -72,8 +73,9 @@ def note_call(line: Message) -> None:
 class Requests:
     """A line has `timeout_ms`. Each answer that is an error is raised as an `ObjectError`."""
 
-    def __init__(self, place: Place, channel: StoreChannel, pacer: Pacer) -> None:
-        self.place, self._channel, self.pacer = place, channel, pacer
+    def __init__(self, place: Place, channel: StoreChannel, pacer: Pacer, cache: Cache | None = None) -> None:
+        """A worker has no `cache`."""
+        self.place, self._channel, self.pacer, self.cache = place, channel, pacer, cache
         # What the followers of a log, or the watchers of a state, share.
         self.feeds: dict[tuple[object, ...], Any] = {}
         self._polls: set[asyncio.Future[Message]] = set()

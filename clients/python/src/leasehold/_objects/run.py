@@ -21,6 +21,7 @@ from .tracing import RunTrace
 from .turn import Turn, begin_turn, change_of
 
 if TYPE_CHECKING:
+    from .definition import Definition
     from .method import Method
 
 log = logging.getLogger("leasehold")
@@ -46,6 +47,33 @@ class Run:
         self.failure: ObjectError | None = None
         self.outcome, self.is_error = "", False
         self.change: Change | None = None
+
+    @property
+    def has_failed(self) -> bool:
+        return self.is_error or self.failure is not None
+
+    @property
+    def is_successor(self) -> bool:
+        """Whether it only follows a message in its commit, and so has no place in a queue."""
+        return "follows" in self.line
+
+    def successors(self, kind: Definition) -> Iterator[Run]:
+        """They end before the first that cannot share a commit. If that is invalid, its own delivery says so."""
+        first = {name: self.line[name] for name in ("run", "kind", "key", "message")} | {"follows": True}
+        for successor in self.line["successors"]:
+            method = kind.methods.get(successor["method"])
+            if method is None or method._is_async:
+                return
+            try:
+                run = Run(first | successor, method)
+            except ObjectError:
+                return
+            yield run
+
+    def forget_attempt(self) -> None:
+        """A successor is then left to a later delivery."""
+        if self.is_successor and self.trace is not None:
+            self.trace.end("it is left to a later delivery")
 
     def must_be_stored(self) -> bool:
         """Whether its outcome is committed even if nothing has changed."""
@@ -116,7 +144,8 @@ class Run:
         elif refusal := _refusal_for(error):
             self.failure = refusal
         else:
-            log.error("%s failed on %s", self.method, access.cached, exc_info=error)
+            if not self.is_successor:
+                log.error("%s failed on %s", self.method, access.cached, exc_info=error)
             self.is_error = True
             message = f"{error.code}: {error}" if isinstance(error, ObjectError) else str(error)
             self.outcome = json.dumps({"error": {"name": type(error).__name__, "message": _cut(message)}})

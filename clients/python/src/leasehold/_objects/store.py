@@ -16,6 +16,7 @@ from .channel import StoreChannel
 from .definition import MAX_KEY_BYTES, Definition, check_key
 from .long_turns import LongTurns
 from .pacer import Pacer
+from .peeks import answer_peek
 from .requests import Requests
 from .runs import Runs
 from .scheduler import Scheduler
@@ -51,7 +52,7 @@ class Store:
         self.runs = Runs(self)
         self.long_turns = LongTurns(self.channel)
         self.pacer = Pacer()
-        self.requests = Requests(membership, self.channel, self.pacer)
+        self.requests = Requests(membership, self.channel, self.pacer, self.cache)
         self.waiting_turns = 0
         # The last `drop_cache` of this connection.
         self._drop = 0
@@ -78,6 +79,8 @@ class Store:
             self.runs.receive(message)
         elif message["type"] == "operation":
             self.runs.receive_operation(message)
+        elif message["type"] == "peek":
+            answer_peek(self, message)
         elif message["type"] == "withdraw":
             self.runs.withdraw(message["run"])
         elif message["type"] == "alarm":

@@ -19,8 +19,8 @@ const AVOID_FAILED: Duration = Duration::from_secs(3);
 const CANDIDATES: usize = 8;
 
 /// The owners in one routing table.
-pub(super) struct Owners {
-    pub(super) routing: Routing,
+pub(crate) struct Owners {
+    pub(crate) routing: Routing,
     count: ShardCount,
     /// Whether services without a tunnel are reached.
     direct: bool,
@@ -28,21 +28,21 @@ pub(super) struct Owners {
 
 impl Owners {
     /// `None` for a table without shards.
-    pub(super) fn new(routing: Routing, direct: bool) -> Option<Self> {
+    pub(crate) fn new(routing: Routing, direct: bool) -> Option<Self> {
         let count = ShardCount::new(u32::try_from(routing.table.routes.len()).ok()?).ok()?;
         Some(Self { routing, count, direct })
     }
 
-    pub(super) fn shard_of(&self, key: &str) -> ShardId {
+    pub(crate) fn shard_of(&self, key: &str) -> ShardId {
         shard_of_key(key, self.count)
     }
 
-    pub(super) fn has_tunnel(&self, owner: &Owner) -> bool {
+    pub(crate) fn has_tunnel(&self, owner: &Owner) -> bool {
         self.routing.members.tunnels.contains_key(&owner.executor)
     }
 
     /// The owner of `shard`. Callers are redirected to one that is not forwarded to.
-    pub(super) fn of(&self, shard: ShardId) -> Result<&Owner, CallError> {
+    pub(crate) fn of(&self, shard: ShardId) -> Result<&Owner, CallError> {
         let table = &self.routing.table;
         let why = || format!("`shard-manager explain {shard}` says why");
         Err(CallError::Refused(match table.owner(shard) {
@@ -56,13 +56,13 @@ impl Owners {
     }
 
     /// The executor that is handing `shard` over.
-    pub(super) fn leaving(&self, shard: ShardId) -> Option<&Owner> {
+    pub(crate) fn leaving(&self, shard: ShardId) -> Option<&Owner> {
         let table = &self.routing.table;
         if let Route::Releasing(at) = table.routes[shard.index()] { table.owners.get(at as usize) } else { None }
     }
 
     /// Where an attempt for `owner` goes. `failed` says who has failed under this request, and when.
-    pub(super) fn destination(
+    pub(crate) fn destination(
         &self,
         router: &Router,
         owner: &Owner,
@@ -78,7 +78,7 @@ impl Owners {
 
     /// F8: a host that serves shards, so one that has joined and is fit. Those with a backlog come last, and so does the
     /// one that was `tried`.
-    pub(super) fn any(&self, places: &Places, tried: Option<ExecutorId>) -> Result<&Owner, CallError> {
+    pub(crate) fn any(&self, places: &Places, tried: Option<ExecutorId>) -> Result<&Owner, CallError> {
         let serving = |shard| {
             let (owner, _) = self.routing.table.owner(shard)?;
             (is_service(owner) && (self.direct || self.has_tunnel(owner))).then_some(owner)

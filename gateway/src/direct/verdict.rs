@@ -2,7 +2,7 @@
 
 use super::hop::Destination;
 use crate::router::policy::Outcome;
-use axum::http::{Response, StatusCode};
+use http::{Response, StatusCode};
 use http_body_util::{BodyExt, Limited};
 use leasehold_model::ShardId;
 use leasehold_model::error::Refusal;
@@ -19,7 +19,7 @@ const MAX_BODY: usize = 4096;
 
 /// Why an answer is not for the caller.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Verdict {
+pub(crate) enum Verdict {
     /// Another member has the owner's address, and ran nothing.
     Stranger,
     /// The request's own shard was refused before anything ran.
@@ -33,7 +33,7 @@ pub(super) enum Verdict {
 }
 
 /// `None` for an answer of the service. `shard` is that of the request's key.
-pub(super) fn of(response: &Response<Body>, to: &Destination, shard: Option<ShardId>) -> Option<Verdict> {
+pub(crate) fn of(response: &Response<Body>, to: &Destination, shard: Option<ShardId>) -> Option<Verdict> {
     let headers = response.headers();
     match response.status() {
         StatusCode::GATEWAY_TIMEOUT => (headers.get(OUTCOME)? == UNKNOWN).then_some(Verdict::Withheld),
@@ -51,7 +51,7 @@ pub(super) fn of(response: &Response<Body>, to: &Destination, shard: Option<Shar
 
 impl Verdict {
     /// The outcome of the attempt, with its cause.
-    pub(super) async fn explain(self, response: Response<Body>, owner: &Owner, shard: Option<ShardId>) -> Outcome {
+    pub(crate) async fn explain(self, response: Response<Body>, owner: &Owner, shard: Option<ShardId>) -> Outcome {
         let Owner { name, address, .. } = owner;
         match self {
             Self::Stranger => Outcome::Unreachable(format!("another process than {name} answers at {address}")),

@@ -47,7 +47,7 @@ pub(crate) struct Registry {
 }
 
 impl Registry {
-    pub(super) fn new(address: Address, credential: PeerCredential) -> Self {
+    pub(crate) fn new(address: Address, credential: PeerCredential) -> Self {
         Self { address, credential, links: RwLock::default(), shrunk: Notify::new() }
     }
 
@@ -62,7 +62,7 @@ impl Registry {
     }
 
     /// Registers a tunnel unless a newer one is there. The result resolves once it is neither registered nor held by a call.
-    pub(super) fn insert(&self, executor: ExecutorId, number: TunnelNumber, tunnel: Tunnel) -> oneshot::Receiver<()> {
+    pub(crate) fn insert(&self, executor: ExecutorId, number: TunnelNumber, tunnel: Tunnel) -> oneshot::Receiver<()> {
         let (_in_use, unused) = oneshot::channel();
         let mut links = self.write();
         if links.get(&executor).is_none_or(|link| link.number < number) {
@@ -73,7 +73,7 @@ impl Registry {
     }
 
     /// Removes this tunnel, and never its successor.
-    pub(super) fn remove(&self, executor: ExecutorId, number: TunnelNumber) {
+    pub(crate) fn remove(&self, executor: ExecutorId, number: TunnelNumber) {
         let mut links = self.write();
         if links.get(&executor).is_some_and(|link| link.number == number) {
             links.remove(&executor);
@@ -81,13 +81,13 @@ impl Registry {
         }
     }
 
-    pub(super) fn retain(&self, keep: impl Fn(ExecutorId, TunnelNumber) -> bool) {
+    pub(crate) fn retain(&self, keep: impl Fn(ExecutorId, TunnelNumber) -> bool) {
         self.write().retain(|executor, link| keep(*executor, link.number));
         self.shrunk.notify_waiters();
     }
 
     /// Resolves when no tunnel is registered.
-    pub(super) async fn emptied(&self) {
+    pub(crate) async fn emptied(&self) {
         loop {
             let shrunk = self.shrunk.notified();
             if self.read().is_empty() {
@@ -97,11 +97,11 @@ impl Registry {
         }
     }
 
-    pub(super) fn count(&self) -> usize {
+    pub(crate) fn count(&self) -> usize {
         self.read().len()
     }
 
-    pub(super) fn open_calls(&self) -> usize {
+    pub(crate) fn open_calls(&self) -> usize {
         self.read().values().map(|link| link.tunnel.open_calls() as usize).sum()
     }
 

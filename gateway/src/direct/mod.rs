@@ -1,21 +1,27 @@
-//! Reaches the middleware of a key's owner from a process that is no gateway, by a gateway's routing.
+//! Reaches the middleware of a key's owner. A gateway forwards by these parts, and [`Direct`] gives them to any other process.
 
-use super::hop::{Destination, Hops};
-use super::owners::Owners;
-use super::services::Services;
-use super::{Forwarder, verdict};
+pub(crate) mod hop;
+pub(crate) mod owners;
+mod probe;
+pub(crate) mod services;
+pub(crate) mod verdict;
+
 use crate::retry::{Deadline, Target};
 use crate::router::policy::Outcome;
 use crate::router::{Router, RouterSettings};
-use axum::http::{Request, Response};
+use futures::FutureExt;
+use hop::{Destination, FAILURE, Hops};
+use http::{Request, Response};
 use leasehold_model::error::CallError;
 use leasehold_model::{Address, ClusterName, ExecutorId};
 use leasehold_rpc::channel::Dialer;
 use leasehold_rpc::managers::Managers;
 use leasehold_rpc::middleware::MEMBER;
 use leasehold_rpc::tunnel::Body;
+use owners::Owners;
+use services::Services;
 use std::pin::pin;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use tokio::time::Instant;
 
 /// The routing table of one process, and its connections to owners.
@@ -37,7 +43,16 @@ pub struct Course<'a> {
 }
 
 /// The executor that an attempt is for.
+#[derive(Clone)]
 pub struct Chosen(Destination);
+
+impl Chosen {
+    /// Its id.
+    #[must_use]
+    pub const fn executor(&self) -> ExecutorId {
+        self.0.owner.executor
+    }
+}
 
 impl Direct {
     /// `gateways` reaches the gateways that hold tunnels, and `services` every other executor.
@@ -50,6 +65,32 @@ impl Direct {
         let settings = RouterSettings { cluster: Some(cluster), ..RouterSettings::default() };
         let router = Router::new(managers, Arc::new(no_agents), settings);
         Self { hops: Hops::new(router.clone(), gateways, Some(Services::new(services, false))), router }
+    }
+
+    /// Finds a connection, and only then makes the request. Returns any answer of the executor's own server. It has no deadline.
+    ///
+    /// # Errors
+    /// How it ended without an answer.
+    pub async fn send(
+        &self,
+        Chosen(to): &Chosen,
+        may_reuse: bool,
+        request: impl FnOnce() -> Result<Request<Body>, Outcome>,
+    ) -> Result<Response<Body>, Outcome> {
+        let (way, mut request) = (self.hops.open(to, may_reuse).await?, request()?);
+        request.headers_mut().insert(MEMBER, to.host.member.clone());
+        let response = self.hops.send(to, way, request).await?;
+        if response.headers().contains_key(FAILURE) {
+            return Err(Outcome::Unreachable(format!(
+                "the gateway of {} answered {}",
+                to.owner.name,
+                response.status()
+            )));
+        }
+        match verdict::of(&response, to, None) {
+            Some(stranger @ verdict::Verdict::Stranger) => Err(stranger.explain(response, &to.owner, None).await),
+            Some(_) | None => Ok(response),
+        }
     }
 
     /// Begins a request for `key`.
@@ -80,42 +121,24 @@ impl Course<'_> {
         (target, to.map(Chosen).map_err(Into::into))
     }
 
-    /// Makes one attempt, which ends by the deadline. It includes `read`, which gets any answer of the executor's own server.
+    /// Awaits `exchange` until the deadline, or until the executor fails. That must set `is_sent` before it sends, and must not
+    /// send if this has set it first.
     ///
     /// # Errors
-    /// How it ended without an answer, or what `read` says.
-    pub async fn attempt<T, F: Future<Output = Result<T, Outcome>>>(
+    /// How it ended without an answer.
+    pub async fn attempt<T>(
         &mut self,
-        (Chosen(to), deadline): (Chosen, &Deadline),
-        mut request: Request<Body>,
-        is_last_try: bool,
-        read: impl FnOnce(Response<Body>) -> F,
+        (Chosen(to), deadline): (&Chosen, &Deadline),
+        is_sent: &OnceLock<bool>,
+        exchange: impl Future<Output = Result<T, Outcome>>,
     ) -> Result<T, Outcome> {
-        let (hops, name, mut sent) = (&self.direct.hops, &to.owner.name, false);
-        request.headers_mut().insert(MEMBER, to.host.member.clone());
-        let exchange = async {
-            // The last try must not meet a pooled connection that the executor is just closing.
-            let way = tokio::select! {
-                biased;
-                way = hops.open(&to, !is_last_try) => way?,
-                () = self.rerouted() => return Err(Outcome::Unreachable(format!("{name} lost the shard before it was reached"))),
-            };
-            sent = true;
-            let response = hops.send(&to, way, request).await?;
-            if Forwarder::is_own_error(&response) {
-                return Err(Outcome::Unreachable(format!("the gateway of {name} answered {}", response.status())));
-            }
-            match verdict::of(&response, &to, None) {
-                Some(stranger @ verdict::Verdict::Stranger) => Err(stranger.explain(response, &to.owner, None).await),
-                Some(_) | None => read(response).await,
-            }
-        };
-        let ended = {
-            let exchange = pin!(exchange);
-            tokio::select! {
-                biased;
-                ended = deadline.limit(exchange) => ended,
-                () = to.failed() => None,
+        let (name, was_sent, exchange) = (&to.owner.name, || *is_sent.get_or_init(|| false), pin!(exchange));
+        let ended = tokio::select! {
+            biased;
+            ended = deadline.limit(exchange) => ended,
+            () = to.failed() => None,
+            false = self.rerouted().map(|()| was_sent()) => {
+                Some(Err(Outcome::Unreachable(format!("{name} lost the shard before it was reached"))))
             }
         };
         ended.unwrap_or_else(|| {
@@ -125,7 +148,7 @@ impl Course<'_> {
             } else {
                 format!("{name} did not answer within {:?}", deadline.within())
             };
-            Err(if sent { Outcome::Unknown(why) } else { Outcome::Unreachable(why) })
+            Err(if was_sent() { Outcome::Unknown(why) } else { Outcome::Unreachable(why) })
         })
     }
 

@@ -1,13 +1,9 @@
 //! One attempt to reach an owner: at its address, down a local tunnel, or through the gateway that holds its tunnel.
 
-use super::key::KEY;
 use super::services::Services;
-use crate::http::unauthorized;
-use crate::problem::{EXECUTOR, Problem};
+use crate::router::tunnels::Link;
 use crate::router::{Host, Router, gateway_refused};
-use crate::tunnels::registry::Link;
-use axum::http::{HeaderMap, HeaderName, HeaderValue, Request, Response, StatusCode, Version};
-use axum::response::IntoResponse;
+use http::{HeaderMap, HeaderName, Request, Response, StatusCode, Version};
 use leasehold_model::error::{CallError, Refusal};
 use leasehold_model::message::Owner;
 use leasehold_model::refusal::Credential;
@@ -16,13 +12,16 @@ use leasehold_model::{Address, ExecutorId, Revision};
 use leasehold_rpc::channel::{Channel, Dialer};
 use leasehold_rpc::http1::{Connection, Continue, remove_expect};
 use leasehold_rpc::middleware::MEMBER;
+use leasehold_rpc::request_key::KEY;
 use leasehold_rpc::security::{Denied, Security, TokenKind};
 use leasehold_rpc::tunnel::{Body, Serves, headers};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 
+/// The executor that answered.
+pub(crate) const EXECUTOR: HeaderName = HeaderName::from_static("leasehold-executor");
 /// Marks an answer as a gateway's own, and gives its reason. A service cannot set it.
-pub(super) const FAILURE: HeaderName = HeaderName::from_static("leasehold-gateway-error");
+pub(crate) const FAILURE: HeaderName = HeaderName::from_static("leasehold-gateway-error");
 /// Headers that the channel between gateways would change or act on, and the names under which they cross it.
 const RENAMED: [(&str, &str); 3] = [
     ("host", "leasehold-relayed-host"),
@@ -34,21 +33,21 @@ const MAX_PEERS: usize = 256;
 
 /// The host that an attempt is for.
 #[derive(Clone)]
-pub(super) struct Destination {
-    pub(super) owner: Owner,
-    pub(super) has_tunnel: bool,
-    pub(super) host: Arc<Host>,
+pub(crate) struct Destination {
+    pub(crate) owner: Owner,
+    pub(crate) has_tunnel: bool,
+    pub(crate) host: Arc<Host>,
     /// Of the table that named it.
-    pub(super) revision: Revision,
+    pub(crate) revision: Revision,
 }
 
 impl Destination {
     /// Whether it has lapsed or crashed since it was chosen.
-    pub(super) fn has_failed(&self) -> bool {
+    pub(crate) fn has_failed(&self) -> bool {
         self.host.has_failed_since(self.revision)
     }
 
-    pub(super) fn failed(&self) -> impl Future<Output = ()> {
+    pub(crate) fn failed(&self) -> impl Future<Output = ()> {
         self.host.failed_since(self.revision)
     }
 }
@@ -61,12 +60,12 @@ enum Head {
 }
 
 /// How a request gets there.
-pub(super) enum Way<'a> {
+pub(crate) enum Way<'a> {
     Direct(&'a Services, Connection),
     Tunnel,
 }
 
-pub(super) struct Hops {
+pub(crate) struct Hops {
     router: Router,
     dialer: Dialer,
     peers: Mutex<BTreeMap<(Address, Head), Channel>>,
@@ -75,20 +74,20 @@ pub(super) struct Hops {
 }
 
 impl Hops {
-    pub(super) fn new(router: Router, dialer: Dialer, services: Option<Services>) -> Self {
+    pub(crate) fn new(router: Router, dialer: Dialer, services: Option<Services>) -> Self {
         Self { router, dialer: dialer.bulk(), peers: Mutex::default(), services }
     }
 
-    pub(super) fn security(&self) -> &Security {
+    pub(crate) fn security(&self) -> &Security {
         self.dialer.security()
     }
 
-    pub(super) const fn reaches_addresses(&self) -> bool {
+    pub(crate) const fn reaches_addresses(&self) -> bool {
         self.services.is_some()
     }
 
     /// Finds a way, and sends nothing of the request.
-    pub(super) async fn open(&self, to: &Destination, may_reuse: bool) -> Result<Way<'_>, CallError> {
+    pub(crate) async fn open(&self, to: &Destination, may_reuse: bool) -> Result<Way<'_>, CallError> {
         match self.services.as_ref().filter(|_| !to.has_tunnel) {
             Some(services) => Ok(Way::Direct(services, services.connect(to, may_reuse).await?)),
             None => Ok(Way::Tunnel),
@@ -96,7 +95,7 @@ impl Hops {
     }
 
     /// Sends a caller's request.
-    pub(super) async fn send(
+    pub(crate) async fn send(
         &self,
         to: &Destination,
         way: Way<'_>,
@@ -156,7 +155,7 @@ impl Hops {
     }
 
     /// Sends a request that another gateway has forwarded.
-    pub(super) async fn pass_on(
+    pub(crate) async fn pass_on(
         &self,
         executor: ExecutorId,
         mut request: Request<Body>,
@@ -190,13 +189,13 @@ impl Hops {
     }
 }
 
-pub(super) fn runs_agents() -> CallError {
+pub(crate) fn runs_agents() -> CallError {
     Refusal::UnknownMethod { what: "the owner runs agents and has no HTTP routes; leave out Leasehold-Key".to_owned() }
         .into()
 }
 
 /// Gives the headers of a request from another gateway their own names again.
-pub(super) fn restore_names(headers: &mut HeaderMap) {
+pub(crate) fn restore_names(headers: &mut HeaderMap) {
     RENAMED.into_iter().for_each(|(name, relayed)| rename(headers, relayed, name));
 }
 
@@ -205,14 +204,4 @@ fn rename(headers: &mut HeaderMap, from: &'static str, to: &'static str) {
         Some(value) => headers.insert(to, value),
         None => headers.remove(to),
     };
-}
-
-/// The gateway's own answer to a request that no owner has answered.
-pub(super) fn failure(problem: Problem) -> Response<Body> {
-    ([(FAILURE, HeaderValue::from_static(problem.reason()))], problem).into_response().map(Body::new)
-}
-
-/// The same for a request that lacks credentials.
-pub(super) fn denied(denied: Denied) -> Response<Body> {
-    ([(FAILURE, HeaderValue::from_static(denied.reason()))], unauthorized(denied)).into_response().map(Body::new)
 }

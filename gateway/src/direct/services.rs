@@ -3,7 +3,7 @@
 use super::hop::Destination;
 use super::probe;
 use crate::cores::{LANES, lane};
-use axum::http::{HeaderValue, Request, Response, StatusCode, header};
+use http::{HeaderValue, Request, Response, StatusCode, header};
 use hyper::body::Body as _;
 use leasehold_model::ExecutorId;
 use leasehold_model::error::CallError;
@@ -25,7 +25,7 @@ const MAX_IDLE: usize = 1024;
 /// By member, since addresses are reused; the most recently used last.
 type Idle = BTreeMap<ExecutorId, Vec<(Connection, Instant)>>;
 
-pub(super) struct Services {
+pub(crate) struct Services {
     dialer: Dialer,
     /// `route.check_hosts`.
     checks_hosts: bool,
@@ -33,13 +33,13 @@ pub(super) struct Services {
 }
 
 impl Services {
-    pub(super) fn new(dialer: Dialer, checks_hosts: bool) -> Self {
+    pub(crate) fn new(dialer: Dialer, checks_hosts: bool) -> Self {
         let idle: [_; LANES] = Default::default();
         idle.iter().for_each(|idle| drop(tokio::spawn(close_old(Arc::downgrade(idle)))));
         Self { dialer, checks_hosts, idle }
     }
 
-    pub(super) async fn connect(&self, to: &Destination, may_reuse: bool) -> Result<Connection, CallError> {
+    pub(crate) async fn connect(&self, to: &Destination, may_reuse: bool) -> Result<Connection, CallError> {
         match may_reuse.then(|| self.take(to.owner.executor)).flatten() {
             Some(connection) => Ok(connection),
             None if self.checks_hosts => Box::pin(probe::open_checked(&self.dialer, to)).await,
@@ -47,7 +47,7 @@ impl Services {
         }
     }
 
-    pub(super) async fn send(
+    pub(crate) async fn send(
         &self,
         to: &Destination,
         mut connection: Connection,

@@ -1,0 +1,160 @@
+//! One HTTP request to an owner's reserved path, and what its answer proves.
+
+use super::{Posted, Shared, TestNetwork};
+use crate::secret::Secret;
+use crate::wire::{CONTENT_TYPE, MAX_RESPONSE_BYTES, Request, Response};
+use bytes::Bytes;
+use futures::future::BoxFuture;
+use http::{StatusCode, header};
+use http_body_util::{BodyExt, Full, Limited};
+use leasehold_gateway::direct::Chosen;
+use leasehold_gateway::router::policy::Outcome;
+use leasehold_objects_storage::Error;
+use leasehold_rpc::middleware::{CALL_PATH, PROOF};
+use leasehold_rpc::tunnel::Body;
+use ring::hmac::Key;
+use std::sync::{Arc, OnceLock};
+
+#[derive(Clone)]
+pub(super) enum Destination {
+    Executor(Chosen),
+    /// The owner of this key in a test.
+    Test(Arc<dyn TestNetwork>, Arc<str>),
+}
+
+/// One attempt of a request, as a part of a body.
+pub(super) struct Part {
+    id: Arc<str>,
+    pub json: Vec<u8>,
+    /// Whether it goes out. The connection and the end of the attempt race to set this.
+    pub is_sent: OnceLock<bool>,
+}
+
+impl Part {
+    pub fn of(request: &Request) -> Arc<Self> {
+        let json = serde_json::to_vec(request).expect("it has no map, and nothing that can fail");
+        Arc::new(Self { id: request.id.clone(), json, is_sent: OnceLock::new() })
+    }
+
+    fn goes_out(&self) -> bool {
+        *self.is_sent.get_or_init(|| true)
+    }
+}
+
+fn given_up() -> Outcome {
+    Outcome::Unreachable("the attempt ended before it was sent".to_owned())
+}
+
+fn body_of(parts: &[&Part]) -> Result<Bytes, Outcome> {
+    match &Vec::from_iter(parts.iter().filter(|it| it.goes_out()).map(|it| &it.json[..]))[..] {
+        [] => Err(given_up()),
+        [only] => Ok(Bytes::copy_from_slice(only)),
+        several => Ok([b"[", &several.join(&b',')[..], b"]"].concat().into()),
+    }
+}
+
+impl Shared {
+    /// Returns how each part has ended. It has no deadline.
+    pub(super) fn post<'a>(
+        &'a self,
+        to: &'a Destination,
+        key: &'a Key,
+        may_reuse: bool,
+        parts: &'a [&Part],
+    ) -> BoxFuture<'a, Vec<Result<Response, Outcome>>> {
+        Box::pin(async move {
+            let exchange = async {
+                let response = self.send(to, key, may_reuse, parts).await?;
+                read(response, &Vec::from_iter(parts.iter().filter(|it| it.goes_out()).map(|it| &*it.id))).await
+            };
+            let mut responses = match exchange.await {
+                Ok(responses) => responses.into_iter(),
+                Err(outcome) => return vec![Err(outcome); parts.len()],
+            };
+            self.bundles.note_support(to, responses.as_slice().iter().any(|it| it.bundles));
+            parts.iter().map(|it| it.goes_out().then(|| responses.next()).flatten().ok_or_else(given_up)).collect()
+        })
+    }
+
+    async fn send(
+        &self,
+        to: &Destination,
+        key: &Key,
+        may_reuse: bool,
+        parts: &[&Part],
+    ) -> Result<http::Response<Body>, Outcome> {
+        let request = || {
+            let body = body_of(parts)?;
+            let request = http::Request::post(CALL_PATH)
+                .header(header::CONTENT_TYPE, CONTENT_TYPE)
+                .header(header::CONTENT_LENGTH, body.len())
+                .header(PROOF, Secret::proof(key, &body));
+            Ok(request.body(Body::new(Full::new(body))).expect("the path and the headers are ASCII"))
+        };
+        match to {
+            Destination::Executor(chosen) => {
+                self.direct().expect("it has chosen the executor").send(chosen, may_reuse, request).await
+            }
+            Destination::Test(network, object) => {
+                let body = body_of(parts)?;
+                test_response(network.post(object, Secret::proof(key, &body), body).await)
+            }
+        }
+    }
+}
+
+fn test_response(posted: Posted) -> Result<http::Response<Body>, Outcome> {
+    match posted {
+        Posted::Answered(status, body) => {
+            let response = http::Response::builder().status(status).header(header::CONTENT_TYPE, CONTENT_TYPE);
+            Ok(response.body(Body::new(Full::new(Bytes::from(body)))).expect("the header is ASCII"))
+        }
+        Posted::NotSent => Err(Outcome::Unreachable("the test has not sent the request".to_owned())),
+        Posted::Unanswered => Err(Outcome::Unknown("the test has lost the answer".to_owned())),
+    }
+}
+
+/// M1: only an answer that names the request counts.
+async fn read(response: http::Response<Body>, ids: &[&str]) -> Result<Vec<Response>, Outcome> {
+    let status = response.status();
+    let unserved = || Ok(vec![Response::new(None, Err(not_served(status))); ids.len()]);
+    if response.headers().get(header::CONTENT_TYPE).is_none_or(|it| !it.as_bytes().starts_with(CONTENT_TYPE.as_bytes()))
+    {
+        return match status {
+            StatusCode::SERVICE_UNAVAILABLE | StatusCode::TOO_MANY_REQUESTS | StatusCode::MISDIRECTED_REQUEST => {
+                Err(Outcome::Unreachable(format!("the owner's server answered {status}")))
+            }
+            StatusCode::NOT_IMPLEMENTED => unserved(),
+            // A proxy or outer middleware may say this after it has passed the request on.
+            _ if status.is_server_error() || status == StatusCode::REQUEST_TIMEOUT => {
+                Err(Outcome::Unknown(format!("the owner's server answered {status}")))
+            }
+            _ => unserved(),
+        };
+    }
+    let body = Limited::new(response.into_body(), MAX_RESPONSE_BYTES).collect().await;
+    let body = body.map_err(|why| Outcome::Unknown(format!("the answer broke off: {why}")))?.to_bytes();
+    let responses = match body.first() {
+        Some(b'[') => serde_json::from_slice::<Vec<Response>>(&body),
+        // A bundle that was not read gets one refusal.
+        Some(_) | None => serde_json::from_slice(&body).map(|only| vec![only; ids.len()]),
+    };
+    let fits = |(it, id): (&Response, &&str)| it.answers.as_deref().map_or(it.with.is_err(), |named| named == *id);
+    match responses {
+        Ok(responses) if responses.len() == ids.len() && responses.iter().zip(ids).all(fits) => Ok(responses),
+        // A catch-all route has sent the request back.
+        _ if serde_json::from_slice::<Request>(&body).is_ok() => unserved(),
+        _ if status == StatusCode::SERVICE_UNAVAILABLE => {
+            Err(Outcome::Unreachable("the owner has no holder".to_owned()))
+        }
+        _ if status.is_client_error() => unserved(),
+        Ok(_) | Err(_) => Err(Outcome::Unknown(format!("the owner answered {status}, and did not name the call"))),
+    }
+}
+
+fn not_served(status: StatusCode) -> Error {
+    Error::UnknownMethod(format!(
+        "the owner serves no calls, and answered {status}: it needs the middleware of Leasehold 0.1.3 or later, \
+         and POST {CALL_PATH} must reach that"
+    ))
+}

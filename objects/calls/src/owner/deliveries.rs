@@ -1,0 +1,142 @@
+//! Runs a message or a timer at its receiver. A message may share its commit with the next ones of its pair.
+//!
+//! Such a successor takes effect in that commit, directly after the one before it, or not at all. So the pair keeps its order,
+//! and one that fails has its attempts counted once it is the first.
+
+use super::runs::{Completion, Consumed};
+use super::{Owner, Run, Successor, crashed};
+use crate::outcome::Outcome;
+use crate::wire::Answer;
+use futures::FutureExt;
+use futures::future::join_all;
+use leasehold_objects_storage::{Ending, Error, MessageMark, ObjectId, error, lock};
+use leasehold_persistence::objects::messages::{Message, MessageId};
+use leasehold_shards::{Lease, Over};
+use serde::de::IgnoredAny;
+use std::sync::{Arc, Mutex};
+use tokio::time::Instant;
+
+/// Of one delivery, and of all in this process.
+pub(crate) const MAX_SUCCESSORS: u32 = 255;
+pub(super) const MAX_SUCCESSORS_AT_ONCE: usize = 4096;
+
+/// A message that may run, with its crash mark if it needs one.
+struct Admitted {
+    id: MessageId,
+    message: Message,
+    args: Arc<str>,
+    mark: Option<MessageMark>,
+}
+
+impl Admitted {
+    fn successor(&self) -> Successor {
+        Successor { method: self.message.method.clone(), args: self.args.clone(), trace: self.message.trace.clone() }
+    }
+
+    fn run(&self, lease: &Lease, successors: &[Self]) -> Run {
+        let Message { pair, method, due, is_timer, trace, .. } = self.message.clone();
+        Run {
+            number: 0,
+            lease: lease.clone(),
+            object: pair.to,
+            method,
+            args: self.args.clone(),
+            keep: false,
+            is_message: true,
+            due: is_timer.then_some(due),
+            holds: false,
+            trace,
+            successors: successors.iter().map(Self::successor).collect(),
+        }
+    }
+
+    /// Fails unless `outcome` has consumed the message.
+    fn judge(&self, lease: &Lease, outcome: &str) -> Result<(), Error> {
+        let (id, to, method) = (self.id, &self.message.pair.to, &*self.message.method);
+        match serde_json::from_str::<Outcome<IgnoredAny>>(outcome) {
+            Ok(Outcome::Result(_)) => Ok(()),
+            Ok(Outcome::Rejected { code, message: why }) => {
+                let (kind, key) = (&*to.kind, &*to.key);
+                tracing::warn!(kind, key, method, id, code, why, "a method has rejected a message, which is consumed");
+                Ok(())
+            }
+            Ok(Outcome::Error { name, message }) => Err(Error::InvalidState(format!("{name}: {message}"))),
+            Err(why) => Err(Error::InvalidState(error::about(to, lease, format!("outcome: {why}")))),
+        }
+    }
+
+    /// A method that was cancelled because its lease was lost keeps its mark, since it may have caused that.
+    async fn stays(self, lease: &Lease, ending: Ending) {
+        let is_lost = matches!(lease.over().now_or_never(), Some(Over::Lost(_)));
+        if let Some(mark) = self.mark.filter(|_| ending == Ending::Finished || !is_lost) {
+            mark.end(ending).await;
+        }
+    }
+}
+
+async fn all_stay(lease: &Lease, messages: impl IntoIterator<Item = Admitted>) {
+    join_all(messages.into_iter().map(|it| it.stays(lease, Ending::Unfinished))).await;
+}
+
+impl Owner {
+    /// M8: the commit removes the message, and is refused if that is gone.
+    pub(super) async fn deliver(
+        &self,
+        lease: Lease,
+        object: ObjectId,
+        (id, offered): (MessageId, u32),
+        deadline: Instant,
+    ) -> Result<Answer, Error> {
+        let _twin = self.twins.enter(&object, &format!("message:{id}").into(), deadline).await?;
+        let consumed = Arc::new(Mutex::new(Consumed { ids: vec![id], outcomes: Vec::new() }));
+        // It is opened before the read, so that it hears of each commit that cancels a timer afterwards.
+        let ticket = self.runs.open(&object, Completion::Message(Arc::clone(&consumed)))?;
+        let offered = offered.min(MAX_SUCCESSORS);
+        let room = self.room_for_successors.try_acquire_many(offered).ok().filter(|_| offered > 0);
+        let next =
+            async { if room.is_some() { self.storage.successors(id, offered).boxed().await } else { Ok(Vec::new()) } };
+        let (message, mut next) = tokio::try_join!(self.storage.message(id), next)?;
+        let Some(message) = message.filter(|it| it.pair.to == object) else { return Ok(Answer::Delivered) };
+        let first = self.admit(&lease, (id, message), deadline).await?;
+        if first.message.is_timer && first.message.pair.from == object {
+            ticket.is_own_timer(first.message.name.clone());
+        }
+        if first.mark.as_ref().is_some_and(MessageMark::is_suspect) {
+            next.clear();
+        }
+        let mut successors = self.admit_successors(&lease, next).await;
+        lock(&consumed).ids.extend(successors.iter().map(|it| it.id));
+        let ended = ticket.run(first.run(&lease, &successors), deadline).await.ok_or_else(crashed)?;
+        let ending = if ended.is_ok() { Ending::Finished } else { Ending::Unfinished };
+        if let Err(failure) = ended.and_then(|outcome| first.judge(&lease, &outcome)) {
+            tokio::join!(first.stays(&lease, ending), all_stay(&lease, successors));
+            return Err(failure);
+        }
+        first.mark.into_iter().for_each(MessageMark::consumed);
+        let outcomes = std::mem::take(&mut lock(&consumed).outcomes);
+        all_stay(&lease, successors.split_off(outcomes.len().saturating_sub(1))).await;
+        let time = |(it, outcome): (&Admitted, &Arc<str>)| it.judge(&lease, outcome).map(|()| it.message.due);
+        let times = successors.iter().zip(outcomes.iter().skip(1)).map(time).collect::<Result<Vec<_>, _>>()?;
+        Ok(if times.is_empty() { Answer::Delivered } else { Answer::DeliveredWith(times) })
+    }
+
+    async fn admit(
+        &self,
+        lease: &Lease,
+        (id, message): (MessageId, Message),
+        deadline: Instant,
+    ) -> Result<Admitted, Error> {
+        let too_large = |bytes| Error::InvalidArgument(format!("args: they have {bytes} bytes; the limit is 1 MiB"));
+        let args = message.args.clone().map_err(too_large)?;
+        Ok(Admitted { mark: self.storage.mark_message(lease, id, &message, deadline).await?, id, message, args })
+    }
+
+    /// They end before the first that is large, or must run alone. Having no time to wait, none becomes a breaker's trial.
+    async fn admit_successors(&self, lease: &Lease, mut next: Vec<(MessageId, Message)>) -> Vec<Admitted> {
+        next.truncate(next.iter().take_while(|(_, it)| it.marks == 0 && it.args.is_ok()).count());
+        let mut all = join_all(next.into_iter().map(|it| self.admit(lease, it, Instant::now()))).await.into_iter();
+        let admitted = all.by_ref().map_while(Result::ok).collect();
+        all_stay(lease, all.flatten()).await;
+        admitted
+    }
+}

@@ -1,0 +1,78 @@
+//! One session, which its users take in turns.
+
+use super::database::{Database, Query};
+use crate::cluster::Error;
+use crate::postgres::error::{DENIED, code, is_transient};
+use crate::postgres::schema::{Table, add_table};
+use crate::postgres::{Failed, Session};
+use sqlx::FromRow;
+use sqlx::postgres::PgRow;
+use std::sync::Arc;
+use tokio::sync::Mutex;
+
+/// The session is opened again after a failover, and when a statement is dropped, or fails for another reason than load or a
+/// missing privilege.
+#[derive(Clone)]
+pub(super) struct Link {
+    database: Arc<Database>,
+    session: Arc<Mutex<Option<Session>>>,
+}
+
+fn keeps_session<T>(answer: &Result<T, Failed>) -> bool {
+    answer.as_ref().err().is_none_or(|failed| is_transient(failed) || code(failed) == Some(DENIED))
+}
+
+impl Link {
+    pub fn new(database: Arc<Database>) -> Self {
+        Self { database, session: Arc::default() }
+    }
+
+    /// The same session, for a user with its own times. `database` must have the same URL.
+    pub fn shared_with(&self, database: Arc<Database>) -> Self {
+        Self { database, session: Arc::clone(&self.session) }
+    }
+
+    async fn current(&self, kept: Option<Session>) -> Result<Session, Error> {
+        match kept.filter(|it| self.database.server.is_current(it)) {
+            Some(session) => Ok(session),
+            None => self.database.session().await,
+        }
+    }
+
+    pub async fn fetch<T>(&self, query: Query<'_, T>) -> Result<Vec<T>, Error>
+    where
+        T: for<'r> FromRow<'r, PgRow> + Send + Unpin,
+    {
+        let mut kept = self.session.lock().await;
+        let mut session = self.current(kept.take()).await?;
+        let rows = self.database.fetch(&mut session, query).await;
+        *kept = keeps_session(&rows).then_some(session);
+        rows.map_err(|failed| self.database.outage(&failed))
+    }
+
+    /// Uses the session if there is one. [`Database::has_answered`] tells how that went.
+    pub async fn ping(&self) {
+        if self.session.lock().await.is_some() {
+            self.fetch(sqlx::query_as::<_, ()>("SELECT")).await.ok();
+        }
+    }
+
+    /// Makes `table` unless it is there.
+    pub async fn add_table(&self, table: Table) -> Result<(), Error> {
+        let mut kept = self.session.lock().await;
+        let mut session = self.current(kept.take()).await?;
+        let added = self.database.server.bounded(add_table(&mut session.connection, table)).await;
+        *kept = keeps_session(&added).then_some(session);
+        added.map_err(|failed| self.database.outage(&failed))
+    }
+
+    /// Takes the session away.
+    pub async fn take(&self) -> Result<Session, Error> {
+        self.current(self.session.lock().await.take()).await
+    }
+
+    /// Without a session, the next use opens one.
+    pub async fn replace(&self, session: Option<Session>) {
+        *self.session.lock().await = session;
+    }
+}

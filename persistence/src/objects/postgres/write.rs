@@ -1,0 +1,93 @@
+//! A batch of commits as one statement. The server pays for each part of a statement, also for one that has no rows. So each
+//! batch gets only the parts that it needs.
+
+use super::template::Variant;
+use super::{PostgresObjectStore, each, effects};
+use crate::objects::effects::Effects;
+use crate::objects::{Change, Commit, Error, RESULTS_KEPT_MS, Write, Written, columns};
+use std::sync::OnceLock;
+
+const TEMPLATE: &str =
+    concat!(include_str!("write_checks.sql"), include_str!("write_effects.sql"), include_str!("write_rows.sql"));
+/// The names after `-- #if`. They are few, because each session keeps a plan for each combination.
+const PARTS: [&str; 6] = ["creates", "uncommon", "effects", "lives", "sends", "removals"];
+
+/// Which of [`PARTS`] a batch needs.
+fn needs(commits: &[&Commit]) -> [bool; PARTS.len()] {
+    let any = |is: fn(&Commit) -> bool| commits.iter().copied().any(is);
+    let any_effects = |has: fn(&Effects) -> bool| commits.iter().filter_map(|it| it.effects.as_deref()).any(has);
+    let (deletes, ends_timers) =
+        (any(|it| it.change == Change::Delete), any_effects(|it| it.ended_timers().next().is_some()));
+    [
+        any(|it| it.version == 0),
+        deletes || any(|it| it.result.is_some() || matches!(it.change, Change::Postpone { .. })),
+        any(|it| it.effects.is_some()),
+        deletes || ends_timers || any_effects(Effects::needs_life),
+        any_effects(|it| !it.sends.is_empty()),
+        ends_timers || any_effects(|it| !it.consumes.is_empty()),
+    ]
+}
+
+fn variant(needs: [bool; PARTS.len()]) -> &'static Variant {
+    static VARIANTS: [OnceLock<Variant>; 1 << PARTS.len()] = [const { OnceLock::new() }; _];
+    let has = |part: &str| needs[PARTS.iter().position(|it| *it == part).expect("each part is listed")];
+    VARIANTS[needs.iter().fold(0, |bits, it| 2 * bits + usize::from(*it))].get_or_init(|| Variant::of(TEMPLATE, has))
+}
+
+/// The action, time and failures of write_checks.sql.
+const fn action(change: &Change) -> (&'static str, Option<i64>, i32) {
+    match *change {
+        Change::Keep => ("keep", None, 0),
+        Change::Save { alarm, .. } => ("save", alarm.flatten(), 0),
+        Change::Delete => ("delete", None, 0),
+        Change::Postpone { until, failures } => ("postpone", Some(until), failures.cast_signed()),
+    }
+}
+
+fn written(outcome: &str) -> Written {
+    match outcome {
+        "applied" => Written::Applied,
+        "conflict" => Written::Conflict,
+        "locked" => Written::Locked,
+        "expired" => Written::Expired,
+        other => {
+            other.strip_prefix("backlog ").and_then(|at| at.parse().ok()).map_or(Written::OtherFence, Written::Backlog)
+        }
+    }
+}
+
+impl PostgresObjectStore {
+    pub(super) async fn write_batch(&self, namespace: &str, writes: &[&Write]) -> Result<Vec<Written>, Error> {
+        let (commits, changes) = (each(writes, |(_, commit)| commit), each(writes, |(_, commit)| &commit.change));
+        let (has_effects, fences) = (commits.iter().any(|it| it.effects.is_some()), each(writes, |(fence, _)| fence));
+        let binder = variant(needs(&commits))
+            .binder::<(String, Option<Vec<i64>>)>()
+            .bind(namespace)
+            .bind(each(&fences, |it| it.shard.cast_signed()))
+            .bind(each(&fences, |it| it.epoch.cast_signed()))
+            .bind(each(&fences, |it| &*it.writer))
+            .bind(each(&fences, columns::generation))
+            .bind(each(&commits, |it| &*it.id.kind))
+            .bind(each(&commits, |it| &*it.id.key))
+            .bind(each(&commits, |it| it.version.cast_signed()))
+            .bind(each(&changes, |it| action(it).0))
+            .bind(each(&changes, columns::json))
+            .bind(each(&changes, columns::bytes))
+            .bind(each(&changes, |it| it.alarm().is_some()))
+            .bind(each(&changes, |it| action(it).1))
+            .bind(each(&changes, |it| action(it).2))
+            .bind(each(&commits, |it| it.result.as_ref().map(|(key, _)| &**key)))
+            .bind(each(&commits, |it| it.result.as_ref().map(|(_, result)| &**result)))
+            .bind(RESULTS_KEPT_MS);
+        let (bytes, pairs) = (commits.iter().map(|it| it.bytes()).sum(), self.floors.of_batch(namespace, writes));
+        let statement = pairs.bind(effects::bind(binder, &commits)).statement;
+        let Some(rows) = self.transfer_fenced((&fences, has_effects), &self.writers, statement, bytes).await? else {
+            return Ok(vec![Written::OtherFence; writes.len()]);
+        };
+        let answers = Vec::from_iter(rows.iter().map(|(outcome, _)| written(outcome)));
+        if let Some((_, Some(oldest))) = rows.first() {
+            self.floors.raise(namespace, pairs, oldest, &answers);
+        }
+        Ok(answers)
+    }
+}
