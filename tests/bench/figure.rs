@@ -71,6 +71,15 @@ macro_rules! of_objects {
 
 /// All, in the order in which they run.
 pub const FIGURES: &[Figure] = &[
+    of_objects!("deployed_write_vs_sql", "requests/s", Bound::RatioAtLeast(0.55)),
+    of_objects!("deployed_keyed_write_vs_sql", "requests/s", Bound::RatioAtLeast(0.65)),
+    of_objects!("deployed_read_vs_sql", "requests/s", Bound::RatioAtLeast(0.75)),
+    of_objects!("deployed_keyed_read_vs_sql", "requests/s", Bound::RatioAtLeast(1.2)),
+    of_objects!("database_cpu_vs_upsert", "us", Bound::RatioAtMost(1.1)),
+    of_objects!("pair_vs_hot_key", "requests/s", Bound::RatioAtLeast(0.4)),
+    of_objects!("idle_sessions", "sessions", Bound::AtMost(12.0)),
+    of_objects!("idle_statements_per_s", "statements/s", Bound::AtMost(20.0)),
+    of_objects!("holder_rss_mib", "MiB", Bound::AtMost(45.0)),
     figure!("renewal_vs_state_cas_sqlite", "renewals/s", Bound::RatioAtLeast(20.0), renewals::against_state_cas),
     figure!("renewal_vs_bare_tonic", "renewals/s", Bound::RatioAtLeast(0.65), renewals::against_bare_tonic),
     figure!("renewal_with_viewers", "renewals/s", Bound::RatioAtLeast(0.95), crate::viewers::renewals),

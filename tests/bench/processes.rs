@@ -22,7 +22,7 @@ const CLOCK_TICK: Duration = Duration::from_millis(10);
 
 /// Where `shard-manager` is, which `make bench` has built beside this example: built from here, this example might be built anew under its own feet.
 pub fn binary() -> Result<PathBuf> {
-    // This is target/release/examples/bench.
+    // This is target/PROFILE/examples/bench.
     let exe = std::env::current_exe()?;
     let release = exe.ancestors().nth(2).ok_or("this binary is nowhere")?;
     let binary = release.join("shard-manager");

@@ -12,6 +12,7 @@ from typing import Any, NamedTuple
 
 from testbed.calls import call, succeeds
 from testbed.clusters.local import LocalCluster
+from testbed.clusters.units import LocalUnits
 from testbed.paths import NODE
 from testbed.ports import free_port
 from testbed.processes import Child
@@ -52,7 +53,7 @@ class Server(Child):
 class Bench(NamedTuple):
     """A manager and an empty database for one language."""
 
-    world: LocalCluster
+    world: LocalCluster | LocalUnits
     language: str
     store: str
     database: Postgres

@@ -1,5 +1,5 @@
 -- For wrk: calls random keys, and prints the totals as its last line.
--- Arguments: the method, the path before the key, the number of keys, and optionally a text for the body.
+-- Arguments: the method, the path with `{}` for the key or else before it, the number of keys, and optionally a text for the body.
 local requests = {}
 
 function init(arguments)
@@ -7,8 +7,10 @@ function init(arguments)
   if body then
     wrk.headers["Content-Type"] = "text/plain"
   end
+  path = path:find("{}") and path or path .. "{}"
+  math.randomseed(tonumber(wrk.port))
   for key = 1, tonumber(keys) do
-    requests[key] = wrk.format(method, path .. (key - 1), nil, body)
+    requests[key] = wrk.format(method, (path:gsub("{}", key - 1)), nil, body)
   end
 end
 

@@ -7,10 +7,12 @@ Run it with target/python/bin/python; BIN names the folder of the binaries. Deta
 import argparse
 import json
 from collections.abc import Callable
+from contextlib import AbstractContextManager
 from functools import partial
 from typing import NamedTuple
 
 import alarms
+import deployed
 import growth
 import hot_keys
 import lateness
@@ -27,9 +29,25 @@ class Plan(NamedTuple):
     languages: tuple[str, ...] = LANGUAGES
     # PostgreSQL's settings that are not its defaults.
     settings: tuple[str, ...] = ()
+    set_up: Callable[..., AbstractContextManager[Bench]] = set_up
+
+
+def as_deployed(measure: Callable[[Bench], Figure], worse: Callable[[list[Figure]], Figure] = LOWEST_RATIO) -> Plan:
+    return Plan(measure, worse, (*LANGUAGES, "rust"), set_up=deployed.set_up)
 
 
 FIGURES = {
+    "deployed_write_vs_sql": as_deployed(partial(deployed.against_sql, way="any", work="add")),
+    "deployed_keyed_write_vs_sql": as_deployed(partial(deployed.against_sql, way="keyed", work="add")),
+    "deployed_read_vs_sql": as_deployed(partial(deployed.against_sql, way="any", work="read")),
+    "deployed_keyed_read_vs_sql": as_deployed(partial(deployed.against_sql, way="keyed", work="read")),
+    "database_cpu_vs_upsert": as_deployed(
+        partial(deployed.against_sql, way="any", work="add", database_cpu=True), HIGHEST_RATIO
+    ),
+    "pair_vs_hot_key": as_deployed(deployed.pair_against_hot_key),
+    "idle_sessions": as_deployed(deployed.idle_sessions, max),
+    "idle_statements_per_s": as_deployed(deployed.idle_statements, max),
+    "holder_rss_mib": Plan(deployed.holder_memory, max, set_up=partial(deployed.set_up, units=1)),
     "object_write_vs_upsert": Plan(partial(turns.writes, slow=True), LOWEST_RATIO),
     "object_write_vs_upsert_local": Plan(partial(turns.writes, slow=False), LOWEST_RATIO),
     "object_read_vs_select": Plan(turns.reads, LOWEST_RATIO),
@@ -48,7 +66,7 @@ FIGURES = {
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("name", choices=FIGURES)
-    parser.add_argument("--language", choices=LANGUAGES, help="measure only this one")
+    parser.add_argument("--language", choices=(*LANGUAGES, "rust"), help="measure only this one")
     parser.add_argument("--scale", type=float, default=1, help="0.01 tries the script in seconds")
     options = parser.parse_args()
     plan, figures = FIGURES[options.name], []
@@ -57,8 +75,12 @@ def main() -> None:
     if options.language not in (None, *plan.languages):
         parser.error(f"{options.name} is measured only in {', '.join(plan.languages)}")
     for language in [options.language] if options.language else plan.languages:
-        with set_up(language, options.scale, *plan.settings) as bench:
-            figures.append(plan.measure(bench))
+        with plan.set_up(language, options.scale, *plan.settings) as bench:
+            figure = plan.measure(bench)
+            bench.say(f"{figure.value:.1f} against {figure.baseline:.1f}")
+        # The bounds are those of the packages.
+        if language != "rust" or options.language:
+            figures.append(figure)
     print(json.dumps({name: round(it, 2) for name, it in plan.worse(figures)._asdict().items()}))
 
 

@@ -3,7 +3,9 @@
 import statistics
 import subprocess
 from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
+from functools import partial
 
 from bench import CONNECTIONS, HERE, Bench, Figure, Server, ratio
 
@@ -31,14 +33,24 @@ class Side:
 
 def wrk(server: Server, request: str, keys: int, *body: str) -> Load:
     """Sends a request such as `GET /counters/`, with a random number below `keys` at its end."""
+    return wrk_each([server.address], CONNECTIONS, request, keys, *body)
 
-    def load(seconds: int) -> tuple[int, float]:
-        options = ("-t1", f"-c{CONNECTIONS}", f"-d{seconds}s", "--timeout=10s", "-s", HERE / "calls.lua")
-        command = ["wrk", *options, f"http://{server.address}", "--", *request.split(), str(keys), *body]
+
+def wrk_each(addresses: list[str], connections: int, request: str, keys: int, *body: str) -> Load:
+    """The same to several servers at once, with so many connections to each."""
+
+    def load_one(seconds: int, address: str) -> tuple[int, float]:
+        options = ("-t1", f"-c{connections}", f"-d{seconds}s", "--timeout=10s", "-s", HERE / "calls.lua")
+        command = ["wrk", *options, f"http://{address}", "--", *request.split(), str(keys), *body]
         output = subprocess.check_output(command, text=True, timeout=seconds + PATIENCE)
         calls, microseconds, errors = map(int, output.splitlines()[-1].split())
         assert calls and not errors, output
         return calls, microseconds / 1e6
+
+    def load(seconds: int) -> tuple[int, float]:
+        with ThreadPoolExecutor(len(addresses)) as threads:
+            calls, times = zip(*threads.map(partial(load_one, seconds), addresses), strict=True)
+        return sum(calls), statistics.mean(times)
 
     return load
 

@@ -1,0 +1,165 @@
+"""A service as the README deploys it: three units of `up`, beside three stateless copies on plain SQL."""
+
+import contextlib
+import os
+import re
+import statistics
+import tempfile
+import time
+from collections import Counter
+from collections.abc import Iterator
+from pathlib import Path
+
+from bench import HERE, KEYS, SHARDS, Bench, Figure, Server
+from rounds import Side, check_stored, compare, wrk_each
+
+from testbed.calls import call, connect
+from testbed.clusters.units import LocalUnits
+from testbed.paths import BIN, NODE, ROOT
+from testbed.ports import free_port
+from testbed.processes import descendants
+from testbed.stores.postgres import PostgresServer
+from testbed.stores.sql import Postgres
+from testbed.waiting import wait_for
+
+UNITS, CONNECTIONS_EACH = 3, 21
+# Node.js needs so long to compile its hot paths.
+WARM_UP_S = 8
+# Extra sessions are closed within the first of these.
+SETTLE_S, IDLE_S = 15, 30
+SESSIONS = "SELECT count(*) FROM pg_stat_activity WHERE backend_type = 'client backend' AND pid <> pg_backend_pid()"
+
+
+def command(language: str, program: str) -> list[object]:
+    return {
+        "python": [ROOT / "target/python-bench/bin/python", HERE / f"programs/{program}.py"],
+        "node": [NODE, HERE / f"programs/{program}.mjs"],
+        "rust": [BIN / "examples/bench-counters"],
+    }[language]
+
+
+@contextlib.contextmanager
+def set_up(language: str, scale: float, *settings: str, units: int = UNITS) -> Iterator[Bench]:
+    """Each of the keys has been called once."""
+    with tempfile.TemporaryDirectory(prefix="leasehold-") as folder, LocalUnits(folder, "", shards=SHARDS) as world:
+        (server := PostgresServer(world, *settings)).start()
+        world.store = server.url
+        os.sync()  # Or the first commits would wait for the files of initdb.
+        words = ("--key", "path:/keyed/{key}", "--", *command(language, "unit"))
+        world.await_start(*[world.up(f"unit-{number}", *words) for number in range(units)])
+        fill(world.running()[0].public)
+        with contextlib.closing(Postgres(world.store)) as database:
+            assert database.sql("SHOW fsync") == database.sql("SHOW synchronous_commit") == [("on",)]
+            yield Bench(world, language, world.store, database, scale)
+
+
+def fill(address: str) -> None:
+    with contextlib.closing(connect(address)) as connection:
+        assert all(call(connection, f"POST /any/k{key}/add").value == 1 for key in range(KEYS))
+
+
+def start_stateless(bench: Bench) -> list[str]:
+    bench.database.sql("CREATE TABLE public.plain (key text PRIMARY KEY, n int)")
+    program, ports = command(bench.language, "stateless"), [free_port() for _ in range(UNITS)]
+    copies = [Server(bench.world, f"sql-{port}", [*program, port, bench.store], port).address for port in ports]
+    fill(copies[0])
+    return copies
+
+
+def cpu_seconds() -> Counter[str]:
+    """Of what this process has started, by program. Children that have ended count for their parent."""
+    seconds = Counter()
+    for pid in descendants(os.getpid()):
+        with contextlib.suppress(FileNotFoundError, ProcessLookupError):
+            name, _, rest = Path(f"/proc/{pid}/stat").read_text().partition("(")[2].rpartition(")")
+            seconds[name] += sum(map(int, rest.split()[11:15])) / os.sysconf("SC_CLK_TCK")
+    return seconds
+
+
+class Measured(Side):
+    """A side whose rounds last until all messages have arrived. It notes the CPU time of a request."""
+
+    def __init__(self, bench: Bench, name: str, addresses: list[str], path: str, keys: int, each: int) -> None:
+        super().__init__(name, self.round)
+        self.bench, self.requests = bench, wrk_each(addresses, each, f"POST {path}", keys)
+        self.costs: list[dict[str, float]] = []
+        self.calls.append(self.round(bench.scaled(WARM_UP_S))[0])
+
+    def round(self, seconds: int) -> tuple[int, float]:
+        before, (calls, took) = cpu_seconds(), self.requests(seconds)
+        ended = time.monotonic()
+        wait_for("all messages", lambda: not self.bench.value("SELECT EXISTS (TABLE messages)"), 0.01)
+        took += time.monotonic() - ended
+        self.costs.append({name: 1e6 * it / calls for name, it in (cpu_seconds() - before).items()})
+        return calls, took
+
+    def cpu_us(self, program: str) -> float:
+        return statistics.median(it.get(program, 0) for it in self.costs[2:])
+
+
+def on_units(bench: Bench, name: str, path: str, keys: int = KEYS) -> Measured:
+    return Measured(bench, name, [it.public for it in bench.world.running()], path, keys, CONNECTIONS_EACH)
+
+
+def compare_costs(bench: Bench, *sides: Measured) -> Figure:
+    figure = compare(bench, *sides)
+    for side in sides:
+        bench.say(f"µs of CPU, {side.name}: " + ", ".join(f"{it} {side.cpu_us(it):.0f}" for it in sorted(side.costs[-1])))
+    return figure
+
+
+def total(bench: Bench, prefix: str) -> int:
+    return bench.value("SELECT sum(state::text::int) FROM objects WHERE starts_with(key, $1)", prefix)
+
+
+def against_sql(bench: Bench, way: str, work: str, *, database_cpu: bool = False) -> Figure:
+    """Requests a second, or else the microseconds of CPU that each costs the database."""
+    path = f"/{way}/k{{}}/{work}"
+    plain = Measured(bench, "SQL", start_stateless(bench), path, KEYS, CONNECTIONS_EACH)
+    ours = on_units(bench, "objects", path)
+    figure = compare_costs(bench, ours, plain)
+    if work == "add":
+        check_stored(total(bench, "k") - KEYS, ours)
+        check_stored(bench.value("SELECT sum(n) FROM public.plain") - KEYS, plain)
+    return Figure(ours.cpu_us("postgres"), plain.cpu_us("postgres")) if database_cpu else figure
+
+
+def pair_against_hot_key(bench: Bench) -> Figure:
+    """Messages a second that one object sends to one other, until they have arrived. No sender may be refused."""
+    pair, hot = on_units(bench, "one pair", "/keyed/pair{}/send", 1), on_units(bench, "one key", "/keyed/hot{}/add", 1)
+    figure = compare_costs(bench, pair, hot)
+    wait_for("the last messages", lambda: total(bench, "to-pair") == total(bench, "pair"))
+    check_stored(total(bench, "to-pair"), pair)
+    return figure
+
+
+def idle_sessions(bench: Bench) -> Figure:
+    """The median after a burst of calls. The baseline is the most, which counts sessions that last a moment."""
+    on_units(bench, "a burst", "/any/k{}/add")
+    time.sleep(SETTLE_S)
+    counts = [time.sleep(0.1) or bench.value(SESSIONS) for _ in range(10 * bench.scaled(IDLE_S))]
+    return Figure(statistics.median(counts), max(counts))
+
+
+def idle_statements(bench: Bench) -> Figure:
+    """Statements a second in the server's log. The baseline is the number of units."""
+    log, seconds = bench.world.processes["postgres"].log, bench.scaled(2 * IDLE_S)
+    bench.database.sql("ALTER SYSTEM SET log_statement = 'all'")
+    bench.database.sql("SELECT pg_reload_conf()")
+    time.sleep(SETTLE_S)
+    start = log.stat().st_size
+    time.sleep(seconds)
+    statements = Counter(re.findall(r"LOG: +(?:statement|execute [^:]*): (.{0,70})", log.read_bytes()[start:].decode()))
+    for text, count in statements.most_common(15):
+        bench.say(f"{count / seconds:.1f} a second: {text}")
+    return Figure(statements.total() / seconds, UNITS)
+
+
+def holder_memory(bench: Bench) -> Figure:
+    """Resident MiB of the idle holder of a single unit. The baseline is its application."""
+    time.sleep(SETTLE_S)
+    [unit] = bench.world.running()
+    application = unit.application()
+    [holder] = application.children()
+    statuses = (Path(f"/proc/{pid}/status").read_text() for pid in (holder, application.pid))
+    return Figure(*(int(re.search(r"VmRSS:\s+(\d+) kB", it)[1]) / 1024 for it in statuses))
