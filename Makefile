@@ -1,4 +1,4 @@
-# Everything a newcomer or CI runs. `make` alone lists it.
+# Everything a newcomer or CI runs. `make help-all` lists it.
 .DEFAULT_GOAL := help
 CARGO ?= cargo
 # Empty: every figure. `make bench ONLY="renewal_vs_bare_tonic admission_ns"` runs some.
@@ -20,22 +20,25 @@ $(if $(filter-out on off,$(WITNESSES)),$(error WITNESSES must be on or off, not 
 BUILD = $(CARGO) build --locked --features development --bins
 # BIN names a folder of binaries to use instead of building them.
 BINARIES = $(or $(BIN),$(or $(CARGO_TARGET_DIR),target)/debug)
+# These suites mostly wait, so several processes share their files. WORKERS=0 runs them in one.
+WORKERS ?= 3
+PYTEST_SHARED = target/python/bin/python -B -m pytest -q -n $(WORKERS) --dist=loadfile
 
-.PHONY: help dev demo demo-ha faults faults-some test protoc tools verify fix bench fuzz mutants model model-deep model-bugs sim sim-many sim-bugs zombie
+.PHONY: help help-all dev demo demo-ha faults faults-some test protoc tools verify fix bench fuzz mutants model model-deep model-bugs sim sim-many sim-bugs zombie
 
 EVERYDAY = example dev check fix test test-root setup site wheel npm
-help: ## list what can be run
-	@awk -F ':.*## ' -v everyday="$(EVERYDAY)" ' \
+help help-all:
+	@awk -F ':.*## ' -v everyday="$(EVERYDAY)" -v target=$@ ' \
 	  /^[a-z-]+:.*## / { line[$$1] = sprintf("  make %-20s %s", $$1, $$2); all[++count] = $$1 } \
 	  END { print "Every day:"; n = split(everyday, first, " "); \
 	    for (i = 1; i <= n; i++) { print line[first[i]]; delete line[first[i]] } \
+	    if (target == "help") { print "\n`make help-all` adds the demos, longer checks and releases."; exit } \
 	    print "\nDemos, longer checks and releases (docs/internals/testing.md):"; \
 	    for (i = 1; i <= count; i++) if (all[i] in line) print line[all[i]] }' $(MAKEFILE_LIST)
 
 .PHONY: example check setup test-root site test-site
 example: $(if $(BIN),,protoc) ## run the README's service in two processes, and print what to try
-	$(if $(BIN),,$(BUILD))
-	scripts/python-env.sh
+	scripts/python-env.sh & $(if $(BIN),true,$(BUILD)); built=$$?; wait $$! && exit $$built
 	@exec target/python/bin/python -B scripts/example.py "$(BINARIES)" target/example
 
 dev: protoc ## build both binaries and run a whole cluster in this terminal, until Ctrl-C
@@ -146,9 +149,13 @@ tools: protoc
 	@$(CARGO) nextest --version >/dev/null 2>&1 || $(CARGO) install cargo-nextest --locked
 
 # nextest comes last, so that its summary closes the output.
-verify: lint test-python test-node build-tests ## `make test` without its first step, which installs the servers
+verify: lint test-packages build-tests ## `make test` without its first step, which installs the servers
 	$(CARGO) test --locked --workspace --doc --quiet
 	$(CARGO) nextest run --locked --workspace --tests -E 'not ($(ROOT_TESTS))'
+
+.PHONY: test-packages
+test-packages:
+	$(MAKE) --no-print-directory --jobs=2 --output-sync test-python test-node
 
 .PHONY: test-compat build-tests lint lint-rust licenses notices doc
 test-compat: tools ## open the stores and run the programs of earlier releases; most of it is part of `make test`
@@ -164,7 +171,7 @@ verify: SHORT = 1
 verify: test-clients
 test-clients: $(if $(BIN),,build-tests) ## drive the Python and TypeScript packages against real holders; SHORT=1 is part of `make test`
 	@scripts/python-env.sh && scripts/node-env.sh
-	target/python/bin/python -B -m pytest -q tests/clients $(if $(SHORT),-m short)
+	$(PYTEST_SHARED) tests/clients $(if $(SHORT),-m short)
 
 .PHONY: test-objects demo-bank
 POSTGRES = postgresql-15:/usr/lib/postgresql/15/bin/initdb
@@ -173,7 +180,7 @@ test-objects: $(if $(BIN),,protoc) ## one suite drives objects in Python, Node.j
 	@scripts/install.sh $(POSTGRES) && scripts/python-env.sh && scripts/node-env.sh
 	$(if $(BIN),,$(BUILD) --example objects-app --example likes)
 	target/python/bin/python -B -m pytest -q tests/selftest/test_teardown.py
-	target/python/bin/python -B -m pytest -q tests/objects $(if $(SHORT),-m short)
+	$(PYTEST_SHARED) tests/objects $(if $(SHORT),-m short)
 
 demo-bank: $(if $(BIN),,protoc) ## three languages move money between objects through kills, freezes and lost commits; SHORT=1 takes 40 s
 	@scripts/install.sh $(POSTGRES) && scripts/python-env.sh && scripts/node-env.sh
@@ -185,12 +192,16 @@ verify: test-up
 test-up: $(if $(BIN),,protoc) ## `up` and `dev` with real applications (root); SHORT=1 needs no root, and is part of `make test`
 	@scripts/install.sh $(POSTGRES) pgbouncer:/usr/sbin/pgbouncer iproute2:ip $(if $(SHORT),,haproxy:/usr/sbin/haproxy) && scripts/python-env.sh && scripts/node-env.sh
 	$(if $(BIN),,$(BUILD) $(if $(SHORT),,--example visits-up --example hanging-app --example up-worker))
-	target/python/bin/python -B -m pytest -q tests/up $(if $(SHORT),-m short)
+	$(PYTEST_SHARED) tests/up $(if $(SHORT),-m short)
 
 demo-up: $(if $(BIN),,protoc) ## three units behind HAProxy: replaced, killed, hung, flooded, copied and failed over (root, 45 minutes); ROWS="NAME …" for some, SHORT=1 for one, JOBS=2 for two at once
 	@scripts/install.sh $(POSTGRES) haproxy:/usr/sbin/haproxy iproute2:ip iptables:iptables && scripts/python-env.sh && scripts/node-env.sh
 	$(if $(BIN),,$(BUILD))
 	target/python/bin/python -B tests/demos/demo_up.py --bin "$(BINARIES)" $(if $(JOBS),--jobs $(JOBS)) $(if $(SHORT),short,$(ROWS))
+
+.PHONY: test-sessions
+test-sessions: ## units on a role with few connections: under load, and replaced with a surge; part of `make test-up`
+	PYTEST_ADDOPTS="-k test_sessions" $(MAKE) --no-print-directory test-up WORKERS=0
 
 MINUTES ?= 20
 soak: $(if $(BIN),,protoc) ## those faults two at a time for MINUTES (20), between an upgrade and a rollback (root); SEED="1 2 3" runs three at once
@@ -266,11 +277,14 @@ fix: ## format, apply clippy's suggestions, rewrite samples and the configuratio
 	$(CARGO) clippy --fix --allow-dirty --allow-staged --workspace --all-targets
 	$(CARGO) run -p leasehold-config --example write_samples
 
-BUILD_BENCH = $(CARGO) build --locked --release --features unfenced --example bench --example visits --bins
-BENCH = $${CARGO_TARGET_DIR:-target}/release/examples/bench
+# What `make release` ships. PROFILE=release measures an install from source, and builds sooner.
+PROFILE = shipped
+BUILD_BENCH = $(CARGO) build --locked --profile $(PROFILE) --features unfenced --example bench --example bench-counters --example visits --bins
+BENCH = $${CARGO_TARGET_DIR:-target}/$(PROFILE)/examples/bench
 bench: tools ## one JSON line per figure, each against a baseline of the same run; ONLY="NAME …" runs some
 	@scripts/install.sh wrk:wrk
 	@scripts/python-env.sh && scripts/node-env.sh
+	@scripts/python-env.sh target/python-bench tests/bench/objects/requirements.txt
 	$(BUILD_BENCH)
 	$(BENCH) $(ONLY)
 

@@ -138,9 +138,10 @@ choose_rust() {
   has_target || fail 69 "Rust lacks the target $target: run 'rustup target add $target', set CROSS_RUST, or pass ARCH=$native"
 }
 
-# build PLATFORM: makes a release build and sets $built to its folder.
+# build PLATFORM: makes an optimised build and sets $built to its folder. LEASEHOLD_PROFILE=shipped makes it small, and slowly.
 build() {
-  built=${CARGO_TARGET_DIR:-target}/$target/release
+  profile=${LEASEHOLD_PROFILE:-release}
+  built=${CARGO_TARGET_DIR:-target}/$target/$profile
   choose_rust "$1"
   if command -v apt-get >/dev/null; then make --no-print-directory protoc; fi
   if [ "$os" = darwin ]; then
@@ -158,6 +159,7 @@ build() {
     run_cargo_with_tools
   fi
   # Scripts expect this machine's binaries where a plain release build leaves them.
+  mkdir -p "${CARGO_TARGET_DIR:-target}/release"
   [ "$1" != "$native" ] || install "$built/shard-manager" "$built/shard-executor" "${CARGO_TARGET_DIR:-target}/release"
 }
 
@@ -169,6 +171,6 @@ run_cargo_with_tools() {
 # run_cargo [VARIABLE=VALUE...]. Another Rust may be slightly older than rust-version: distributions lag behind.
 run_cargo() {
   # Optimising the whole program at once takes longer, but keeps the image within its size limit.
-  env PATH="${rust:+$rust/bin:}$PATH" "$@" "${CARGO:-cargo}" build --locked --release --bins --target "$target" \
-    --config 'profile.release.lto="fat"' ${rust:+--ignore-rust-version}
+  env PATH="${rust:+$rust/bin:}$PATH" "$@" "${CARGO:-cargo}" build --locked --profile "$profile" --bins --target "$target" \
+    --config 'profile.shipped.lto="fat"' ${rust:+--ignore-rust-version}
 }

@@ -2,6 +2,7 @@
 # Builds container images without a base image or a daemon: `image.sh [ARCH...]`. See docs/installation.md.
 set -eu
 cd "$(dirname "$0")/.."
+export LEASEHOLD_PROFILE="${LEASEHOLD_PROFILE:-shipped}"
 . scripts/dist-common.sh
 certificates=/etc/ssl/certs/ca-certificates.crt
 scripts/install.sh buildah:buildah "ca-certificates:$certificates"

@@ -2,6 +2,7 @@
 # Puts one platform's binaries into a folder, checked for a release: `release-binaries.sh PLATFORM FOLDER`.
 set -eu
 cd "$(dirname "$0")/.."
+export LEASEHOLD_PROFILE="${LEASEHOLD_PROFILE:-shipped}"
 . scripts/dist-common.sh
 [ $# = 2 ] || fail 64 "usage: $0 PLATFORM FOLDER"
 

@@ -2,6 +2,7 @@
 # Builds every artefact for the platforms in ARCH into target/dist/release, with checksums. See docs/internals/releasing.md.
 set -euo pipefail
 cd -P "$(dirname "$0")/.."
+export LEASEHOLD_PROFILE="${LEASEHOLD_PROFILE:-shipped}"
 . scripts/dist-common.sh
 read -ra platforms <<<"${ARCH:-amd64 arm64}"
 debian=()

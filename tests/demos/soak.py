@@ -27,7 +27,7 @@ from testbed.script import arguments, exit_on_signals
 from testbed.waiting import allow, poll
 
 # By the manual, a manager keeps four and an executor up to five. The unit itself has one.
-SESSIONS_PER_UNIT = 10
+SESSIONS_PER_UNIT = 8
 # Above the first round, for the largest process of each role. A flood fills caches, and allocators keep freed memory.
 GROWTH_MIB = {"unit": 24, "holder": 48, "python": 48, "node": 96}
 # What is left of the run for the rollback.

@@ -1,13 +1,17 @@
 """Ports on loopback."""
 
 import contextlib
+import os
 import random
 import socket
 
 from testbed.checks import Failed
 
 # Below those that the kernel hands out, and above those of tests/harness.
-PORTS = range(20000, 32000)
+ALL_PORTS = range(20000, 32000)
+# Each worker of pytest has a share of its own.
+SHARE = len(ALL_PORTS) // int(os.environ.get("PYTEST_XDIST_WORKER_COUNT", "1"))
+PORTS = ALL_PORTS[SHARE * int(os.environ.get("PYTEST_XDIST_WORKER", "gw0")[2:]) % len(ALL_PORTS) :][:SHARE]
 TRIES = 100
 
 _given: set[int] = set()

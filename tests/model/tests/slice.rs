@@ -15,14 +15,14 @@ fn explore(world: &str, bug: Option<Bug>, steps: usize) -> Report {
     worlds::explore(world, bug, bound).unwrap()
 }
 
-/// S1 to S7 and L1, as far as a few hundred steps lead.
+/// S1 to S7 and L1, as far as a thousand steps lead.
 fn no_invariant_breaks_within_the_first_steps_of_any_world(part: Part) {
     let is_coarse =
         |world| quota::ALL.iter().any(|it| it.name == world) || witness::ALL.iter().any(|it| it.name == world);
     for world in part.of(worlds::names().filter(|world| !is_coarse(*world))) {
-        let report = explore(world, None, 500);
+        let report = explore(world, None, 1_000);
         assert!(report.violation.is_none(), "{world}: {:#?}", report.violation);
-        assert!(report.complete || report.steps >= 500, "{world}: {} steps", report.steps);
+        assert!(report.complete || report.steps >= 1_000, "{world}: {} steps", report.steps);
     }
 }
 in_parts!(no_invariant_breaks_within_the_first_steps_of_any_world: a b c d e f g h i j k l m n o p q r s);
@@ -39,7 +39,7 @@ in_parts!(quotas_stay_within_their_limits_in_walks_that_use_them_up: a b c);
 /// W1 to W7, W9 and W11, in the first walks of each kind.
 fn witnesses_keep_one_owner_in_walks_with_drift_changed_settings_and_two_leaders(part: Part) {
     for scenario in part.of(witness::ALL.iter().filter(|scenario| scenario.walks())) {
-        let Report { violation, unreached, .. } = explore(scenario.name, None, 500);
+        let Report { violation, unreached, .. } = explore(scenario.name, None, 1_000);
         assert!(violation.is_none() && unreached.is_empty(), "{}: {violation:#?}, {unreached:?}", scenario.name);
     }
 }

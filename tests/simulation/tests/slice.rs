@@ -15,14 +15,14 @@ fn text(output: &Output) -> String {
     String::from_utf8_lossy(&output.stdout).into_owned()
 }
 
-/// S1 to S7 and L1 to L3, in clusters that suffer every kind of fault and then heal. The last two seeds have witnesses.
+/// S1 to S7 and L1 to L3, in clusters that suffer every kind of fault and then heal. The last four seeds have witnesses.
 fn every_invariant_holds_throughout_chaos_and_every_cluster_heals(part: Part) {
-    for seed in part.of((0..8).chain(1_000_000..1_000_002)) {
+    for seed in part.of((0..16).chain(1_000_000..1_000_004)) {
         let run = simulate(&["many", "1", "--from", &seed.to_string(), "--incomplete"]);
         assert!(run.status.success(), "{}", text(&run));
     }
 }
-in_parts!(every_invariant_holds_throughout_chaos_and_every_cluster_heals: a b c d e f g h i j);
+in_parts!(every_invariant_holds_throughout_chaos_and_every_cluster_heals: a b c d e f g h i j k l m n o p q r s t);
 
 /// One seed derives everything: or a failure could not be shown again.
 #[test]
