@@ -103,7 +103,8 @@ def test_m8_a_delivery_that_is_lost_late_or_doubled_takes_effect_once(fresh: Clu
         app.holds(SHARDS // 2)
     sender, receiver = fresh.key(min(fresh.spare.held())), fresh.key(min(fresh.owner.held()))
     front.planned += [front.withhold, front.lose_answer, front.forward, front.lose_answer]
-    fresh.spare.run(sender, *(tell(receiver, note(n)) for n in range(4)))
+    # Plain methods would share a delivery.
+    fresh.spare.run(sender, *(tell(receiver, note(n), method="run_async") for n in range(4)))
     fresh.delivers(sender)
     for request in front.seen[:]:
         front.forward(request)

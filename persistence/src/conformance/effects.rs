@@ -378,10 +378,10 @@ pub async fn m15_a_breaker_is_replaced_only_by_who_has_read_it(store: &dyn Objec
 pub async fn m8_successors_are_the_next_messages_of_the_pair_in_order(store: &dyn ObjectStore) {
     let sent =
         sends([message(9, "b"), message(8, "c"), timer(7, 0, None), message(6, "b"), message(5, "b"), message(4, "a")]);
-    assert_eq!(store.write(NAMESPACE, &[&with("a", 0, save("1"), sent)]).await, Ok(vec![Written::Applied]));
+    assert_eq!(store.write(NAMESPACE, &[&with("a", 0, save("1"), sent)]).await, Ok(vec![Applied]));
     let found = store.successors(NAMESPACE, &[&(9, 9), &(1, 9), &(9, 1), &(7, 9), &(5, 9)]).await;
     assert_eq!(found, Ok(vec![vec![6, 5], vec![], vec![6], vec![], vec![]]));
-    assert_eq!(store.write(NAMESPACE, &[&with("b", 0, save("1"), consumes(6))]).await, Ok(vec![Written::Applied]));
+    assert_eq!(store.write(NAMESPACE, &[&with("b", 0, save("1"), consumes(6))]).await, Ok(vec![Applied]));
     assert_eq!(store.successors(NAMESPACE, &[&(9, 9)]).await, Ok(vec![vec![5]]));
     assert_eq!(store.successors("other", &[&(9, 9)]).await, Ok(vec![vec![]]));
 }
