@@ -7,6 +7,7 @@ import type { Quotas } from "./core/quotas.js";
 import { type Owner, ownerIn } from "./core/refusal.js";
 import { holding } from "./core/scope.js";
 import type { Awaitable } from "./core/service.js";
+import { Deferred } from "./core/waiting.js";
 import type { Lease } from "./handler.js";
 import type { Served } from "./http/middleware.js";
 import type { KindOptions, Objects } from "./objects/api.js";
@@ -164,7 +165,10 @@ export class Shards<State = unknown> implements AsyncDisposable {
    */
   runUntilSignal(server?: Closable): Promise<void> {
     // Middleware ends subscriptions, so what is left is worth waiting for.
-    return runUntilSignal(this, () => (this.#hasMiddleware ? this.#admission.graceMs : 0), server);
+    const served = new Deferred();
+    if (server && this.#objects) this.#member.lastRequests = served.promise;
+    const lastRequestsMs = (): number => (this.#hasMiddleware ? this.#admission.graceMs : 0);
+    return runUntilSignal(this, lastRequestsMs, server).finally(() => served.resolve());
   }
 
   /**

@@ -113,6 +113,8 @@ export interface SecondConnection {
   open(): void;
   /** An answer that is about to be applied has this `drop`. */
   onDrop(drop: number): void;
+  /** The process has left, and its last requests may still make calls until `close`. */
+  onLeft(): void;
   /** The membership has ended. */
   close(): void;
 }

@@ -223,8 +223,17 @@ export class Link<S, L> {
     clearTimeout(this.#watchdog);
     this.#silence?.stop();
     void this.#member.end(error);
-    this.#second?.close();
     this.#wakeUp.notify();
+    const { lastRequests } = this.#member;
+    if (error || lastRequests === undefined) this.#close(error);
+    else {
+      this.#second?.onLeft();
+      void lastRequests.then(() => this.#close());
+    }
+  }
+
+  #close(error?: LeaseholdError): void {
+    this.#second?.close();
     const socket = this.#connection?.socket;
     if (error) socket?.destroy();
     else setTimeout(() => socket?.destroy(), LINGER_MS).unref();

@@ -33,6 +33,8 @@ export class Member<S, L> {
   readonly joined = new Deferred();
   /** Fulfilled when the service asks to leave. */
   readonly leaveAsked = new Deferred();
+  /** Settles when the server has answered its last request. The holder stays for their calls. */
+  lastRequests: Promise<unknown> | undefined;
   /** Fulfilled, with the error if there is one, when the membership has ended for good. */
   readonly ended = new Deferred<LeaseholdError | undefined>();
   /** The id by which gateways name this executor. Holders before 0.1.2 do not say it. */

@@ -37,6 +37,10 @@ export class ObjectsLink implements SecondConnection {
     this.#objects.catchUpWith(drop);
   }
 
+  onLeft(): void {
+    this.#objects.store.endPolls();
+  }
+
   close(): void {
     this.#channel?.close();
     this.#objects.close();

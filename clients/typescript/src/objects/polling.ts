@@ -13,7 +13,7 @@ export async function poll<Q extends Reading>(
   question: Q,
   abandon: AbortSignal,
 ): Promise<Answers[Q["type"]] | undefined> {
-  const isOver = (): boolean => abandon.aborted || caller.store.closed;
+  const isOver = (): boolean => abandon.aborted || caller.store.hasLeft;
   while (!isOver()) {
     try {
       return await caller.read(question, abandon);

@@ -21,6 +21,7 @@ export type Write = (line: Outgoing) => boolean;
 
 interface Pending {
   readonly type: Question["type"];
+  readonly isPoll: boolean;
   readonly withinMs: number;
   readonly lastTick: number;
   resolve(answer: Answer): void;
@@ -31,6 +32,8 @@ export class Store {
   readonly timeoutMs: number;
   /** No connection will follow. */
   closed = false;
+  /** Followers and watchers must end, so that their streams let the server stop. */
+  hasLeft = false;
   /** It is told when the holder has missed the deadline of a request. */
   onOverdue: (() => void) | undefined;
   readonly #logger: Logger;
@@ -70,8 +73,14 @@ export class Store {
     this.#pending.clear();
   }
 
+  endPolls(): void {
+    this.hasLeft = true;
+    for (const { isPoll, type, reject } of this.#pending.values())
+      if (isPoll) reject(unanswered(type, "this process has left"));
+  }
+
   close(): void {
-    this.closed = true;
+    this.closed = this.hasLeft = true;
     this.disconnect();
     this.#reconnected.notify();
   }
@@ -96,7 +105,7 @@ export class Store {
       this.#send(question, line);
       const withinMs = this.#timeoutOf(question) + ANSWER_MARGIN_MS;
       const lastTick = this.#ticks + Math.ceil(withinMs / TICK_MS);
-      this.#pending.set(line, { type: question.type, withinMs, lastTick, resolve, reject });
+      this.#pending.set(line, { type: question.type, isPoll: isPoll(question), withinMs, lastTick, resolve, reject });
       this.#timer ??= unscoped(() => setInterval(() => this.#tick(), TICK_MS).unref());
     }) as Promise<Answers[Q["type"]]>;
     if (!abandon) return answer;
@@ -136,7 +145,7 @@ export class Store {
   #timeoutOf(question: Question): number {
     if ("epoch" in question) return this.timeoutMs;
     if (question.type === "serve") return Number.POSITIVE_INFINITY;
-    return question.timeout_ms + ("seen" in question || "wait" in question ? LONG_POLL_MS : 0);
+    return question.timeout_ms + (isPoll(question) ? LONG_POLL_MS : 0);
   }
 
   #tick(): void {
@@ -164,6 +173,10 @@ function featuresFor(question: Question): Feature[] {
   const features: Feature[] = question.entries ? ["entries"] : [];
   if (question.sends || question.cancels) features.push("messages");
   return features;
+}
+
+function isPoll(question: Question): boolean {
+  return "seen" in question || "wait" in question;
 }
 
 function isReading(type: Question["type"]): boolean {
