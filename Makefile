@@ -27,12 +27,15 @@ PYTEST_SHARED = target/python/bin/python -B -m pytest -q -n $(WORKERS) --dist=lo
 .PHONY: help help-all dev demo demo-ha faults faults-some test protoc tools verify fix bench fuzz mutants model model-deep model-bugs sim sim-many sim-bugs zombie
 
 EVERYDAY = example dev check fix test test-root setup site wheel npm
-help help-all:
-	@awk -F ':.*## ' -v everyday="$(EVERYDAY)" -v target=$@ ' \
+help-all: ## list every target
+	@$(MAKE) --no-print-directory help LIST=all
+
+help: ## list the everyday targets
+	@awk -F ':.*## ' -v everyday="$(EVERYDAY)" -v list="$(LIST)" ' \
 	  /^[a-z-]+:.*## / { line[$$1] = sprintf("  make %-20s %s", $$1, $$2); all[++count] = $$1 } \
 	  END { print "Every day:"; n = split(everyday, first, " "); \
 	    for (i = 1; i <= n; i++) { print line[first[i]]; delete line[first[i]] } \
-	    if (target == "help") { print "\n`make help-all` adds the demos, longer checks and releases."; exit } \
+	    if (list != "all") { print "\n`make help-all` adds the demos, longer checks and releases."; exit } \
 	    print "\nDemos, longer checks and releases (docs/internals/testing.md):"; \
 	    for (i = 1; i <= count; i++) if (all[i] in line) print line[all[i]] }' $(MAKEFILE_LIST)
 

@@ -32,9 +32,11 @@ async fn a_standby_takes_over_and_loads_when_the_server_has_no_free_connection()
     let leader = Candidate::stand(&url, 1, LONG).await;
     leader.win().await;
     let standby = Candidate::stand(&format!("{url}?application_name=standby"), 2, LONG).await;
-    let sessions = "SELECT count(*) FROM pg_stat_activity WHERE application_name = 'standby' \
-                    AND query_start > backend_start + interval '1 second'";
-    eventually(async || (server.sql(sessions).as_str() >= "2").then_some(())).await;
+    // The reserve has been used since it was set up.
+    let sessions = "SELECT count(*) = 2 AND bool_or(query LIKE '%read_only%::boolean' \
+                    AND query_start > backend_start + interval '2 seconds') \
+                    FROM pg_stat_activity WHERE application_name = 'standby'";
+    eventually(async || (server.sql(sessions) == "t").then_some(())).await;
     server.sql(NO_NEW_SESSION);
     drop(leader);
     standby.elections.store(&standby.win().await).load(&cluster(), count(SHARDS)).await.unwrap();

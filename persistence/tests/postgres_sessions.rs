@@ -190,8 +190,7 @@ async fn a_lost_statement_is_given_up_long_before_a_long_store_timeout_and_its_s
     let (server, url) = with_set_role();
     let network = Proxy::before(server.port());
     let store = objects_at(&url.replace(&server.port().to_string(), &network.port().to_string()), HOUR).await;
-    let writer =
-        server.sql("SELECT pid FROM pg_stat_activity WHERE usename = 'login' AND query LIKE '%Records each fence%'");
+    let writer = server.sql("SELECT pid FROM pg_stat_activity WHERE usename = 'login' AND query LIKE '%to_regclass%'");
     // The proxy keeps the server's side of the connection open.
     network.set(Relay::HoldRequestsWith("marked"));
     let lost = tokio::time::timeout(PATIENCE, create(&*store, "marked")).await;
