@@ -89,7 +89,8 @@ def test_u10_the_originals_witnesses_are_not_polled_and_the_guides_steps_end_the
     with staging_on(dump(units, server), units) as staging:
         unit = staging.up("s", *KEY, *APP, **listed(1)[0])
         unit.await_output("nor seen to use this database")
-        assert staging.sql(stored) == "2" and not unit.is_ready()
+        wait_for("the copy's own executor", lambda: staging.sql(stored) == "2")
+        assert not unit.is_ready()
         staging.stop("s")
         staging.sql("DROP SCHEMA leasehold CASCADE")
         run(staging.bin / "shard-manager", "objects", "secret", "--store", staging.store, "--namespace=shop", "--replace")

@@ -262,7 +262,7 @@ impl Pool {
         let added = match self.fresh(self.count()).await {
             Ok(member) => self.if_room(member).await,
             Err(failed) => {
-                tracing::debug!(place = self.server.place, %failed, "the store goes on with the sessions that it has");
+                tracing::debug!(place = self.server.place, error = %failed, "the store goes on with the sessions that it has");
                 self.pause_growth();
                 None
             }
@@ -294,7 +294,9 @@ impl Pool {
     }
 
     async fn if_usable(&self, mut member: Member) -> Option<Member> {
+        // A session that is being added is counted, and may yet be refused. This one could then be the last.
         if let Some(growth) = &self.sessions.growth
+            && let Ok(_alone) = self.sessions.adding.try_lock()
             && *self.sessions.count.borrow() > 1
             && locked(growth).take_check(Instant::now())
         {
