@@ -10,10 +10,10 @@ import { xxh3 } from "./core/xxh3.js";
 import type { Handler, Lease } from "./handler.js";
 import { nativeXxh3 } from "./installed.js";
 import { ShardLease } from "./lease.js";
-import type { KindDefinition } from "./objects/definition.js";
+import type { KindDefinition } from "./objects/definitions/definition.js";
 import { ObjectsLayer } from "./objects/layer.js";
 import { ObjectsLink } from "./objects/link.js";
-import type { ObjectsSetup } from "./objects/runtime.js";
+import type { ObjectsSetup } from "./objects/owner/context.js";
 import { notMine } from "./responses/not-mine.js";
 import { Shards } from "./shards.js";
 

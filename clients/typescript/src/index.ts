@@ -26,7 +26,7 @@ export type {
   OpenOptions,
   Turn,
   WatchOptions,
-} from "./objects/api.js";
+} from "./objects/definitions/api.js";
 export {
   CursorLost,
   MethodError,
@@ -36,11 +36,11 @@ export {
   OutcomeUnknown,
   Rejected,
 } from "./objects/errors.js";
-export { type AnyKind, Kind, watchEncoded } from "./objects/kind.js";
-export type { ArgumentsOf, Method, ResultOf } from "./objects/method.js";
-export type { RemoteLog, RemoteObject } from "./objects/remote.js";
-export type { InputOf, InputsOf, OutputOf, OutputsOf, Schema } from "./objects/schema.js";
-export type { AnyEntries, Entries, EntryReader, Log, PageOptions, RangeOptions, TimerOptions } from "./objects/turn.js";
+export { type AnyKind, Kind, watchEncoded } from "./objects/definitions/kind.js";
+export type { ArgumentsOf, Method, ResultOf } from "./objects/definitions/method.js";
+export type { RemoteLog, RemoteObject } from "./objects/caller/remote.js";
+export type { InputOf, InputsOf, OutputOf, OutputsOf, Schema } from "./objects/values/schema.js";
+export type { AnyEntries, Entries, EntryReader, Log, PageOptions, RangeOptions, TimerOptions } from "./objects/definitions/turn.js";
 export type { ConnectOptions, JoinOptions } from "./options.js";
 export { NotMine } from "./responses/not-mine.js";
 export type { EnterOptions, Entry, OpenEntry, Shards } from "./shards.js";

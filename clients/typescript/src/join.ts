@@ -6,7 +6,7 @@ import { describe, LeaseholdError } from "./core/errors.js";
 import { Link } from "./core/link.js";
 import { reserveAmongWorkers } from "./core/workers.js";
 import { installAdvice, packagedBinary } from "./installed.js";
-import { definitionsIn } from "./objects/kind.js";
+import { definitionsIn } from "./objects/definitions/kind.js";
 import { inUserTerms, type JoinOptions, joinOptions } from "./options.js";
 import { pretending } from "./pretending.js";
 import type { Shards } from "./shards.js";

@@ -6,8 +6,8 @@ import { LeaseholdError } from "./core/errors.js";
 import type { Logger } from "./core/service.js";
 import type { Handler } from "./handler.js";
 import { brokenVariable, inheritedOptions } from "./inherited.js";
-import type { CacheOptions } from "./objects/api.js";
-import type { AnyKind } from "./objects/kind.js";
+import type { CacheOptions } from "./objects/definitions/api.js";
+import type { AnyKind } from "./objects/definitions/kind.js";
 
 /**
  * The options of {@link join}. With managers or `via`, set at least `address` or `name`. Without them, `shard-manager up`

@@ -10,7 +10,7 @@ import type { Awaitable } from "./core/service.js";
 import { Deferred } from "./core/waiting.js";
 import type { Lease } from "./handler.js";
 import type { Served } from "./http/middleware.js";
-import type { KindOptions, Objects } from "./objects/api.js";
+import type { KindOptions, Objects } from "./objects/definitions/api.js";
 import type { ObjectsLayer } from "./objects/layer.js";
 import { type Closable, runUntilSignal } from "./stopping.js";
 

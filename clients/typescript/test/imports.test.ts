@@ -15,10 +15,11 @@ type Imports = Record<string, string[]>;
 
 const FORBIDDEN: Imports = {
   core: [
-    ...["../objects/api.js", "../http/keys.js", "../responses/not-mine.js", "../shards.js", "../testkit/holder.js"],
+    ...["../objects/wire.js", "../http/keys.js", "../responses/not-mine.js", "../shards.js", "../testkit/holder.js"],
     ...["./../shards.js", "#internal/shards", "leasehold", "node:http", "node:https", "node:http2", "http"],
   ],
   objects: ["../core/member.js", "../core/table.js", "../core/assignment.js", "../http/keys.js", "../shards.js"],
+  "objects/owner": ["../../core/member.js", "../../http/keys.js", "../../shards.js"],
   http: ["../core/member.js", "../core/link.js", "../core/admission.js", "../objects/errors.js", "../handler.js"],
   responses: ["../core/member.js", "../objects/errors.js", "../http/keys.js", "../index.js"],
   testkit: ["../shards.js", "../http/keys.js"],
@@ -26,7 +27,8 @@ const FORBIDDEN: Imports = {
 };
 const ALLOWED: Imports = {
   core: ["./member.js", "node:net", "node:timers/promises"],
-  objects: ["./api.js", "../core/interface.js", "../responses/problem.js"],
+  "objects/owner": ["./cache.js", "../wire.js", "../values/json.js", "../../core/interface.js"],
+  objects: ["./wire.js", "./owner/cache.js", "../core/interface.js", "../responses/problem.js"],
   http: ["./keys.js", "../core/scope.js", "node:http"],
   ".": ["./core/member.js", "./objects/layer.js"],
 };

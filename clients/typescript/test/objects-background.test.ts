@@ -3,7 +3,7 @@ import { type TestContext, test } from "node:test";
 import { setImmediate as nextIteration, setTimeout as sleep } from "node:timers/promises";
 import { Kind, type Method } from "leasehold";
 import { TestShards } from "leasehold/testkit";
-import { Scheduler } from "#internal/objects/scheduler";
+import { Scheduler } from "#internal/objects/owner/scheduler";
 import { gate, recorder, until } from "./support.js";
 
 const JOBS = 100;

@@ -2,11 +2,11 @@
 
 import { inspect, types } from "node:util";
 import { LeaseholdError } from "../core/errors.js";
-import type { CallOptions, KindOptions, OpenOptions } from "./api.js";
-import { isStorableTime } from "./encoding.js";
+import type { CallOptions, KindOptions, OpenOptions } from "./definitions/api.js";
+import { isStorableTime } from "./values/encoding.js";
 import { asNotRun, ObjectError } from "./errors.js";
-import { isSchema, type Schema } from "./schema.js";
-import type { TimerOptions } from "./turn.js";
+import { isSchema, type Schema } from "./values/schema.js";
+import type { TimerOptions } from "./definitions/turn.js";
 
 const MAX_BYTES = { key: 1024, after: 1024, before: 1024, idempotencyKey: 256, name: 256 };
 const MAX_TIMEOUT_MS = 3_600_000;

@@ -2,20 +2,20 @@
 
 import { describe, LeaseholdError } from "../core/errors.js";
 import type { Membership } from "../core/interface.js";
-import { Alarms } from "./alarms.js";
-import type { KindOptions } from "./api.js";
-import type { Cache } from "./cache.js";
-import { Caller } from "./caller.js";
+import { Alarms } from "./owner/alarms.js";
+import type { KindOptions } from "./definitions/api.js";
+import type { Cache } from "./owner/cache.js";
+import { Caller } from "./caller/caller.js";
 import type { Endpoint } from "./channel.js";
 import { checkKind } from "./checks.js";
-import type { KindDefinition } from "./definition.js";
+import type { KindDefinition } from "./definitions/definition.js";
 import { hasCode, OutcomeUnknown } from "./errors.js";
-import { LocalKind } from "./local.js";
-import { LongTurns } from "./long-turns.js";
-import type { Metrics } from "./metrics.js";
-import { onPeek } from "./peeks.js";
-import { Runs } from "./runs.js";
-import { type ObjectsSetup, Runtime } from "./runtime.js";
+import { LocalKind } from "./owner/local.js";
+import { LongTurns } from "./owner/long-turns.js";
+import type { Metrics } from "./owner/metrics.js";
+import { onPeek } from "./owner/peeks.js";
+import { RunIntake } from "./owner/run-intake.js";
+import { type ObjectsSetup, OwnerContext } from "./owner/context.js";
 import type { Store, Write } from "./store.js";
 import type { Feature, Greeting, Incoming } from "./wire.js";
 
@@ -25,9 +25,9 @@ export class ObjectsLayer implements Endpoint {
   readonly metrics: Metrics;
   /** Whether a `Kind` is bound, through which the service may call methods. */
   makesCalls = false;
-  readonly #runtime: Runtime;
+  readonly #context: OwnerContext;
   readonly #alarms: Alarms;
-  readonly #runs: Runs;
+  readonly #runs: RunIntake;
   readonly #longTurns: LongTurns;
   readonly #caller: Caller;
   readonly #kinds = new Set<string>();
@@ -36,16 +36,16 @@ export class ObjectsLayer implements Endpoint {
   #dropped = 0;
 
   constructor(membership: Membership, setup: ObjectsSetup, onDeclared: (kind: string) => void) {
-    const runtime = new Runtime(membership, setup);
-    this.store = runtime.store;
-    this.cache = runtime.cache;
-    this.metrics = runtime.metrics;
-    this.#runtime = runtime;
+    const context = new OwnerContext(membership, setup);
+    this.store = context.store;
+    this.cache = context.cache;
+    this.metrics = context.metrics;
+    this.#context = context;
     this.#onDeclared = onDeclared;
-    this.#alarms = new Alarms(runtime);
-    this.#runs = new Runs(runtime);
-    this.#longTurns = new LongTurns(runtime);
-    this.#caller = new Caller(runtime.store, runtime.pacer);
+    this.#alarms = new Alarms(context);
+    this.#runs = new RunIntake(context);
+    this.#longTurns = new LongTurns(context);
+    this.#caller = new Caller(context.store, context.pacer);
   }
 
   declare<T>(kind: string, options: KindOptions<T>): LocalKind<T> {
@@ -56,7 +56,7 @@ export class ObjectsLayer implements Endpoint {
     this.#kinds.add(kind);
     this.#onDeclared(kind);
     if (options.onAlarm) this.#alarms.subscribe(kind, options.onAlarm.bind(options), options.maxAlarms);
-    return new LocalKind(this.#runtime, kind, options);
+    return new LocalKind(this.#context, kind, options);
   }
 
   /** Runs the kind's methods here, and sends this process's calls for it. */
@@ -111,7 +111,7 @@ export class ObjectsLayer implements Endpoint {
   receive(line: Exclude<Incoming, Greeting>): void {
     if (line.type === "run") this.#runs.onRun(line);
     else if (line.type === "operation") this.#runs.onOperation(line);
-    else if (line.type === "peek") onPeek(this.#runtime, line);
+    else if (line.type === "peek") onPeek(this.#context, line);
     else if (line.type === "withdraw") this.#runs.onWithdraw(line.run);
     else if (line.type === "alarm") this.#alarms.onDue(line);
     else if (line.type === "drop_cache") {

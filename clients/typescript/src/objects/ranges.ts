@@ -3,9 +3,9 @@
 import { inspect } from "node:util";
 import { checkKey, checkOptionNames } from "./checks.js";
 import { ObjectError } from "./errors.js";
-import type { PageOptions, RangeOptions } from "./turn.js";
+import type { PageOptions, RangeOptions } from "./definitions/turn.js";
 import type { Collection, Position, Range } from "./wire.js";
-import { MAX_ENTRY_CHANGES } from "./writes.js";
+import { MAX_ENTRY_CHANGES } from "./owner/writes.js";
 
 const MAX_PAGE_ENTRIES = 1000;
 

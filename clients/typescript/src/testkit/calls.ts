@@ -4,7 +4,7 @@ import { setTimeout as sleep } from "node:timers/promises";
 import type { HeldShard } from "../core/interface.js";
 import type { Logger } from "../core/service.js";
 import { within } from "../core/waiting.js";
-import { canonical } from "../objects/outline.js";
+import { canonical } from "../objects/values/outline.js";
 import type { Call, Verdict } from "../objects/wire.js";
 import { idOf, type TestDatabase } from "./database.js";
 import { isPassing, type Job, type Runner } from "./runner.js";

@@ -1,0 +1,107 @@
+/** Reaches objects wherever they are. The holder finds the owner and repeats; this only asks it. Workers have one too. */
+
+import { describe } from "../../core/errors.js";
+import { blockAssignment, currentScope, holdsShard, noteCall } from "../../core/scope.js";
+import type { CallOptions } from "../definitions/api.js";
+import { checkKey, checkName } from "../checks.js";
+import { encodeArguments, type MethodDefinition } from "../definitions/definition.js";
+import { asNotRun, MethodError, NotRun, noted, ObjectError, Rejected } from "../errors.js";
+import { Feeds } from "./feed.js";
+import { fromJson } from "../values/json.js";
+import type { Pacer } from "../pacer.js";
+import { RemoteStates } from "./states.js";
+import type { Store } from "../store.js";
+import { traceCall } from "../traces.js";
+import type { Answers, Call, Outcome, Reading } from "../wire.js";
+
+export const DEFAULT_TIMEOUT_MS = 30_000;
+
+export class Caller {
+  readonly store: Store;
+  readonly pacer: Pacer;
+  readonly feeds = new Feeds(this);
+  readonly states = new RemoteStates(this);
+
+  constructor(store: Store, pacer: Pacer) {
+    this.store = store;
+    this.pacer = pacer;
+  }
+
+  /** `method` is a name if this process has no definition of it. */
+  async call(
+    kind: string,
+    key: string,
+    method: MethodDefinition | string,
+    args: readonly unknown[],
+    { idempotencyKey, timeoutMs = DEFAULT_TIMEOUT_MS }: CallOptions,
+  ): Promise<unknown> {
+    try {
+      const definition = typeof method === "object" ? method : undefined;
+      const name = definition?.name ?? checkName("method", method);
+      checkKey("key", key);
+      const text =
+        definition?.encodeArguments(args, definition.kind.binding.encoding.warnings) ??
+        encodeArguments(`${kind}.${name}`, args);
+      const line: Call = { type: "call", kind, key, method: name, args: text, timeout_ms: timeoutMs };
+      if (idempotencyKey) line.idempotency_key = idempotencyKey;
+      if (holdsShard()) line.holds = true;
+      enter();
+      return await traceCall(line, async (trace) => {
+        line.trace = trace;
+        if (!this.store.connected) line.timeout_ms = await this.#reconnect(timeoutMs);
+        return resultOf(line, await this.store.ask(line), definition);
+      });
+    } catch (error) {
+      throw noted(asNotRun(error));
+    }
+  }
+
+  /** Sends a read, and sends it again if the connection breaks in time. */
+  async read<Q extends Reading>(question: Q, abandon?: AbortSignal): Promise<Answers[Q["type"]]> {
+    const deadline = performance.now() + question.timeout_ms;
+    for (let leftMs = question.timeout_ms; ; ) {
+      if (!this.store.connected) leftMs = await this.#reconnect(leftMs);
+      try {
+        return await this.store.ask({ ...question, timeout_ms: leftMs }, abandon);
+      } catch (error) {
+        leftMs = Math.floor(deadline - performance.now());
+        if (this.store.connected || abandon?.aborted || leftMs <= 0) throw error;
+      }
+    }
+  }
+
+  /** Returns what is left of `timeoutMs`. */
+  async #reconnect(timeoutMs: number): Promise<number> {
+    const deadline = performance.now() + timeoutMs;
+    await this.store.reconnection(timeoutMs);
+    if (this.store.connected) return Math.max(1, Math.floor(deadline - performance.now()));
+    throw new NotRun("UNREACHABLE", this.store.closed ? "this process has left" : "the holder cannot be reached");
+  }
+}
+
+/** M3: a turn must not wait for another, and a request that has made a call cannot be refused any more. */
+function enter(): void {
+  if (blockAssignment()) {
+    throw new ObjectError("NESTED_TURN", "call was used inside a turn, where it could wait for ever; use turn.send");
+  }
+  const scope = currentScope();
+  if (scope?.barred) throw new NotRun("UNREACHABLE", "this request has been refused already");
+  noteCall(scope);
+}
+
+function resultOf(
+  { kind, method: name }: Call,
+  answer: Answers["call"],
+  method: MethodDefinition | undefined,
+): unknown {
+  let outcome: Outcome;
+  try {
+    outcome = fromJson(answer.outcome) as Outcome;
+    if ("result" in outcome) return method ? method.checkResult(outcome.result) : outcome.result;
+  } catch (cause) {
+    const message = `${kind}.${name} has run, but its result is not accepted here: ${describe(cause)}`;
+    throw new ObjectError("INVALID_RESULT", message, { cause });
+  }
+  if ("rejected" in outcome) throw new Rejected(outcome.rejected.message, { code: outcome.rejected.code });
+  throw new MethodError(outcome.error.name, outcome.error.message);
+}

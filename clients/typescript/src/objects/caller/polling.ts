@@ -1,0 +1,61 @@
+/** What followers and remote watchers have in common: long polls that they share, and a wait that their signal ends. */
+
+import { setTimeout as sleep } from "node:timers/promises";
+import type { Caller } from "./caller.js";
+import { hasCode } from "../errors.js";
+import type { Answers, Reading } from "../wire.js";
+
+const ASK_AGAIN_AFTER_MS = 200;
+
+/** Asks until there is an answer or a lasting error. Gives nothing once `abandon` aborts, or the process has left. */
+export async function poll<Q extends Reading>(
+  caller: Caller,
+  question: Q,
+  abandon: AbortSignal,
+): Promise<Answers[Q["type"]] | undefined> {
+  const isOver = (): boolean => abandon.aborted || caller.store.hasLeft;
+  while (!isOver()) {
+    try {
+      return await caller.read(question, abandon);
+    } catch (error) {
+      if (isOver()) break;
+      if (!hasCode(error, "UNREACHABLE", "STORE_UNAVAILABLE", "OVERLOADED", "OUTCOME_UNKNOWN")) throw error;
+      await sleep(ASK_AGAIN_AFTER_MS);
+    }
+  }
+  return undefined;
+}
+
+/** One follower or watcher. */
+export class Subscriber {
+  stopped = false;
+  readonly #signal: AbortSignal | undefined;
+  readonly #onStop: () => void;
+  #wake: (() => void) | undefined;
+
+  /** `onStop` runs as soon as `signal` aborts, even if the reader never asks for more. */
+  constructor(signal: AbortSignal | undefined, onStop: () => void) {
+    this.#signal = signal;
+    this.#onStop = onStop;
+    signal?.addEventListener("abort", this.stop);
+  }
+
+  /** Until `wake` or `stop`. */
+  wait(): Promise<void> {
+    return new Promise((resolve) => {
+      this.#wake = resolve;
+    });
+  }
+
+  wake(): void {
+    this.#wake?.();
+  }
+
+  readonly stop = (): void => {
+    if (this.stopped) return;
+    this.stopped = true;
+    this.#signal?.removeEventListener("abort", this.stop);
+    this.#onStop();
+    this.wake();
+  };
+}

@@ -1,0 +1,156 @@
+/** One object as any process sees it: through its owner, and without holding a shard (M7). */
+
+import { noteCaller } from "../../core/scope.js";
+import { MAX_U32 } from "../../core/wire.js";
+import type { Appended, CallOptions, FollowOptions, WatchOptions } from "../definitions/api.js";
+import { DEFAULT_TIMEOUT_MS } from "./caller.js";
+import { checkKey, checkName, checkOptionNames, checkSignal } from "../checks.js";
+import type { KindDefinition } from "../definitions/definition.js";
+import { encoded, stateIn } from "../values/encoding.js";
+import { asNotRun, hasCode, noted } from "../errors.js";
+import type { SharedRequest } from "./feed.js";
+import { peek } from "../owner/peeks.js";
+import { checkWhole, oneEntry, pageRange } from "../ranges.js";
+import type { AnyEntries, EntryReader, PageOptions } from "../definitions/turn.js";
+import type { Collection, Follow, Position, Range, Target } from "../wire.js";
+
+/** A log, read through its object's owner. */
+export interface RemoteLog<V> extends EntryReader<number, V> {
+  /**
+   * Yields each committed append once and in order, through moves and crashes, until this process leaves. It yields no
+   * edits. Followers share what it yields, and must not change it.
+   * @throws CursorLost if it cannot go on without a gap.
+   */
+  follow(options?: FollowOptions): AsyncGenerator<Appended<V>, void, undefined>;
+  /**
+   * Like `follow`, but makes the first read at once, and does not wait for an entry. Await it before you send the status
+   * of an event stream, so that a bad or lost cursor can still become the response.
+   */
+  startFollowing(options?: FollowOptions): Promise<AsyncGenerator<Appended<V>, void, undefined>>;
+}
+
+/** What {@link Kind.at} returns. Its reads show committed data, and may be used inside a turn. */
+export class RemoteObject<T, E = AnyEntries> {
+  /** The object's key. */
+  readonly key: string;
+  readonly #kind: KindDefinition<T>;
+  readonly #options: CallOptions;
+
+  /** @internal */
+  constructor(kind: KindDefinition<T>, key: string, options: CallOptions) {
+    this.key = key;
+    this.#kind = kind;
+    this.#options = options;
+  }
+
+  /** The committed state. */
+  read(): Promise<T> {
+    return notingErrors(async () => {
+      const { caller, encoding } = this.#kind.binding;
+      return encoding.decode(stateIn(await caller.read({ type: "read", ...this.#target() })));
+    });
+  }
+
+  /** The same from the owner's memory, which spares the database. It has every commit, but not what SQL has changed by hand. */
+  async readCached(): Promise<T> {
+    try {
+      const { caller, encoding, local } = this.#kind.binding;
+      const target = this.#target();
+      const row = local && peek(local.context, target.kind, target.key);
+      return encoding.decode(row ? row.state : stateIn(await caller.read({ type: "read", cached: true, ...target })));
+    } catch (error) {
+      // A row that cannot be decoded may have been repaired.
+      if (hasCode(error, "INVALID_STATE")) return this.read();
+      throw noted(asNotRun(error));
+    }
+  }
+
+  /** The state now and after each change, through moves and crashes, until this process leaves. It may skip states. */
+  async *watch(options: WatchOptions = {}): AsyncGenerator<T, void, undefined> {
+    checkSignal(options);
+    try {
+      const { caller, encoding } = this.#kind.binding;
+      yield* caller.states.watch({ type: "read", ...this.#target() }, encoding, options);
+    } catch (error) {
+      throw noted(asNotRun(error));
+    }
+  }
+
+  /** The object's log of that name. */
+  log<Name extends keyof E & string>(name: Name): RemoteLog<E[Name]> {
+    return {
+      ...this.#entries("log", name),
+      follow: (options = {}) => this.#follow(name, options),
+      startFollowing: (options = {}) =>
+        notingErrors(async () => {
+          const { caller, encoding } = this.#kind.binding;
+          const first = await caller.feeds.askFirst(this.#start(name, options), encoding.entries(name), options.signal);
+          return this.#follow(name, options, first);
+        }),
+    };
+  }
+
+  /** The object's map of that name. */
+  map<Name extends keyof E & string>(name: Name): EntryReader<string, E[Name]> {
+    return this.#entries("map", name);
+  }
+
+  /** Like {@link Method.call}, for a method that has no definition in this process. */
+  async call(method: string, ...args: unknown[]): Promise<unknown> {
+    return await this.#kind.binding.caller.call(this.#kind.name, this.key, method, args, this.#options);
+  }
+
+  #entries<P extends Position, V>(collection: Collection, name: string): EntryReader<P, V> {
+    const read = (range: () => Range): Promise<[P, V][]> =>
+      notingErrors(async () => {
+        checkName(collection, name);
+        const { caller, encoding } = this.#kind.binding;
+        const { entries } = await caller.read({ type: "page", ...this.#target(), ...range() });
+        const values = encoding.entries(name);
+        return entries.map(([position, text]) => [position as P, values.decode(encoded("json", text ?? "null")) as V]);
+      });
+    return {
+      get: async (position) => (await read(() => oneEntry(collection, name, position)))[0]?.[1],
+      page: (options: PageOptions<P> = {}) => read(() => pageRange(collection, name, options)),
+    };
+  }
+
+  async *#follow<V>(
+    log: string,
+    options: FollowOptions,
+    first?: SharedRequest,
+  ): AsyncGenerator<Appended<V>, void, undefined> {
+    try {
+      const start = this.#start(log, options);
+      const { caller, encoding } = this.#kind.binding;
+      yield* caller.feeds.follow(start, encoding.entries(log), options.signal, first) as AsyncGenerator<
+        Appended<V>,
+        void,
+        undefined
+      >;
+    } catch (error) {
+      throw noted(asNotRun(error));
+    }
+  }
+
+  #start(log: string, options: FollowOptions): Follow {
+    checkSignal(options);
+    checkOptionNames(options, ["after", "last", "signal"]);
+    const { after, last } = options;
+    const start: Follow = { type: "follow", ...this.#target(), log: checkName("log", log) };
+    if (last !== undefined) checkWhole("last", last, 0, MAX_U32);
+    if ((after ?? "") === "") start.last = last;
+    else start.cursor = checkKey("after", after);
+    return start;
+  }
+
+  #target(): Target {
+    noteCaller();
+    const { timeoutMs = DEFAULT_TIMEOUT_MS } = this.#options;
+    return { kind: this.#kind.name, key: checkKey("key", this.key), timeout_ms: timeoutMs };
+  }
+}
+
+function notingErrors<R>(work: () => Promise<R>): Promise<R> {
+  return work().catch((error) => Promise.reject(noted(asNotRun(error))));
+}

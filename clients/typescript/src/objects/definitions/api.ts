@@ -1,0 +1,170 @@
+/** Durable state for each key, as the service sees it. docs/build/objects.md is the manual. */
+
+import type { Awaitable } from "../../core/service.js";
+import type { ArgumentsOf, Method } from "./method.js";
+import type { Entries, Log, TimerOptions } from "./turn.js";
+
+/** Converts a state that is no JSON value. It alone decides what a row keeps; to check JSON, use `parse`. */
+export interface Codec<T, Stored = unknown> {
+  /** Returns a JSON value or a `Uint8Array`. An unchanged state must encode the same each time. */
+  encode(state: T): Stored;
+  /** Gets a copy of what `encode` returned. If it throws, the key fails and its row stays as it is. */
+  decode(stored: Stored): T;
+}
+
+/** How the entries of one log or map are read. */
+export interface EntryOptions {
+  /**
+   * Checks a stored JSON value and returns the entry, which is JSON too. A write that it would refuse is refused. Keys that
+   * it strips stay in an entry that a turn reads and puts back.
+   */
+  parse?: (stored: unknown) => unknown;
+  /** Gets each entry before it is parsed, old or new, and returns it with fields renamed or removed. */
+  // biome-ignore lint/suspicious/noExplicitAny: An entry may have any earlier shape, which the function's own type names.
+  migrate?: (stored: any) => unknown;
+}
+
+/** The options of {@link Kind} and {@link Shards.objects}. */
+export interface KindOptions<T, Stored = unknown> {
+  /** Makes the state of a key that has no row. It is stored once a turn changes it or sets the alarm. */
+  initial: () => T;
+  /** How states are stored. Default: a state must be a JSON value, and an `undefined` property is left out. */
+  codec?: Codec<T, Stored>;
+  /**
+   * Checks a stored JSON value and returns the state, which is JSON too, as a schema's `parse` does. Keys that it strips
+   * stay in the row, so that a rollback loses nothing. It cannot be combined with `codec`.
+   */
+  parse?: (stored: unknown) => T;
+  /** Gets each JSON state before it is parsed or decoded, old or new, and returns it with fields renamed or removed. */
+  // biome-ignore lint/suspicious/noExplicitAny: A row may have any earlier shape, which the function's own type names.
+  migrate?: (stored: any) => unknown;
+  /** Refuses a turn that would lose a key that `parse` strips. Default: the loss is logged once. */
+  strict?: boolean;
+  /**
+   * Refuses to write a state, entry, argument or result from which its schema would strip a field, and a state that its
+   * codec cannot decode. Default: a stripped field is logged once, and the codec is not tried.
+   */
+  strictValues?: boolean;
+  /** The options of logs and maps, by their names. Default: an entry is any JSON value, and is read as it was stored. */
+  entries?: Readonly<Record<string, EntryOptions>>;
+  /**
+   * The first turn of a new object stores it, even unchanged. Set it if `initial` makes an id or reads the clock.
+   * Default: `false`.
+   */
+  storeInitial?: boolean;
+  /**
+   * Called at least once when an object's alarm is due, outside a turn. Returning clears the alarm, unless a turn has set
+   * it meanwhile. Throwing repeats the call after a pause. `signal` aborts at half the grace, or at once at a loss.
+   */
+  onAlarm?: (key: string, signal: AbortSignal) => unknown;
+  /** How many calls of `onAlarm` run at a time in this executor, 1 to 4,096. Default: 256. */
+  maxAlarms?: number;
+}
+
+/**
+ * One object during one turn. All that it does is committed together, or not at all. After the block, a change of the
+ * state or the alarm has no effect, and entries and messages throw. `E` is as for {@link Kind}.
+ */
+// biome-ignore lint/suspicious/noExplicitAny: A plain `Turn<T>` must fit the turns of every kind with that state.
+export interface Turn<T, E = any> {
+  /** The object's key. */
+  readonly key: string;
+  /** This turn's copy. Change it, or replace it. */
+  state: T;
+  /** When `onAlarm` is due. `null` clears the alarm. */
+  alarm: Date | null;
+  /** Aborts when the turn is cancelled: at half the grace of a hand-over, or at a loss. It then never commits. */
+  readonly signal: AbortSignal;
+  /**
+   * Removes the row, the alarm, entries and timers when the turn commits. A state or an alarm that is assigned after it
+   * is dropped, with one warning. A new entry or timer throws `INVALID_STATE`. Messages are still sent.
+   */
+  delete(): void;
+  /** The time for which the timer was set, if one began this turn. */
+  readonly due: Date | null;
+  /** The time by which timers and alarms are due. The testkit moves it. */
+  now(): Date;
+  /** The object's log of that name. */
+  log<Name extends keyof E & string>(name: Name): Log<E[Name]>;
+  /** The object's map of that name. Its keys are ordered by their bytes in UTF-8. */
+  map<Name extends keyof E & string>(name: Name): Entries<string, E[Name]>;
+  /** Sends a message, which runs `method` on `key` exactly once, after this object's earlier messages to that object. */
+  send<M extends Method>(method: M, key: string, ...args: ArgumentsOf<M>): void;
+  /** Sets a timer: a message with a time. Deleting this object cancels it. */
+  schedule<M extends Method>(when: TimerOptions, method: M, key: string, ...args: ArgumentsOf<M>): void;
+  /** Cancels this object's timer of that name, if there is one. */
+  cancel(name: string): void;
+}
+
+/** The options of {@link Objects.open}. */
+export interface OpenOptions {
+  /**
+   * The block's value is stored under this key for a day. A repeated call returns that value, and its block does not run.
+   * The value must be JSON; `undefined` becomes `null`, also for the first caller.
+   */
+  idempotencyKey?: string | null;
+}
+
+/** The options of {@link Objects.watch}. */
+export interface WatchOptions {
+  /** Ends the iteration without an error, also while it waits for a commit. */
+  signal?: AbortSignal;
+  /** Decodes each state once, for all watchers that ask for this. They must not change it. Default: each gets a copy. */
+  shared?: boolean;
+}
+
+/** The objects of one kind. Each call may throw `NotMine` or an `ObjectError`. */
+export interface Objects<T> {
+  /**
+   * Runs `block` as the key's next turn, and returns its value once its changes are durable.
+   * If `block` throws, nothing changes. It must not call `open`.
+   */
+  open<R>(key: string, block: (turn: Turn<T>) => Awaitable<R>, options?: OpenOptions): Promise<R>;
+  /** A copy of the committed state. It waits for no turn. */
+  read(key: string): Promise<T>;
+  /** A copy of the state now and after each change, until the shard begins to leave. A slow reader skips states. */
+  watch(key: string, options?: WatchOptions): AsyncGenerator<T, void, undefined>;
+  /** The time by which alarms are due. The testkit moves it. */
+  now(): Date;
+}
+
+/** Bounds the objects in the memory of an executor. Objects in use always stay. */
+export interface CacheOptions {
+  /** The most objects in memory. Default: 100,000. */
+  cacheObjects?: number;
+  /** The most bytes of encoded state in memory. Default: 256 MiB. */
+  cacheBytes?: number;
+  /** An object that is not used for this long leaves memory. Default: 300,000. */
+  cacheIdleMs?: number;
+}
+
+/** The options of {@link Method.with} and {@link Kind.at}. */
+export interface CallOptions {
+  /**
+   * The call's outcome, also an error or a rejection, is stored under this key for a day. A repeated call of the same
+   * method and object gets that outcome, and does not run.
+   */
+  idempotencyKey?: string | null;
+  /** How long a call or a read is tried, 1 to 3,600,000. Default: 30,000. */
+  timeoutMs?: number;
+}
+
+/** The options of {@link RemoteLog.follow}. */
+export interface FollowOptions {
+  /** The cursor of the last entry that the follower has. `null` and `""` count as none. */
+  after?: string | null;
+  /** Without a cursor, begins with the last so many entries; 0 gives only new ones. Default: from the oldest. */
+  last?: number;
+  /** Ends the iteration without an error, also while it waits for an entry. */
+  signal?: AbortSignal;
+}
+
+/** One entry, as a follower gets it. */
+export interface Appended<V> {
+  /** Pass it as `after` to go on behind this entry, from any process. */
+  readonly cursor: string;
+  /** The entry's number in its log. */
+  readonly number: number;
+  /** The entry's value. */
+  readonly value: V;
+}

@@ -1,0 +1,121 @@
+/** A kind of object as a definition, which executors and workers import. */
+
+import { inspect } from "node:util";
+import { LeaseholdError } from "../../core/errors.js";
+import type { Awaitable } from "../../core/service.js";
+import type { CallOptions, KindOptions, Objects, OpenOptions, Turn, WatchOptions } from "./api.js";
+import { callOptionsIn } from "../checks.js";
+import { KindDefinition, MethodDefinition, type Schemas } from "./definition.js";
+import { LocalKind } from "../owner/local.js";
+import { Method, type ResultOf } from "./method.js";
+import { RemoteObject } from "../caller/remote.js";
+import type { InputOf, InputsOf, OutputOf, OutputsOf, Schema } from "../values/schema.js";
+import type { AnyEntries } from "./turn.js";
+
+/** A kind with any state and entries. */
+// biome-ignore lint/suspicious/noExplicitAny: A kind both takes and gives its state, so `unknown` would match none.
+export type AnyKind = Kind<any, any>;
+
+/**
+ * A kind of object, with its methods. List it in the option `kinds` of `join` or `connect`.
+ * `T` is the state. `E` gives the type of the entries for the name of each log and map.
+ */
+export class Kind<T, E = AnyEntries> implements Objects<T> {
+  /** The kind's name. */
+  readonly name: string;
+  /** @internal */
+  readonly definition: KindDefinition<T>;
+
+  /** @param name 1 to 128 letters, digits, `.`, `_` or `-`. */
+  constructor(name: string, options: KindOptions<T>) {
+    this.definition = new KindDefinition(name, options);
+    this.name = name;
+  }
+
+  /**
+   * Defines a method. Its arguments and its result are JSON values.
+   * Calls of a `body` that is not `async` share commits. It cannot read entries, and must not return a promise.
+   */
+  method<Args extends unknown[], R>(
+    name: string,
+    body: (turn: Turn<T, E>, ...args: Args) => R,
+  ): Method<Args, ResultOf<R>>;
+  /** Defines a method whose arguments and result are checked by schemas. */
+  method<const Args extends readonly Schema[], Result extends Schema>(
+    name: string,
+    schemas: { args: Args; result: Result },
+    body: (turn: Turn<T, E>, ...args: OutputsOf<Args>) => Awaitable<InputOf<Result>>,
+  ): Method<InputsOf<Args>, OutputOf<Result>>;
+  /** Defines a method whose arguments are checked by schemas. */
+  method<const Args extends readonly Schema[], R>(
+    name: string,
+    schemas: { args: Args; result?: undefined },
+    body: (turn: Turn<T, E>, ...args: OutputsOf<Args>) => R,
+  ): Method<InputsOf<Args>, ResultOf<R>>;
+  /** Defines a method whose result is checked by a schema. */
+  method<Args extends unknown[], Result extends Schema>(
+    name: string,
+    schemas: { args?: undefined; result: Result },
+    body: (turn: Turn<T, E>, ...args: Args) => Awaitable<InputOf<Result>>,
+  ): Method<Args, OutputOf<Result>>;
+  method(name: string, ...rest: unknown[]): Method {
+    const [schemas, body] = (rest.length > 1 ? rest : [{}, ...rest]) as [Schemas, MethodDefinition["body"]];
+    return new Method(new MethodDefinition(this.definition as KindDefinition, name, schemas, body), {});
+  }
+
+  /** The object of `key`, reached through its owner from any process. */
+  at(key: string, options: CallOptions = {}): RemoteObject<T, E> {
+    return new RemoteObject(this.definition, key, callOptionsIn(options));
+  }
+
+  /** Like {@link Objects.open}: the key's shard must be served here. */
+  async open<R>(key: string, block: (turn: Turn<T, E>) => Awaitable<R>, options?: OpenOptions): Promise<R> {
+    return await localOf(this).open(key, block, options);
+  }
+
+  /** Like {@link Objects.read}: the key's shard must be served here. `at(key).read()` works anywhere. */
+  async read(key: string): Promise<T> {
+    return await localOf(this).read(key);
+  }
+
+  /** Like {@link Objects.watch}: the key's shard must be served here. `at(key).watch()` works anywhere. */
+  watch(key: string, options?: WatchOptions): AsyncGenerator<T, void, undefined> {
+    return localOf(this).watch(key, options);
+  }
+
+  /** The time by which timers and alarms are due. The testkit moves it. */
+  now(): Date {
+    return this.definition.binding.local?.now() ?? new Date();
+  }
+}
+
+/**
+ * Like {@link Objects.watch}, and yields each state as it is stored: JSON text, or the bytes of a codec.
+ * All watchers get the same bytes, and must not change them.
+ */
+export function watchEncoded<T>(
+  objects: Objects<T>,
+  key: string,
+  options: Omit<WatchOptions, "shared"> = {},
+): AsyncGenerator<string | Uint8Array, void, undefined> {
+  const local = objects instanceof Kind ? localOf(objects) : objects;
+  // It is no method, because services implement the interface in their tests.
+  if (!(local instanceof LocalKind)) throw new TypeError("objects: expected what shards.objects returns, or a Kind");
+  return local.watchEncoded(key, options);
+}
+
+/** @internal Checks the option `kinds`. */
+export function definitionsIn(kinds: unknown = []): KindDefinition[] {
+  if (!Array.isArray(kinds) || !kinds.every((kind) => kind instanceof Kind)) {
+    throw new LeaseholdError("INVALID_OPTION", `kinds: ${inspect(kinds)} is not accepted; expected an array of Kind`);
+  }
+  const twice = kinds.find(({ name }, at) => kinds.findIndex((other) => other.name === name) < at);
+  if (twice) throw new LeaseholdError("INVALID_OPTION", `kinds: "${twice.name}" is listed twice`);
+  return kinds.map(({ definition }) => definition);
+}
+
+function localOf<T, E>({ definition, name }: Kind<T, E>): LocalKind<T> {
+  const { local } = definition.binding;
+  if (local) return local;
+  throw new LeaseholdError("INVALID_OPTION", `a worker holds no "${name}" objects; call a method, or use at(key)`);
+}

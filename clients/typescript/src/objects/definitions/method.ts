@@ -1,0 +1,47 @@
+/** A method of a kind, as callers and senders see it. */
+
+import type { CallOptions } from "./api.js";
+import { callOptionsIn } from "../checks.js";
+import type { MethodDefinition } from "./definition.js";
+
+/** The arguments that a method takes after the key. */
+export type ArgumentsOf<M> = M extends Method<infer Args, unknown> ? Args : never;
+
+/** What a caller gets for a method's return value. JSON has `null` for `undefined`. */
+export type ResultOf<R> = R extends PromiseLike<infer Value> ? ResultOf<Value> : R extends void ? null : R;
+
+/** One turn of an object, which any process can call. {@link Kind.method} defines it. */
+// biome-ignore lint/suspicious/noExplicitAny: Only `any` lets a plain `Method` stand for all methods.
+export class Method<Args extends unknown[] = any, Result = unknown> {
+  /** The method's name. */
+  readonly name: string;
+  /** The name of its kind. */
+  readonly kind: string;
+  /** @internal */
+  readonly definition: MethodDefinition;
+  readonly #options: CallOptions;
+
+  /** @internal */
+  constructor(definition: MethodDefinition, options: CallOptions) {
+    this.name = definition.name;
+    this.kind = definition.kind.name;
+    this.definition = definition;
+    this.#options = options;
+  }
+
+  /**
+   * Runs the method once at the owner of `key`, through moves and crashes. It returns when the turn is durable.
+   * @throws Rejected, MethodError, NotRun or OutcomeUnknown.
+   * @throws ObjectError `NESTED_TURN` inside a turn: use `send` there. `INVALID_RESULT` if the method has run, but this
+   * process cannot accept its result.
+   */
+  async call(key: string, ...args: Args): Promise<Result> {
+    const { definition } = this;
+    return (await definition.kind.binding.caller.call(this.kind, key, definition, args, this.#options)) as Result;
+  }
+
+  /** The same method, with options for `call`. */
+  with(options: CallOptions): Method<Args, Result> {
+    return new Method(this.definition, { ...this.#options, ...callOptionsIn(options) });
+  }
+}

@@ -1,0 +1,164 @@
+/** The runs of one key that share a commit (M5). They keep their places in the key's queues until they are answered. */
+
+import type { Access } from "./access.js";
+import { changeBetween, type Effect } from "./draft.js";
+import { OutcomeUnknown } from "../errors.js";
+import type { Row } from "./object.js";
+import { type Attempt, type MethodRun, refusalFor } from "./method-run.js";
+import type { Change } from "../wire.js";
+import type { Writes } from "./writes.js";
+
+const MAX_RUNS = 256;
+/** A batch blocks the event loop, so it takes no further run after this long. */
+const MAX_RUNNING_MS = 10;
+/** Keeps a commit within a line, even if every character of its outcomes must be escaped. */
+const MAX_OUTCOMES_LENGTH = 2 * 1024 * 1024;
+
+interface Part {
+  readonly run: MethodRun;
+  readonly attempt: Attempt;
+  readonly changes: boolean;
+}
+
+export class Batch {
+  /** That of the first run, which has the key's turn. */
+  readonly #access: Access;
+  readonly #row: Row;
+  readonly #parts: Part[] = [];
+  #next: Row;
+  #writes: Writes | undefined;
+  #alarmAssigned = false;
+  #outcomesLength = 0;
+  #isFull = false;
+  /** How many of the parts are messages or timers. Only the first of them is in the key's queue. */
+  #messages = 0;
+  /** Successors count only here. */
+  #successors = 0;
+
+  constructor(access: Access, row: Row) {
+    this.#access = access;
+    this.#row = this.#next = row;
+  }
+
+  /** Runs `first`, and what may share its commit. If that commit is refused, they all wait again, each to run alone. */
+  async run(first: MethodRun): Promise<void> {
+    const { stall } = this.#access.object.shard.context;
+    const until = performance.now() + MAX_RUNNING_MS;
+    const attempt = first.attempt(this.#access, this.#row);
+    this.#add(first, attempt instanceof Promise ? await attempt : attempt);
+    if (mayShare(first)) this.#addWaiting(until);
+    try {
+      while (stall.mustWait()) await stall.decided;
+      await this.#commit();
+    } catch (error) {
+      return this.#fail(error);
+    }
+    this.#access.object.alarmAssigned ||= this.#alarmAssigned;
+    for (const { run, attempt, changes } of this.#firstLast()) {
+      run.isCommitted = changes;
+      const outcome = changes ? "committed" : "unchanged";
+      run.answer(attempt.verdict, attempt.effect ? outcome : "failed", attempt.failure);
+    }
+  }
+
+  #addWaiting(until: number): void {
+    while (!this.#isFull && performance.now() < until) {
+      if (!this.#addSuccessors(until)) return;
+      const access = this.#nextToShare();
+      const run = access?.run;
+      if (!run) return;
+      if (!this.#addIfItFits(run, access)) return;
+    }
+  }
+
+  /** Those of the last part. Returns whether the batch may take more. */
+  #addSuccessors(until: number): boolean {
+    const last = this.#parts.at(-1);
+    if (!last?.run.line.successors || last.attempt.failure) return true;
+    for (const run of last.run.successors()) {
+      if (!this.#addIfItFits(run, this.#access)) break;
+      if (this.#isFull || performance.now() >= until) return false;
+    }
+    return true;
+  }
+
+  #addIfItFits(run: MethodRun, access: Access): boolean {
+    const attempt = run.attempt(access, this.#next) as Attempt;
+    const writes = attempt.effect?.writes;
+    if ((run.isSuccessor && attempt.failure) || (writes && this.#writes && !this.#writes.hasRoomFor(writes))) {
+      run.waitAgain();
+      return false;
+    }
+    this.#add(run, attempt);
+    return true;
+  }
+
+  /** Callers come first. A message that the scheduler has admitted brings along those behind it. */
+  #nextToShare(): Access | undefined {
+    const { queue, backlog } = this.#access.object;
+    const queued = queue[this.#parts.length - this.#successors - Math.max(0, this.#messages - 1)];
+    if (queued && mayFollow(queued)) return queued;
+    const message = this.#messages > 0 ? backlog?.[this.#messages] : undefined;
+    return message && mayFollow(message) ? message : undefined;
+  }
+
+  #add(run: MethodRun, attempt: Attempt): void {
+    const { effect, verdict } = attempt;
+    const changes = effect !== undefined && this.#apply(effect);
+    this.#parts.push({ run, attempt, changes });
+    if (run.isSuccessor) this.#successors++;
+    else if (run.job) this.#messages++;
+    if ("outcome" in verdict) this.#outcomesLength += verdict.outcome.length;
+    this.#isFull ||= this.#parts.length >= MAX_RUNS || this.#outcomesLength > MAX_OUTCOMES_LENGTH;
+    run.trace?.step("commit");
+  }
+
+  /** Returns whether the turn has changed or sent anything. */
+  #apply({ next, writes, alarmAssigned, deletes }: Effect): boolean {
+    const before = this.#next;
+    this.#next = next;
+    if (writes) this.#writes?.add(writes);
+    this.#writes ??= writes;
+    this.#alarmAssigned ||= alarmAssigned;
+    this.#isFull ||= deletes;
+    return writes !== undefined || next.state !== before.state || next.alarm !== before.alarm;
+  }
+
+  #commit(): Promise<void> | undefined {
+    const runs: NonNullable<Change["runs"]> = [];
+    for (const { run, attempt, changes } of this.#parts) {
+      const { verdict, failure } = attempt;
+      const isStored = changes || run.line.keep || (run.line.message && !failure);
+      if (isStored && "outcome" in verdict) runs.push({ run: run.line.run, outcome: verdict.outcome });
+    }
+    if (runs.length === 0) return void this.#access.check();
+    const change = changeBetween(this.#row, this.#next, this.#writes);
+    change.runs = runs;
+    return this.#access.commit(change, this.#next);
+  }
+
+  #fail(error: unknown): void {
+    const isUnknown = error instanceof OutcomeUnknown;
+    if (isUnknown) this.#access.object.alarmAssigned ||= this.#alarmAssigned;
+    for (const { run } of this.#firstLast()) {
+      run.isAlone = true;
+      if (isUnknown || this.#parts.length === 1) run.answer(refusalFor(error), "failed");
+      else run.waitAgain();
+    }
+  }
+
+  /** The first run passes the turn on when it is answered, so the others must have left the queue by then. */
+  #firstLast(): Part[] {
+    return [...this.#parts.slice(1), ...this.#parts.slice(0, 1)];
+  }
+}
+
+function mayShare({ method, isAlone }: MethodRun): boolean {
+  return !method.isAsync && !isAlone;
+}
+
+function mayFollow({ run, object }: Access): boolean {
+  // The commit of an earlier turn may cancel a timer.
+  if (!run || !mayShare(run) || run.line.due !== undefined) return false;
+  return object.shard.held.admits || Boolean(run.line.holds);
+}

@@ -1,0 +1,58 @@
+/** What all objects of one executor share. */
+
+import type { Clock } from "../../core/clock.js";
+import type { HeldShard, Membership, StallWait } from "../../core/interface.js";
+import type { Logger } from "../../core/service.js";
+import type { CacheOptions } from "../definitions/api.js";
+import { Cache } from "./cache.js";
+import { Metrics } from "./metrics.js";
+import { Pacer } from "../pacer.js";
+import { Scheduler } from "./scheduler.js";
+import { ShardObjects } from "./shard.js";
+import { Store } from "../store.js";
+
+export interface ObjectsSetup extends CacheOptions {
+  readonly storeTimeoutMs?: number;
+  /** Unix milliseconds, for alarms. */
+  readonly wallClock: () => number;
+  /** Measures how long an object is idle, or a turn runs. */
+  readonly steadyClock: Clock;
+}
+
+export class OwnerContext {
+  readonly membership: Membership;
+  readonly stall: StallWait;
+  readonly logger: Logger;
+  readonly store: Store;
+  readonly cache: Cache;
+  readonly metrics: Metrics;
+  readonly pacer = new Pacer();
+  readonly scheduler: Scheduler;
+  readonly wallClock: () => number;
+  readonly steadyClock: Clock;
+  /** The assignments that have had objects, until their leases are over. */
+  readonly shards = new Map<HeldShard, ShardObjects>();
+
+  constructor(membership: Membership, setup: ObjectsSetup) {
+    this.membership = membership;
+    this.stall = membership.stall;
+    this.logger = membership.logger;
+    this.store = new Store(this.logger, setup.storeTimeoutMs);
+    this.cache = new Cache(setup, setup.steadyClock);
+    this.metrics = new Metrics(this.cache);
+    this.scheduler = new Scheduler(setup);
+    this.wallClock = setup.wallClock;
+    this.steadyClock = setup.steadyClock;
+  }
+
+  /** The shard's lease must not be over. */
+  objectsOf(held: HeldShard): ShardObjects {
+    let objects = this.shards.get(held);
+    if (!objects) {
+      objects = new ShardObjects(this, held);
+      this.shards.set(held, objects);
+      held.over.addEventListener("abort", () => this.shards.delete(held));
+    }
+    return objects;
+  }
+}

@@ -1,0 +1,227 @@
+/** A turn's private copy of an object, and the change that its block has made (K4). */
+
+import type { Access } from "./access.js";
+import type { Turn } from "../definitions/api.js";
+import { checkKey, timerTime } from "../checks.js";
+import { type Encoded, type Encoding, encodeAlarm, isSame } from "../values/encoding.js";
+import { type EntrySource, TurnEntries, TurnLog } from "./entries.js";
+import { EntryValues } from "../values/entry-values.js";
+import { ObjectError } from "../errors.js";
+import type { LocalKind } from "./local.js";
+import { Method } from "../definitions/method.js";
+import type { Row } from "./object.js";
+import type { Node } from "../values/outline.js";
+import { currentTraceparent } from "../traces.js";
+import type { AnyEntries, Entries, Log, TimerOptions } from "../definitions/turn.js";
+import type { Answers, Change, Collection, EntriesQuery, Send } from "../wire.js";
+import { Writes } from "./writes.js";
+
+/** How a method's turn came about. */
+export interface Cause {
+  /** It may have begun on uncommitted changes, which the holder's reads would not show. */
+  readonly sharesCommit: boolean;
+  readonly isMessage: boolean;
+  readonly due: number | undefined;
+  /** The `traceparent` of the method's span. */
+  readonly traceparent: string | undefined;
+}
+
+/** What a turn has done. */
+export interface Effect {
+  /** The row after it, with the version before it. */
+  readonly next: Row;
+  readonly writes: Writes | undefined;
+  readonly alarmAssigned: boolean;
+  readonly deletes: boolean;
+}
+
+export class Draft<T> implements Turn<T, AnyEntries>, EntrySource {
+  readonly key: string;
+  readonly #access: Access;
+  readonly #kind: LocalKind<T>;
+  readonly #encoding: Encoding<T>;
+  readonly #row: Row;
+  readonly #cause: Cause | undefined;
+  /** How the untouched state encodes here. Another language may have written the row differently. */
+  readonly #before: Encoded;
+  readonly #unknown: Node | undefined;
+  #state: T;
+  #writes: Writes | undefined;
+  #entryValues: Map<string, EntryValues> | undefined;
+  #alarm: Date | null;
+  #alarmAssigned = false;
+  #deleted = false;
+  #closed = false;
+
+  constructor(access: Access, kind: LocalKind<T>, row: Row, cause?: Cause) {
+    const { encoding } = kind;
+    const stored = row.state ?? encoding.initial();
+    this.key = access.object.address.key;
+    this.#state = access.object.decode(encoding, stored);
+    this.#access = access;
+    this.#kind = kind;
+    this.#encoding = encoding;
+    this.#row = row;
+    this.#cause = cause;
+    this.#before = stored.stable ? stored : encoding.encode(this.#state);
+    this.#unknown = row.state && encoding.unknownFields(row.state, this.#before);
+    if (this.#unknown) this.#state = this.#unknown.source as T;
+    this.#alarm = row.alarm === null ? null : new Date(row.alarm);
+  }
+
+  get state(): T {
+    return this.#state;
+  }
+
+  set state(state: T) {
+    this.#warnIfDeleted();
+    this.#state = state;
+  }
+
+  get alarm(): Date | null {
+    return this.#alarm;
+  }
+
+  set alarm(time: Date | null) {
+    if (time !== null) this.#warnIfDeleted();
+    this.#alarm = time;
+    this.#alarmAssigned = true;
+  }
+
+  get signal(): AbortSignal {
+    return this.#access.signal;
+  }
+
+  get due(): Date | null {
+    const due = this.#cause?.due;
+    return due === undefined ? null : new Date(due);
+  }
+
+  now(): Date {
+    return new Date(this.#access.object.shard.context.wallClock());
+  }
+
+  delete(): void {
+    this.#deleted = true;
+  }
+
+  log(name: string): Log<unknown> {
+    return new TurnLog(this, name);
+  }
+
+  map(name: string): Entries<string, unknown> {
+    return new TurnEntries(this, "map", name);
+  }
+
+  send(method: Method, key: string, ...args: unknown[]): void {
+    this.writes.send(this.#message(method, key, args));
+  }
+
+  schedule(when: TimerOptions, method: Method, key: string, ...args: unknown[]): void {
+    this.checkKept("timer");
+    const at = timerTime(when, this.now().getTime());
+    this.writes.send({ ...this.#message(method, key, args), at, name: when.name });
+  }
+
+  cancel(name: string): void {
+    checkKey("name", name);
+    this.writes.cancel(name);
+  }
+
+  get writes(): Writes {
+    this.#checkOpen();
+    this.#writes ??= new Writes(this.#row.logs);
+    return this.#writes;
+  }
+
+  checkKept(what: string): void {
+    if (!this.#deleted || this.#closed) return;
+    const advice = "to begin anew, send a message to this key";
+    throw new ObjectError(
+      "INVALID_STATE",
+      `${what}: it would be lost, because this turn has called delete(); ${advice}`,
+    );
+  }
+
+  valuesOf(collection: Collection, name: string): EntryValues {
+    const id = `${collection} ${name}`;
+    const values = this.#entryValues?.get(id) ?? new EntryValues(this.#encoding.entries(name), this.key);
+    this.#entryValues = (this.#entryValues ?? new Map()).set(id, values);
+    return values;
+  }
+
+  checkReadable(): void {
+    if (this.#cause?.sharesCommit) throw new TypeError("only an async method can read entries; declare it async");
+    this.#checkOpen();
+  }
+
+  async read(query: EntriesQuery): Promise<Answers["entries"]> {
+    const { object } = this.#access;
+    const { stall } = object.shard.context;
+    const answer = await object.entries(query);
+    while (stall.mustWait()) await stall.decided;
+    this.#access.check();
+    return answer;
+  }
+
+  /** The block has ended. A later entry or message would be lost without a word, so it throws. */
+  close(): void {
+    this.#closed = true;
+  }
+
+  finish(): Effect {
+    this.close();
+    const row = this.#row;
+    const { version, stamp } = row;
+    const writes = this.#writes?.isEmpty ? undefined : this.#writes;
+    if (this.#deleted) {
+      const next = { version, stamp, state: undefined, alarm: null, logs: undefined };
+      return { next, writes, alarmAssigned: false, deletes: true };
+    }
+    const alarm = encodeAlarm(this.#alarm);
+    if (this.#alarmAssigned && alarm !== null) this.#kind.onAlarmSet(this.key);
+    const after = this.#encoding.encode(this.#state);
+    let { state } = row;
+    const isCreated = !state && (alarm !== null || this.#encoding.storeInitial || writes?.needsRow);
+    if (isCreated || !isSame(after, this.#before)) {
+      state = this.#encoding.rowFor(this.key, this.#state, after, this.#unknown);
+    }
+    const next = { version, stamp, state, alarm, logs: writes ? writes.logs : row.logs };
+    return { next, writes, alarmAssigned: this.#alarmAssigned, deletes: false };
+  }
+
+  #warnIfDeleted(): void {
+    if (!this.#deleted) return;
+    const message = "a state or an alarm that is assigned after delete() in the same turn is not stored";
+    this.#encoding.warnings.once(["delete"], message, this.key);
+  }
+
+  #checkOpen(): void {
+    if (!this.#closed) return;
+    throw new ObjectError("INVALID_STATE", "the turn is over; await its reads, and do not keep it for later");
+  }
+
+  #message(method: Method, key: string, args: unknown[]): Send {
+    if (!(method instanceof Method)) throw new TypeError("method: expected what kind.method returns");
+    checkKey("key", key);
+    return {
+      kind: method.kind,
+      key,
+      method: method.name,
+      args: method.definition.encodeArguments(args, this.#encoding.warnings),
+      trace: this.#cause ? this.#cause.traceparent : currentTraceparent(),
+      spare: this.#cause?.isMessage || undefined,
+    };
+  }
+}
+
+/** What to commit, which may be nothing, to get from `row` to `next`. */
+export function changeBetween(row: Row, next: Row, writes: Writes | undefined): Change {
+  const change: Change = {};
+  if (next.state) {
+    if (next.alarm !== row.alarm) change.alarm = next.alarm;
+    if (next.state !== row.state) change[next.state.format] = next.state.text;
+  } else if (row.state) change.delete = true;
+  writes?.addTo(change, next.state !== undefined);
+  return change;
+}

@@ -1,0 +1,222 @@
+/** The objects of one kind whose shards are served here. */
+
+import type { HeldShard, Membership, OpenCall, StallWait } from "../../core/interface.js";
+import { blockAssignment, currentScope, inBlock, noteCaller } from "../../core/scope.js";
+import type { Awaitable } from "../../core/service.js";
+import { Access } from "./access.js";
+import type { KindOptions, Objects, OpenOptions, Turn, WatchOptions } from "../definitions/api.js";
+import { checkKey, checkSignal, idempotencyKeyIn } from "../checks.js";
+import { changeBetween, Draft, type Effect } from "./draft.js";
+import { decodeResult, Encoding, encodeResult, storedForm } from "../values/encoding.js";
+import { hasCode, noted, ObjectError, OutcomeUnknown } from "../errors.js";
+import type { TurnCounts } from "./metrics.js";
+import type { CachedObject, Row } from "./object.js";
+import type { MethodRun } from "./method-run.js";
+import type { OwnerContext } from "./context.js";
+import { Warnings } from "../values/warnings.js";
+import { type View, watchStates } from "./watch.js";
+
+const MAX_WAITING_TURNS = 1024;
+
+export class LocalKind<T> implements Objects<T> {
+  readonly context: OwnerContext;
+  readonly encoding: Encoding<T>;
+  readonly turns: TurnCounts;
+  readonly #membership: Membership;
+  readonly #stall: StallWait;
+  readonly #name: string;
+  readonly #hasOnAlarm: boolean;
+
+  constructor(context: OwnerContext, name: string, options: KindOptions<T>) {
+    this.context = context;
+    this.#membership = context.membership;
+    this.#stall = context.stall;
+    this.#name = name;
+    this.#hasOnAlarm = options.onAlarm !== undefined;
+    this.encoding = new Encoding(options, new Warnings(context.logger, name));
+    this.turns = context.metrics.addKind(name);
+  }
+
+  async open<R>(key: string, block: (turn: Turn<T>) => Awaitable<R>, options?: OpenOptions): Promise<R> {
+    let access: Access | undefined;
+    let call: OpenCall | undefined;
+    let draft: Draft<T> | undefined;
+    try {
+      if (typeof block !== "function") throw new TypeError("block: expected a function");
+      const idempotencyKey = idempotencyKeyIn(options);
+      while (this.#stall.mustWait()) await this.#stall.decided;
+      access = this.#admitTurn(key) ?? (await this.#refuse(key));
+      const { object, scope } = access;
+      const turn = access.takeTurn();
+      const row = turn instanceof Promise ? await turn : turn;
+      const stored = idempotencyKey && (await access.wait(object.storedResult(idempotencyKey)));
+      while (this.#stall.mustWait()) await this.#stall.decided;
+      access.check();
+      if (stored) return this.#repeat(access, stored) as R;
+      const begun = new Draft(access, this, row);
+      draft = begun;
+      // From here on the request has entered the shard, and cannot be refused (F1).
+      call = object.shard.held.enter(scope);
+      access.until = "half the grace";
+      const running = inBlock(call.held, () => block(begun));
+      const value = running instanceof Promise ? await access.wait(running) : running;
+      while (this.#stall.mustWait()) await this.#stall.decided;
+      return await this.#commit(access, row, draft.finish(), value, idempotencyKey);
+    } catch (error) {
+      this.turns[call ? "failed" : "refused"]++;
+      if (call || currentScope()?.entered) throw this.#noted(key, error);
+      return this.#fail(key, error);
+    } finally {
+      draft?.close();
+      call?.release();
+      access?.end();
+    }
+  }
+
+  async read(key: string): Promise<T> {
+    try {
+      while (this.#stall.mustWait()) await this.#stall.decided;
+      const object = this.#find(key) ?? (await this.#refuse(key));
+      const { held } = object.shard;
+      let { row } = object;
+      if (row) object.touch();
+      else row = await load(object);
+      held.addCost(1);
+      return object.decode(this.encoding, row.state);
+    } catch (error) {
+      return this.#fail(key, error);
+    }
+  }
+
+  watch(key: string, options: WatchOptions = {}): AsyncGenerator<T, void, undefined> {
+    const decode: View<T> = (object, row) => object.decode(this.encoding, row.state);
+    return this.#watch(key, options, (object, row) => {
+      if (!options.shared) return decode(object, row);
+      object.shared ??= { state: decode(object, row) };
+      return object.shared.state as T;
+    });
+  }
+
+  watchEncoded(key: string, options: WatchOptions): AsyncGenerator<string | Uint8Array, void, undefined> {
+    return this.#watch(key, options, (_, row) => storedForm(row.state ?? this.encoding.initial()));
+  }
+
+  async *#watch<V>(key: string, options: WatchOptions, view: View<V>): AsyncGenerator<V, void, undefined> {
+    checkSignal(options);
+    try {
+      while (this.#stall.mustWait()) await this.#stall.decided;
+      yield* watchStates(this.#find(key) ?? (await this.#refuse(key)), view, options.signal);
+    } catch (error) {
+      await this.#fail(key, error);
+    }
+  }
+
+  now(): Date {
+    return new Date(this.context.wallClock());
+  }
+
+  onAlarmSet(key: string): void {
+    if (this.#hasOnAlarm) return;
+    const message = "a turn has set an alarm, but the kind has no onAlarm in this process, so it does not run here";
+    this.encoding.warnings.once(["onAlarm"], message, key);
+  }
+
+  /** M3: a leaving shard admits a caller that holds a shard, for as long as it waits for other calls anyway. */
+  admitRun(run: MethodRun): Access | undefined {
+    const { key, epoch, holds } = run.line;
+    const cached = this.context.cache.find(this.#name, key);
+    const held = this.#membership.loaded(cached?.shard.held.shard ?? this.#membership.shardOf(key));
+    if (held?.offered !== epoch || !held.check()) return undefined;
+    if (!held.admits && !(holds && held.awaitsCalls && !held.stopTasks.aborted)) return undefined;
+    const access = queueFor(cached ?? this.context.objectsOf(held).object(this.#name, key), run);
+    if (holds) access.until = "half the grace";
+    return access;
+  }
+
+  /** Checks the key and the lease (K2). A running block may read its own shard during a hand-over. */
+  #find(key: string): CachedObject | undefined {
+    const membership = this.#membership;
+    noteCaller();
+    // The key of a cached object has been checked and hashed.
+    const cached = this.context.cache.find(this.#name, key);
+    if (!cached) checkKey("key", key);
+    const shard = cached?.shard.held.shard ?? membership.shardOf(key);
+    const held = membership.admitting(shard) ?? ifHeldByBlock(membership.loaded(shard));
+    return held && (cached ?? this.context.objectsOf(held).object(this.#name, key));
+  }
+
+  #admitTurn(key: string): Access | undefined {
+    if (blockAssignment()) {
+      throw new ObjectError("NESTED_TURN", "open was called inside a turn; reach another key after the block");
+    }
+    const object = this.#find(key);
+    return object && queueFor(object);
+  }
+
+  /** The request has run before, so it counts as entered. */
+  #repeat({ object, scope }: Access, stored: string): unknown {
+    const result = decodeResult(stored);
+    object.shard.held.enter(scope).release();
+    this.turns.repeated++;
+    return result;
+  }
+
+  async #commit<R>(access: Access, row: Row, effect: Effect, value: R, idempotencyKey: string | undefined): Promise<R> {
+    const { object } = access;
+    const { next, writes, alarmAssigned } = effect;
+    const change = changeBetween(row, next, writes);
+    if (idempotencyKey) {
+      change.idempotency_key = idempotencyKey;
+      change.result = encodeResult(value);
+    }
+    const changes = Object.keys(change).length > 0;
+    try {
+      if (changes) await access.commit(change, next);
+      else access.check();
+    } catch (error) {
+      if (error instanceof OutcomeUnknown) object.alarmAssigned ||= alarmAssigned;
+      throw error;
+    }
+    object.alarmAssigned ||= alarmAssigned;
+    this.turns[changes ? "committed" : "unchanged"]++;
+    return change.result ? JSON.parse(change.result) : value;
+  }
+
+  /** Fails a call of which no block has run. If its shard has left, the caller may repeat it elsewhere. */
+  #fail(key: string, error: unknown): Promise<never> {
+    return hasCode(error, "TURN_CANCELLED") ? this.#refuse(key) : Promise.reject(this.#noted(key, error));
+  }
+
+  #noted(key: string, error: unknown): unknown {
+    if (!(error instanceof ObjectError)) return error;
+    if (error.code === "INVALID_STATE") error.object ??= `${this.#name} ${JSON.stringify(key)}`;
+    return noted(error);
+  }
+
+  #refuse(key: string): Promise<never> {
+    return this.#membership.refuse(this.#membership.shardOf(key));
+  }
+}
+
+export function queueFor(object: CachedObject, run?: MethodRun): Access {
+  const queue = run?.job ? object.backlog : object.queue;
+  if ((queue?.length ?? 0) <= MAX_WAITING_TURNS) return new Access(object, run);
+  throw new ObjectError("OVERLOADED", `${MAX_WAITING_TURNS} turns wait for this key already`);
+}
+
+function ifHeldByBlock(held: HeldShard | undefined): HeldShard | undefined {
+  return held && blockAssignment() === held && held.check() ? held : undefined;
+}
+
+async function load(object: CachedObject): Promise<Row> {
+  const access = new Access(object);
+  const { held } = object.shard;
+  if (ifHeldByBlock(held) || access.scope?.holds(held)) access.until = "the lease's end";
+  try {
+    const row = await access.wait(object.load());
+    access.check();
+    return row;
+  } finally {
+    access.end();
+  }
+}

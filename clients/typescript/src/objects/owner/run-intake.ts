@@ -1,0 +1,139 @@
+/** Admits the holder's `run` and `operation` lines, and queues each as a turn of its key. */
+
+import { noteCaller, unscoped } from "../../core/scope.js";
+import { Batch } from "./batch.js";
+import type { KindDefinition } from "../definitions/definition.js";
+import { hasCode, NotRun } from "../errors.js";
+import { type LocalKind, queueFor } from "./local.js";
+import { Operation } from "./operation.js";
+import { MethodRun, refusalFor } from "./method-run.js";
+import type { OwnerContext } from "./context.js";
+import { traceRun } from "../traces.js";
+import type { OperationLine, Refusal, RunLine, Verdict } from "../wire.js";
+
+const WITHDRAWN: Refusal = { code: "WITHDRAWN", message: "it was withdrawn before it began" };
+
+export class RunIntake {
+  readonly #context: OwnerContext;
+  readonly #kinds = new Map<string, { definition: KindDefinition; kind: LocalKind<unknown> }>();
+  /** The unanswered runs and operations of this connection. */
+  readonly #open = new Map<number, MethodRun | Operation>();
+
+  constructor(context: OwnerContext) {
+    this.#context = context;
+  }
+
+  serve(definition: KindDefinition, kind: LocalKind<unknown>): void {
+    this.#kinds.set(definition.name, { definition, kind });
+  }
+
+  onRun(line: RunLine): void {
+    const { definition, kind } = this.#kinds.get(line.kind) ?? {};
+    const trace = traceRun(line);
+    try {
+      const method = definition?.methods.get(line.method);
+      if (!kind || !method) throw unknownMethod(line, definition);
+      const run = new MethodRun(line, { kind, method, args: method.decodeArguments(line.args), trace, reply: this.#reply });
+      this.#open.set(line.run, run);
+      void unscoped(() => this.#queue(run));
+    } catch (error) {
+      const refusal = refusalFor(error);
+      if (kind) kind.turns.refused++;
+      trace?.end(refusal);
+      this.#context.store.tell({ type: "ran", run: line.run, ...refusal });
+    }
+  }
+
+  /** It needs no declared kind, because nothing is decoded. */
+  onOperation(line: OperationLine): void {
+    const operation = new Operation(line, this.#reply);
+    this.#open.set(line.run, operation);
+    void unscoped(() => this.#operate(operation));
+  }
+
+  onWithdraw(run: number): void {
+    this.#open.get(run)?.interrupt(WITHDRAWN);
+  }
+
+  /** The next connection knows none of these runs, so they get no answer. */
+  onDisconnected(): void {
+    const runs = [...this.#open.values()];
+    this.#open.clear();
+    for (const run of runs.reverse()) run.interrupt(WITHDRAWN);
+  }
+
+  readonly #reply = (run: MethodRun | Operation, verdict: Verdict): void => {
+    const id = run.line.run;
+    if (this.#open.get(id) !== run) return;
+    this.#open.delete(id);
+    if (run instanceof MethodRun && run.isCommitted && this.#context.store.has("ends_at_commit")) return;
+    this.#context.store.tell({ type: "ran", run: id, ...verdict });
+  };
+
+  async #queue(run: MethodRun): Promise<void> {
+    const { stall } = this.#context;
+    try {
+      while (stall.mustWait()) await stall.decided;
+      if (run.stage !== "waiting") return;
+      const access = run.kind.admitRun(run);
+      if (!access) return run.interrupt(notMine(run, "it is not served here"));
+      run.access = access;
+      if (run.job) await access.waitInBackground(run.job);
+      else noteCaller();
+      if (!isWaiting(run)) return;
+      // Even a turn that is free is awaited, so that the lines which came with this one join its batch.
+      let row = await access.takeTurn();
+      while (isWaiting(run)) {
+        while (stall.mustWait()) await stall.decided;
+        if (!isWaiting(run)) return;
+        access.check();
+        await new Batch(access, row).run(run);
+        if (isWaiting(run)) row = await access.rowAfterWaiting();
+      }
+    } catch (error) {
+      run.interrupt(refusalWhileWaiting(run, error));
+    }
+  }
+
+  async #operate(operation: Operation): Promise<void> {
+    const { stall, membership } = this.#context;
+    const { run, kind, key, epoch } = operation.line;
+    try {
+      while (stall.mustWait()) await stall.decided;
+      if (!isWaiting(operation)) return;
+      const held = membership.admitting(membership.shardOf(key));
+      if (held?.offered !== epoch) return operation.interrupt(notMine(operation, "it is not served here"));
+      const access = queueFor(this.#context.objectsOf(held).object(kind, key));
+      operation.access = access;
+      await access.takeTurnWithoutRow();
+      while (stall.mustWait()) await stall.decided;
+      if (!isWaiting(operation)) return;
+      access.check();
+      operation.stage = "begun";
+      await access.object.operate(run);
+      operation.answer();
+    } catch (error) {
+      if (operation.stage === "begun") operation.answer(refusalFor(error));
+      else operation.interrupt(refusalWhileWaiting(operation, error));
+    }
+  }
+}
+
+function refusalWhileWaiting(run: MethodRun | Operation, error: unknown): Refusal {
+  return hasCode(error, "TURN_CANCELLED") ? notMine(run, "it is leaving") : refusalFor(error);
+}
+
+function isWaiting({ stage }: MethodRun | Operation): boolean {
+  return stage === "waiting";
+}
+
+function notMine({ line }: MethodRun | Operation, why: string): Refusal {
+  return { code: "NOT_MINE", message: `the shard of ${line.kind} ${JSON.stringify(line.key)} has not run it: ${why}` };
+}
+
+function unknownMethod({ kind, method }: RunLine, definition: KindDefinition | undefined): NotRun {
+  const why = definition
+    ? `the owner's kind "${kind}" has no such method`
+    : `the owner's kinds do not include "${kind}"`;
+  return new NotRun("UNKNOWN_METHOD", `${kind}.${method}: ${why}`);
+}

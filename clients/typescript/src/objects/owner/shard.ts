@@ -1,0 +1,32 @@
+/** The objects of one assignment. They end with it. */
+
+import type { HeldShard } from "../../core/interface.js";
+import type { Access } from "./access.js";
+import { CachedObject } from "./object.js";
+import type { OwnerContext } from "./context.js";
+
+export class ShardObjects {
+  readonly context: OwnerContext;
+  readonly held: HeldShard;
+  readonly accesses = new Set<Access>();
+  readonly objects = new Set<CachedObject>();
+
+  constructor(context: OwnerContext, held: HeldShard) {
+    this.context = context;
+    this.held = held;
+    for (const signal of [held.ending, held.stopTasks, held.over]) {
+      signal.addEventListener("abort", () => {
+        for (const access of this.accesses) if (!access.hasSent) access.cancelIfOver();
+      });
+    }
+    held.over.addEventListener("abort", () => {
+      for (const object of this.objects) object.remove();
+    });
+  }
+
+  /** Finds or adds an object. The caller must pin it at once. */
+  object(kind: string, key: string): CachedObject {
+    // A shard has one assignment at a time, so a cached object belongs to this one.
+    return this.context.cache.find(kind, key) ?? new CachedObject(this, kind, key);
+  }
+}

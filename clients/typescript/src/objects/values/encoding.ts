@@ -1,0 +1,261 @@
+/** Converts states, results, entries and alarms to and from the form in which they are cached and sent. */
+
+import { inspect, types } from "node:util";
+import { describe } from "../../core/errors.js";
+import type { Codec, KindOptions } from "../definitions/api.js";
+import { Carry, type Field, markOrigins } from "./carry.js";
+import { ObjectError } from "../errors.js";
+import { fromJson, toJson } from "./json.js";
+import { canonical, findUnknown, type Node, outline, walk } from "./outline.js";
+import { checkReadBack, type LossPolicy } from "./stripped.js";
+import type { Warnings } from "./warnings.js";
+import type { WireState } from "../wire.js";
+
+const MAX_STATE_BYTES = 4 * 1024 * 1024;
+const MAX_VALUE_BYTES = 1024 * 1024;
+const YEAR_10000_MS = Date.UTC(10_000, 0);
+const MAX_NAMED_FIELDS = 8;
+
+export interface Encoded {
+  readonly format: keyof WireState;
+  readonly text: string;
+  readonly size: number;
+  /** Whether decoding and encoding it is known to give the same text. */
+  readonly stable: boolean;
+}
+
+export function stateIn({ json, bytes }: WireState): Encoded | undefined {
+  if (typeof json === "string") return encoded("json", json);
+  return typeof bytes === "string" ? encoded("bytes", bytes) : undefined;
+}
+
+const bytesOf = new WeakMap<Encoded, WeakRef<Uint8Array>>();
+
+/** JSON text, or bytes that all callers share. */
+export function storedForm(state: Encoded): string | Uint8Array {
+  if (state.format === "json") return state.text;
+  const known = bytesOf.get(state)?.deref();
+  if (known) return known;
+  const bytes = new Uint8Array(Buffer.from(state.text, "base64"));
+  bytesOf.set(state, new WeakRef(bytes));
+  return bytes;
+}
+
+export function isSame(a: Encoded | undefined, b: Encoded | undefined): boolean {
+  return a?.text === b?.text && a?.format === b?.format;
+}
+
+/** How a kind's states, or the entries of one log or map, are written and read. Both follow the same rules (M14). */
+export class ValueEncoding<T = unknown> {
+  readonly warnings: Warnings;
+  readonly #name: "state" | "entry";
+  /** It begins the paths in warnings. */
+  readonly #root: string;
+  readonly #codec: Codec<T> | undefined;
+  readonly #parse: KindOptions<T>["parse"];
+  readonly #migrate: KindOptions<T>["migrate"];
+  readonly #strict: boolean;
+  readonly #policy: LossPolicy;
+
+  /** For entries, `collection` is the name of their log or map. */
+  constructor(options: Partial<KindOptions<T>>, warnings: Warnings, collection?: string) {
+    this.warnings = warnings;
+    this.#name = collection === undefined ? "state" : "entry";
+    this.#root = collection === undefined ? "state" : `${collection}[]`;
+    this.#codec = options.codec;
+    this.#parse = options.parse;
+    this.#migrate = options.migrate;
+    this.#strict = options.strict ?? false;
+    this.#policy = { strictValues: options.strictValues, warnings };
+  }
+
+  /** Whether a stored value may have fields that its reader does not get. */
+  get hidesFields(): boolean {
+    return this.#parse !== undefined;
+  }
+
+  encode(state: T): Encoded {
+    try {
+      if (!this.#codec) return encoded("json", toJson(this.#name, state), !this.#parse && !this.#migrate);
+      const value = this.#codec.encode(state);
+      if (!types.isUint8Array(value)) return encoded("json", toJson("encode(state)", value));
+      return encoded("bytes", Buffer.from(value.buffer, value.byteOffset, value.length).toString("base64"));
+    } catch (cause) {
+      throw invalid(`${this.#name}: it cannot be ${this.#name === "state" ? "encoded" : "stored"}`, cause);
+    }
+  }
+
+  decode({ format, text, stable }: Encoded): T {
+    if (stable) return JSON.parse(text);
+    try {
+      if (format === "bytes" && !this.#codec) throw new TypeError("the row has bytes, and the kind has no codec");
+      // A small `Buffer` shares its memory with others.
+      const value = format === "json" ? this.#migrated(text) : new Uint8Array(Buffer.from(text, "base64"));
+      if (this.#parse) return this.#parse(value);
+      return this.#codec ? this.#codec.decode(value) : (value as T);
+    } catch (cause) {
+      throw invalid(`${this.#name}: it cannot be decoded`, cause);
+    }
+  }
+
+  /** If `row` has more fields than its state, which encodes as `known`: the outline of a new copy of that state. */
+  unknownFields(row: Encoded, known: Encoded): Node | undefined {
+    if (!this.#parse || isSame(row, known)) return undefined;
+    const before = this.#outline(JSON.parse(known.text), known);
+    if (!before) return undefined;
+    findUnknown(before, this.#migrated(row.text));
+    if (walk(before).every(({ unknown }) => unknown.size === 0)) return undefined;
+    markOrigins(before);
+    return before;
+  }
+
+  /** What to store for a state that encodes as `known`. It throws if that must not be stored. */
+  rowFor(key: string, state: T, known: Encoded, before: Node | undefined): Encoded {
+    this.#checkSize(known);
+    this.#checkReadable(known);
+    const after = before && this.#outline(state, known);
+    if (!before || !after) return known;
+    const carry = new Carry(before, after, (text) => this.#read(text));
+    const row = encoded("json", carry.encode());
+    this.#checkSize(row);
+    if (carry.lost.length > 0) this.#reportLoss(key, carry.lost);
+    return row;
+  }
+
+  /** A JSON value of the usual shape, if there is one. It tells records from maps. */
+  protected example(): unknown {
+    return undefined;
+  }
+
+  #checkSize({ size }: Encoded): void {
+    const max = this.#name === "state" ? MAX_STATE_BYTES : MAX_VALUE_BYTES;
+    if (size > max) throw invalid(`${this.#name}: it has ${size} bytes; expected at most ${max}`);
+  }
+
+  /** No turn could repair a row that is refused. A codec may be slow, so it is tried only on request. */
+  #checkReadable(known: Encoded): void {
+    if (!this.#parse && !this.#migrate && !(this.#codec && this.#policy.strictValues)) return;
+    const read = this.decode(known);
+    if (!this.#parse) return;
+    // The next turn encodes what it has read.
+    if (isSame(this.encode(read), known)) return;
+    try {
+      checkReadBack(this.#root, this.#migrated(known.text), read, this.#policy);
+    } catch (cause) {
+      throw invalid(`${this.#name}: it cannot be stored`, cause);
+    }
+  }
+
+  #outline(state: unknown, known: Encoded): Node | undefined {
+    return outline(state, JSON.parse(known.text), this.example(), this.#root, this.#root);
+  }
+
+  #reportLoss(key: string, lost: Field[]): void {
+    const byTopic = new Map(lost.map((field) => [`lost ${field.record.pattern}.${field.name}`, field]));
+    const due = [...byTopic].filter(([topic]) => this.warnings.isNew(topic)).slice(0, MAX_NAMED_FIELDS);
+    const paths = due.map(([, { record, name }]) => `${record.path}.${name.slice(0, 64)}`);
+    const why = "its record was replaced or cannot be recognised; change records in place, or copy them by a spread";
+    const loss = `a field that this code does not know (${paths.join(", ")}): ${why}`;
+    if (this.#strict) throw invalid(`${this.#name}: it would lose ${loss}`);
+    const topics = due.map(([topic]) => topic);
+    this.warnings.once(topics, `a turn drops ${loss}. The option strict refuses such turns`, key);
+  }
+
+  #migrated(text: string): unknown {
+    if (!this.#migrate) return fromJson(text);
+    const row = this.#migrate(fromJson(text));
+    if (row === undefined || row instanceof Promise) throw new TypeError("migrate must return the row, at once");
+    return row;
+  }
+
+  /** For trials, in which a refusal is an answer. */
+  #read(text: string): string | undefined {
+    try {
+      return canonical(JSON.parse(this.encode(this.decode(encoded("json", text))).text));
+    } catch {
+      return undefined;
+    }
+  }
+}
+
+/** The states of one kind, and the way to its entries. */
+export class Encoding<T> extends ValueEncoding<T> {
+  readonly storeInitial: boolean;
+  readonly #initial: () => T;
+  readonly #entries = new Map<string, ValueEncoding>();
+  readonly #plainEntries: ValueEncoding;
+  #firstInitial: Encoded | undefined;
+
+  constructor(options: KindOptions<T>, warnings: Warnings) {
+    super(options, warnings);
+    const { strict, strictValues, entries = {} } = options;
+    this.storeInitial = options.storeInitial ?? false;
+    this.#initial = options.initial;
+    this.#plainEntries = new ValueEncoding({}, warnings, "entries");
+    for (const [name, { parse, migrate }] of Object.entries(entries)) {
+      this.#entries.set(name, new ValueEncoding({ parse, migrate, strict, strictValues }, warnings, name));
+    }
+  }
+
+  /** It is encoded, so that keys share nothing even if `initial` returns the same object each time. */
+  initial(): Encoded {
+    const state = this.encode(this.#initial());
+    this.#firstInitial ??= state;
+    if (!this.storeInitial && !isSame(state, this.#firstInitial)) {
+      const message = "initial gives different values, so an unchanged new object does too; set storeInitial";
+      this.warnings.once(["initial"], message);
+    }
+    return state;
+  }
+
+  override decode(state: Encoded = this.initial()): T {
+    return super.decode(state);
+  }
+
+  /** For the log or map of that name. */
+  entries(name: string): ValueEncoding {
+    return this.#entries.get(name) ?? this.#plainEntries;
+  }
+
+  protected override example(): unknown {
+    return JSON.parse((this.#firstInitial ?? this.initial()).text);
+  }
+}
+
+export function encodeResult(value: unknown): string {
+  try {
+    const text = toJson("result", value ?? null);
+    const size = Buffer.byteLength(text);
+    if (size > MAX_VALUE_BYTES) throw new RangeError(`it has ${size} bytes; expected at most ${MAX_VALUE_BYTES}`);
+    return text;
+  } catch (cause) {
+    throw invalid("result: it cannot be stored", cause);
+  }
+}
+
+export function decodeResult(text: string): unknown {
+  try {
+    return fromJson(text);
+  } catch (cause) {
+    throw invalid("result: it cannot be decoded", cause);
+  }
+}
+
+export function isStorableTime(ms: number): boolean {
+  return ms >= 0 && ms < YEAR_10000_MS;
+}
+
+export function encodeAlarm(alarm: Date | null): number | null {
+  if (alarm === null) return null;
+  if (types.isDate(alarm) && isStorableTime(alarm.getTime())) return alarm.getTime();
+  throw invalid(`alarm: ${inspect(alarm)} is not accepted; expected null, or a Date in the years 1970 to 9999`);
+}
+
+export function encoded(format: Encoded["format"], text: string, stable = false): Encoded {
+  return { format, text, size: Buffer.byteLength(text, format === "json" ? "utf8" : "base64"), stable };
+}
+
+function invalid(message: string, cause?: unknown): ObjectError {
+  if (cause === undefined) return new ObjectError("INVALID_STATE", message);
+  return new ObjectError("INVALID_STATE", `${message}: ${describe(cause)}`, { cause });
+}

@@ -1,0 +1,53 @@
+/** JSON that refuses what `JSON.stringify` and `JSON.parse` would silently change. */
+
+import { replaceLongIntegers } from "../../core/long-integers.js";
+
+const MAX_DEPTH = 1000;
+const MAX_PATH_LENGTH = 100;
+
+/** Marks a record whose row has unknown fields. It is the only symbol that a state may have as a key. */
+export const ORIGIN = Symbol("leasehold.origin");
+
+/** `name` begins the path in an error. */
+export function toJson(name: string, value: unknown): string {
+  const fault = findFault(value, 0);
+  if (fault) throw new TypeError(`${name}${fault.path.slice(0, MAX_PATH_LENGTH)} is ${fault.what}, which is not JSON`);
+  return JSON.stringify(value);
+}
+
+/** Another language may have written an integer that a `number` would round. */
+export function fromJson(text: string): unknown {
+  return JSON.parse(replaceLongIntegers(text, refuseIfRounded));
+}
+
+function refuseIfRounded(digits: string): string {
+  if (String(Number(digits)) === digits) return digits;
+  throw new RangeError("it has an integer beyond 2^53, which JavaScript would change; store that as a string");
+}
+
+function findFault(value: unknown, depth: number): { path: string; what: string } | undefined {
+  if (value === null || typeof value === "string" || typeof value === "boolean" || Number.isFinite(value)) return;
+  if (typeof value === "number" || value === undefined) return { path: "", what: String(value) };
+  if (typeof value !== "object") return { path: "", what: `a ${typeof value}` };
+  if (depth === MAX_DEPTH) return { path: "", what: `circular or deeper than ${MAX_DEPTH} levels` };
+  if (Array.isArray(value)) {
+    for (let index = 0; index < value.length; index++) {
+      const fault = findFault(value[index], depth + 1);
+      if (fault) return { ...fault, path: `[${index}]${fault.path}` };
+    }
+    return;
+  }
+  // A test runner's sandbox has an `Object.prototype` of its own.
+  const prototype = Object.getPrototypeOf(value);
+  if (prototype && Object.getPrototypeOf(prototype)) {
+    return { path: "", what: `an instance of ${prototype.constructor?.name}` };
+  }
+  if (Object.getOwnPropertySymbols(value).some((symbol) => symbol !== ORIGIN)) {
+    return { path: "", what: "an object with a symbol as a key" };
+  }
+  for (const name of Object.keys(value)) {
+    const field = (value as Record<string, unknown>)[name];
+    const fault = field === undefined ? undefined : findFault(field, depth + 1);
+    if (fault) return { ...fault, path: `.${name}${fault.path}` };
+  }
+}
