@@ -6,7 +6,7 @@ from contextlib import aclosing
 import pytest
 from carts import fails, opened, started
 from leasehold import NotMine
-from leasehold._objects import access
+from leasehold._objects.owner import access
 from support import until
 
 

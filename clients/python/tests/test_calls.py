@@ -13,7 +13,8 @@ import pytest
 from carts import idle, started
 from leasehold import InvalidOption, Kind, MethodError, NotRun, ObjectError, OutcomeUnknown, Rejected, Turn
 from leasehold._core.caller import Caller, current
-from leasehold._objects import batch, runs
+from leasehold._objects.owner import batch
+from leasehold._objects.owner import run_intake
 from pydantic import Field
 from rooms import begun, blocked, broken, note, notes, opened, raises, rooms, run
 from support import until
@@ -339,7 +340,7 @@ async def m5_a_state_that_cannot_be_stored_fails_only_its_own_call():
 
 
 async def m5_the_calls_that_wait_for_a_key_are_bounded(monkeypatch):
-    monkeypatch.setattr(runs, "MAX_WAITING_TURNS", 3)
+    monkeypatch.setattr(run_intake, "MAX_WAITING_TURNS", 3)
     async with opened():
         slow, release = await blocked()
         calls = await started(all_of(*(note.call("a", number) for number in range(4))))

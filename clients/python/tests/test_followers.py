@@ -6,7 +6,7 @@ from contextlib import aclosing
 import pytest
 from carts import idle, started
 from leasehold import CursorLost, NotRun, ObjectError
-from leasehold._objects import feeds
+from leasehold._objects.caller import feeds
 from leasehold.asgi import ShardMiddleware
 from rooms import note, opened, raises, rooms, run, say
 from support import until

@@ -21,12 +21,12 @@ def the_core_is_free_of_objects_and_http():
 
 def the_import_check_names_each_planted_import(tmp_path):
     planted = {
-        "_core.member": "leasehold._objects.store",
+        "_core.member": "leasehold._objects.owner.store",
         "_core.link": "leasehold._http.reply",
         "_core.stall": "leasehold._shards",
         "_core.quotas": "starlette",
         "_core.clock": "leasehold._core.member",
-        "_objects.turn": "leasehold._core.assignment",
+        "_objects.owner.turn": "leasehold._core.assignment",
         "_http.reply": "leasehold._objects.errors",
     }
     shutil.copytree(PACKAGE / "src/leasehold", tmp_path / "leasehold")

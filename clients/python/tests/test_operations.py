@@ -6,7 +6,8 @@ from contextlib import aclosing, asynccontextmanager
 import leasehold
 import pytest
 from carts import idle, started
-from leasehold._objects import long_turns, runs
+from leasehold._objects.owner import long_turns
+from leasehold._objects.owner import run_intake
 from support import PATIENCE_S, join, scripted, until
 
 counters = leasehold.Kind("counter", initial=int)
@@ -124,7 +125,7 @@ async def u9_after_a_failed_operation_the_object_is_loaded_again(code):
 
 
 async def u9_a_waiting_operation_is_refused_as_a_run_is(monkeypatch):
-    monkeypatch.setattr(runs, "MAX_WAITING_TURNS", 2)
+    monkeypatch.setattr(run_intake, "MAX_WAITING_TURNS", 2)
     async with connected() as (holder, second), counters.open("a"):
         for number in (1, 2, 3):
             second.send(OPERATION | {"run": number})

@@ -277,7 +277,7 @@ async def a_turn_that_keeps_others_waiting_for_long_is_logged_once(caplog, monke
         stuck = await started(hang())
         waiting = [await started(shop.add())]
         assert "holds up" not in caplog.text
-        monkeypatch.setattr("leasehold._objects.access.LONG_TURN_S", 0)
+        monkeypatch.setattr("leasehold._objects.owner.access.LONG_TURN_S", 0)
         waiting += [await started(shop.add()), await started(shop.add())]
         assert caplog.text.count("cart 'a': a turn holds up others") == 1
         stuck.cancel()

@@ -30,15 +30,16 @@ from ._core.quotas import Quotas, Reservation
 from ._entry import Entry
 from ._handler import Handler
 from ._lease import Lease
-from ._objects.codec import Codec
-from ._objects.entries import Log, Map
+from ._objects.values.codec import Codec
+from ._objects.owner.entries import Log, Map
 from ._objects.errors import CursorLost, MethodError, NotRun, ObjectError, OutcomeUnknown, Rejected
-from ._objects.feeds import Cursor, Follower
-from ._objects.handle import Objects
-from ._objects.kind import Kind
-from ._objects.method import Method
-from ._objects.remote import RemoteLog, RemoteMap, RemoteObject
-from ._objects.turn import Turn
+from ._objects.caller.feeds import Cursor, Follower
+from ._objects.definitions.handle import Objects
+from ._objects.definitions.kind import Kind
+from ._objects.definitions.method import Method
+from ._objects.caller.remote import RemoteLog, RemoteMap, RemoteObject
+from ._objects.owner.turn import Turn
+from ._objects.released_paths import keep_released_paths as _keep_released_paths
 from ._options import Options, WorkerOptions
 from ._shards import Shards, join
 from ._worker import Worker, connect
@@ -83,3 +84,5 @@ __all__ = [
     "connect",
     "join",
 ]
+
+_keep_released_paths(Codec, Cursor, Follower, Kind, Log, Map, Method, Objects, RemoteLog, RemoteMap, RemoteObject, Turn)

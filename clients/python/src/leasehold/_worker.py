@@ -19,10 +19,10 @@ from ._core.link import FINAL_CODES, VERSION
 from ._core.process import STOP_S, HolderProcess
 from ._core.tasks import start_task
 from ._objects.channel import StoreChannel
-from ._objects.kind import Kind, checked_kinds
+from ._objects.definitions.kind import Kind, checked_kinds
 from ._objects.link import Connection
 from ._objects.pacer import Pacer
-from ._objects.requests import DEFAULT_TIMEOUT_S, Requests
+from ._objects.caller.requests import DEFAULT_TIMEOUT_S, Requests
 from ._options import Addresses, WorkerOptions, for_worker, in_our_names
 
 log = logging.getLogger("leasehold")

@@ -30,8 +30,8 @@ from ._core.grace import holders_grace_ms
 from ._core.member import Member
 from ._handler import Handler, callback, checked_handler
 from ._lease import Lease
-from ._objects.definition import MILLISECOND
-from ._objects.kind import Kind
+from ._objects.definitions.definition import MILLISECOND
+from ._objects.definitions.kind import Kind
 from ._shards import Shards
 from ._testkit.holder import PretendHolder, PretendQuota
 

@@ -4,13 +4,13 @@ from functools import partial
 from typing import Any
 
 from .._core.channel import Message
-from .definition import MAX_KEY_BYTES, check_key, check_name
-from .draft import Position
+from .definitions.definition import MAX_KEY_BYTES, check_key, check_name
+from .owner.draft import Position
 from .errors import ObjectError
-from .json import BadValue
-from .outline import Node
-from .rules import Migrate, Rules, parser
-from .values import bounded, converted, values_of
+from .values.json import BadValue
+from .values.outline import Node
+from .values.rules import Migrate, Rules, parser
+from .values.typed import bounded, converted, values_of
 
 MAX_NUMBER = 2**63 - 1
 MAX_PAGE = 1000

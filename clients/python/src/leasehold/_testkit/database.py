@@ -7,7 +7,7 @@ from contextvars import copy_context
 
 from .._core.channel import Message, failure
 from .._core.member import Member
-from .._objects.store import Store
+from .._objects.owner.store import Store
 from .calls import Calls
 from .outbox import Outbox
 from .reads import Reads

@@ -11,7 +11,7 @@ from .._core.channel import Message, failure
 from .._core.clock import now
 from .._core.errors import Lost
 from .._core.member import Member
-from .._objects.store import Store
+from .._objects.owner.store import Store
 from .database import PretendStore
 
 # Long, so that a test can stop at a breakpoint.

@@ -5,7 +5,7 @@ import re
 from dataclasses import dataclass
 
 from .._core.channel import Message, failure
-from .._objects.requests import LONG_POLL_S
+from .._objects.caller.requests import LONG_POLL_S
 from .runner import Runner, not_served
 from .tables import Life, Tables, name_in
 

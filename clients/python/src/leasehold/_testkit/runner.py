@@ -6,7 +6,7 @@ from typing import Protocol
 from .._core.assignment import Assignment
 from .._core.channel import Message
 from .._core.member import Member
-from .._objects.store import Store
+from .._objects.owner.store import Store
 
 # After a `ran` with one of these codes nothing was stored, and the holder simply tries again.
 PASSING = ("NOT_MINE", "TURN_CANCELLED", "VERSION_CONFLICT", "WITHDRAWN")

@@ -6,8 +6,8 @@ from time import time_ns
 from typing import Any
 
 from .._core.channel import Message
-from .._objects.draft import Collection
-from .._objects.json import size_of
+from .._objects.owner.draft import Collection
+from .._objects.values.json import size_of
 
 KEEP_RESULTS_MS = 24 * 3600 * 1000
 MIN_BACKOFF_MS, MAX_BACKOFF_MS = 1000, 300_000

@@ -4,22 +4,22 @@ import time
 from collections.abc import Callable, Collection, Mapping
 from typing import Any
 
-from .._core.caller import current, noted
-from .._core.channel import Message
-from .._core.interface import HeldShard, Membership
-from .._core.not_mine import NotMine, no_shard
+from ..._core.caller import current, noted
+from ..._core.channel import Message
+from ..._core.interface import HeldShard, Membership
+from ..._core.not_mine import NotMine, no_shard
 from .access import ShardLeft
 from .alarms import Alarms
 from .block import last_turn
 from .cache import Cache
-from .channel import StoreChannel
-from .definition import MAX_KEY_BYTES, Definition, check_key
+from ..channel import StoreChannel
+from ..definitions.definition import MAX_KEY_BYTES, Definition, check_key
 from .long_turns import LongTurns
-from .pacer import Pacer
+from ..pacer import Pacer
 from .peeks import answer_peek
-from .requests import Requests
-from .runs import Runs
-from .scheduler import Scheduler
+from ..caller.requests import Requests
+from .run_intake import RunIntake
+from ..scheduler import Scheduler
 
 DEFAULTS = {
     "store_timeout_ms": 10_000,
@@ -49,7 +49,7 @@ class Store:
         )
         self.scheduler = Scheduler(lambda: self.unix_ms())
         self.alarms = Alarms(self)
-        self.runs = Runs(self)
+        self.runs = RunIntake(self)
         self.long_turns = LongTurns(self.channel)
         self.pacer = Pacer()
         self.requests = Requests(membership, self.channel, self.pacer, self.cache)

@@ -8,11 +8,11 @@ from collections.abc import Mapping
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Any
 
-from .._core.clock import now
-from .._core.interface import HeldShard, Membership
-from .definition import Definition, Encoded
-from .errors import ObjectError
-from .json import size_of
+from ..._core.clock import now
+from ..._core.interface import HeldShard, Membership
+from ..definitions.definition import Definition, Encoded
+from ..errors import ObjectError
+from ..values.json import size_of
 
 if TYPE_CHECKING:
     from .access import Access

@@ -7,16 +7,16 @@ from contextlib import AbstractAsyncContextManager, closing
 from datetime import datetime
 from typing import Generic, TypeVar
 
-from .._core.caller import noted
-from .access import Access, ShardLeft
-from .cache import Cached
+from ..._core.caller import noted
+from ..owner.access import Access, ShardLeft
+from ..owner.cache import Cached
 from .definition import Definition, time_at
-from .errors import ObjectError
-from .opening import TurnContext
-from .remote import RemoteObject
-from .requests import Binding
-from .scheduler import note_activity
-from .turn import Turn
+from ..errors import ObjectError
+from ..owner.opening import TurnContext
+from ..caller.remote import RemoteObject
+from ..caller.requests import Binding
+from ..scheduler import note_activity
+from ..owner.turn import Turn
 
 log = logging.getLogger("leasehold")
 

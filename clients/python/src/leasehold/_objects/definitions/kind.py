@@ -5,12 +5,12 @@ from __future__ import annotations
 from collections.abc import Callable, Coroutine, Iterable
 from typing import Any, NoReturn, Protocol, TypeVar, TypeVarTuple, overload
 
-from .._core.errors import InvalidOption
-from .codec import Codec
+from ..._core.errors import InvalidOption
+from ..values.codec import Codec
 from .definition import Definition
 from .handle import Objects
 from .method import Method
-from .turn import Turn
+from ..owner.turn import Turn
 
 T = TypeVar("T")
 R = TypeVar("R")

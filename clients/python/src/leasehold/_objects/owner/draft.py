@@ -1,7 +1,7 @@
 """What turns have done beside changing their state, until it is committed."""
 
-from .._core.channel import Message
-from .json import size_of
+from ..._core.channel import Message
+from ..values.json import size_of
 
 MAX_CHANGES, MAX_SENDS, MAX_BYTES = 10_000, 1000, 4 * 1024 * 1024
 

@@ -9,11 +9,11 @@ from typing import Any, Protocol
 
 from .access import Access
 from .change import Change
-from .definition import Encoded
+from ..definitions.definition import Encoded
 from .draft import Draft
-from .errors import ObjectError
+from ..errors import ObjectError
 from .origins import Origins
-from .outline import Node
+from ..values.outline import Node
 
 MAX_WAITING_TURNS = 1024
 

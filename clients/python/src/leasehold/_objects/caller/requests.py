@@ -7,17 +7,17 @@ from concurrent.futures import CancelledError
 from contextvars import ContextVar
 from typing import TYPE_CHECKING, Any, Protocol
 
-from .._core.caller import current, noted
-from .._core.channel import Message
-from .._core.clock import now
-from .channel import ANSWER_MARGIN_S, StoreChannel
-from .errors import NotRun, remote_error
-from .pacer import Pacer
-from .scheduler import note_activity
+from ..._core.caller import current, noted
+from ..._core.channel import Message
+from ..._core.clock import now
+from ..channel import ANSWER_MARGIN_S, StoreChannel
+from ..errors import NotRun, remote_error
+from ..pacer import Pacer
+from ..scheduler import note_activity
 
 if TYPE_CHECKING:
-    from .cache import Cache
-    from .store import Store
+    from ..owner.cache import Cache
+    from ..owner.store import Store
 
 DEFAULT_TIMEOUT_S, MAX_TIMEOUT_S = 30.0, 3600.0
 # How long the owner may hold a request back until there is something new.

@@ -9,14 +9,14 @@ from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from .._core.channel import Message
-from .._core.clock import now
-from .._core.interface import HeldShard
+from ..._core.channel import Message
+from ..._core.clock import now
+from ..._core.interface import HeldShard
 from .cache import NO_LOGS
 from .change import Change
-from .definition import Definition
-from .errors import ObjectError, object_error
-from .scheduler import Job
+from ..definitions.definition import Definition
+from ..errors import ObjectError, object_error
+from ..scheduler import Job
 
 if TYPE_CHECKING:
     from .store import Store

@@ -4,9 +4,9 @@ from base64 import b64encode
 from collections.abc import Mapping
 from dataclasses import dataclass
 
-from .._core.channel import Message
+from ..._core.channel import Message
 from .cache import NO_LOGS
-from .definition import Encoded
+from ..definitions.definition import Encoded
 from .draft import Draft
 
 

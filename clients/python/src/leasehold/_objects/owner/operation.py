@@ -5,11 +5,11 @@ from __future__ import annotations
 import asyncio
 from typing import TYPE_CHECKING
 
-from .._core.channel import Message
-from .._core.interface import HeldShard
+from ..._core.channel import Message
+from ..._core.interface import HeldShard
 from .access import Access, ShardLeft
 from .batch import not_here
-from .errors import ObjectError
+from ..errors import ObjectError
 
 if TYPE_CHECKING:
     from .store import Store

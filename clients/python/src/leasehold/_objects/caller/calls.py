@@ -4,15 +4,15 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any
 
-from .._core.caller import noted
-from .._core.channel import Message
-from .block import refuse_inside_turn
-from .definition import MAX_IDEMPOTENCY_KEY_BYTES, MAX_KEY_BYTES, check_key
-from .errors import MethodError, NotRun, ObjectError, Rejected
-from .json import BadValue, from_json
+from ..._core.caller import noted
+from ..._core.channel import Message
+from ..owner.block import refuse_inside_turn
+from ..definitions.definition import MAX_IDEMPOTENCY_KEY_BYTES, MAX_KEY_BYTES, check_key
+from ..errors import MethodError, NotRun, ObjectError, Rejected
+from ..values.json import BadValue, from_json
 from .requests import Requests, note_call, timeout_ms
-from .tracing import call_span
-from .values import Values, bounded
+from ..tracing import call_span
+from ..values.typed import Values, bounded
 
 
 def method_line(kind: str, key: str, method: str, arguments: list[str]) -> Message:

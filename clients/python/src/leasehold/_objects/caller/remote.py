@@ -5,17 +5,17 @@ from __future__ import annotations
 from collections.abc import AsyncGenerator, Callable
 from typing import Any, Generic, TypeVar, overload
 
-from .._core.channel import Message
+from ..._core.channel import Message
 from . import feeds
 from .calls import Call, bad_argument, before_sending, check_argument, method_line
-from .definition import MAX_KEY_BYTES, Definition, Encoded, check_name
-from .errors import ObjectError
+from ..definitions.definition import MAX_KEY_BYTES, Definition, Encoded, check_name
+from ..errors import ObjectError
 from .feeds import Follower, Following
-from .json import BadValue
-from .ranges import MAX_PAGE, Named, check_number
+from ..values.json import BadValue
+from ..ranges import MAX_PAGE, Named, check_number
 from .requests import DEFAULT_TIMEOUT_S, Requests, timeout_ms
-from .scheduler import note_activity
-from .values import bounded_json, values_of
+from ..scheduler import note_activity
+from ..values.typed import bounded_json, values_of
 
 T = TypeVar("T")
 P = TypeVar("P", int, str)

@@ -6,9 +6,9 @@ import asyncio
 from itertools import islice, takewhile
 from typing import TYPE_CHECKING
 
-from .._core.channel import Message
-from .._core.clock import now
-from .channel import StoreChannel
+from ..._core.channel import Message
+from ..._core.clock import now
+from ..channel import StoreChannel
 
 if TYPE_CHECKING:
     from .access import Access

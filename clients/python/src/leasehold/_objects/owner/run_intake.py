@@ -6,24 +6,24 @@ import asyncio
 from collections.abc import Coroutine
 from typing import TYPE_CHECKING, Any
 
-from .._core.caller import Latest, without_caller
-from .._core.channel import Message
-from .._core.clock import now
-from .._core.interface import HeldShard
-from .._core.tasks import start_task
+from ..._core.caller import Latest, without_caller
+from ..._core.channel import Message
+from ..._core.clock import now
+from ..._core.interface import HeldShard
+from ..._core.tasks import start_task
 from .batch import Batch, not_here
 from .block import MAX_WAITING_TURNS
-from .definition import Definition
-from .errors import ObjectError
-from .json import SURROGATE
+from ..definitions.definition import Definition
+from ..errors import ObjectError
+from ..values.json import SURROGATE
 from .operation import Operation
-from .run import MAX_ERROR_CHARS, Run
+from .method_run import MAX_ERROR_CHARS, Run
 
 if TYPE_CHECKING:
     from .store import Store
 
 
-class Runs:
+class RunIntake:
     def __init__(self, store: Store) -> None:
         self._store = store
         # The runs of this connection that have no answer yet.

@@ -6,7 +6,7 @@ from base64 import b64encode
 from contextlib import closing
 from typing import TYPE_CHECKING
 
-from .._core.channel import Message
+from ..._core.channel import Message
 from .access import Access
 
 if TYPE_CHECKING:

@@ -10,19 +10,19 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any
 
-from .._core.channel import Message
-from .._core.errors import LeaseholdError, LeaseOver, QuotaError
-from .._core.not_mine import NotMine
+from ..._core.channel import Message
+from ..._core.errors import LeaseholdError, LeaseOver, QuotaError
+from ..._core.not_mine import NotMine
 from .block import Base, Block, TurnAccess
 from .change import Change
-from .errors import NotRun, ObjectError, Rejected
-from .json import BadValue
-from .tracing import RunTrace
+from ..errors import NotRun, ObjectError, Rejected
+from ..values.json import BadValue
+from ..tracing import RunTrace
 from .turn import Turn, begin_turn, change_of
 
 if TYPE_CHECKING:
-    from .definition import Definition
-    from .method import Method
+    from ..definitions.definition import Definition
+    from ..definitions.method import Method
 
 log = logging.getLogger("leasehold")
 

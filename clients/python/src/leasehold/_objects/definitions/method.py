@@ -7,15 +7,15 @@ from collections.abc import Callable
 from functools import cached_property
 from typing import TYPE_CHECKING, Any, Generic, TypeVar, TypeVarTuple
 
-from .._core.channel import Message
-from .._core.errors import InvalidOption
-from .calls import Call, bad_argument, method_line
-from .constraints import is_field
+from ..._core.channel import Message
+from ..._core.errors import InvalidOption
+from ..caller.calls import Call, bad_argument, method_line
+from ..values.constraints import is_field
 from .definition import NAME, Definition
-from .hints import annotations_of, parameters_of, resolved
-from .json import BadValue, from_json
-from .requests import DEFAULT_TIMEOUT_S, Requests
-from .values import Values, converted
+from ..values.hints import annotations_of, parameters_of, resolved
+from ..values.json import BadValue, from_json
+from ..caller.requests import DEFAULT_TIMEOUT_S, Requests
+from ..values.typed import Values, converted
 
 Arguments = TypeVarTuple("Arguments")
 R = TypeVar("R")

@@ -8,16 +8,16 @@ from collections.abc import Mapping
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
-from .._core.clock import now
-from .._core.interface import HeldShard
+from ..._core.clock import now
+from ..._core.interface import HeldShard
 from .access import ShardLeft
 from .block import TurnAccess
 from .cache import Cached
 from .change import Change
-from .definition import Definition, Encoded
-from .errors import ObjectError
-from .run import Run
-from .scheduler import Job
+from ..definitions.definition import Definition, Encoded
+from ..errors import ObjectError
+from .method_run import Run
+from ..scheduler import Job
 
 if TYPE_CHECKING:
     from .store import Store

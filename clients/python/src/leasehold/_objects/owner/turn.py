@@ -8,13 +8,13 @@ from typing import TYPE_CHECKING, Any, Generic, TypeVar, TypeVarTuple, overload
 
 from .block import Block
 from .change import Change
-from .definition import check_key, time_at
+from ..definitions.definition import check_key, time_at
 from .entries import Log, Map
-from .errors import ObjectError
-from .tracing import current_trace
+from ..errors import ObjectError
+from ..tracing import current_trace
 
 if TYPE_CHECKING:
-    from .method import Method
+    from ..definitions.method import Method
 
 T = TypeVar("T")
 V = TypeVar("V")

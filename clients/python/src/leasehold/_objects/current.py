@@ -5,9 +5,9 @@ from typing import Any
 
 from .._core.errors import InvalidOption
 from .._core.interface import Membership
-from .definition import Definition
-from .requests import Requests
-from .store import Store
+from .definitions.definition import Definition
+from .caller.requests import Requests
+from .owner.store import Store
 
 
 class Runtime:

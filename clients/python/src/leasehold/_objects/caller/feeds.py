@@ -12,14 +12,14 @@ from contextvars import Context
 from dataclasses import dataclass
 from typing import Any, Protocol, Self, TypeVar
 
-from .._core.caller import noted
-from .._core.channel import Message
-from .._core.scope import Changes
-from .._core.tasks import start_task
-from .definition import Encoded
-from .errors import ObjectError
-from .pacer import Pacer
-from .ranges import Named
+from ..._core.caller import noted
+from ..._core.channel import Message
+from ..._core.scope import Changes
+from ..._core.tasks import start_task
+from ..definitions.definition import Encoded
+from ..errors import ObjectError
+from ..pacer import Pacer
+from ..ranges import Named
 from .requests import ENDED, Requests, checked
 
 log = logging.getLogger("leasehold")

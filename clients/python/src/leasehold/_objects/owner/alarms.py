@@ -9,18 +9,18 @@ from dataclasses import dataclass
 from traceback import format_exception_only
 from typing import TYPE_CHECKING
 
-from .._core.callbacks import call
-from .._core.caller import without_caller
-from .._core.channel import Message
-from .._core.errors import LeaseholdError
-from .._core.interface import HeldShard
-from .._core.tasks import start_task
+from ..._core.callbacks import call
+from ..._core.caller import without_caller
+from ..._core.channel import Message
+from ..._core.errors import LeaseholdError
+from ..._core.interface import HeldShard
+from ..._core.tasks import start_task
 from .access import Access, ShardLeft
 from .block import last_turn
 from .change import Change
-from .definition import Definition
-from .requests import in_alarm
-from .scheduler import Job
+from ..definitions.definition import Definition
+from ..caller.requests import in_alarm
+from ..scheduler import Job
 
 if TYPE_CHECKING:
     from .store import Store

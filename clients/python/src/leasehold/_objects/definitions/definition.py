@@ -8,12 +8,12 @@ from datetime import UTC, datetime, timedelta
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from .._core.errors import InvalidOption
-from .codec import Codec, RecordCodec, codec_of
-from .errors import ObjectError
-from .json import SURROGATE, BadValue, from_json, size_of, to_json
-from .outline import Node, unknown_fields
-from .rules import Rules, parser
+from ..._core.errors import InvalidOption
+from ..values.codec import Codec, RecordCodec, codec_of
+from ..errors import ObjectError
+from ..values.json import SURROGATE, BadValue, from_json, size_of, to_json
+from ..values.outline import Node, unknown_fields
+from ..values.rules import Rules, parser
 
 if TYPE_CHECKING:
     from .method import Method

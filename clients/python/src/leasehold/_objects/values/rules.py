@@ -7,10 +7,10 @@ from collections.abc import Callable
 from itertools import islice
 from typing import Any
 
-from .._core.errors import InvalidOption
+from ..._core.errors import InvalidOption
 from .carry import Carry
 from .codec import RecordCodec
-from .errors import ObjectError
+from ..errors import ObjectError
 from .json import BadValue, from_json
 from .outline import Node, outline
 from .read_back import ReadBack

@@ -1,0 +1,1 @@
+"""What any process asks of an object's owner: calls, reads and followers."""

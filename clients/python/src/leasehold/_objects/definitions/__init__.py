@@ -1,0 +1,1 @@
+"""What a service defines: kinds, with their methods and tasks."""

@@ -1,0 +1,1 @@
+"""What the owner of a key does: turns, commits, alarms and the cache."""

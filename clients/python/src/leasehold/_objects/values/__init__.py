@@ -1,0 +1,1 @@
+"""States, arguments, results and entries, as JSON and as the user's types."""
