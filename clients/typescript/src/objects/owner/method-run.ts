@@ -74,7 +74,7 @@ export class MethodRun {
   }
 
   /** They end before the first that cannot share a commit. */
-  *successors(): Generator<Run, void, undefined> {
+  *successors(): Generator<MethodRun, void, undefined> {
     const { successors = [], trace: _, ...first } = this.line;
     for (const successor of successors) {
       const method = this.method.kind.methods.get(successor.method);
