@@ -1,4 +1,4 @@
-"""What mypy says about a user's methods. `make lint` checks this file, and nothing runs it.
+"""What mypy says about a user's methods and tasks. `make lint` checks this file, and nothing runs it.
 
 Each `type: ignore` marks a mistake that mypy must find, since it reports an ignore that is not needed.
 """
@@ -9,7 +9,7 @@ from datetime import timedelta
 from typing import Any, assert_type
 
 import leasehold
-from leasehold import Cursor, Turn
+from leasehold import Cursor, Task, TaskDefinition, TaskFailure, Turn
 from leasehold.testkit import TestShards
 
 
@@ -59,6 +59,50 @@ def bonus(user: Turn[int], reason: str, points: int = 1) -> None:
 def of_another_kind(room: Turn[Room]) -> None: ...
 
 
+@rooms.method(must_exist=True)
+def summed_up(room: Turn[Room], summary: str) -> None:
+    assert_type(sum_up, TaskDefinition[int])
+    sum_up.start(room, 10, after=timedelta(hours=1), name="summary")
+    sum_up.start(room, "10")  # type: ignore[arg-type]
+    export.start(room, b"")
+    export.start(room)  # type: ignore[call-arg]
+    room.send(sum_up, room.key, 10)  # type: ignore[arg-type]
+
+
+@rooms.method
+def gave_up(room: Turn[Room], failure: TaskFailure) -> None:
+    assert_type(failure.code, str | None)
+
+
+@rooms.task(tries=3, then=summed_up, on_failure=gave_up)
+async def sum_up(task: Task, lines: int) -> str:
+    assert_type(await task.call(say, "bot", Line("hi")), int)
+    await task.call(say, "bot", "hi")  # type: ignore[misc]
+    return task.id
+
+
+@rooms.task
+def export(task: Task, header: bytes) -> None:
+    assert_type(task.call_blocking(tidy), list[Line])
+
+
+@rooms.task(then=summed_up)
+def in_a_thread(task: Task) -> str:
+    return task.key
+
+
+@rooms.task(limit=1)
+async def without_then(task: Task) -> None: ...
+
+
+@rooms.task(then=summed_up)  # type: ignore[arg-type]
+async def with_another_result(task: Task) -> None: ...
+
+
+@rooms.task(on_failure=summed_up)  # type: ignore[arg-type]
+async def with_another_failure(task: Task) -> None: ...
+
+
 async def calls() -> None:
     assert_type(await say.call("lobby", "ann", Line("hi"), idempotency_key="1"), int)
     assert_type(await tidy.call("lobby"), list[Line])
@@ -69,6 +113,7 @@ async def calls() -> None:
 
 
 async def reads() -> None:
+    assert_type(await rooms.keys(after="a"), list[str])
     lobby = rooms.at("lobby")
     assert_type(await lobby.read(), Room)
     assert_type(await lobby.read_cached(), Room)

@@ -7,8 +7,8 @@ from itertools import pairwise
 
 import pytest
 from leasehold import Kind
-from leasehold._objects.owner import access
 from leasehold._objects import scheduler
+from leasehold._objects.owner import access
 from rooms import opened, run
 from support import until
 

@@ -13,8 +13,7 @@ import pytest
 from carts import idle, started
 from leasehold import InvalidOption, Kind, MethodError, NotRun, ObjectError, OutcomeUnknown, Rejected, Turn
 from leasehold._core.caller import Caller, current
-from leasehold._objects.owner import batch
-from leasehold._objects.owner import run_intake
+from leasehold._objects.owner import batch, run_intake
 from pydantic import Field
 from rooms import begun, blocked, broken, note, notes, opened, raises, rooms, run
 from support import until

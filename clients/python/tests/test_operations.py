@@ -6,8 +6,7 @@ from contextlib import aclosing, asynccontextmanager
 import leasehold
 import pytest
 from carts import idle, started
-from leasehold._objects.owner import long_turns
-from leasehold._objects.owner import run_intake
+from leasehold._objects.owner import long_turns, run_intake
 from support import PATIENCE_S, join, scripted, until
 
 counters = leasehold.Kind("counter", initial=int)

@@ -30,21 +30,33 @@ from ._core.quotas import Quotas, Reservation
 from ._entry import Entry
 from ._handler import Handler
 from ._lease import Lease
-from ._objects.values.codec import Codec
-from ._objects.owner.entries import Log, Map
-from ._objects.errors import CursorLost, MethodError, NotRun, ObjectError, OutcomeUnknown, Rejected
 from ._objects.caller.feeds import Cursor, Follower
+from ._objects.caller.remote import RemoteLog, RemoteMap, RemoteObject
+from ._objects.caller.task import Task
 from ._objects.definitions.handle import Objects
 from ._objects.definitions.kind import Kind
 from ._objects.definitions.method import Method
-from ._objects.caller.remote import RemoteLog, RemoteMap, RemoteObject
+from ._objects.definitions.task import TaskDefinition, TaskFailure
+from ._objects.errors import (
+    AttemptEnded,
+    CursorLost,
+    MethodError,
+    NotFound,
+    NotRun,
+    ObjectError,
+    OutcomeUnknown,
+    Rejected,
+)
+from ._objects.owner.entries import Log, Map
 from ._objects.owner.turn import Turn
 from ._objects.released_paths import keep_released_paths as _keep_released_paths
+from ._objects.values.codec import Codec
 from ._options import Options, WorkerOptions
 from ._shards import Shards, join
 from ._worker import Worker, connect
 
 __all__ = [
+    "AttemptEnded",
     "Codec",
     "Cursor",
     "CursorLost",
@@ -62,6 +74,7 @@ __all__ = [
     "Map",
     "Method",
     "MethodError",
+    "NotFound",
     "NotMine",
     "NotRun",
     "ObjectError",
@@ -78,6 +91,9 @@ __all__ = [
     "RemoteObject",
     "Reservation",
     "Shards",
+    "Task",
+    "TaskDefinition",
+    "TaskFailure",
     "Turn",
     "Worker",
     "WorkerOptions",

@@ -20,13 +20,13 @@ from ._entry import Entry
 from ._handler import Handler, callback, checked_handler
 from ._http.signals import catching_stop
 from ._lease import Lease
-from ._objects.values.codec import Codec
+from ._objects.current import Runtime
 from ._objects.definitions.definition import Definition
 from ._objects.definitions.handle import Objects
 from ._objects.definitions.kind import Kind, checked_kinds
 from ._objects.link import StoreLink
-from ._objects.current import Runtime
 from ._objects.owner.store import Store
+from ._objects.values.codec import Codec
 from ._options import NO_CLUSTER, PACKAGE_OPTIONS, Addresses, Options, for_holder, in_our_names
 
 S = TypeVar("S")

@@ -18,11 +18,11 @@ from ._core.errors import InvalidOption, LeaseholdError
 from ._core.link import FINAL_CODES, VERSION
 from ._core.process import STOP_S, HolderProcess
 from ._core.tasks import start_task
+from ._objects.caller.requests import DEFAULT_TIMEOUT_S, Requests
 from ._objects.channel import StoreChannel
 from ._objects.definitions.kind import Kind, checked_kinds
 from ._objects.link import Connection
 from ._objects.pacer import Pacer
-from ._objects.caller.requests import DEFAULT_TIMEOUT_S, Requests
 from ._options import Addresses, WorkerOptions, for_worker, in_our_names
 
 log = logging.getLogger("leasehold")
@@ -236,3 +236,6 @@ class WorkerBinding:
     @property
     def store(self) -> NoReturn:
         raise InvalidOption("a worker holds no shards; call a method, or read the object with `at`")
+
+    def add_task(self, task: object) -> None:
+        """A worker runs no tasks."""

@@ -19,6 +19,8 @@ log = logging.getLogger("leasehold")
 # What the holder gets beyond join_timeout to report its own error, and beyond the drain and the grace to leave.
 JOIN_MARGIN_S = 10.0
 LEAVE_MARGIN_S = 25.0
+# Beyond its grace, the holder waits for the attempts of tasks for so many times the drain.
+DRAINS_PER_STOP = 1.5
 UNFLUSHED = re.compile(r"^(leasehold_executor_unflushed_handovers_total\S* )\d+$", re.MULTILINE)
 
 
@@ -110,7 +112,8 @@ class Executor:
         if not member.leave and not member.ended:
             member.leave = True
             member.changed()
-            limit = self._options.get("stop_drain_ms", 10_000) / 1000 + member.grace + LEAVE_MARGIN_S
+            drain = self._options.get("stop_drain_ms", 10_000) / 1000
+            limit = DRAINS_PER_STOP * drain + member.grace + LEAVE_MARGIN_S
             late = LeaseholdError("FAILED", f"the holder did not leave the cluster within {limit:g} s")
             self._leave_timer = member.loop.call_later(limit, member.end, late)
         await self.wait_until_ended()

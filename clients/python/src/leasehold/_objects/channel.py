@@ -25,7 +25,7 @@ FLUSH_AT = 16
 # Requests for the database have their own count, so that calls and long polls cannot crowd them out.
 MAX_OPEN_REQUESTS, MAX_OPEN_CALLS, MAX_OPEN_BYTES = 16_384, 32_768, 256 * 1024 * 1024
 # These may have had an effect once they are sent.
-WRITES = ("commit", "operate", "call", "serve")
+WRITES = ("commit", "operate", "call", "attempt_call", "serve")
 
 _encode = json.JSONEncoder(ensure_ascii=False, check_circular=False, separators=(",", ":")).encode
 
@@ -52,7 +52,7 @@ class StoreChannel:
         """Once `has_ended`, no further connection comes."""
         self.timeout, self._defer_after_stall, self._has_ended = timeout, defer_after_stall, has_ended
         self.write: Callable[[bytes], None] | None = None
-        self._features: Collection[str] = ()
+        self.features: Collection[str] = ()
         self._lines = itertools.count(1)
         self._unsent: deque[Pending] = deque()
         self._sent: dict[int, Pending] = {}
@@ -125,12 +125,16 @@ class StoreChannel:
             log.log(level, "the holder refused a line that nobody waits for: %s", message["message"])
 
     def connect(self, write: Callable[[bytes], None], features: Collection[str]) -> None:
-        self.write, self._features = write, features
+        self.write, self.features = write, features
         self._flush_soon()
 
     def disconnect(self) -> None:
         """What was sent and may have had an effect becomes unknown. The other requests get one more try."""
         sent, self._sent, self._notices, self.write = self._sent, {}, [], None
+        # The number of an attempt is void on the next connection.
+        for pending in (*sent.values(), *self._unsent):
+            if pending.message["type"] == "attempt_call":
+                self._finish(pending, failure("ATTEMPT_ENDED", "the connection to the holder broke"))
         for pending in reversed(sent.values()):
             if pending.message["type"] in WRITES or pending.resent or pending.assignment is None and self._has_ended():
                 self._give_up(pending, "the connection to the holder broke")
@@ -155,9 +159,8 @@ class StoreChannel:
         lines = []
         while self._unsent:
             pending = self._unsent.popleft()
-            if pending.needs and pending.needs not in self._features:
-                why = f"the holder lacks the feature {pending.needs!r}; upgrade shard-executor"
-                self._finish(pending, failure("UNSUPPORTED", why))
+            if pending.needs and pending.needs not in self.features:
+                self._finish(pending, failure("UNSUPPORTED", lacks_feature(pending.needs)))
             elif not self._refuse_if_late(pending):
                 line = pending.message["line"] = next(self._lines)
                 self._sent[line] = pending
@@ -200,6 +203,10 @@ class StoreChannel:
             self._count(pending, -1)
             if answer is not None:
                 on_answer(answer)
+
+
+def lacks_feature(name: str) -> str:
+    return f"the holder lacks the feature {name!r}; upgrade shard-executor"
 
 
 def _unavailable(pending: Pending) -> str:

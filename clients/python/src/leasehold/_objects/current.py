@@ -5,9 +5,12 @@ from typing import Any
 
 from .._core.errors import InvalidOption
 from .._core.interface import Membership
-from .definitions.definition import Definition
 from .caller.requests import Requests
+from .definitions.definition import Definition
+from .definitions.task import TaskDefinition
 from .owner.store import Store
+
+MAX_TASKS = 1024
 
 
 class Runtime:
@@ -30,11 +33,23 @@ class Runtime:
         return self.store
 
     def declare(self, kind: Definition) -> None:
+        if kind.name not in self._kinds:
+            self._check_room_for_tasks(len(kind.tasks))
         if self._kinds.setdefault(kind.name, kind) is not kind:
             raise InvalidOption(f"kind {kind.name} is declared already; keep what the first call returned")
         store = self.store
         if store.channel.write is not None:
             store.membership.on_loop(lambda: store.alarms.subscribe(kind))
+
+    def add_task(self, task: TaskDefinition[*tuple[Any, ...]]) -> None:
+        self._check_room_for_tasks(1)
+        store = self.store
+        if store.channel.write is not None:
+            store.membership.on_loop(lambda: store.attempts.announce(task))
+
+    def _check_room_for_tasks(self, more: int) -> None:
+        if sum(len(kind.tasks) for kind in self._kinds.values()) + more > MAX_TASKS:
+            raise InvalidOption(f"the kinds of one process may define {MAX_TASKS} tasks at most")
 
     def kind_names(self) -> list[str]:
         return sorted(self._kinds)

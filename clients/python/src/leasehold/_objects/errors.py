@@ -16,18 +16,22 @@ RESPONSES = {
     "UNKNOWN_METHOD": (501, "the object's owner lacks the method"),
     "INVALID_ARGUMENT": (400, "the arguments do not fit the method"),
     "UNREACHABLE": (503, "the object's owner was not reached in time"),
+    "NOT_FOUND": (404, "the object does not exist"),
+    "ATTEMPT_ENDED": (409, "the attempt of the task has ended"),
     "REJECTED": (422, "the method has refused"),
     "METHOD_ERROR": (500, "a method failed; see the service's log"),
     "OBJECT_DELETED": (410, "the object was deleted"),
     "LOG_TRIMMED": (410, "the entries after the cursor were removed"),
     "LOG_REWOUND": (410, "the cursor's entry was lost"),
 }
+# The code of the rejection that stands for `NotFound` in an outcome.
+NOT_FOUND_CODE = "LEASEHOLD_NOT_FOUND"
 LOST_CURSOR = ("OBJECT_DELETED", "LOG_TRIMMED", "LOG_REWOUND")
 OTHER_RESPONSE = (500, "the object cannot be served; see the service's log")
 
 
 class ObjectError(ErrorWithResponse):
-    """A turn, a call or a read failed. Nothing was stored, unless this is an `OutcomeUnknown`.
+    """A turn, a call or a read failed. Nothing was stored, unless this is an `OutcomeUnknown` or an `AttemptEnded`.
 
     docs/build/objects.md and docs/build/calls.md explain each `code`.
     """
@@ -74,6 +78,14 @@ class NotRun(ObjectError):
     """A call or a read was refused. The call has stored nothing, and never will."""
 
 
+class NotFound(NotRun):
+    """A method with `must_exist` was called on an object without a row. The HTTP response is a 404."""
+
+
+class AttemptEnded(ObjectError):
+    """The attempt of a task is over, so its function should end. A call that was under way may have been stored."""
+
+
 class MethodError(ObjectError):
     """A method raised an exception, and stored nothing. The owner's log has the traceback."""
 
@@ -118,6 +130,8 @@ def remote_error(code: str, message: str) -> ObjectError:
     """What the caller of a method, or of a read at the owner, gets."""
     if code == "OUTCOME_UNKNOWN":
         return OutcomeUnknown(code, message)
+    if code == "ATTEMPT_ENDED":
+        return AttemptEnded(code, message)
     detail = message if code in ("INVALID_ARGUMENT", "INVALID_FIELD") else None
     return (CursorLost if code in LOST_CURSOR else NotRun)(code, message, detail)
 

@@ -10,8 +10,8 @@ from .._core.channel import Message, encode
 from .._core.errors import LeaseholdError
 from .._core.interface import HolderAddress
 from .channel import MAX_OPEN_BYTES
-from .values.json import from_json
 from .owner.store import Store
+from .values.json import from_json
 
 log = logging.getLogger("leasehold")
 

@@ -5,8 +5,9 @@ from typing import Any
 
 from .._core.channel import Message
 from .definitions.definition import MAX_KEY_BYTES, check_key, check_name
-from .owner.draft import Position
 from .errors import ObjectError
+from .owner.draft import Position
+from .values.binary import from_json_with_bytes
 from .values.json import BadValue
 from .values.outline import Node
 from .values.rules import Migrate, Rules, parser
@@ -25,7 +26,7 @@ class Named:
         """`owner` names the object in errors."""
         check_name(form, name)
         self.owner, self.form, self.name = owner, form, name
-        self.migrate, self._parse = migrate, parser(migrate)
+        self.migrate, self._parse = migrate, parser(migrate, from_json_with_bytes)
         try:
             self.values = values_of(of)
         except (TypeError, NameError) as error:

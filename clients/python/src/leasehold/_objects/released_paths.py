@@ -1,4 +1,4 @@
-"""A pickle names the module of its class. So public classes keep the module names of 0.1.3, wherever their files are."""
+"""A pickle names the module of its class. So public classes keep the module names of 0.1.3, wherever they are."""
 
 import sys
 

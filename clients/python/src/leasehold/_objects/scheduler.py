@@ -1,4 +1,4 @@
-"""M15: messages, timers and alarms share the time that callers and the heartbeat leave on the event loop."""
+"""M15: messages, timers, tasks and alarms share the time that callers and the heartbeat leave on the event loop."""
 
 from __future__ import annotations
 
@@ -54,7 +54,7 @@ class Waiter(NamedTuple):
 
 @dataclass(slots=True, eq=False)
 class Lane:
-    """The jobs of one method, or of one kind's alarms."""
+    """The jobs of one method or task, or of one kind's alarms."""
 
     # A heap, which may still have some that were woken.
     waiting: list[Waiter] = field(default_factory=list)

@@ -22,8 +22,12 @@ def _propagator() -> Any:
     return importlib.import_module("opentelemetry.trace.propagation.tracecontext").TraceContextTextMapPropagator()
 
 
+def _parent(line: Message) -> Any:
+    return _propagator().extract({"traceparent": line["trace"]} if line.get("trace") else {})
+
+
 def _attributes(line: Message) -> dict[str, str]:
-    return {f"leasehold.{name}": line[name] for name in ("kind", "key", "method")}
+    return {f"leasehold.{name}": line[name] for name in ("kind", "key", "method", "task") if name in line}
 
 
 def current_trace() -> str | None:
@@ -46,12 +50,24 @@ def call_span(line: Message) -> Iterator[None]:
         yield
 
 
+@contextmanager
+def attempt_span(line: Message) -> Iterator[None]:
+    """Around the function of a task. It continues the trace of the turn that started the task."""
+    if (api := _api()) is None:
+        yield
+        return
+    name, tracer = f"task {line['kind']}.{line['task']}", api.get_tracer("leasehold")
+    attributes = {**_attributes(line), "leasehold.attempt": line["count"]}
+    with tracer.start_as_current_span(name, _parent(line), api.SpanKind.CONSUMER, attributes):
+        yield
+
+
 class RunTrace:
     """The spans of one run at its owner. Times are those of `time.time_ns`."""
 
     def __init__(self, api: Any, line: Message) -> None:
         self._api, self._tracer, self._waiting_since = api, api.get_tracer("leasehold"), time.time_ns()
-        parent = _propagator().extract({"traceparent": line["trace"]} if "trace" in line else {})
+        parent = _parent(line)
         kind = api.SpanKind.CONSUMER if line.get("message") else api.SpanKind.SERVER
         self._span = self._tracer.start_span(f"run {line['kind']}.{line['method']}", parent, kind, _attributes(line))
         self._context = api.set_span_in_context(self._span)

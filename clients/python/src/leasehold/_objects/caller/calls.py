@@ -6,13 +6,14 @@ from typing import Any
 
 from ..._core.caller import noted
 from ..._core.channel import Message
-from ..owner.block import refuse_inside_turn
 from ..definitions.definition import MAX_IDEMPOTENCY_KEY_BYTES, MAX_KEY_BYTES, check_key
-from ..errors import MethodError, NotRun, ObjectError, Rejected
-from ..values.json import BadValue, from_json
-from .requests import Requests, note_call, timeout_ms
+from ..errors import NOT_FOUND_CODE, MethodError, NotFound, NotRun, ObjectError, Rejected
+from ..owner.block import refuse_inside_turn
 from ..tracing import call_span
+from ..values.binary import from_json_with_bytes
+from ..values.json import BadValue
 from ..values.typed import Values, bounded
+from .requests import Exchange, Requests, note_call, timeout_ms
 
 
 def method_line(kind: str, key: str, method: str, arguments: list[str]) -> Message:
@@ -49,13 +50,14 @@ def bad_argument(why: str) -> NotRun:
 
 
 class Call:
-    __slots__ = ("_line", "_requests", "_results")
+    __slots__ = ("_exchange", "_line", "_requests", "_results")
 
     def __init__(self, requests: Requests, line: Message, results: Values) -> None:
         self._requests, self._line, self._results = requests, line, results
+        self._exchange: Exchange | None = None
+        refuse_inside_turn("call", "use send, or call it after the turn")
 
     def with_options(self, idempotency_key: str | None, timeout: float) -> "Call":
-        refuse_inside_turn("call", "use send, or call it after the turn")
         line = self._line
         line["type"], line["timeout_ms"] = "call", timeout_ms(timeout)
         if idempotency_key is not None:
@@ -64,18 +66,23 @@ class Call:
         note_call(line)
         return self
 
+    def of_attempt(self, exchange: Exchange) -> "Call":
+        self._line["type"], self._exchange = "attempt_call", exchange
+        return self
+
     async def run(self) -> Any:
         with call_span(self._line):
-            return self._result(await self._requests.ask(self._line))
+            return self._result(await self._requests.ask(self._line, self._exchange))
 
     def run_blocking(self) -> Any:
         with call_span(self._line):
-            return self._result(self._requests.ask_blocking(self._line))
+            return self._result(self._requests.ask_blocking(self._line, self._exchange))
 
     def _result(self, answer: Message) -> Any:
-        outcome = from_json(answer["outcome"])
+        outcome = from_json_with_bytes(answer["outcome"])
         if "rejected" in outcome:
-            raise noted(Rejected(outcome["rejected"]["message"], outcome["rejected"]["code"]))
+            code, message = outcome["rejected"]["code"], outcome["rejected"]["message"]
+            raise noted(NotFound("NOT_FOUND", message) if code == NOT_FOUND_CODE else Rejected(message, code))
         if "error" in outcome:
             raise noted(MethodError(outcome["error"]["name"], outcome["error"]["message"]))
         try:

@@ -6,16 +6,16 @@ from collections.abc import AsyncGenerator, Callable
 from typing import Any, Generic, TypeVar, overload
 
 from ..._core.channel import Message
-from . import feeds
-from .calls import Call, bad_argument, before_sending, check_argument, method_line
 from ..definitions.definition import MAX_KEY_BYTES, Definition, Encoded, check_name
 from ..errors import ObjectError
-from .feeds import Follower, Following
-from ..values.json import BadValue
 from ..ranges import MAX_PAGE, Named, check_number
-from .requests import DEFAULT_TIMEOUT_S, Requests, timeout_ms
 from ..scheduler import note_activity
+from ..values.json import BadValue
 from ..values.typed import bounded_json, values_of
+from . import feeds
+from .calls import Call, bad_argument, before_sending, check_argument, method_line
+from .feeds import Follower, Following
+from .requests import DEFAULT_TIMEOUT_S, Requests, timeout_ms
 
 T = TypeVar("T")
 P = TypeVar("P", int, str)
@@ -117,7 +117,7 @@ class RemoteObject(Generic[T]):
     async def call(
         self, method: str, /, *arguments: object, idempotency_key: str | None = None, timeout: float = DEFAULT_TIMEOUT_S
     ) -> Any:
-        """Like `Method.call`, for a method that has no definition here. Arguments and result are plain JSON.
+        """Like `Method.call`, for a method that has no definition here. Arguments and result are JSON and bytes.
 
         Args:
             method: The method's name.

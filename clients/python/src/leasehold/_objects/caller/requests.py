@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import asyncio
+import math
+from collections.abc import Callable, Coroutine
 from concurrent.futures import CancelledError
 from contextvars import ContextVar
 from typing import TYPE_CHECKING, Any, Protocol
@@ -10,12 +12,13 @@ from typing import TYPE_CHECKING, Any, Protocol
 from ..._core.caller import current, noted
 from ..._core.channel import Message
 from ..._core.clock import now
-from ..channel import ANSWER_MARGIN_S, StoreChannel
+from ..channel import ANSWER_MARGIN_S, WRITES, StoreChannel
 from ..errors import NotRun, remote_error
 from ..pacer import Pacer
 from ..scheduler import note_activity
 
 if TYPE_CHECKING:
+    from ..definitions.task import TaskDefinition
     from ..owner.cache import Cache
     from ..owner.store import Store
 
@@ -24,7 +27,18 @@ DEFAULT_TIMEOUT_S, MAX_TIMEOUT_S = 30.0, 3600.0
 LONG_POLL_S = 20.0
 LONGEST_SERVE_MS = round(MAX_TIMEOUT_S + LONG_POLL_S) * 1000
 # The feature of the holder that each request needs.
-NEEDS = {"call": "calls", "serve": "calls", "read": "follow", "page": "follow", "follow": "follow"}
+NEEDS = {
+    "call": "calls",
+    "serve": "calls",
+    "read": "follow",
+    "page": "follow",
+    "follow": "follow",
+    "keys": "keys",
+    "attempt_call": "tasks",
+}
+
+# Stands in for `Requests.exchange`, on the event loop of the process.
+Exchange = Callable[[Message], Coroutine[Any, Any, Message]]
 
 # The answer to a long poll of a process that is stopping.
 ENDED: Message = {"type": "ended"}
@@ -52,6 +66,9 @@ class Binding(Protocol):
     @property
     def store(self) -> Store: ...
 
+    def add_task(self, task: TaskDefinition[*tuple[Any, ...]]) -> None:
+        """Hears of a task that the kind is about to get. Raises `InvalidOption` to refuse it."""
+
 
 def timeout_ms(timeout: object) -> int:
     if isinstance(timeout, bool) or not isinstance(timeout, int | float) or not 0.001 <= timeout <= MAX_TIMEOUT_S:
@@ -71,7 +88,7 @@ def note_call(line: Message) -> None:
 
 
 class Requests:
-    """A line has `timeout_ms`. Each answer that is an error is raised as an `ObjectError`."""
+    """A line without `timeout_ms` has no deadline. Each answer that is an error is raised as an `ObjectError`."""
 
     def __init__(self, place: Place, channel: StoreChannel, pacer: Pacer, cache: Cache | None = None) -> None:
         """A worker has no `cache`."""
@@ -92,27 +109,27 @@ class Requests:
         """A process that has left the cluster can still call, until its connection ends."""
         return self.place.ended and self._channel.write is None
 
-    async def ask(self, line: Message) -> Message:
+    async def ask(self, line: Message, exchange: Exchange | None = None) -> Message:
         """On any event loop."""
         self._check_open()
         note_activity()
+        asking = (exchange or self.exchange)(line)
         if self.place.is_loop_thread():
-            return checked(await self.exchange(line))
-        return checked(
-            await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(self.exchange(line), self.place.loop))
-        )
+            return checked(await asking)
+        return checked(await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(asking, self.place.loop)))
 
-    def ask_blocking(self, line: Message) -> Message:
+    def ask_blocking(self, line: Message, exchange: Exchange | None = None) -> Message:
         self._check_open()
         note_activity()
         if self.place.is_loop_thread():
             raise RuntimeError("a blocking call would block the event loop; await the call instead")
-        answer = asyncio.run_coroutine_threadsafe(self.exchange(line), self.place.loop)
+        answer = asyncio.run_coroutine_threadsafe((exchange or self.exchange)(line), self.place.loop)
+        patience = line["timeout_ms"] / 1000 + 2 * ANSWER_MARGIN_S if "timeout_ms" in line else None
         try:
-            return checked(answer.result(line["timeout_ms"] / 1000 + 2 * ANSWER_MARGIN_S))
+            return checked(answer.result(patience))
         except (TimeoutError, CancelledError):
             answer.cancel()
-            code = "OUTCOME_UNKNOWN" if line["type"] == "call" else "UNREACHABLE"
+            code = "OUTCOME_UNKNOWN" if line["type"] in WRITES else "UNREACHABLE"
             raise noted(remote_error(code, "the event loop is blocked or has stopped")) from None
 
     def check_loop(self) -> None:
@@ -138,7 +155,7 @@ class Requests:
             lambda answer: None if answered.done() else answered.set_result(answer),
             size=len(line.get("args") or line.get("body") or ""),
             needs=NEEDS[line["type"]],
-            timeout=line["timeout_ms"] / 1000 + (LONG_POLL_S if waits else 0),
+            timeout=line.get("timeout_ms", math.inf) / 1000 + (LONG_POLL_S if waits else 0),
         )
         try:
             return await answered

@@ -9,14 +9,15 @@ from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from ..._core.errors import InvalidOption
-from ..values.codec import Codec, RecordCodec, codec_of
 from ..errors import ObjectError
-from ..values.json import SURROGATE, BadValue, from_json, size_of, to_json
+from ..values.codec import Codec, RecordCodec, codec_of
+from ..values.json import SURROGATE, BadValue, from_json, is_same_json, size_of, to_json
 from ..values.outline import Node, unknown_fields
 from ..values.rules import Rules, parser
 
 if TYPE_CHECKING:
     from .method import Method
+    from .task import TaskDefinition
 
 log = logging.getLogger("leasehold")
 
@@ -71,6 +72,7 @@ class Definition:
         self._first_initial: Encoded | None = None
         self.turns = dict.fromkeys(OUTCOMES, 0)
         self.methods: dict[str, Method[*tuple[Any, ...], Any]] = {}
+        self.tasks: dict[str, TaskDefinition[*tuple[Any, ...]]] = {}
 
     def decode(self, key: str, data: Encoded | None) -> Any:
         """A state that nobody else has. The initial one is copied too, since `initial` may return a shared value."""
@@ -112,6 +114,22 @@ class Definition:
             return data if unknown is None else self._carry(key, state, data, unknown)
         if self.codec is not None or self._migrate is not None:
             self.decode(key, data)  # No turn could repair a row that its codec refuses.
+        return data
+
+    def migrated(self, key: str, row: Encoded | None) -> str | None:
+        """What `migrate` makes of a row, if that differs from it. It bypasses the codec, and so loses no field."""
+        if self._migrate is None or not isinstance(row, str):
+            return None
+        try:
+            data = to_json(self._parse(row))
+            if is_same_json(data, row):
+                return None
+            if not is_same_json(to_json(self._parse(data)), data):
+                raise BadValue("migrate changes its own result; it must leave a new row as it is")
+        except Exception as error:
+            raise self._failed(key, "state", "migrated", error) from error
+        self._check_size(key, "state", data, MAX_STATE_BYTES)
+        self.decode(key, data)
         return data
 
     def check_read_back(self, key: str, state: object, data: Encoded, *, is_written: bool = False) -> None:

@@ -8,15 +8,18 @@ from datetime import datetime
 from typing import Generic, TypeVar
 
 from ..._core.caller import noted
+from ..._core.channel import Message
+from ..caller.calls import before_sending
+from ..caller.remote import RemoteObject
+from ..caller.requests import DEFAULT_TIMEOUT_S, Binding, timeout_ms
+from ..errors import ObjectError
 from ..owner.access import Access, ShardLeft
 from ..owner.cache import Cached
-from .definition import Definition, time_at
-from ..errors import ObjectError
 from ..owner.opening import TurnContext
-from ..caller.remote import RemoteObject
-from ..caller.requests import Binding
-from ..scheduler import note_activity
 from ..owner.turn import Turn
+from ..ranges import MAX_PAGE, check_number
+from ..scheduler import note_activity
+from .definition import MAX_KEY_BYTES, Definition, check_key, time_at
 
 log = logging.getLogger("leasehold")
 
@@ -115,6 +118,39 @@ class Objects(Generic[T]):
     def at(self, key: str) -> RemoteObject[T]:
         """One object, wherever it is: to read, watch, follow or call it from any process."""
         return RemoteObject(lambda: self._runtime.requests, self._kind, key)
+
+    async def keys(
+        self, *, after: str | None = None, limit: int = 100, timeout: float = DEFAULT_TIMEOUT_S
+    ) -> list[str]:
+        """A page of the keys that have a row, in the order of their bytes, from any process. Raises `NotRun`.
+
+        Args:
+            after: Only keys above this one: the last of the page before.
+            limit: The most keys, 1 to 1,000. A shorter page is the last.
+            timeout: For how many seconds it waits for an answer.
+        """
+        return list((await self._runtime.requests.ask(self._keys_line(after, limit, timeout)))["keys"])
+
+    def keys_blocking(
+        self, *, after: str | None = None, limit: int = 100, timeout: float = DEFAULT_TIMEOUT_S
+    ) -> list[str]:
+        """Like `keys`, for a thread or other code without an event loop.
+
+        Args:
+            after: Only keys above this one: the last of the page before.
+            limit: The most keys, 1 to 1,000. A shorter page is the last.
+            timeout: For how many seconds it waits for an answer.
+        """
+        return list(self._runtime.requests.ask_blocking(self._keys_line(after, limit, timeout))["keys"])
+
+    def _keys_line(self, after: str | None, limit: int, timeout: float) -> Message:
+        line: Message = {"type": "keys", "kind": self._kind.name, "limit": limit, "timeout_ms": timeout_ms(timeout)}
+        with before_sending():
+            check_number("limit", limit, 1, MAX_PAGE)
+            if after not in (None, ""):
+                check_key("after", after, MAX_KEY_BYTES)
+                line["after"] = after
+        return line
 
     def now(self) -> datetime:
         """The time that alarms and timers go by, in UTC. In the testkit, only `advance` moves it."""

@@ -6,19 +6,22 @@ from collections.abc import Callable, Coroutine, Iterable
 from typing import Any, NoReturn, Protocol, TypeVar, TypeVarTuple, overload
 
 from ..._core.errors import InvalidOption
+from ..caller.task import Task
+from ..owner.turn import Turn
 from ..values.codec import Codec
 from .definition import Definition
 from .handle import Objects
 from .method import Method
-from ..owner.turn import Turn
+from .task import TaskDefinition, TaskFailure, TaskOptions
 
 T = TypeVar("T")
 R = TypeVar("R")
+R_contra = TypeVar("R_contra", contravariant=True)
 Arguments = TypeVarTuple("Arguments")
 
 
 class MethodDecorator(Protocol[T]):
-    """What `Kind.method` returns if it is given only a name."""
+    """What `Kind.method` returns if it is given only options."""
 
     @overload
     def __call__(
@@ -26,6 +29,14 @@ class MethodDecorator(Protocol[T]):
     ) -> Method[*Arguments, R]: ...
     @overload
     def __call__(self, function: Callable[[Turn[T], *Arguments], R], /) -> Method[*Arguments, R]: ...
+
+
+class TaskDecorator(Protocol[R_contra]):
+    """What `Kind.task` returns if it is given only options."""
+
+    def __call__(
+        self, function: Callable[[Task, *Arguments], Coroutine[Any, Any, R_contra] | R_contra], /
+    ) -> TaskDefinition[*Arguments]: ...
 
 
 class Unbound:
@@ -45,11 +56,14 @@ class Unbound:
     def store(self) -> NoReturn:
         self._refuse()
 
+    def add_task(self, task: object) -> None:
+        """The process that gets the kind finds its tasks."""
+
 
 class Kind(Objects[T]):
-    """A kind of object. Give it methods, and then list it in `kinds` of `join`, or of `connect` in a worker.
+    """A kind of object. Give it methods and tasks, and list it in `kinds` of `join`, or of `connect` in a worker.
 
-    It belongs to the process that got it last. What it has of `Objects` works only in an executor.
+    It belongs to the process that got it last. Of what it has of `Objects`, a worker can use `at` and `keys`.
     """
 
     def __init__(
@@ -97,8 +111,10 @@ class Kind(Objects[T]):
     @overload
     def method(self, function: Callable[[Turn[T], *Arguments], R], /) -> Method[*Arguments, R]: ...
     @overload
-    def method(self, /, *, name: str) -> MethodDecorator[T]: ...
-    def method(self, function: Callable[..., Any] | None = None, /, *, name: str | None = None) -> Any:
+    def method(self, /, *, name: str | None = None, must_exist: bool = False) -> MethodDecorator[T]: ...
+    def method(
+        self, function: Callable[..., Any] | None = None, /, *, name: str | None = None, must_exist: bool = False
+    ) -> Any:
         """A decorator that makes a function a method. Its annotations are checked on each call.
 
         A plain `def` runs on the event loop, so it must not block. Such calls of one key share a commit. An
@@ -107,30 +123,101 @@ class Kind(Objects[T]):
         Args:
             function: Takes a `Turn`, and then positional parameters.
             name: Names the method in calls and in stored messages. Default: the function's name.
+            must_exist: It does not run on an object without a row. A call then raises `NotFound`, and a message is
+                consumed and logged.
         """
-        if function is None:
-            return lambda function: self._add(function, name)
-        return self._add(function, name)
 
-    def _add(self, function: Callable[..., Any], name: str | None) -> Method[*tuple[Any, ...], Any]:
-        if not callable(function):
-            raise InvalidOption(f"method takes a function, not {function!r:.128}; give a name as name=")
-        name = getattr(function, "__name__", "") if name is None else name
-        method: Method[*tuple[Any, ...], Any] = Method(self._kind, name, function, lambda: self._runtime.requests)
-        if self._kind.methods.setdefault(name, method) is not method:
-            raise InvalidOption(f"{method} is defined already")
-        return method
+        def add(function: Callable[..., Any]) -> object:
+            method: Method[*tuple[Any, ...], Any] = Method(
+                self._kind, _name_of(function, name), function, lambda: self._runtime.requests, must_exist=must_exist
+            )
+            if self._kind.methods.setdefault(method.name, method) is not method:
+                raise InvalidOption(f"{method} is defined already")
+            return method
+
+        return add if function is None else add(function)
+
+    @overload
+    def task(self, function: Callable[[Task, *Arguments], object], /) -> TaskDefinition[*Arguments]: ...
+    @overload
+    def task(
+        self,
+        /,
+        *,
+        name: str | None = None,
+        tries: int = 5,
+        timeout: float = 300,
+        limit: int = 256,
+        then: None = None,
+        on_failure: Method[TaskFailure, Any] | None = None,
+    ) -> TaskDecorator[object]: ...
+    @overload
+    def task(
+        self,
+        /,
+        *,
+        name: str | None = None,
+        tries: int = 5,
+        timeout: float = 300,
+        limit: int = 256,
+        then: Method[R, Any],
+        on_failure: Method[TaskFailure, Any] | None = None,
+    ) -> TaskDecorator[R]: ...
+    def task(
+        self,
+        function: Callable[..., Any] | None = None,
+        /,
+        *,
+        name: str | None = None,
+        tries: int = 5,
+        timeout: float = 300,
+        limit: int = 256,
+        then: Method[Any, Any] | None = None,
+        on_failure: Method[TaskFailure, Any] | None = None,
+    ) -> Any:
+        """A decorator that makes a function a task: slow work that runs outside any turn, and outlives moves.
+
+        An `async def` is cancelled when its attempt must stop. A plain `def` runs in a thread of its own. After a
+        crash or a stop the function begins again, and that uses no try. Raises `InvalidOption`.
+
+        Args:
+            function: Takes a `Task`, and then positional parameters, whose annotations are checked.
+            name: Names it in stored tasks. Default: the function's name.
+            tries: After so many errors and timeouts it has failed, 1 to 1,000,000. `Rejected` uses them all.
+            timeout: How many seconds one attempt may take. At most 7 days.
+            limit: How many attempts of it run at a time in one process, 1 to 10,000.
+            then: A method of this kind, which gets the result once. Without it, the result is dropped.
+            on_failure: A method of this kind, which gets a `TaskFailure`. Without it, a failed task stays for an
+                operator.
+        """
+        options = TaskOptions(tries, timeout, limit, then, on_failure)
+
+        def add(function: Callable[..., Any]) -> object:
+            task = TaskDefinition[*tuple[Any, ...]](self._kind, _name_of(function, name), function, options)
+            if task.name in self._kind.tasks:
+                raise InvalidOption(f"the task {task} is defined already")
+            self._runtime.add_task(task)
+            self._kind.tasks[task.name] = task
+            return task
+
+        return add if function is None else add(function)
 
     def __repr__(self) -> str:
         return f"<Kind {self._kind.name}>"
 
 
+def _name_of(function: object, given: str | None) -> str:
+    return getattr(function, "__name__", "") if given is None else given
+
+
 def checked_kinds(kinds: Iterable[Kind[Any]]) -> list[Kind[Any]]:
-    """Reads the types of their methods now, so that a bad one shows at the start."""
+    """Reads the types of their methods and tasks now, so that a bad one shows at the start."""
     listed = list(kinds) if isinstance(kinds, Iterable) else None
     if listed is None or not all(isinstance(kind, Kind) for kind in listed):
         raise InvalidOption("kinds must be a list of leasehold.Kind")
     for kind in listed:
         for method in kind._kind.methods.values():
-            _ = method._types
+            method._check_types()
+        for task in kind._kind.tasks.values():
+            task._check_types()
     return listed

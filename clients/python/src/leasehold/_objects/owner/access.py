@@ -12,11 +12,11 @@ from typing import TYPE_CHECKING, Any
 from ..._core.channel import Message
 from ..._core.clock import now
 from ..._core.interface import HeldShard
-from .cache import NO_LOGS
-from .change import Change
 from ..definitions.definition import Definition
 from ..errors import ObjectError, object_error
 from ..scheduler import Job
+from .cache import NO_LOGS
+from .change import Change
 
 if TYPE_CHECKING:
     from .store import Store
@@ -267,7 +267,7 @@ class Access:
         line["version"], stamp = self._base
         if stamp is not None:
             line["base"] = stamp
-        size = change.add_fields(line)
+        size = change.add_fields(line, knows_tasks="tasks" in self.store.channel.features)
         self.store.channel.ask(line, self._committed, self.assignment, size=size, needs=change.needs())
         if (answer := await outcome)["type"] == "error":
             raise self._error(answer)

@@ -15,12 +15,12 @@ from ..._core.channel import Message
 from ..._core.errors import LeaseholdError
 from ..._core.interface import HeldShard
 from ..._core.tasks import start_task
+from ..caller.requests import in_alarm
+from ..definitions.definition import Definition
+from ..scheduler import Job
 from .access import Access, ShardLeft
 from .block import last_turn
 from .change import Change
-from ..definitions.definition import Definition
-from ..caller.requests import in_alarm
-from ..scheduler import Job
 
 if TYPE_CHECKING:
     from .store import Store

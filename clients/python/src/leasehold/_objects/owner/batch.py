@@ -10,14 +10,14 @@ from typing import TYPE_CHECKING, Any
 
 from ..._core.clock import now
 from ..._core.interface import HeldShard
+from ..definitions.definition import Definition, Encoded
+from ..errors import ObjectError
+from ..scheduler import Job
 from .access import ShardLeft
 from .block import TurnAccess
 from .cache import Cached
 from .change import Change
-from ..definitions.definition import Definition, Encoded
-from ..errors import ObjectError
 from .method_run import Run
-from ..scheduler import Job
 
 if TYPE_CHECKING:
     from .store import Store

@@ -7,13 +7,13 @@ from collections.abc import Mapping
 from contextvars import ContextVar
 from typing import Any, Protocol
 
+from ..definitions.definition import Encoded
+from ..errors import ObjectError
+from ..values.outline import Node
 from .access import Access
 from .change import Change
-from ..definitions.definition import Encoded
 from .draft import Draft
-from ..errors import ObjectError
 from .origins import Origins
-from ..values.outline import Node
 
 MAX_WAITING_TURNS = 1024
 
@@ -79,7 +79,7 @@ class TurnAccess(Access):
 class Block:
     """What stands behind a `Turn`."""
 
-    __slots__ = ("_before", "_unknown", "access", "base", "deletes", "draft", "due", "is_over", "origins", "spare")
+    __slots__ = ("_before", "_unknown", "access", "base", "deletes", "draft", "due", "is_over", "only_change", "origins", "spare")
 
     def __init__(self, access: TurnAccess, base: Base) -> None:
         self.access, self.base, self.is_over = access, base, False
@@ -89,6 +89,8 @@ class Block:
         # The time of the timer that began the turn, and whether that or a message did.
         self.due: int | None = None
         self.spare = False
+        # If it is set, it is stored in place of what the turn has done.
+        self.only_change: Change | None = None
         self._unknown: Node | None = None
 
     def note_start(self, state: object) -> None:

@@ -5,8 +5,8 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 
 from ..._core.channel import Message
-from .cache import NO_LOGS
 from ..definitions.definition import Encoded
+from .cache import NO_LOGS
 from .draft import Draft
 
 
@@ -52,9 +52,11 @@ class Change:
         """The feature that the holder must have."""
         if not self.draft:
             return ""
+        if self.draft.starts_task():
+            return "tasks"
         return "messages" if self.draft.sends or self.draft.timers else "entries"
 
-    def add_fields(self, commit: Message) -> int:
+    def add_fields(self, commit: Message, *, knows_tasks: bool) -> int:
         """Returns about how many bytes they have."""
         size = len(self.data or "") + len(self.result)
         if self.deletes:
@@ -68,7 +70,7 @@ class Change:
         if self.idempotency_key is not None:
             commit["idempotency_key"], commit["result"] = self.idempotency_key, self.result
         if self.draft:
-            self.draft.add_fields(commit)
+            self.draft.add_fields(commit, knows_tasks=knows_tasks)
             size += self.draft.bytes
         if self.runs:
             commit["runs"] = self.runs

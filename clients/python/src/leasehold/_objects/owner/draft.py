@@ -11,10 +11,15 @@ Collection = tuple[str, str]
 Position = int | str
 
 
+def is_timer(send: Message) -> bool:
+    """A task is a timer too."""
+    return "at" in send or "task" in send
+
+
 class Draft:
     """A method that would go beyond a limit raises `OverflowError`, and changes nothing."""
 
-    __slots__ = ("bytes", "changes", "entries", "logs", "sends", "timers")
+    __slots__ = ("bytes", "cancelled", "changes", "entries", "logs", "sends", "timers")
 
     def __init__(self) -> None:
         # JSON text for each entry that is put, and `None` for each that is deleted.
@@ -25,6 +30,8 @@ class Draft:
         self.sends: list[Message] = []
         # The other timers, and `None` for each that is cancelled.
         self.timers: dict[str, Message | None] = {}
+        # The names that were cancelled, also if they were set again. Only a cancel stops the `then` of a task.
+        self.cancelled: set[str] = set()
         self.changes = self.bytes = 0
 
     def __bool__(self) -> bool:
@@ -32,7 +39,10 @@ class Draft:
 
     def needs_row(self) -> bool:
         """Whether it has something that ends with the object."""
-        return bool(self.entries) or any(self.timers.values()) or any("at" in send for send in self.sends)
+        return bool(self.entries) or any(self.timers.values()) or any(map(is_timer, self.sends))
+
+    def starts_task(self) -> bool:
+        return any(send and "task" in send for send in (*self.sends, *self.timers.values()))
 
     def change(self, of: Collection, position: Position, text: str | None) -> None:
         known = self.entries.get(of, {})
@@ -53,6 +63,8 @@ class Draft:
         more = size_of(timer["args"] if timer else None) - size_of(earlier["args"] if earlier else None)
         self._make_room(0, name not in self.timers, more)
         self.timers[name] = timer
+        if timer is None:
+            self.cancelled.add(name)
 
     def add(self, later: "Draft") -> None:
         """Takes in the draft of the next turn."""
@@ -62,13 +74,15 @@ class Draft:
         self.logs |= later.logs
         self.sends += later.sends
         self.timers |= later.timers
+        self.cancelled |= later.cancelled
 
     def keep_messages(self) -> None:
         """The object is deleted, and only its messages outlive it."""
         self.entries, self.logs, self.timers = {}, {}, {}
-        self.sends = [send for send in self.sends if "at" not in send]
+        self.sends = [send for send in self.sends if not is_timer(send)]
 
-    def add_fields(self, commit: Message) -> None:
+    def add_fields(self, commit: Message, *, knows_tasks: bool) -> None:
+        """Only a holder that `knows_tasks` takes a name that is both cancelled and set."""
         if self.entries:
             commit["entries"] = [
                 {form: name, "last": self.logs[name] if form == "log" else 0, "changes": list(changes.items())}
@@ -76,7 +90,8 @@ class Draft:
             ]
         if sends := self.sends + [timer for timer in self.timers.values() if timer]:
             commit["sends"] = sends
-        if cancels := [name for name, timer in self.timers.items() if timer is None]:
+        also_cancelled = self.cancelled if knows_tasks else ()
+        if cancels := [name for name, timer in self.timers.items() if timer is None or name in also_cancelled]:
             commit["cancels"] = cancels
 
     def _make_room(self, changes: int, sends: int, size: int) -> None:

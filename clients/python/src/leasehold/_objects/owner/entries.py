@@ -3,11 +3,11 @@
 from typing import Any, Generic, TypeVar, overload
 
 from ..._core.channel import Message
+from ..ranges import Named, check_number
+from ..values.rules import Migrate
 from .block import Block
 from .draft import MAX_CHANGES
 from .origins import Origins
-from ..ranges import Named, check_number
-from ..values.rules import Migrate
 
 P = TypeVar("P", int, str)
 V = TypeVar("V")

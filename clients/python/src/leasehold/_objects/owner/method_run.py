@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import inspect
-import json
 import logging
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -13,11 +12,12 @@ from typing import TYPE_CHECKING, Any
 from ..._core.channel import Message
 from ..._core.errors import LeaseholdError, LeaseOver, QuotaError
 from ..._core.not_mine import NotMine
+from ..errors import NOT_FOUND_CODE, NotRun, ObjectError, Rejected
+from ..tracing import RunTrace
 from .block import Base, Block, TurnAccess
 from .change import Change
-from ..errors import NotRun, ObjectError, Rejected
-from ..values.json import BadValue
-from ..tracing import RunTrace
+from .migration import MIGRATE_METHOD
+from .outcomes import error_outcome, result_outcome
 from .turn import Turn, begin_turn, change_of
 
 if TYPE_CHECKING:
@@ -26,7 +26,6 @@ if TYPE_CHECKING:
 
 log = logging.getLogger("leasehold")
 
-MAX_ERROR_CHARS = 2000
 # When one of these leaves a method, its turn has failed, and not the method's own code.
 REFUSALS = ("INVALID_FIELD", "INVALID_STATE", "TURN_CANCELLED", "UNSUPPORTED")
 # These say "try again", and the holder knows them.
@@ -41,7 +40,7 @@ class Run:
     def __init__(self, line: Message, method: Method[*tuple[Any, ...], Any]) -> None:
         """Raises `ObjectError` if the arguments do not fit."""
         self.line, self.method = line, method
-        self._arguments: list[Any] | None = method._arguments(line)
+        self._arguments: list[Any] | None = self._decode_arguments()
         self.trace = RunTrace.of(line)
         # What the last attempt gave: a refusal, or else an outcome, with a change if the method has returned.
         self.failure: ObjectError | None = None
@@ -77,7 +76,8 @@ class Run:
 
     def must_be_stored(self) -> bool:
         """Whether its outcome is committed even if nothing has changed."""
-        return self.failure is None and bool(self.line.get("keep") or self.line.get("message") and not self.is_error)
+        consumes = self.line.get("message") and not self.is_error and self.line["method"] != MIGRATE_METHOD
+        return self.failure is None and bool(self.line.get("keep") or consumes)
 
     def attempt(self, access: TurnAccess, base: Base, load: tuple[int, int] | None) -> None:
         """Runs a plain method."""
@@ -103,11 +103,18 @@ class Run:
     def _take_arguments(self) -> list[Any]:
         """The method may change them, so another attempt decodes them again."""
         arguments, self._arguments = self._arguments, None
-        return self.method._arguments(self.line) if arguments is None else arguments
+        return self._decode_arguments() if arguments is None else arguments
+
+    def _decode_arguments(self) -> list[Any]:
+        return self.method._signature.arguments(self.line["key"], self.line["args"], is_stored="message" in self.line)
 
     @contextmanager
     def _turn(self, access: TurnAccess, base: Base, load: tuple[int, int] | None) -> Iterator[Turn[Any] | None]:
         self.failure, self.change, self.is_error = None, None, False
+        if self.method._must_exist and base.data is None:
+            self.outcome = error_outcome(Rejected(f"{access.cached} does not exist", NOT_FOUND_CODE))
+            yield None
+            return
         block = Block(access, base)
         block.due, block.spare = self.line.get("due"), "message" in self.line
         try:
@@ -130,25 +137,18 @@ class Run:
             block.is_over, self._result = True, None
 
     def _returned(self, access: TurnAccess) -> str:
-        method, cached = self.method, access.cached
-        try:
-            text = method._types[1].encode(self._result, cached.kind.rules, cached.key, f"{method.name}()")
-            return f'{{"result":{text}}}'
-        except BadValue as error:
-            rest = f"{error.path} of {self.method} cannot be encoded: {error}"
-            raise cached.kind.invalid(cached.key, "result", rest) from error
+        signature = self.method._signature
+        return result_outcome(signature.encode_result(access.cached.key, self._result, signature.result))
 
     def _raised(self, access: TurnAccess, error: Exception) -> None:
         if isinstance(error, Rejected):
-            self.outcome = json.dumps({"rejected": {"code": _cut(error.code), "message": _cut(error.message)}})
+            self.outcome = error_outcome(error)
         elif refusal := _refusal_for(error):
             self.failure = refusal
         else:
             if not self.is_successor:
                 log.error("%s failed on %s", self.method, access.cached, exc_info=error)
-            self.is_error = True
-            message = f"{error.code}: {error}" if isinstance(error, ObjectError) else str(error)
-            self.outcome = json.dumps({"error": {"name": type(error).__name__, "message": _cut(message)}})
+            self.outcome, self.is_error = error_outcome(error), True
 
 
 def _refusal_for(error: Exception) -> ObjectError | None:
@@ -165,7 +165,3 @@ def _refusal_for(error: Exception) -> ObjectError | None:
     if isinstance(error, QuotaError) and error.retry_after is not None:
         return ObjectError("OVERLOADED", error.message)
     return error if isinstance(error, NotRun) and error.code == "INVALID_FIELD" else None
-
-
-def _cut(text: str) -> str:
-    return text[:MAX_ERROR_CHARS].encode(errors="replace").decode()

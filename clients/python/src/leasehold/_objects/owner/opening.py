@@ -7,12 +7,12 @@ from typing import TYPE_CHECKING, Generic, TypeVar
 from ..._core.caller import noted
 from ..._core.clock import now
 from ..._core.interface import Call
-from .access import ShardLeft
-from .block import MAX_WAITING_TURNS, Block, TurnAccess, refuse_inside_turn
-from .change import Change
 from ..definitions.definition import MAX_IDEMPOTENCY_KEY_BYTES, Definition, check_key
 from ..errors import ObjectError
 from ..scheduler import note_activity
+from .access import ShardLeft
+from .block import MAX_WAITING_TURNS, Block, TurnAccess, refuse_inside_turn
+from .change import Change
 from .turn import Turn, begin_turn, change_of
 
 if TYPE_CHECKING:

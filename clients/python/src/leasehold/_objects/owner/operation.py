@@ -7,9 +7,9 @@ from typing import TYPE_CHECKING
 
 from ..._core.channel import Message
 from ..._core.interface import HeldShard
+from ..errors import ObjectError
 from .access import Access, ShardLeft
 from .batch import not_here
-from ..errors import ObjectError
 
 if TYPE_CHECKING:
     from .store import Store

@@ -1,7 +1,7 @@
 """K11 for entries: what a turn has read, so that an entry that is put back keeps its unknown fields."""
 
-from .draft import Collection, Position
 from ..values.outline import Node
+from .draft import Collection, Position
 
 # A turn may page through any number of entries. It remembers so many characters of those without unknown fields.
 MAX_PLAIN_CHARS = 4 * 1024 * 1024

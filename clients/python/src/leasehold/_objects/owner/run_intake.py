@@ -11,13 +11,15 @@ from ..._core.channel import Message
 from ..._core.clock import now
 from ..._core.interface import HeldShard
 from ..._core.tasks import start_task
+from ..definitions.definition import Definition
+from ..definitions.method import Method
+from ..errors import ObjectError
 from .batch import Batch, not_here
 from .block import MAX_WAITING_TURNS
-from ..definitions.definition import Definition
-from ..errors import ObjectError
-from ..values.json import SURROGATE
+from .method_run import Run
+from .migration import MIGRATE_METHOD, store_migration
 from .operation import Operation
-from .method_run import MAX_ERROR_CHARS, Run
+from .outcomes import refusal_fields
 
 if TYPE_CHECKING:
     from .store import Store
@@ -29,6 +31,7 @@ class RunIntake:
         # The runs of this connection that have no answer yet.
         self._open: dict[int, tuple[Run | Operation, Batch | Operation]] = {}
         self._tasks: set[asyncio.Task[None]] = set()
+        self._migrations: dict[Definition, Method[*tuple[Any, ...], Any]] = {}
 
     def receive(self, line: Message) -> None:
         try:
@@ -41,7 +44,7 @@ class RunIntake:
     def _enqueue(self, line: Message) -> None:
         store, key = self._store, line["key"]
         kind = store.kinds.get(line["kind"])
-        if kind is None or (method := kind.methods.get(line["method"])) is None:
+        if kind is None or (method := self._method(kind, line["method"])) is None:
             what = (
                 f"the kind {line['kind']} in `kinds` of its join"
                 if kind is None
@@ -59,6 +62,13 @@ class RunIntake:
             batch.join_queue()
             self._start(batch.serve())
         self._open[line["run"]] = (run, batch)
+
+    def _method(self, kind: Definition, name: str) -> Method[*tuple[Any, ...], Any] | None:
+        if name != MIGRATE_METHOD:
+            return kind.methods.get(name)
+        if kind not in self._migrations:
+            self._migrations[kind] = Method(kind, "migrate", store_migration, lambda: self._store.requests)
+        return self._migrations[kind]
 
     def receive_operation(self, line: Message) -> None:
         try:
@@ -115,5 +125,4 @@ class RunIntake:
             self._tell_refusal(number, failure)
 
     def _tell_refusal(self, number: int, refusal: ObjectError) -> None:
-        message = SURROGATE.sub("?", refusal.message[:MAX_ERROR_CHARS])
-        self._store.channel.tell({"type": "ran", "run": number, "code": refusal.code, "message": message})
+        self._store.channel.tell({"type": "ran", "run": number} | refusal_fields(refusal))

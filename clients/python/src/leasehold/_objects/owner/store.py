@@ -1,4 +1,4 @@
-"""The objects of one membership: their cache, their requests to the holder, their methods and their alarms."""
+"""The objects of one membership: their cache, their requests to the holder, their methods, tasks and alarms."""
 
 import time
 from collections.abc import Callable, Collection, Mapping
@@ -8,18 +8,19 @@ from ..._core.caller import current, noted
 from ..._core.channel import Message
 from ..._core.interface import HeldShard, Membership
 from ..._core.not_mine import NotMine, no_shard
-from .access import ShardLeft
-from .alarms import Alarms
-from .block import last_turn
-from .cache import Cache
+from ..caller.requests import Requests
 from ..channel import StoreChannel
 from ..definitions.definition import MAX_KEY_BYTES, Definition, check_key
-from .long_turns import LongTurns
 from ..pacer import Pacer
-from .peeks import answer_peek
-from ..caller.requests import Requests
-from .run_intake import RunIntake
 from ..scheduler import Scheduler
+from .access import ShardLeft
+from .alarms import Alarms
+from .attempts import Attempts
+from .block import last_turn
+from .cache import Cache
+from .long_turns import LongTurns
+from .peeks import answer_peek
+from .run_intake import RunIntake
 
 DEFAULTS = {
     "store_timeout_ms": 10_000,
@@ -49,6 +50,7 @@ class Store:
         )
         self.scheduler = Scheduler(lambda: self.unix_ms())
         self.alarms = Alarms(self)
+        self.attempts = Attempts(self)
         self.runs = RunIntake(self)
         self.long_turns = LongTurns(self.channel)
         self.pacer = Pacer()
@@ -63,11 +65,13 @@ class Store:
         self.channel.connect(write, features)
         for kind in list(self.kinds.values()):
             self.alarms.subscribe(kind)
+        self.attempts.connected()
         if "operations" in features:
             self.long_turns.start()
 
     def disconnected(self) -> None:
         self._drop = 0
+        self.attempts.disconnected()
         self.channel.disconnect()
         self.runs.forget_all()
         self.long_turns.stop()
@@ -83,6 +87,10 @@ class Store:
             answer_peek(self, message)
         elif message["type"] == "withdraw":
             self.runs.withdraw(message["run"])
+        elif message["type"] == "attempt":
+            self.attempts.begin(message)
+        elif message["type"] == "stop_attempt":
+            self.attempts.stop(message["attempt"], message["why"])
         elif message["type"] == "alarm":
             self.alarms.receive(message)
         elif message["type"] == "drop_cache":

@@ -4,17 +4,17 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from datetime import datetime, timedelta
-from typing import TYPE_CHECKING, Any, Generic, TypeVar, TypeVarTuple, overload
+from typing import Any, Generic, TypeVar, TypeVarTuple, overload
 
-from .block import Block
-from .change import Change
+from ..._core.channel import Message
 from ..definitions.definition import check_key, time_at
-from .entries import Log, Map
+from ..definitions.method import Method
 from ..errors import ObjectError
 from ..tracing import current_trace
-
-if TYPE_CHECKING:
-    from ..definitions.method import Method
+from .block import Block
+from .change import Change
+from .draft import is_timer
+from .entries import Log, Map
 
 T = TypeVar("T")
 V = TypeVar("V")
@@ -75,10 +75,11 @@ class Turn(Generic[T]):
         return time_at(self._block.access.store.unix_ms())
 
     def delete(self) -> None:
-        """Removes the row, the alarm, the entries and the timers when the turn commits.
+        """Removes the row, the alarm, the entries, the timers and the tasks when the turn commits.
 
         Of the turn's other changes, only its result and its messages are stored. A state or an alarm that is
-        assigned afterwards gets one warning for the kind. To add an entry or a timer afterwards raises `ObjectError`.
+        assigned afterwards gets one warning for the kind. To add an entry, a timer or a task afterwards raises
+        `ObjectError`.
         """
         if hasattr(self, "_block"):  # A unit test may make a turn of its own.
             self._deletes = self._block.deletes = True
@@ -133,10 +134,12 @@ class Turn(Generic[T]):
             at: Makes it a timer that is due at this time.
             name: Names a timer, which replaces this object's earlier one of that name. 1 to 256 bytes.
         """
-        block, cached = self._block, self._block.access.cached
-        if not hasattr(method, "_line"):
+        if not isinstance(method, Method):
             raise TypeError(f"send takes a method of a Kind, not {method!r:.128}")
-        send = method._line(key, arguments)
+        self._add_send(method._signature.line(key, arguments), after, at, name)
+
+    def _add_send(self, send: Message, after: timedelta | None, at: datetime | None, name: str | None) -> None:
+        block, cached = self._block, self._block.access.cached
         if after is not None and (at is not None or not isinstance(after, timedelta)):
             raise ObjectError("INVALID_FIELD", "after must be a timedelta, and cannot be given with at")
         if after is not None:
@@ -149,7 +152,7 @@ class Turn(Generic[T]):
             send["at"] = cached.kind.encode_time(cached.key, "at", at)
         if name is not None:
             check_key("name", name, MAX_TIMER_NAME_BYTES)
-            if "at" not in send:
+            if not is_timer(send):
                 raise ObjectError("INVALID_FIELD", "name is only for a timer; give it after or at")
             send["name"] = name
         if trace := current_trace():
@@ -162,7 +165,7 @@ class Turn(Generic[T]):
             raise cached.kind.invalid(cached.key, "send", f": {error}") from None
 
     def cancel(self, name: str) -> None:
-        """Cancels this object's timer of that name, if it has one."""
+        """Cancels this object's timer or task of that name, if it has one. That also stops a task's `then`."""
         check_key("name", name, MAX_TIMER_NAME_BYTES)
         cached, draft = self._block.access.cached, self._block.open_draft()
         if self._block.base.data is None:
@@ -185,4 +188,4 @@ def change_of(turn: Turn[Any]) -> Change:
     """K4: what a turn that has ended must store."""
     if turn._deletes:
         return turn._block.deletion()
-    return turn._block.change(turn._state, (turn.alarm,) if turn._sets_alarm else None)
+    return turn._block.only_change or turn._block.change(turn._state, (turn.alarm,) if turn._sets_alarm else None)

@@ -1,6 +1,7 @@
 """K10: codecs, and those that follow from the annotations of a dataclass or a Pydantic model."""
 
 import dataclasses
+import importlib
 import json
 from collections.abc import Callable, Iterable
 from contextlib import suppress
@@ -25,6 +26,7 @@ from typing import (
 )
 from uuid import UUID
 
+from .binary import BYTES
 from .constraints import Constraint, is_constraint, with_field
 from .hints import alias_value, is_alias
 from .json import BadValue
@@ -65,6 +67,8 @@ class Deriving:
     """What the codecs of one state share while they are made."""
 
     skips_unknown: bool
+    # Whether bytes may stand among the JSON values. In a state they may not.
+    takes_bytes: bool = False
     # Whether `encode` also checks constraints, and the fields of a TypedDict.
     checks: bool = False
     # The classes and the aliases that were met so far, since one may contain itself.
@@ -83,11 +87,11 @@ def codec_of(state: object) -> Codec[Any] | None:
     return _derive(type(state), Deriving(skips_unknown=False)) if record_of(state) is None else codec_for(type(state))
 
 
-def codec_for(hint: Any) -> RecordCodec:
+def codec_for(hint: Any, *, takes_bytes: bool = False) -> RecordCodec:
     """The codec for values of a type, whose records may have more fields. Raises `TypeError` if there is none."""
-    deriving = Deriving(skips_unknown=False)
+    deriving = Deriving(skips_unknown=False, takes_bytes=takes_bytes)
     exact = _derive(hint, deriving)
-    lenient = _derive(hint, Deriving(skips_unknown=True))
+    lenient = _derive(hint, Deriving(skips_unknown=True, takes_bytes=takes_bytes))
 
     def decode(row: object) -> Any:
         # The lenient codec must try every member of a union, so it comes second.
@@ -96,7 +100,7 @@ def codec_for(hint: Any) -> RecordCodec:
         except UnknownField:
             return lenient.decode(row)
 
-    checking = Deriving(skips_unknown=False, checks=True)
+    checking = Deriving(skips_unknown=False, takes_bytes=takes_bytes, checks=True)
     check, has_records = _derive(hint, checking).encode, deriving.has_models or deriving.has_dataclasses
     return RecordCodec(exact.encode, decode, deriving.has_models, has_records, check if checking.has_checks else None)
 
@@ -128,7 +132,9 @@ def _derive(hint: Any, deriving: Deriving) -> Codec[Any]:
         return deriving.known.get(hint) or _dataclass(hint, deriving)
     if hasattr(hint, "model_validate_json"):
         deriving.has_models = True
-        return _model(hint)
+        return _model_with_bytes(hint) if deriving.takes_bytes else _model(hint)
+    if hint is bytes and deriving.takes_bytes:
+        return Codec(_bytes, _bytes)
     return _scalar(hint)
 
 
@@ -209,6 +215,10 @@ def _instance_of(wanted: type) -> Codec[Any]:
         return _expect(wanted, value)
 
     return Codec(check, check)
+
+
+def _bytes(value: object) -> Any:
+    return bytes(value) if isinstance(value, BYTES) else _expect(bytes, value)
 
 
 def _number(wanted: type) -> Codec[Any]:
@@ -364,3 +374,42 @@ def _model(cls: Any) -> Codec[Any]:
         return _expect(cls, state).model_dump(mode="json", by_alias=True, round_trip=True, warnings=False)
 
     return Codec(encode, decode)
+
+
+def _model_with_bytes(cls: Any) -> Codec[Any]:
+    """Pydantic writes bytes as text, and fails unless they are UTF-8. Only then does the model keep them as bytes."""
+    as_json = _model(cls)
+
+    def encode(value: Any) -> Any:
+        try:
+            return as_json.encode(value)
+        except ValueError:
+            dumped = _expect(cls, value).model_dump(by_alias=True, round_trip=True, warnings=False)
+            if not _has_bytes(plain := _json_around_bytes(dumped)):
+                raise
+            return plain
+
+    def decode(row: object) -> Any:
+        try:
+            return as_json.decode(row)
+        except TypeError:
+            if not _has_bytes(row):
+                raise
+            return cls.model_validate(row, strict=False)
+
+    return Codec(encode, decode)
+
+
+def _json_around_bytes(dumped: object) -> Any:
+    jsonable = importlib.import_module("pydantic_core").to_jsonable_python
+    if isinstance(dumped, dict):
+        return dict(zip(jsonable(dict.fromkeys(dumped)), map(_json_around_bytes, dumped.values()), strict=True))
+    if isinstance(dumped, list | tuple | set | frozenset):
+        return list(map(_json_around_bytes, dumped))
+    return bytes(dumped) if isinstance(dumped, BYTES) else jsonable(dumped)
+
+
+def _has_bytes(plain: object) -> bool:
+    if isinstance(plain, dict | list):
+        return any(map(_has_bytes, plain.values() if isinstance(plain, dict) else plain))
+    return isinstance(plain, bytes)

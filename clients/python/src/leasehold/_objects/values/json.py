@@ -48,6 +48,11 @@ def _fault_in(value: Any) -> BadValue | None:
     return None
 
 
+def is_same_json(one: str, other: str) -> bool:
+    """Spaces and the order of keys do not count. `==` on the values would take `true` for 1."""
+    return json.dumps(from_json(one), sort_keys=True) == json.dumps(from_json(other), sort_keys=True)
+
+
 def size_of(encoded: str | bytes | None) -> int:
     """Its bytes in a row."""
     return len(encoded.encode() if isinstance(encoded, str) and not encoded.isascii() else encoded or "")

@@ -8,9 +8,9 @@ from itertools import islice
 from typing import Any
 
 from ..._core.errors import InvalidOption
+from ..errors import ObjectError
 from .carry import Carry
 from .codec import RecordCodec
-from ..errors import ObjectError
 from .json import BadValue, from_json
 from .outline import Node, outline
 from .read_back import ReadBack
@@ -89,15 +89,15 @@ class Rules:
         return is_news
 
 
-def parser(migrate: Migrate | None) -> Callable[[str], Any]:
+def parser(migrate: Migrate | None, read: Callable[[str], Any] = from_json) -> Callable[[str], Any]:
     """Turns stored text into the JSON value that is decoded. Raises `InvalidOption`."""
     if migrate is None:
-        return from_json
+        return read
     if not callable(migrate) or inspect.iscoroutinefunction(migrate):
         raise InvalidOption("migrate must be a plain function that takes a stored JSON value and returns one")
 
     def parse(text: str) -> Any:
-        migrated = migrate(row := from_json(text))
+        migrated = migrate(row := read(text))
         if migrated is None and row is not None:
             raise BadValue("migrate returned None; it must return the row")
         return migrated

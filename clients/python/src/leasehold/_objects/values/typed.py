@@ -1,14 +1,16 @@
-"""Arguments, results and entries: JSON that is checked against the user's types."""
+"""Arguments, results and entries: JSON and bytes that are checked against the user's types."""
 
 import sys
 from collections.abc import Callable
+from contextlib import suppress
 from functools import lru_cache
 from typing import Any, TypeVar
 
+from .binary import TAG, from_json_with_bytes, tagged, to_json_with_bytes
 from .codec import codec_for
 from .constraints import with_field
 from .hints import has_extras, resolved
-from .json import BadValue, from_json, size_of, to_json
+from .json import BadValue, from_json, size_of
 from .outline import Node, unknown_fields
 from .read_back import SCALARS
 from .rules import Rules
@@ -29,26 +31,39 @@ class Values:
         pydantic: Any = sys.modules.get("pydantic") if has_extras(hint) else None
         self._constraints = pydantic and pydantic.TypeAdapter(hint)
         rest = with_field(resolved(hint, extras=not pydantic), default)
-        self._codec = codec_for(rest)
+        self._codec = codec_for(rest, takes_bytes=True)
         self.has_records = self._codec.has_records
-        # For these, `to_json` has checked all that a reader would.
+        # For these, `to_json` has checked all that a reader would, unless something looks like bytes.
         self._is_plain = not pydantic and rest in (Any, *SCALARS)
 
     def from_plain(self, plain: object) -> Any:
-        return self._constrained(converted(self._codec.decode, plain))
+        return self._constrained(self._decode(plain))
 
-    def decode(self, text: str, parse: Parse = from_json) -> Any:
+    def _decode(self, plain: object) -> Any:
+        try:
+            return converted(self._codec.decode, plain)
+        except BadValue:
+            # Where the type asks for a dict, one that only looks like bytes stays a dict.
+            with suppress(BadValue):
+                if (as_written := converted(tagged, plain)) != plain:
+                    return converted(self._codec.decode, as_written)
+            raise
+
+    def decode(self, text: str, parse: Parse = from_json_with_bytes) -> Any:
         return self.from_plain(converted(parse, text))
 
-    def encode(self, value: object, rules: Rules, key: str, what: str, parse: Parse = from_json) -> str:
+    def encode(self, value: object, rules: Rules, key: str, what: str, parse: Parse = from_json_with_bytes) -> str:
         """Refuses what a reader would refuse, or would read as something else."""
         text = bounded_json(converted(self._codec.encode, value))
         if not self._is_plain:
-            read = converted(self._codec.decode, converted(parse, text))
+            read = self._decode(converted(parse, text))
             converted(rules.check_read_back, key, value, read)
             self.check_constraints(read, rules, key, what)
             self._constrained(read)
-        elif parse is not from_json:
+            return text
+        if TAG in text:
+            converted(rules.check_read_back, key, value, self.decode(text))
+        if parse is not from_json_with_bytes:
             self.decode(text, parse)
         return text
 
@@ -59,17 +74,17 @@ class Values:
     def unknown_fields(self, value: object, text: str, parse: Parse, what: str) -> Node | None:
         """`value` was just decoded from `text`."""
         try:
-            known = converted(to_json, converted(self._codec.encode, value))
+            known = converted(to_json_with_bytes, converted(self._codec.encode, value))
         except BadValue:
             return None  # It can still be read. To put it back raises this error.
-        return None if known == text else converted(unknown_fields, value, from_json(known), parse(text), what)
+        return None if known == text else converted(unknown_fields, value, from_json(known), tagged(parse(text)), what)
 
     def _constrained(self, value: object) -> Any:
         return value if self._constraints is None else converted(self._constraints.validate_python, value)
 
 
 def bounded_json(plain: object) -> str:
-    return bounded(converted(to_json, plain))
+    return bounded(converted(to_json_with_bytes, plain))
 
 
 def bounded(text: str) -> str:

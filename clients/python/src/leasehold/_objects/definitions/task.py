@@ -1,0 +1,143 @@
+"""J1: a function that a turn starts, and that runs outside any turn."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import asdict, dataclass
+from datetime import datetime, timedelta
+from functools import cached_property
+from typing import TYPE_CHECKING, Any, Generic, TypeVarTuple
+
+from ..._core.channel import Message
+from ..._core.errors import InvalidOption
+from ..errors import NotRun
+from ..owner.turn import Turn
+from ..values.json import BadValue, to_json
+from ..values.typed import Values, bounded
+from .definition import Definition
+from .method import Method
+from .signature import Signature
+
+Arguments = TypeVarTuple("Arguments")
+
+MAX_TRIES, MAX_LIMIT, MAX_TIMEOUT_S = 1_000_000, 10_000, 7 * 24 * 3600
+
+
+@dataclass(frozen=True)
+class TaskFailure:
+    """Why a task has failed for good. Annotate the parameter of its `on_failure` with this class."""
+
+    id: str
+    """The task's id."""
+    name: str | None
+    """The name that `start` gave it, if any."""
+    error: str
+    """The name of the last exception's class, such as `Rejected`, or else `Timeout`."""
+    message: str
+    """What went wrong, for people."""
+    code: str | None
+    """The code of a `Rejected`."""
+
+
+@dataclass(frozen=True)
+class TaskOptions:
+    tries: int
+    timeout: float
+    limit: int
+    then: Method[Any, Any] | None
+    on_failure: Method[Any, Any] | None
+
+    def for_holder(self, kind: Definition, task: str) -> Message:
+        """Raises `InvalidOption`."""
+        for option, count, most in (("tries", self.tries, MAX_TRIES), ("limit", self.limit, MAX_LIMIT)):
+            if type(count) is not int or not 1 <= count <= most:
+                raise InvalidOption(f"{task}: {option} must be a whole number from 1 to {most}, not {count!r:.64}")
+        timeout = self.timeout
+        if isinstance(timeout, bool) or not isinstance(timeout, int | float) or not 0.001 <= timeout <= MAX_TIMEOUT_S:
+            wanted = f"a number of seconds from 0.001 to {MAX_TIMEOUT_S}"
+            raise InvalidOption(f"{task}: timeout must be {wanted}, not {timeout!r:.64}")
+        fields: Message = {"tries": self.tries, "timeout_ms": round(timeout * 1000), "limit": self.limit}
+        for option, method, what in (("then", self.then, "the result"), ("on_failure", self.on_failure, "the failure")):
+            if method is None:
+                continue
+            if not isinstance(method, Method) or method._kind is not kind:
+                raise InvalidOption(f"{task}: {option} must be a method of the kind {kind.name}, not {method!r:.128}")
+            if not method._signature.takes_one_argument():
+                raise InvalidOption(f"{task}: {option} must take a turn and {what}, and {method} does not")
+            fields[option] = method.name
+        return fields
+
+
+class TaskDefinition(Generic[*Arguments]):
+    """A task of a kind. `Kind.task` makes it. Start it in a turn."""
+
+    def __init__(self, kind: Definition, name: str, function: Callable[..., Any], options: TaskOptions) -> None:
+        self._kind, self._options, self._signature = kind, options, Signature(kind, "task", name, function)
+        self.name = name
+        """Its name in stored tasks."""
+        self.function = function
+        """The plain function, which another task can run within its own attempt."""
+        self._announcement = {"type": "task", "kind": kind.name, "task": name} | options.for_holder(kind, str(self))
+
+    def start(
+        self,
+        turn: Turn[Any],
+        /,
+        *arguments: *Arguments,
+        after: timedelta | None = None,
+        at: datetime | None = None,
+        name: str | None = None,
+    ) -> None:
+        """Has the task run for the turn's object, if and only if the turn commits. Deleting the object cancels it.
+
+        Args:
+            turn: A turn on an object of the task's kind.
+            *arguments: The function's arguments after its `Task`. As JSON, they have 1 MiB at most.
+            after: Delays it for so long.
+            at: Delays it until this time.
+            name: For `Turn.cancel`. It replaces this object's earlier task or timer of that name. 1 to 256 bytes.
+        """
+        if not isinstance(turn, Turn):
+            raise TypeError(f"{self}.start takes a turn first, not {type(turn).__name__}")
+        if (cached := turn._block.access.cached).kind is not self._kind:
+            raise TypeError(f"{self} cannot be started on {cached}; send a message to an object of its own kind")
+        turn._block.refuse_after_delete("task")
+        turn._add_send(self._signature.line(turn.key, arguments) | {"task": True}, after, at, name)
+
+    def _check_types(self) -> None:
+        """Raises `InvalidOption`."""
+        _ = self._signature.parameters, self._options.then and self._results
+        if (on_failure := self._options.on_failure) is not None:
+            sample = to_json([asdict(TaskFailure("1", "name", "Rejected", "message", "CODE"))])
+            try:
+                on_failure._signature.arguments("", sample, is_stored=True)
+            except NotRun as error:
+                raise InvalidOption(f"{self}: on_failure must take a leasehold.TaskFailure: {error}") from error
+
+    @cached_property
+    def _results(self) -> Values:
+        assert self._options.then is not None
+        own = self._signature
+        return own.result if own.declares_result() else self._options.then._signature.parameters[0]
+
+    def _encode_result(self, key: str, result: object) -> str:
+        """Raises `ObjectError` for what `then` would refuse. A result that nobody gets must not fail finished work."""
+        if (then := self._options.then) is None:
+            return "null"
+        text = self._signature.encode_result(key, result, self._results)
+        try:
+            then._signature.arguments(key, bounded(f"[{text}]"), is_stored=False)
+        except (BadValue, NotRun) as error:
+            raise self._kind.invalid(key, "result", f" of {self} does not fit its `then`: {error}") from error
+        return text
+
+    if not TYPE_CHECKING:  # A type checker must go on refusing it.
+
+        def __call__(self, *_: object, **__: object) -> None:
+            raise TypeError(f"{self} is a task: use .start(turn, …), or .function(task, …) within another task")
+
+    def __str__(self) -> str:
+        return str(self._signature)
+
+    def __repr__(self) -> str:
+        return f"<TaskDefinition {self}>"

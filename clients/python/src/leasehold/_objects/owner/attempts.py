@@ -1,0 +1,128 @@
+"""J4: runs the functions of tasks. An attempt belongs to this process, so it holds neither a turn nor a shard."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from contextvars import Context
+from functools import partial
+from typing import TYPE_CHECKING, Any
+
+from ..._core.callbacks import call
+from ..._core.caller import without_caller
+from ..._core.channel import Message
+from ..._core.tasks import start_task
+from ..caller.task import Task
+from ..channel import lacks_feature
+from ..errors import AttemptEnded, ObjectError, Rejected
+from ..scheduler import Job
+from ..tracing import attempt_span
+from .outcomes import error_outcome, refusal_fields, result_outcome
+
+if TYPE_CHECKING:
+    from ..definitions.task import TaskDefinition
+    from .store import Store
+
+log = logging.getLogger("leasehold")
+
+WHY_STOPPED = {
+    "replaced": "it was cancelled or replaced, or its object was deleted",
+    "timeout": "it has outlasted its timeout",
+    "given_back": "it was given back, and begins again",
+}
+
+
+class Attempts:
+    """The holder bounds how many run, counts their tries and keeps their timeouts."""
+
+    def __init__(self, store: Store) -> None:
+        self._store = store
+        # Those of this connection that have no answer yet, by number.
+        self._open: dict[int, tuple[Task, asyncio.Task[Message]]] = {}
+        # Also those of earlier connections.
+        self.running: set[asyncio.Task[Message]] = set()
+        self._context = Context()
+
+    def connected(self) -> None:
+        # The context in which the process joined. A line may be read in that of the turn which has caused it.
+        self._context = without_caller()
+        for kind in list(self._store.kinds.values()):
+            for definition in list(kind.tasks.values()):
+                self.announce(definition)
+
+    def announce(self, definition: TaskDefinition[*tuple[Any, ...]]) -> None:
+        if "tasks" in self._store.channel.features:
+            self._store.channel.tell(definition._announcement)
+        elif definition._kind.rules.is_news("tasks"):
+            log.error("the tasks of %s cannot run here: %s", definition._kind.name, lacks_feature("tasks"))
+
+    def disconnected(self) -> None:
+        for number in self._open:
+            self.stop(number, "the connection to the holder has ended")
+        self._open.clear()
+
+    def begin(self, line: Message) -> None:
+        task = Task(self._store.requests, line)
+        work = start_task(self._run_when_there_is_time(task, line), context=self._context.copy())
+        self._open[line["attempt"]] = (task, work)
+        self.running.add(work)
+        work.add_done_callback(partial(self._answer, line["attempt"], task))
+
+    def stop(self, number: int, why: str) -> None:
+        """It cancels only once, so that the function can clean up."""
+        if number in self._open:
+            task, work = self._open[number]
+            if not task.has_ended:
+                task._end(WHY_STOPPED.get(why, why))
+                work.cancel(task._why_ended)
+
+    async def _run_when_there_is_time(self, task: Task, line: Message) -> Message:
+        kind = self._store.kinds.get(line["kind"])
+        if kind is None or (definition := kind.tasks.get(line["task"])) is None:
+            why = f"the owner's release lacks the task {line['kind']}.{line['task']}"
+            return refusal_fields(ObjectError("UNKNOWN_METHOD", why))
+        job = Job(self._store.scheduler, definition, None)
+        while not job.may_run():
+            await job.wait()
+        return await job.run(_run(definition, task, line))
+
+    def _answer(self, number: int, task: Task, work: asyncio.Task[Message]) -> None:
+        self.running.discard(work)
+        if work.cancelled():
+            fields = refusal_fields(ObjectError("WITHDRAWN", "it was stopped before it began"))
+        elif isinstance(work.exception(), SystemExit | KeyboardInterrupt):
+            return  # The process ends, and without an answer that counts as a crash.
+        else:
+            fields = work.result()
+        if self._open.get(number) == (task, work):
+            del self._open[number]
+            self._store.channel.tell({"type": "attempt_done", "attempt": number} | fields)
+
+
+async def _run(definition: TaskDefinition[*tuple[Any, ...]], task: Task, line: Message) -> Message:
+    """Returns the fields of `attempt_done`."""
+    try:
+        arguments = definition._signature.arguments(task.key, line["args"], is_stored=True)
+    except ObjectError as refusal:
+        return refusal_fields(refusal)
+    try:
+        with attempt_span(line):
+            result = await call(definition.function, task, *arguments)
+            return {"outcome": result_outcome(definition._encode_result(task.key, result))}
+    except (SystemExit, KeyboardInterrupt, GeneratorExit):
+        raise
+    except BaseException as raised:
+        error = _sole_error(raised)
+        is_signal = task.has_ended and isinstance(error, asyncio.CancelledError)
+        if not is_signal and not isinstance(error, Rejected | AttemptEnded):
+            log.exception("%s failed", task)
+        return {"outcome": error_outcome(error)}
+    finally:
+        task._end("its function is over")
+
+
+def _sole_error(error: BaseException) -> BaseException:
+    """A `TaskGroup` wraps even a single error, which would hide a rejection."""
+    while isinstance(error, BaseExceptionGroup) and len(error.exceptions) == 1:
+        error = error.exceptions[0]
+    return error
