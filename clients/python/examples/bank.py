@@ -1,11 +1,13 @@
 """Accounts that send each other money by messages. It needs fastapi and uvicorn.
 
-Usage: `bank.py MANAGERS ADDRESS STORE`. Then ask any executor: `POST /accounts/alice/transfers` with
+Run `shard-manager dev -- python bank.py`, or the same under `up`. In a cluster that you start yourself, add
+`MANAGERS ADDRESS STORE`. Then ask any executor: `POST /accounts/alice/transfers` with
 `{"to":"bob","amount":5}` and an `Idempotency-Key`, `GET /accounts/bob`, or `GET /accounts/bob/ledger` for server-sent
 events. The TypeScript and Rust banks can join the same cluster. It checks nobody's identity.
 """
 
 import json
+import os
 import socket
 import sys
 from dataclasses import asdict, dataclass
@@ -83,16 +85,17 @@ def routes(shards: leasehold.Shards[None]) -> FastAPI:
     return app
 
 
-def main(managers: str, address: str, store: str) -> None:
-    # The port opens before the first shard comes, so that no caller is sent to a closed one.
-    host, _, port = address.rpartition(":")
-    listener = socket.create_server((host, int(port)), backlog=1024)
-    listener.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, True)
+def main(managers: str | None = None, address: str | None = None, store: str | None = None) -> None:
     shards = leasehold.join(managers, address=address, store=store, service="bank", kinds=[accounts])
+    # The port opens before the first shard comes, so that no caller is sent to a closed one.
+    host, port = address.rsplit(":", 1) if address else (os.environ["HOST"], os.environ["PORT"])
+    family = socket.AF_INET6 if ":" in host else socket.AF_INET
+    listener = socket.create_server((host, int(port)), family=family, backlog=1024)
+    listener.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, True)
     uvicorn.Server(uvicorn.Config(routes(shards), log_level="warning", timeout_graceful_shutdown=2)).run([listener])
 
 
 if __name__ == "__main__":
-    if len(sys.argv) != 4:
-        sys.exit("usage: bank.py MANAGERS ADDRESS STORE")
+    if len(sys.argv) not in (1, 4):
+        sys.exit("usage: bank.py [MANAGERS ADDRESS STORE]")
     main(*sys.argv[1:])
