@@ -1,10 +1,10 @@
 /** Connects a worker: a process that calls and reads objects, and holds no shards. */
 
 import { Caller } from "./objects/caller/caller.js";
-import { Encoding } from "./objects/values/encoding.js";
 import { definitionsIn } from "./objects/definitions/kind.js";
 import { Pacer } from "./objects/pacer.js";
 import { Store } from "./objects/store.js";
+import { Encoding } from "./objects/values/encoding.js";
 import { Warnings } from "./objects/values/warnings.js";
 import { type ConnectOptions, workerOptions } from "./options.js";
 import { pretending } from "./pretending.js";

@@ -14,6 +14,7 @@ export type { MiddlewareOptions } from "./http/middleware.js";
 export { continueOnRead, type HttpServer } from "./http/uploads.js";
 export { join } from "./join.js";
 export { type RequestEntry, ShardMiddleware } from "./middleware.js";
+export type { RemoteLog, RemoteObject } from "./objects/caller/remote.js";
 export type {
   Appended,
   CacheOptions,
@@ -21,26 +22,44 @@ export type {
   Codec,
   EntryOptions,
   FollowOptions,
+  KeysOptions,
   KindOptions,
   Objects,
   OpenOptions,
   Turn,
   WatchOptions,
 } from "./objects/definitions/api.js";
+export { type AnyKind, Kind, watchEncoded } from "./objects/definitions/kind.js";
+export type { ArgumentsOf, Method, MethodOptions, ResultOf } from "./objects/definitions/method.js";
+export type {
+  Receiver,
+  Task,
+  TaskBody,
+  TaskDefinition,
+  TaskFailure,
+  TaskOptions,
+} from "./objects/definitions/task.js";
+export type {
+  AnyEntries,
+  Entries,
+  EntryReader,
+  Log,
+  PageOptions,
+  RangeOptions,
+  TimerOptions,
+} from "./objects/definitions/turn.js";
 export {
+  AttemptEnded,
   CursorLost,
   MethodError,
+  NotFound,
   NotRun,
   ObjectError,
   type ObjectErrorCode,
   OutcomeUnknown,
   Rejected,
 } from "./objects/errors.js";
-export { type AnyKind, Kind, watchEncoded } from "./objects/definitions/kind.js";
-export type { ArgumentsOf, Method, ResultOf } from "./objects/definitions/method.js";
-export type { RemoteLog, RemoteObject } from "./objects/caller/remote.js";
 export type { InputOf, InputsOf, OutputOf, OutputsOf, Schema } from "./objects/values/schema.js";
-export type { AnyEntries, Entries, EntryReader, Log, PageOptions, RangeOptions, TimerOptions } from "./objects/definitions/turn.js";
 export type { ConnectOptions, JoinOptions } from "./options.js";
 export { NotMine } from "./responses/not-mine.js";
 export type { EnterOptions, Entry, OpenEntry, Shards } from "./shards.js";

@@ -173,6 +173,7 @@ export class Shards<State = unknown> implements AsyncDisposable {
 
   /**
    * Hands every shard over and leaves the cluster. Each shard is served until its turn comes, so keep your server open.
+   * It waits for running tasks, for the grace and 1.5 times `stopDrainMs` at most, and then gives them back.
    * @throws LeaseholdError if the executor had to leave earlier, or could not hand over.
    */
   leave(): Promise<void> {

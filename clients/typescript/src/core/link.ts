@@ -20,6 +20,8 @@ const STARTING_PAUSE_MS = 10;
 const JOIN_MARGIN_MS = 5000;
 /** How long leaving may take beyond the drain and the grace. */
 const LEAVE_MARGIN_MS = 25_000;
+/** The holder lets tasks run for so many times the drain, plus the grace. */
+const DRAINS_FOR_TASKS = 1.5;
 const REJOIN_AFTER_MS = 5000;
 /** How long the connection stays open after leaving, so that refused calls still name the new owners. */
 const LINGER_MS = 5000;
@@ -205,7 +207,7 @@ export class Link<S, L> {
   #onLeave(): void {
     if (this.#outcome) return;
     const { table } = this.#member;
-    const ms = (this.#options.stopDrainMs ?? 10_000) + table.graceMs + LEAVE_MARGIN_MS;
+    const ms = DRAINS_FOR_TASKS * (this.#options.stopDrainMs ?? 10_000) + table.graceMs + LEAVE_MARGIN_MS;
     this.#setLimit(ms, () => this.#end(new LeaseholdError("FAILED", `the holder did not leave within ${ms} ms`)));
     if (this.#left) this.#end();
     this.#wakeUp.notify();

@@ -16,6 +16,8 @@ const NOTICES = new Set<Outgoing["type"]>([
   "peeked",
   "abandon",
   "long_turns",
+  "task",
+  "attempt_done",
 ]);
 
 /** This process's end of the connection. */

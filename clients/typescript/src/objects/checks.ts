@@ -3,16 +3,20 @@
 import { inspect, types } from "node:util";
 import { LeaseholdError } from "../core/errors.js";
 import type { CallOptions, KindOptions, OpenOptions } from "./definitions/api.js";
-import { isStorableTime } from "./values/encoding.js";
-import { asNotRun, ObjectError } from "./errors.js";
-import { isSchema, type Schema } from "./values/schema.js";
+import type { MethodSettings, TaskSettings } from "./definitions/definition.js";
 import type { TimerOptions } from "./definitions/turn.js";
+import { asNotRun, ObjectError } from "./errors.js";
+import { isStorableTime } from "./values/encoding.js";
+import { isSchema } from "./values/schema.js";
 
 const MAX_BYTES = { key: 1024, after: 1024, before: 1024, idempotencyKey: 256, name: 256 };
 const MAX_TIMEOUT_MS = 3_600_000;
 const NAME = /^[\w.-]{1,128}$/;
 const A_NAME = '1 to 128 letters, digits, ".", "_" or "-"';
 const MAX_ALARMS = 4096;
+const MAX_TRIES = 1_000_000;
+const MAX_TASK_TIMEOUT_MS = 7 * 24 * 3_600_000;
+const MAX_TASK_LIMIT = 10_000;
 
 export function checkKey(field: keyof typeof MAX_BYTES, key: unknown): string {
   const fault = keyFault(key, MAX_BYTES[field]);
@@ -81,13 +85,38 @@ export function timerTime(when: TimerOptions, now: number): number {
   throw new ObjectError("INVALID_FIELD", `when: ${inspect(when)} is not accepted; expected ${expected}`);
 }
 
-export function checkMethod(name: string, schemas: { args?: readonly Schema[]; result?: Schema }, body: unknown): void {
-  if (typeof name !== "string" || !NAME.test(name)) refuse("method", name, A_NAME);
-  if (typeof body !== "function" || types.isGeneratorFunction(body)) refuse("body", body, "a plain or async function");
-  const { args = [], result, ...others } = schemas ?? {};
-  if (!schemas || Object.keys(others).length > 0) refuse("schemas", schemas, "{ args, result }");
-  if (!Array.isArray(args) || !args.every(isSchema)) refuse("args", args, "an array of Standard Schemas");
+/** The same for a task, which needs no time. */
+export function taskTime(when: TimerOptions, now: number): number | undefined {
+  checkOptionNames(when, ["at", "afterMs", "name"]);
+  if (when.at !== undefined || when.afterMs !== undefined) return timerTime(when, now);
+  if (when.name !== undefined) checkKey("name", when.name);
+  return undefined;
+}
+
+export function checkMethod(name: string, settings: MethodSettings, body: unknown): void {
+  const { args = [], result, mustExist = false, ...others } = settings ?? {};
+  checkSignature("method", name, args, body);
+  if (!settings || Object.keys(others).length > 0) refuse("schemas", settings, "{ args, result, mustExist }");
   if (result !== undefined && !isSchema(result)) refuse("result", result, "a Standard Schema");
+  if (typeof mustExist !== "boolean") refuse("mustExist", mustExist, "true or false");
+}
+
+/** It leaves out `then` and `onFailure`, which depend on the kind. */
+export function checkTask(name: string, settings: TaskSettings, body: unknown): void {
+  const { args = [], tries = 1, timeoutMs = 1, limit = 1, then: _, onFailure: __, ...others } = settings ?? {};
+  const expected = "{ args, tries, timeoutMs, limit, then, onFailure }";
+  checkSignature("task", name, args, body);
+  if (typeof settings !== "object" || !settings) refuse("options", settings, expected);
+  for (const other of Object.keys(others)) refuse("options", other, expected);
+  checkUpTo("tries", tries, MAX_TRIES);
+  checkUpTo("timeoutMs", timeoutMs, MAX_TASK_TIMEOUT_MS);
+  checkUpTo("limit", limit, MAX_TASK_LIMIT);
+}
+
+function checkSignature(what: "method" | "task", name: unknown, args: unknown, body: unknown): void {
+  if (typeof name !== "string" || !NAME.test(name)) refuse(what, name, A_NAME);
+  if (typeof body !== "function" || types.isGeneratorFunction(body)) refuse("body", body, "a plain or async function");
+  if (!Array.isArray(args) || !args.every(isSchema)) refuse("args", args, "an array of Standard Schemas");
 }
 
 export function checkKind<T>(kind: string, options: KindOptions<T>): void {
@@ -124,9 +153,11 @@ export function checkKind<T>(kind: string, options: KindOptions<T>): void {
   if (codec !== undefined && (typeof codec?.encode !== "function" || typeof codec.decode !== "function")) {
     refuse("codec", codec, "an object with encode and decode");
   }
-  if (!Number.isInteger(maxAlarms) || maxAlarms < 1 || maxAlarms > MAX_ALARMS) {
-    refuse("maxAlarms", maxAlarms, `a whole number from 1 to ${MAX_ALARMS}`);
-  }
+  checkUpTo("maxAlarms", maxAlarms, MAX_ALARMS);
+}
+
+function checkUpTo(name: string, value: number, max: number): void {
+  if (!Number.isInteger(value) || value < 1 || value > max) refuse(name, value, `a whole number from 1 to ${max}`);
 }
 
 function checkEntryOptions(entries: unknown): void {
@@ -142,6 +173,6 @@ function checkEntryOptions(entries: unknown): void {
   }
 }
 
-function refuse(name: string, value: unknown, expected: string): never {
+export function refuse(name: string, value: unknown, expected: string): never {
   throw new LeaseholdError("INVALID_OPTION", `${name}: ${inspect(value)} is not accepted; expected ${expected}`);
 }

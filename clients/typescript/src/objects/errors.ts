@@ -10,7 +10,7 @@ import { outcomeUnknown, type Problem, problem, refuseUpgrade, respond } from ".
 const RETRY_AFTER_MS = 1000;
 /** A message about bad input begins with the name of its field. */
 const FIELD =
-  /^(key|idempotencyKey|state|result|alarm|entry|log|map|method|number|after|before|limit|last|name|when)(?=:)/;
+  /^(key|idempotencyKey|state|result|alarm|entry|log|map|method|number|after|before|limit|last|name|when|task)(?=:)/;
 
 /** The status, and the text for callers. A message may quote the database's address or a state, so only a 400 or a 422 sends it. */
 const RESPONSES = {
@@ -36,13 +36,23 @@ const RESPONSES = {
   OUTCOME_UNKNOWN: [504, "its commit got no answer"],
 } as const;
 
+/** These codes have classes of their own. In `ObjectErrorCode` they would break an exhaustive `switch`. */
+const ALL_RESPONSES = {
+  ...RESPONSES,
+  NOT_FOUND: [404, "the object does not exist"],
+  ATTEMPT_ENDED: [409, "the task's attempt is over"],
+} as const;
+
+/** @internal */
+export type Reason = keyof typeof ALL_RESPONSES;
+
 /**
  * Why a turn, call, read or watch failed. docs/build/objects.md explains each.
  * @useDeclaredType
  */
 export type ObjectErrorCode = keyof typeof RESPONSES;
 
-/** A turn, call, read or watch failed. It stored nothing, unless it is an `OutcomeUnknown` or `INVALID_RESULT`. */
+/** A turn, call, read or watch failed. It stored nothing, unless it is an `OutcomeUnknown`, an `AttemptEnded` or `INVALID_RESULT`. */
 export class ObjectError extends LeaseholdError {
   /** The name of the class. */
   override name = "ObjectError";
@@ -59,7 +69,7 @@ export class ObjectError extends LeaseholdError {
 
   /** The HTTP status. */
   get status(): number {
-    return RESPONSES[this.reason][0];
+    return ALL_RESPONSES[this.reason][0];
   }
 
   /** The headers of the HTTP response. */
@@ -80,14 +90,14 @@ export class ObjectError extends LeaseholdError {
   }
 
   /** @internal The code of the response. */
-  get reason(): ObjectErrorCode {
+  get reason(): Reason {
     return this.code;
   }
 
   /** @internal */
   get problem(): Problem {
     const { code, message, retryAfterMs } = this;
-    const [status, detail] = RESPONSES[code];
+    const [status, detail] = ALL_RESPONSES[code];
     if (status === 504) return outcomeUnknown(detail);
     const field = FIELD.exec(message)?.[0];
     const response = problem(status, code, status === 400 ? message : detail, { field, retry_after_ms: retryAfterMs });
@@ -146,7 +156,7 @@ export class Rejected extends ObjectError {
   }
 
   /** @internal */
-  override get reason(): ObjectErrorCode {
+  override get reason(): Reason {
     return "REJECTED";
   }
 
@@ -176,6 +186,32 @@ export class NotRun extends ObjectError {
   override name = "NotRun";
 }
 
+/** The method has `mustExist`, and its object was never stored, or is deleted. Its status is 404. */
+export class NotFound extends NotRun {
+  /** The name of the class. */
+  override name = "NotFound";
+  /** `NOT_FOUND` */
+  // biome-ignore lint/suspicious/noExplicitAny: A subclass cannot add a code.
+  declare readonly code: any;
+
+  constructor(message: string) {
+    super("NOT_FOUND" as ObjectErrorCode, message);
+  }
+}
+
+/** A task's attempt is over, so let its function end. A call that was under way may have been stored before that. */
+export class AttemptEnded extends ObjectError {
+  /** The name of the class. */
+  override name = "AttemptEnded";
+  /** `ATTEMPT_ENDED` */
+  // biome-ignore lint/suspicious/noExplicitAny: A subclass cannot add a code.
+  declare readonly code: any;
+
+  constructor(message: string) {
+    super("ATTEMPT_ENDED" as ObjectErrorCode, message);
+  }
+}
+
 /** A follower cannot go on from its cursor without a gap. Start again without the cursor. */
 export class CursorLost extends ObjectError {
   /** The name of the class. */
@@ -184,7 +220,7 @@ export class CursorLost extends ObjectError {
   declare readonly code: "OBJECT_DELETED" | "LOG_TRIMMED" | "LOG_REWOUND";
 }
 
-shareWithCopies({ ObjectError, OutcomeUnknown, Rejected, MethodError, NotRun, CursorLost });
+shareWithCopies({ ObjectError, OutcomeUnknown, Rejected, MethodError, NotRun, NotFound, AttemptEnded, CursorLost });
 
 /** @internal Lets the middleware send the error's own response, even if a framework catches the error. */
 export function noted(error: unknown): unknown {
@@ -210,6 +246,6 @@ export function isObjectErrorCode(code: string): code is ObjectErrorCode {
 }
 
 /** @internal */
-export function hasCode(error: unknown, ...codes: ObjectErrorCode[]): boolean {
+export function hasCode(error: unknown, ...codes: Reason[]): boolean {
   return error instanceof ObjectError && codes.includes(error.reason);
 }

@@ -2,20 +2,20 @@
 
 import { describe, LeaseholdError } from "../core/errors.js";
 import type { Membership } from "../core/interface.js";
-import { Alarms } from "./owner/alarms.js";
-import type { KindOptions } from "./definitions/api.js";
-import type { Cache } from "./owner/cache.js";
 import { Caller } from "./caller/caller.js";
 import type { Endpoint } from "./channel.js";
-import { checkKind } from "./checks.js";
-import type { KindDefinition } from "./definitions/definition.js";
+import type { KindOptions } from "./definitions/api.js";
+import { KindDefinition, type TaskFunction } from "./definitions/definition.js";
 import { hasCode, OutcomeUnknown } from "./errors.js";
+import { Alarms } from "./owner/alarms.js";
+import type { Cache } from "./owner/cache.js";
+import { type ObjectsSetup, OwnerContext } from "./owner/context.js";
 import { LocalKind } from "./owner/local.js";
 import { LongTurns } from "./owner/long-turns.js";
 import type { Metrics } from "./owner/metrics.js";
 import { onPeek } from "./owner/peeks.js";
 import { RunIntake } from "./owner/run-intake.js";
-import { type ObjectsSetup, OwnerContext } from "./owner/context.js";
+import { Tasks } from "./owner/tasks.js";
 import type { Store, Write } from "./store.js";
 import type { Feature, Greeting, Incoming } from "./wire.js";
 
@@ -28,6 +28,7 @@ export class ObjectsLayer implements Endpoint {
   readonly #context: OwnerContext;
   readonly #alarms: Alarms;
   readonly #runs: RunIntake;
+  readonly #tasks: Tasks;
   readonly #longTurns: LongTurns;
   readonly #caller: Caller;
   readonly #kinds = new Set<string>();
@@ -44,27 +45,34 @@ export class ObjectsLayer implements Endpoint {
     this.#onDeclared = onDeclared;
     this.#alarms = new Alarms(context);
     this.#runs = new RunIntake(context);
+    this.#tasks = new Tasks(context);
     this.#longTurns = new LongTurns(context);
     this.#caller = new Caller(context.store, context.pacer);
   }
 
   declare<T>(kind: string, options: KindOptions<T>): LocalKind<T> {
-    checkKind(kind, options);
+    return this.#declare(new KindDefinition(kind, options) as KindDefinition) as LocalKind<T>;
+  }
+
+  #declare(definition: KindDefinition): LocalKind<unknown> {
+    const { name: kind, options } = definition;
     if (this.#kinds.has(kind)) {
       throw new LeaseholdError("INVALID_OPTION", `kind: "${kind}" is declared already; keep the first call's result`);
     }
     this.#kinds.add(kind);
     this.#onDeclared(kind);
     if (options.onAlarm) this.#alarms.subscribe(kind, options.onAlarm.bind(options), options.maxAlarms);
-    return new LocalKind(this.#context, kind, options);
+    const local = new LocalKind(this.#context, kind, options);
+    this.#runs.serve(definition, local);
+    return local;
   }
 
-  /** Runs the kind's methods here, and sends this process's calls for it. */
+  /** Runs the kind's methods and tasks here, and sends this process's calls for it. */
   bind(definition: KindDefinition): void {
-    const local = this.declare(definition.name, definition.options);
+    const local = this.#declare(definition);
     this.makesCalls = true;
-    this.#runs.serve(definition, local);
-    definition.bind({ caller: this.#caller, encoding: local.encoding, local });
+    const serveTask = (task: TaskFunction): void => this.#tasks.serve(task, local);
+    definition.bind({ caller: this.#caller, encoding: local.encoding, local, serveTask });
   }
 
   /** Passes another process's request to the holder, and returns the HTTP response. */
@@ -82,6 +90,7 @@ export class ObjectsLayer implements Endpoint {
     this.#dropped = 0;
     this.store.connect(write, features);
     this.#alarms.onConnected();
+    this.#tasks.onConnected();
     if (features.includes("operations")) this.#longTurns.start();
   }
 
@@ -89,13 +98,13 @@ export class ObjectsLayer implements Endpoint {
     this.store.disconnect();
     this.#longTurns.stop();
     this.#runs.onDisconnected();
+    this.#tasks.onDisconnected();
   }
 
   /** No connection will follow. */
   close(): void {
     this.store.close();
-    this.#longTurns.stop();
-    this.#runs.onDisconnected();
+    this.disconnect();
   }
 
   /** After a stall, the lease may be renewed before `drop_cache` is read. Nothing stale must be served between the two. */
@@ -113,6 +122,8 @@ export class ObjectsLayer implements Endpoint {
     else if (line.type === "operation") this.#runs.onOperation(line);
     else if (line.type === "peek") onPeek(this.#context, line);
     else if (line.type === "withdraw") this.#runs.onWithdraw(line.run);
+    else if (line.type === "attempt") this.#tasks.onAttempt(line);
+    else if (line.type === "stop_attempt") this.#tasks.onStop(line);
     else if (line.type === "alarm") this.#alarms.onDue(line);
     else if (line.type === "drop_cache") {
       this.#dropCache(line.drop);

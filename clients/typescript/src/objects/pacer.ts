@@ -1,4 +1,4 @@
-/** Spreads the work of many watchers over iterations of the event loop (K8). */
+/** Spreads the work of many watchers and attempts over iterations of the event loop (K8). */
 
 import { setImmediate as nextIteration } from "node:timers/promises";
 import { unscoped } from "../core/scope.js";

@@ -1,11 +1,12 @@
-/** Checks what the service asks of a log or a map, and puts it into the holder's terms. */
+/** Checks what the service asks of a log, a map or the keys of a kind, and puts it into the holder's terms. */
 
 import { inspect } from "node:util";
 import { checkKey, checkOptionNames } from "./checks.js";
-import { ObjectError } from "./errors.js";
+import type { KeysOptions } from "./definitions/api.js";
 import type { PageOptions, RangeOptions } from "./definitions/turn.js";
-import type { Collection, Position, Range } from "./wire.js";
+import { ObjectError } from "./errors.js";
 import { MAX_ENTRY_CHANGES } from "./owner/writes.js";
+import type { Collection, Keys, Position, Range } from "./wire.js";
 
 const MAX_PAGE_ENTRIES = 1000;
 
@@ -40,6 +41,13 @@ export function rangeToDelete(collection: Collection, name: string, options: Ran
   const { limit = 1000 } = options;
   checkWhole("limit", limit, 1, MAX_ENTRY_CHANGES);
   return { ...bounds(collection, name, options), limit };
+}
+
+export function keysRange(options: KeysOptions): Pick<Keys, "after" | "limit"> {
+  checkOptionNames(options, ["after", "limit", "timeoutMs"]);
+  const { after, limit = 100 } = options;
+  checkWhole("limit", limit, 1, MAX_PAGE_ENTRIES);
+  return { after: (after ?? "") === "" ? undefined : checkKey("after", after), limit };
 }
 
 function bounds(collection: Collection, name: string, { after, before }: RangeOptions<Position>): Range {

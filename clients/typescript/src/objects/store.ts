@@ -4,7 +4,15 @@ import { unscoped } from "../core/scope.js";
 import type { Logger } from "../core/service.js";
 import { Changes } from "../core/waiting.js";
 import type { Failure } from "../core/wire.js";
-import { CursorLost, isCursorLoss, isObjectErrorCode, NotRun, ObjectError, OutcomeUnknown } from "./errors.js";
+import {
+  AttemptEnded,
+  CursorLost,
+  isCursorLoss,
+  isObjectErrorCode,
+  NotRun,
+  ObjectError,
+  OutcomeUnknown,
+} from "./errors.js";
 import type { Answer, Answers, Feature, Notice, Outgoing, Question } from "./wire.js";
 
 /** How much longer than a request's timeout the holder may take to answer. */
@@ -38,6 +46,8 @@ export class Store {
   onOverdue: (() => void) | undefined;
   readonly #logger: Logger;
   readonly #pending = new Map<number, Pending>();
+  /** They wait without a deadline, so they must not take the places of other requests. */
+  readonly #attemptCalls = new Map<number, Pending>();
   readonly #reconnected = new Changes();
   #waiting = 0;
   #write: Write | undefined;
@@ -68,9 +78,10 @@ export class Store {
 
   disconnect(): void {
     this.#write = undefined;
-    for (const { type, reject } of this.#pending.values())
-      reject(unanswered(type, "the connection to the holder broke"));
-    this.#pending.clear();
+    for (const requests of [this.#pending, this.#attemptCalls]) {
+      for (const { type, reject } of requests.values()) reject(unanswered(type, "the connection to the holder broke"));
+      requests.clear();
+    }
   }
 
   endPolls(): void {
@@ -105,7 +116,8 @@ export class Store {
       this.#send(question, line);
       const withinMs = this.#timeoutOf(question) + ANSWER_MARGIN_MS;
       const lastTick = this.#ticks + Math.ceil(withinMs / TICK_MS);
-      this.#pending.set(line, { type: question.type, isPoll: isPoll(question), withinMs, lastTick, resolve, reject });
+      const pending = { type: question.type, isPoll: isPoll(question), withinMs, lastTick, resolve, reject };
+      this.#requestsLike(question).set(line, pending);
       this.#timer ??= unscoped(() => setInterval(() => this.#tick(), TICK_MS).unref());
     }) as Promise<Answers[Q["type"]]>;
     if (!abandon) return answer;
@@ -124,8 +136,9 @@ export class Store {
 
   receive(answer: Answer | Failure): void {
     const { to = 0 } = answer;
-    const pending = this.#pending.get(to);
-    this.#pending.delete(to);
+    const requests = this.#attemptCalls.has(to) ? this.#attemptCalls : this.#pending;
+    const pending = requests.get(to);
+    requests.delete(to);
     if (answer.type !== "error") pending?.resolve(answer);
     else if (pending) pending.reject(errorIn(answer, pending.type));
     else this.#logger.warn(`leasehold: the holder failed a request about objects: ${answer.message}`);
@@ -136,15 +149,19 @@ export class Store {
     const missing = featuresFor(question).find((feature) => !this.#features.includes(feature));
     if (missing) throw new NotRun("UNSUPPORTED", `the holder lacks the feature "${missing}"; upgrade shard-executor`);
     const isLocal = "epoch" in question;
-    const max = isLocal ? MAX_UNDER_WAY : MAX_UNDER_WAY_FOR_CALLS;
-    if (this.#pending.size < max && this.#write({ line, ...question })) return;
+    const max = isLocal || question.type === "attempt_call" ? MAX_UNDER_WAY : MAX_UNDER_WAY_FOR_CALLS;
+    if (this.#requestsLike(question).size < max && this.#write({ line, ...question })) return;
     if (isLocal) throw new ObjectError("OVERLOADED", "too many loads and commits wait for the database");
     throw new NotRun("OVERLOADED", "too many calls and reads are under way in this process");
   }
 
+  #requestsLike({ type }: Question): Map<number, Pending> {
+    return type === "attempt_call" ? this.#attemptCalls : this.#pending;
+  }
+
   #timeoutOf(question: Question): number {
     if ("epoch" in question) return this.timeoutMs;
-    if (question.type === "serve") return Number.POSITIVE_INFINITY;
+    if (question.type === "serve" || question.type === "attempt_call") return Number.POSITIVE_INFINITY;
     return question.timeout_ms + (isPoll(question) ? LONG_POLL_MS : 0);
   }
 
@@ -169,9 +186,12 @@ function featuresFor(question: Question): Feature[] {
   if (type === "operate") return ["operations"];
   if (type === "entries") return ["entries"];
   if (type === "call" || type === "serve") return ["calls"];
+  if (type === "attempt_call") return ["tasks"];
+  if (type === "keys") return ["keys"];
   if (type !== "commit") return ["follow"];
   const features: Feature[] = question.entries ? ["entries"] : [];
   if (question.sends || question.cancels) features.push("messages");
+  if (question.sends?.some(({ task }) => task)) features.push("tasks");
   return features;
 }
 
@@ -180,16 +200,18 @@ function isPoll(question: Question): boolean {
 }
 
 function isReading(type: Question["type"]): boolean {
-  return type === "read" || type === "page" || type === "follow";
+  return type === "read" || type === "page" || type === "follow" || type === "keys";
 }
 
 function errorIn({ code, message }: Failure, type: Question["type"]): ObjectError {
   if (isCursorLoss(code)) return new CursorLost(code, message);
+  if (type === "attempt_call" && code !== "ATTEMPT_ENDED") return errorIn({ type: "error", code, message }, "call");
   if (code === "OUTCOME_UNKNOWN" || !isObjectErrorCode(code)) return unanswered(type, message);
   return type === "call" || isReading(type) ? new NotRun(code, message) : new ObjectError(code, message);
 }
 
 function unanswered(type: Question["type"], why: string): ObjectError {
+  if (type === "attempt_call") return new AttemptEnded(why);
   if (type === "commit" || type === "operate" || type === "call" || type === "serve") return new OutcomeUnknown(why);
   return isReading(type) ? new NotRun("UNREACHABLE", why) : new ObjectError("STORE_UNAVAILABLE", why);
 }

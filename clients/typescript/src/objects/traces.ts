@@ -1,9 +1,9 @@
 /**
- * Spans for calls and runs, if the application has registered OpenTelemetry (M12). All copies of `@opentelemetry/api`
+ * Spans for calls, runs and attempts, if the application has registered OpenTelemetry (M12). All copies of `@opentelemetry/api`
  * 1.x share their providers through one global, so this needs no import, and works in a bundle.
  */
 
-import type { RunLine, Verdict } from "./wire.js";
+import type { AttemptLine, RunLine, Verdict } from "./wire.js";
 
 const API = Symbol.for("opentelemetry.js.api.1");
 const SPAN = Symbol.for("OpenTelemetry Context Key SPAN");
@@ -67,46 +67,63 @@ export function traceCall<T>(target: Target, call: (traceparent?: string) => Pro
 
 export function traceRun(line: RunLine): RunTrace | undefined {
   const tracer = api()?.trace?.getTracer("leasehold");
-  return tracer && new RunTrace(tracer, line);
+  if (!tracer) return undefined;
+  const span = start(tracer, "run", line, line.message ? KINDS.consumer : KINDS.server, remoteContext(line.trace));
+  const trace = new RunTrace(tracer, span, "method");
+  trace.step("wait");
+  return trace;
 }
 
-/** The span of a run, and those of its steps. */
+export function traceAttempt({ kind, key, task, count, trace }: AttemptLine): RunTrace | undefined {
+  const tracer = api()?.trace?.getTracer("leasehold");
+  if (!tracer) return undefined;
+  const attributes = {
+    "leasehold.kind": kind,
+    "leasehold.key": key,
+    "leasehold.task": task,
+    "leasehold.attempt": count,
+  };
+  const span = tracer.startSpan(`task ${kind}.${task}`, { kind: KINDS.consumer, attributes }, remoteContext(trace));
+  return new RunTrace(tracer, span, "task");
+}
+
+/** The span of a run and those of its steps, or the span of an attempt. */
 export class RunTrace {
   readonly #tracer: Tracer;
   readonly #span: Span;
   readonly #context: Context;
-  #step: Span;
+  readonly #what: string;
+  #step: Span | undefined;
 
-  constructor(tracer: Tracer, line: RunLine) {
-    const parent = remoteContext(line.trace);
+  constructor(tracer: Tracer, span: Span, what: "method" | "task") {
     this.#tracer = tracer;
-    this.#span = start(tracer, "run", line, line.message ? KINDS.consumer : KINDS.server, parent);
-    this.#context = parent.setValue(SPAN, this.#span);
-    this.#step = tracer.startSpan("wait", {}, this.#context);
+    this.#span = span;
+    this.#context = ROOT.setValue(SPAN, span);
+    this.#what = what;
   }
 
   /** That of the present step. */
   get traceparent(): string | undefined {
-    return traceparentOf(this.#step);
+    return traceparentOf(this.#step ?? this.#span);
   }
 
   step(name: "wait" | "load" | "method" | "commit"): void {
-    this.#step.end();
+    this.#step?.end();
     this.#step = this.#tracer.startSpan(name, {}, this.#context);
   }
 
   /** Makes the present step the parent of the spans that `work` starts. */
   within<T>(work: () => T): T {
     const manager = api()?.context;
-    return manager ? manager.with(this.#context.setValue(SPAN, this.#step), work) : work();
+    return manager ? manager.with(ROOT.setValue(SPAN, this.#step ?? this.#span), work) : work();
   }
 
   end(verdict: Verdict, failure?: { error: unknown }): void {
     const error = failure?.error;
     if (error instanceof Error) this.#span.recordException(error);
     if ("code" in verdict) this.#span.setStatus({ code: STATUS_ERROR, message: verdict.message });
-    else if (failure) this.#span.setStatus({ code: STATUS_ERROR, message: "the method failed" });
-    this.#step.end();
+    else if (failure) this.#span.setStatus({ code: STATUS_ERROR, message: `the ${this.#what} failed` });
+    this.#step?.end();
     this.#span.end();
   }
 }

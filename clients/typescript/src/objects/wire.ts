@@ -2,8 +2,13 @@
 
 import type { Failure, Hello, WireInteger } from "../core/wire.js";
 
+/** The method of the run that stores a migration. */
+export const MIGRATE_METHOD = "#migrate";
+/** The code of the rejection that says that an object does not exist. */
+export const NOT_FOUND_CODE = "LEASEHOLD_NOT_FOUND";
+
 /** What a holder can do beyond rows and alarms. */
-export type Feature = "entries" | "calls" | "messages" | "follow" | "operations" | "ends_at_commit";
+export type Feature = "entries" | "calls" | "messages" | "follow" | "operations" | "ends_at_commit" | "tasks" | "keys";
 export type Greeting = Omit<Hello, "features"> & { features?: Feature[] };
 
 export interface Address {
@@ -60,6 +65,8 @@ export interface Send {
   name?: string;
   trace?: string;
   spare?: true;
+  /** `method` is the name of a task. */
+  task?: true;
 }
 
 export interface Change extends WireState {
@@ -93,7 +100,20 @@ export type Read = Target & { type: "read"; seen?: string; cached?: true };
 export type Follow = Target & { type: "follow"; log: string; cursor?: string; last?: number; wait?: true };
 export type Reading = Read | Follow | (Target & Range & { type: "page" });
 export type Serve = { type: "serve"; proof: string; body: string };
-export type Question = LocalQuestion | Call | Reading | Serve;
+export type Keys = Omit<Target, "key"> & { type: "keys"; after?: string; limit: number };
+export type AttemptCall = { type: "attempt_call"; attempt: number; method: string; args: string; trace?: string };
+export type Question = LocalQuestion | Call | Reading | Serve | Keys | AttemptCall;
+
+export interface TaskLine {
+  type: "task";
+  kind: string;
+  task: string;
+  tries: number;
+  timeout_ms: number;
+  limit: number;
+  then?: string;
+  on_failure?: string;
+}
 
 /** What the text of an outcome holds. */
 export type Outcome =
@@ -108,6 +128,8 @@ export type Notice =
   | { type: "cache_dropped"; drop: number }
   | ({ type: "ran"; run: number } & Verdict)
   | ({ type: "peeked"; run: number } & WireState)
+  | TaskLine
+  | ({ type: "attempt_done"; attempt: number } & Verdict)
   | { type: "abandon"; request: number }
   | { type: "long_turns"; turns: LongTurn[] };
 export interface LongTurn extends Address {
@@ -140,6 +162,8 @@ export interface Answers {
   commit: { type: "committed"; to: number; version: WireInteger; stamp?: string };
   entries: { type: "entries"; to: number; entries: EntryChange[] };
   call: { type: "outcome"; to: number; outcome: string };
+  attempt_call: Answers["call"];
+  keys: { type: "keys"; to: number; keys: string[] };
   read: { type: "state"; to: number; tag: string } & WireState;
   page: Answers["entries"];
   follow: { type: "appended"; to: number; cursor: string; entries: [cursor: string, number: number, text: string][] };
@@ -160,6 +184,22 @@ export interface RunLine extends Address {
   successors?: { method: string; args: string; trace?: string }[];
 }
 
+export interface AttemptLine {
+  type: "attempt";
+  /** Its number on this connection. */
+  attempt: number;
+  kind: string;
+  key: string;
+  task: string;
+  args: string;
+  id: string;
+  name?: string | null;
+  /** Its number among the attempts of its task. */
+  count: number;
+  trace?: string;
+}
+
+export type StopAttempt = { type: "stop_attempt"; attempt: number; why: "replaced" | "timeout" | "given_back" };
 export type Answer = Answers[keyof Answers];
 export type OperationLine = { type: "operation"; run: number } & Address;
 export type PeekLine = { type: "peek"; run: number } & Address;
@@ -173,5 +213,7 @@ export type Incoming =
   | RunLine
   | OperationLine
   | PeekLine
+  | AttemptLine
+  | StopAttempt
   | { type: "withdraw"; run: number }
   | Failure;

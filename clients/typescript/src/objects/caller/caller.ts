@@ -2,17 +2,18 @@
 
 import { describe } from "../../core/errors.js";
 import { blockAssignment, currentScope, holdsShard, noteCall } from "../../core/scope.js";
-import type { CallOptions } from "../definitions/api.js";
-import { checkKey, checkName } from "../checks.js";
+import { callOptionsIn, checkKey, checkName } from "../checks.js";
+import type { CallOptions, KeysOptions } from "../definitions/api.js";
 import { encodeArguments, type MethodDefinition } from "../definitions/definition.js";
-import { asNotRun, MethodError, NotRun, noted, ObjectError, Rejected } from "../errors.js";
-import { Feeds } from "./feed.js";
-import { fromJson } from "../values/json.js";
+import { asNotRun, MethodError, NotFound, NotRun, noted, ObjectError, Rejected } from "../errors.js";
 import type { Pacer } from "../pacer.js";
-import { RemoteStates } from "./states.js";
+import { keysRange } from "../ranges.js";
 import type { Store } from "../store.js";
 import { traceCall } from "../traces.js";
-import type { Answers, Call, Outcome, Reading } from "../wire.js";
+import { fromJsonWithBytes } from "../values/json.js";
+import { type Answers, type Call, type Keys, NOT_FOUND_CODE, type Outcome, type Reading } from "../wire.js";
+import { Feeds } from "./feed.js";
+import { RemoteStates } from "./states.js";
 
 export const DEFAULT_TIMEOUT_MS = 30_000;
 
@@ -45,7 +46,7 @@ export class Caller {
       const line: Call = { type: "call", kind, key, method: name, args: text, timeout_ms: timeoutMs };
       if (idempotencyKey) line.idempotency_key = idempotencyKey;
       if (holdsShard()) line.holds = true;
-      enter();
+      enterCall();
       return await traceCall(line, async (trace) => {
         line.trace = trace;
         if (!this.store.connected) line.timeout_ms = await this.#reconnect(timeoutMs);
@@ -56,8 +57,18 @@ export class Caller {
     }
   }
 
+  async keys(kind: string, options: KeysOptions): Promise<string[]> {
+    try {
+      const range = keysRange(options);
+      const { timeoutMs = DEFAULT_TIMEOUT_MS } = callOptionsIn({ timeoutMs: options.timeoutMs });
+      return (await this.read({ type: "keys", kind, ...range, timeout_ms: timeoutMs })).keys;
+    } catch (error) {
+      throw noted(asNotRun(error));
+    }
+  }
+
   /** Sends a read, and sends it again if the connection breaks in time. */
-  async read<Q extends Reading>(question: Q, abandon?: AbortSignal): Promise<Answers[Q["type"]]> {
+  async read<Q extends Reading | Keys>(question: Q, abandon?: AbortSignal): Promise<Answers[Q["type"]]> {
     const deadline = performance.now() + question.timeout_ms;
     for (let leftMs = question.timeout_ms; ; ) {
       if (!this.store.connected) leftMs = await this.#reconnect(leftMs);
@@ -80,7 +91,7 @@ export class Caller {
 }
 
 /** M3: a turn must not wait for another, and a request that has made a call cannot be refused any more. */
-function enter(): void {
+export function enterCall(): void {
   if (blockAssignment()) {
     throw new ObjectError("NESTED_TURN", "call was used inside a turn, where it could wait for ever; use turn.send");
   }
@@ -89,19 +100,20 @@ function enter(): void {
   noteCall(scope);
 }
 
-function resultOf(
-  { kind, method: name }: Call,
+export function resultOf(
+  { kind, method: name }: Pick<Call, "kind" | "method">,
   answer: Answers["call"],
   method: MethodDefinition | undefined,
 ): unknown {
   let outcome: Outcome;
   try {
-    outcome = fromJson(answer.outcome) as Outcome;
+    outcome = fromJsonWithBytes(answer.outcome) as Outcome;
     if ("result" in outcome) return method ? method.checkResult(outcome.result) : outcome.result;
   } catch (cause) {
     const message = `${kind}.${name} has run, but its result is not accepted here: ${describe(cause)}`;
     throw new ObjectError("INVALID_RESULT", message, { cause });
   }
-  if ("rejected" in outcome) throw new Rejected(outcome.rejected.message, { code: outcome.rejected.code });
-  throw new MethodError(outcome.error.name, outcome.error.message);
+  if ("error" in outcome) throw new MethodError(outcome.error.name, outcome.error.message);
+  const { code, message } = outcome.rejected;
+  throw code === NOT_FOUND_CODE ? new NotFound(message) : new Rejected(message, { code });
 }

@@ -2,10 +2,10 @@
 
 import { unscoped } from "../../core/scope.js";
 import type { Appended } from "../definitions/api.js";
-import type { Caller } from "./caller.js";
 import { encoded, type ValueEncoding } from "../values/encoding.js";
-import { poll, Subscriber } from "./polling.js";
 import type { Answers, Follow } from "../wire.js";
+import type { Caller } from "./caller.js";
+import { poll, Subscriber } from "./polling.js";
 
 /** A feed keeps its latest answers for followers that are a little behind. */
 const MAX_KEPT_PAGES = 32;

@@ -1,9 +1,9 @@
 /** What followers and remote watchers have in common: long polls that they share, and a wait that their signal ends. */
 
 import { setTimeout as sleep } from "node:timers/promises";
-import type { Caller } from "./caller.js";
 import { hasCode } from "../errors.js";
 import type { Answers, Reading } from "../wire.js";
+import type { Caller } from "./caller.js";
 
 const ASK_AGAIN_AFTER_MS = 200;
 

@@ -2,17 +2,17 @@
 
 import { noteCaller } from "../../core/scope.js";
 import { MAX_U32 } from "../../core/wire.js";
-import type { Appended, CallOptions, FollowOptions, WatchOptions } from "../definitions/api.js";
-import { DEFAULT_TIMEOUT_MS } from "./caller.js";
 import { checkKey, checkName, checkOptionNames, checkSignal } from "../checks.js";
+import type { Appended, CallOptions, FollowOptions, WatchOptions } from "../definitions/api.js";
 import type { KindDefinition } from "../definitions/definition.js";
-import { encoded, stateIn } from "../values/encoding.js";
+import type { AnyEntries, EntryReader, PageOptions } from "../definitions/turn.js";
 import { asNotRun, hasCode, noted } from "../errors.js";
-import type { SharedRequest } from "./feed.js";
 import { peek } from "../owner/peeks.js";
 import { checkWhole, oneEntry, pageRange } from "../ranges.js";
-import type { AnyEntries, EntryReader, PageOptions } from "../definitions/turn.js";
+import { encoded, stateIn } from "../values/encoding.js";
 import type { Collection, Follow, Position, Range, Target } from "../wire.js";
+import { DEFAULT_TIMEOUT_MS } from "./caller.js";
+import type { SharedRequest } from "./feed.js";
 
 /** A log, read through its object's owner. */
 export interface RemoteLog<V> extends EntryReader<number, V> {

@@ -2,10 +2,10 @@
 
 import { unscoped } from "../../core/scope.js";
 import type { WatchOptions } from "../definitions/api.js";
-import type { Caller } from "./caller.js";
 import { type Encoded, type Encoding, isSame, stateIn } from "../values/encoding.js";
-import { poll, Subscriber } from "./polling.js";
 import type { Answers, Read } from "../wire.js";
+import type { Caller } from "./caller.js";
+import { poll, Subscriber } from "./polling.js";
 
 interface Seen {
   readonly state: Encoded | undefined;

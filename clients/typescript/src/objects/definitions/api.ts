@@ -76,8 +76,8 @@ export interface Turn<T, E = any> {
   /** Aborts when the turn is cancelled: at half the grace of a hand-over, or at a loss. It then never commits. */
   readonly signal: AbortSignal;
   /**
-   * Removes the row, the alarm, entries and timers when the turn commits. A state or an alarm that is assigned after it
-   * is dropped, with one warning. A new entry or timer throws `INVALID_STATE`. Messages are still sent.
+   * Removes the row, the alarm, entries, timers and tasks when the turn commits. A state or an alarm that is assigned after it
+   * is dropped, with one warning. A new entry, timer or task throws `INVALID_STATE`. Messages are still sent.
    */
   delete(): void;
   /** The time for which the timer was set, if one began this turn. */
@@ -92,7 +92,7 @@ export interface Turn<T, E = any> {
   send<M extends Method>(method: M, key: string, ...args: ArgumentsOf<M>): void;
   /** Sets a timer: a message with a time. Deleting this object cancels it. */
   schedule<M extends Method>(when: TimerOptions, method: M, key: string, ...args: ArgumentsOf<M>): void;
-  /** Cancels this object's timer of that name, if there is one. */
+  /** Cancels this object's timer or task of that name, if there is one. */
   cancel(name: string): void;
 }
 
@@ -100,7 +100,7 @@ export interface Turn<T, E = any> {
 export interface OpenOptions {
   /**
    * The block's value is stored under this key for a day. A repeated call returns that value, and its block does not run.
-   * The value must be JSON; `undefined` becomes `null`, also for the first caller.
+   * The value must be JSON or bytes; `undefined` becomes `null`, also for the first caller.
    */
   idempotencyKey?: string | null;
 }
@@ -146,6 +146,16 @@ export interface CallOptions {
    */
   idempotencyKey?: string | null;
   /** How long a call or a read is tried, 1 to 3,600,000. Default: 30,000. */
+  timeoutMs?: number;
+}
+
+/** The options of {@link Kind.keys}. */
+export interface KeysOptions {
+  /** Only keys after this one: the last of the page before. `null` and `""` count as none. */
+  after?: string | null;
+  /** The most keys, 1 to 1,000. Default: 100. */
+  limit?: number;
+  /** How long it is tried, 1 to 3,600,000. Default: 30,000. */
   timeoutMs?: number;
 }
 

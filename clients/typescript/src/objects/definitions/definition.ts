@@ -1,17 +1,21 @@
-/** What the service has defined: kinds and their methods. A definition knows nothing of a cluster until it is bound. */
+/** What the service has defined: kinds, methods and tasks. A definition knows nothing of a cluster until it is bound. */
 
 import { types } from "node:util";
 import { describe, LeaseholdError } from "../../core/errors.js";
-import type { KindOptions } from "./api.js";
 import type { Caller } from "../caller/caller.js";
-import { checkKind, checkMethod } from "../checks.js";
-import { type Encoding, encodeResult } from "../values/encoding.js";
+import { checkKind, checkMethod, checkTask, refuse } from "../checks.js";
 import { NotRun, ObjectError } from "../errors.js";
-import { fromJson, toJson } from "../values/json.js";
 import type { LocalKind } from "../owner/local.js";
+import { parseWithBytes } from "../values/bytes.js";
+import { type Encoding, encodeResult } from "../values/encoding.js";
+import { fromJsonWithBytes, toJsonWithBytes } from "../values/json.js";
 import { type Schema, validate } from "../values/schema.js";
 import { checkReadBack } from "../values/stripped.js";
 import type { Warnings } from "../values/warnings.js";
+import { MIGRATE_METHOD, type TaskLine } from "../wire.js";
+import type { KindOptions } from "./api.js";
+import { Method } from "./method.js";
+import type { TaskOptions } from "./task.js";
 
 const MAX_ARGUMENT_BYTES = 1024 * 1024;
 
@@ -21,21 +25,45 @@ export interface Binding<T> {
   readonly encoding: Encoding<T>;
   /** A worker has none. */
   readonly local?: LocalKind<T>;
+  /** An executor gets each task, also one that is defined later. */
+  readonly serveTask?: (task: TaskFunction) => void;
 }
 
 export class KindDefinition<T = unknown> {
   readonly name: string;
   readonly options: KindOptions<T>;
   readonly methods = new Map<string, MethodDefinition>();
+  /** Queues `objects migrate` like a method. `MethodRun` does the work. */
+  readonly migration: MethodDefinition;
+  readonly #tasks = new Map<string, TaskFunction>();
   #bindings: Binding<T>[] = [];
 
   constructor(name: string, options: KindOptions<T>) {
     checkKind(name, options);
     this.name = name;
     this.options = options;
+    this.migration = new MethodDefinition(this as KindDefinition, MIGRATE_METHOD, {}, () => {});
+  }
+
+  addMethod(name: string, settings: MethodSettings, body: Body): MethodDefinition {
+    checkMethod(name, settings, body);
+    const method = new MethodDefinition(this as KindDefinition, name, settings, body);
+    if (this.methods.has(name)) throw definedTwice("method", method);
+    this.methods.set(name, method);
+    return method;
+  }
+
+  addTask(name: string, settings: TaskSettings, body: Body): TaskFunction {
+    checkTask(name, settings, body);
+    const task = new TaskFunction(this as KindDefinition, name, settings, body);
+    if (this.#tasks.has(name)) throw definedTwice("task", task);
+    for (const binding of this.#bindings.filter(isOpen)) binding.serveTask?.(task);
+    this.#tasks.set(name, task);
+    return task;
   }
 
   bind(binding: Binding<T>): void {
+    for (const task of this.#tasks.values()) binding.serveTask?.(task);
     this.#bindings = [...this.#bindings.filter(isOpen), binding];
   }
 
@@ -52,40 +80,44 @@ function isOpen({ caller }: { caller: Caller }): boolean {
   return !caller.store.closed;
 }
 
-export interface Schemas {
-  readonly args?: readonly Schema[];
-  readonly result?: Schema;
+function definedTwice(what: string, { fullName }: Signature): LeaseholdError {
+  return new LeaseholdError("INVALID_OPTION", `${what}: "${fullName}" is defined already`);
 }
 
-export class MethodDefinition {
+/** It gets a turn or a task, and then the arguments. */
+export type Body = (...args: unknown[]) => unknown;
+
+export interface MethodSettings {
+  readonly args?: readonly Schema[];
+  readonly result?: Schema;
+  readonly mustExist?: boolean;
+}
+
+export type TaskSettings = TaskOptions & Pick<MethodSettings, "args">;
+
+/** What methods and tasks share: a name, a body, and the checks of its arguments (M14). */
+export abstract class Signature {
   readonly kind: KindDefinition;
   readonly name: string;
   /** `room.say` */
   readonly fullName: string;
-  readonly body: (...turnAndArguments: unknown[]) => unknown;
-  readonly isAsync: boolean;
-  readonly #schemas: Schemas;
+  readonly body: Body;
+  readonly argumentSchemas: readonly Schema[] | undefined;
 
-  constructor(kind: KindDefinition, name: string, schemas: Schemas, body: MethodDefinition["body"]) {
-    checkMethod(name, schemas, body);
+  constructor(kind: KindDefinition, name: string, args: readonly Schema[] | undefined, body: Body) {
     this.kind = kind;
     this.name = name;
     this.fullName = `${kind.name}.${name}`;
     this.body = body;
-    this.isAsync = types.isAsyncFunction(body);
-    this.#schemas = schemas;
-    if (kind.methods.has(name)) {
-      throw new LeaseholdError("INVALID_OPTION", `method: "${this.fullName}" is defined already`);
-    }
-    kind.methods.set(name, this);
+    this.argumentSchemas = args;
   }
 
-  /** The arguments as the method gets them. */
+  /** The arguments as the body gets them. */
   decodeArguments(text: string): unknown[] {
     try {
-      const args = fromJson(text);
+      const args = fromJsonWithBytes(text);
       if (!Array.isArray(args)) throw new TypeError("the arguments are not an array");
-      const schemas = this.#schemas.args;
+      const schemas = this.argumentSchemas;
       if (!schemas) return args;
       if (args.length > schemas.length) throw new TypeError(`got ${args.length} arguments; expected ${schemas.length}`);
       return schemas.map((schema, at) => validate(`argument ${at + 1}`, schema, args[at]));
@@ -97,11 +129,11 @@ export class MethodDefinition {
   /** A sender checks what its receiver will. A bad message would hold up its pair for ever. */
   encodeArguments(args: readonly unknown[], warnings: Warnings): string {
     const text = encodeArguments(this.fullName, args);
-    if (!this.#schemas.args) return text;
+    if (!this.argumentSchemas) return text;
     const read = this.decodeArguments(text);
     try {
-      for (const [at, written] of (JSON.parse(text) as unknown[]).entries()) {
-        this.#checkReadBack(`argument ${at + 1}`, written, read[at], warnings);
+      for (const [at, written] of (parseWithBytes(text) as unknown[]).entries()) {
+        this.checkReadBack(`argument ${at + 1}`, written, read[at], warnings);
       }
     } catch (cause) {
       throw invalidArgument(this.fullName, cause);
@@ -109,34 +141,78 @@ export class MethodDefinition {
     return text;
   }
 
+  protected checkReadBack(what: string, written: unknown, read: unknown, warnings: Warnings): void {
+    const { strictValues } = this.kind.options;
+    checkReadBack(`${what} of ${this.fullName}`, written, read, { strictValues, warnings });
+  }
+}
+
+export class MethodDefinition extends Signature {
+  readonly isAsync: boolean;
+  readonly mustExist: boolean;
+  readonly #result: Schema | undefined;
+
+  constructor(kind: KindDefinition, name: string, settings: MethodSettings, body: Body) {
+    super(kind, name, settings.args, body);
+    this.isAsync = types.isAsyncFunction(body);
+    this.mustExist = settings.mustExist ?? false;
+    this.#result = settings.result;
+  }
+
   /** The schema gets the value as it will arrive, so that no turn commits whose caller refuses the result. */
   encodeResult(value: unknown, warnings: Warnings): string {
     const text = encodeResult(value);
-    if (!this.#schemas.result) return text;
+    if (!this.#result) return text;
     try {
-      this.#checkReadBack("the result", JSON.parse(text), this.checkResult(JSON.parse(text)), warnings);
+      this.checkReadBack("the result", parseWithBytes(text), this.checkResult(parseWithBytes(text)), warnings);
     } catch (cause) {
       throw new ObjectError("INVALID_STATE", `${this.fullName}: ${describe(cause)}`, { cause });
     }
     return text;
   }
 
-  #checkReadBack(what: string, written: unknown, read: unknown, warnings: Warnings): void {
-    const { strictValues } = this.kind.options;
-    checkReadBack(`${what} of ${this.fullName}`, written, read, { strictValues, warnings });
-  }
-
   /** The result as the caller gets it. */
   checkResult(value: unknown): unknown {
-    const { result } = this.#schemas;
-    return result ? validate("result", result, value) : value;
+    return this.#result ? validate("result", this.#result, value) : value;
+  }
+}
+
+export class TaskFunction extends Signature {
+  /** It tells the holder of this task. */
+  readonly line: TaskLine;
+  readonly #then: MethodDefinition | undefined;
+
+  constructor(kind: KindDefinition, name: string, settings: TaskSettings, body: Body) {
+    super(kind, name, settings.args, body);
+    const { tries = 5, timeoutMs = 300_000, limit = 256 } = settings;
+    this.#then = this.#receiver("then", settings.then);
+    const receivers = { then: this.#then?.name, on_failure: this.#receiver("onFailure", settings.onFailure)?.name };
+    this.line = { type: "task", kind: kind.name, task: name, tries, timeout_ms: timeoutMs, limit, ...receivers };
+  }
+
+  /** It is checked as the argument of `then`, which would otherwise fail for ever. Nobody else reads it. */
+  encodeResult(value: unknown, warnings: Warnings): string {
+    try {
+      return this.#then?.encodeArguments([value ?? null], warnings).slice(1, -1) ?? "null";
+    } catch (cause) {
+      throw new ObjectError("INVALID_STATE", `result: it cannot be sent to ${describe(cause)}`, { cause });
+    }
+  }
+
+  #receiver(option: string, method: unknown): MethodDefinition | undefined {
+    if (method === undefined) return undefined;
+    if (!(method instanceof Method)) refuse(option, method, "what kind.method returns");
+    const { kind, fullName, argumentSchemas } = method.definition;
+    if (kind !== this.kind) refuse(option, fullName, `a method of the task's kind "${this.kind.name}"`);
+    if (argumentSchemas?.length === 0) refuse(option, fullName, "a method that takes one argument");
+    return method.definition;
   }
 }
 
 export function encodeArguments(method: string, args: readonly unknown[]): string {
   try {
     const given = args.slice(0, args.findLastIndex((value) => value !== undefined) + 1);
-    const text = `[${given.map((value, at) => toJson(`argument ${at + 1}`, value)).join(",")}]`;
+    const text = `[${given.map((value, at) => toJsonWithBytes(`argument ${at + 1}`, value)).join(",")}]`;
     const size = Buffer.byteLength(text);
     if (size <= MAX_ARGUMENT_BYTES) return text;
     throw new RangeError(`the arguments have ${size} bytes; expected at most ${MAX_ARGUMENT_BYTES}`);

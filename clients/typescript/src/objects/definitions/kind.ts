@@ -3,13 +3,14 @@
 import { inspect } from "node:util";
 import { LeaseholdError } from "../../core/errors.js";
 import type { Awaitable } from "../../core/service.js";
-import type { CallOptions, KindOptions, Objects, OpenOptions, Turn, WatchOptions } from "./api.js";
-import { callOptionsIn } from "../checks.js";
-import { KindDefinition, MethodDefinition, type Schemas } from "./definition.js";
-import { LocalKind } from "../owner/local.js";
-import { Method, type ResultOf } from "./method.js";
 import { RemoteObject } from "../caller/remote.js";
+import { callOptionsIn } from "../checks.js";
+import { LocalKind } from "../owner/local.js";
 import type { InputOf, InputsOf, OutputOf, OutputsOf, Schema } from "../values/schema.js";
+import type { CallOptions, KeysOptions, KindOptions, Objects, OpenOptions, Turn, WatchOptions } from "./api.js";
+import { type Body, KindDefinition } from "./definition.js";
+import { Method, type MethodOptions, type ResultOf } from "./method.js";
+import { type Task, type TaskBody, TaskDefinition, type TaskOptions } from "./task.js";
 import type { AnyEntries } from "./turn.js";
 
 /** A kind with any state and entries. */
@@ -17,7 +18,7 @@ import type { AnyEntries } from "./turn.js";
 export type AnyKind = Kind<any, any>;
 
 /**
- * A kind of object, with its methods. List it in the option `kinds` of `join` or `connect`.
+ * A kind of object, with its methods and tasks. List it in the option `kinds` of `join` or `connect`.
  * `T` is the state. `E` gives the type of the entries for the name of each log and map.
  */
 export class Kind<T, E = AnyEntries> implements Objects<T> {
@@ -33,7 +34,7 @@ export class Kind<T, E = AnyEntries> implements Objects<T> {
   }
 
   /**
-   * Defines a method. Its arguments and its result are JSON values.
+   * Defines a method. Its arguments and its result are JSON values, which may contain `Uint8Array`s.
    * Calls of a `body` that is not `async` share commits. It cannot read entries, and must not return a promise.
    */
   method<Args extends unknown[], R>(
@@ -43,24 +44,52 @@ export class Kind<T, E = AnyEntries> implements Objects<T> {
   /** Defines a method whose arguments and result are checked by schemas. */
   method<const Args extends readonly Schema[], Result extends Schema>(
     name: string,
-    schemas: { args: Args; result: Result },
+    schemas: { args: Args; result: Result } & MethodOptions,
     body: (turn: Turn<T, E>, ...args: OutputsOf<Args>) => Awaitable<InputOf<Result>>,
   ): Method<InputsOf<Args>, OutputOf<Result>>;
   /** Defines a method whose arguments are checked by schemas. */
   method<const Args extends readonly Schema[], R>(
     name: string,
-    schemas: { args: Args; result?: undefined },
+    schemas: { args: Args; result?: undefined } & MethodOptions,
     body: (turn: Turn<T, E>, ...args: OutputsOf<Args>) => R,
   ): Method<InputsOf<Args>, ResultOf<R>>;
+  /** Defines a method with options, and without schemas. */
+  method<Args extends unknown[], R>(
+    name: string,
+    options: { args?: undefined; result?: undefined } & MethodOptions,
+    body: (turn: Turn<T, E>, ...args: Args) => R,
+  ): Method<Args, ResultOf<R>>;
   /** Defines a method whose result is checked by a schema. */
   method<Args extends unknown[], Result extends Schema>(
     name: string,
-    schemas: { args?: undefined; result: Result },
+    schemas: { args?: undefined; result: Result } & MethodOptions,
     body: (turn: Turn<T, E>, ...args: Args) => Awaitable<InputOf<Result>>,
   ): Method<Args, OutputOf<Result>>;
   method(name: string, ...rest: unknown[]): Method {
-    const [schemas, body] = (rest.length > 1 ? rest : [{}, ...rest]) as [Schemas, MethodDefinition["body"]];
-    return new Method(new MethodDefinition(this.definition as KindDefinition, name, schemas, body), {});
+    return new Method(this.definition.addMethod(name, ...settingsAndBody(rest)), {});
+  }
+
+  /** Defines a task: slow work that a turn starts, and that runs outside any turn. Its arguments are as for a method. */
+  task<Args extends unknown[]>(name: string, body: (task: Task, ...args: Args) => unknown): TaskDefinition<Args, T>;
+  /** Defines a task whose arguments are checked by schemas. */
+  task<const Args extends readonly Schema[], Result = unknown>(
+    name: string,
+    options: { args: Args } & TaskOptions<Result>,
+    body: TaskBody<OutputsOf<Args>, Result>,
+  ): TaskDefinition<InputsOf<Args>, T>;
+  /** Defines a task with options. Its result is checked as the argument of `then`. */
+  task<Args extends unknown[], Result = unknown>(
+    name: string,
+    options: { args?: undefined } & TaskOptions<Result>,
+    body: TaskBody<Args, Result>,
+  ): TaskDefinition<Args, T>;
+  task(name: string, ...rest: unknown[]): TaskDefinition {
+    return new TaskDefinition(this.definition.addTask(name, ...settingsAndBody(rest)), {});
+  }
+
+  /** A page of the keys of all stored objects, ordered by their bytes in UTF-8. A short page is the last. */
+  async keys(options: KeysOptions = {}): Promise<string[]> {
+    return await this.definition.binding.caller.keys(this.name, options);
   }
 
   /** The object of `key`, reached through its owner from any process. */
@@ -112,6 +141,10 @@ export function definitionsIn(kinds: unknown = []): KindDefinition[] {
   const twice = kinds.find(({ name }, at) => kinds.findIndex((other) => other.name === name) < at);
   if (twice) throw new LeaseholdError("INVALID_OPTION", `kinds: "${twice.name}" is listed twice`);
   return kinds.map(({ definition }) => definition);
+}
+
+function settingsAndBody(given: unknown[]): [object, Body] {
+  return (given.length > 1 ? given : [{}, ...given]) as [object, Body];
 }
 
 function localOf<T, E>({ definition, name }: Kind<T, E>): LocalKind<T> {

@@ -1,7 +1,7 @@
 /** A method of a kind, as callers and senders see it. */
 
-import type { CallOptions } from "./api.js";
 import { callOptionsIn } from "../checks.js";
+import type { CallOptions } from "./api.js";
 import type { MethodDefinition } from "./definition.js";
 
 /** The arguments that a method takes after the key. */
@@ -9,6 +9,12 @@ export type ArgumentsOf<M> = M extends Method<infer Args, unknown> ? Args : neve
 
 /** What a caller gets for a method's return value. JSON has `null` for `undefined`. */
 export type ResultOf<R> = R extends PromiseLike<infer Value> ? ResultOf<Value> : R extends void ? null : R;
+
+/** The options of {@link Kind.method} beside its schemas. */
+export interface MethodOptions {
+  /** If the object is not stored, a call throws `NotFound`, and a message is consumed and logged. Default: `false`. */
+  mustExist?: boolean;
+}
 
 /** One turn of an object, which any process can call. {@link Kind.method} defines it. */
 // biome-ignore lint/suspicious/noExplicitAny: Only `any` lets a plain `Method` stand for all methods.
@@ -29,9 +35,14 @@ export class Method<Args extends unknown[] = any, Result = unknown> {
     this.#options = options;
   }
 
+  /** @internal */
+  get hasOptions(): boolean {
+    return Boolean(this.#options.idempotencyKey || this.#options.timeoutMs);
+  }
+
   /**
    * Runs the method once at the owner of `key`, through moves and crashes. It returns when the turn is durable.
-   * @throws Rejected, MethodError, NotRun or OutcomeUnknown.
+   * @throws Rejected, MethodError, NotFound, NotRun or OutcomeUnknown.
    * @throws ObjectError `NESTED_TURN` inside a turn: use `send` there. `INVALID_RESULT` if the method has run, but this
    * process cannot accept its result.
    */

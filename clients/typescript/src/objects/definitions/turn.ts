@@ -29,7 +29,7 @@ export interface EntryReader<Position, V> {
 
 /** A map or a log during a turn. Reads see the turn's own changes, and need an `async` method. */
 export interface Entries<Position, V> extends EntryReader<Position, V> {
-  /** Stores a JSON value. A log takes only numbers that it has given out. */
+  /** Stores a JSON value, which may contain `Uint8Array`s. A log takes only numbers that it has given out. */
   put(position: Position, value: V): void;
   /** Removes the entry, if there is one. */
   delete(position: Position): void;
@@ -41,16 +41,16 @@ export interface Entries<Position, V> extends EntryReader<Position, V> {
 export interface Log<V> extends Entries<number, V> {
   /** The number of the last append, even if that entry was deleted. It is 0 before the first. */
   readonly last: number;
-  /** Adds a JSON value, and returns its number. */
+  /** Adds a value as `put` does, and returns its number. */
   append(value: V): number;
 }
 
-/** When a timer is due. Set either `at` or `afterMs`. */
+/** When a timer or a task is due. Set either `at` or `afterMs`. A task needs neither. */
 export interface TimerOptions {
   /** The time. One in the past is due at once. */
   at?: Date;
   /** The delay from now. */
   afterMs?: number;
-  /** The timer replaces the object's timer of this name, and `cancel` takes it. It has 1 to 256 bytes. */
+  /** It replaces the object's timer or task of this name, and `cancel` takes it. It has 1 to 256 bytes. */
   name?: string;
 }

@@ -2,10 +2,10 @@
 
 import { currentScope, unscoped } from "../../core/scope.js";
 import { ObjectError } from "../errors.js";
-import type { CachedObject, Row } from "./object.js";
-import type { MethodRun } from "./method-run.js";
-import type { Job } from "./scheduler.js";
 import type { Change } from "../wire.js";
+import type { MethodRun } from "./method-run.js";
+import type { CachedObject, Row } from "./object.js";
+import type { Job } from "./scheduler.js";
 
 /** A turn that has run this long is logged when another has to wait for it. */
 const LONG_TURN_MS = 10_000;

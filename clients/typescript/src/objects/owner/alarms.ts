@@ -4,12 +4,12 @@ import { inspect } from "node:util";
 import type { HeldShard } from "../../core/interface.js";
 import { holding, unscoped } from "../../core/scope.js";
 import { NotMine } from "../../responses/not-mine.js";
-import { Access } from "./access.js";
 import type { KindOptions } from "../definitions/api.js";
 import { hasCode } from "../errors.js";
+import type { AlarmOutcome, DueAlarm } from "../wire.js";
+import { Access } from "./access.js";
 import type { OwnerContext } from "./context.js";
 import type { Job } from "./scheduler.js";
-import type { AlarmOutcome, DueAlarm } from "../wire.js";
 
 /** An alarm may arrive before its shard is loaded here. After this long it is given back, and comes again. */
 const SHARD_WITHIN_MS = 1000;

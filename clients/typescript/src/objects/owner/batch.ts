@@ -1,11 +1,12 @@
 /** The runs of one key that share a commit (M5). They keep their places in the key's queues until they are answered. */
 
+import { OutcomeUnknown } from "../errors.js";
+import type { Change } from "../wire.js";
 import type { Access } from "./access.js";
 import { changeBetween, type Effect } from "./draft.js";
-import { OutcomeUnknown } from "../errors.js";
+import type { Execution, MethodRun } from "./method-run.js";
 import type { Row } from "./object.js";
-import { type Attempt, type MethodRun, refusalFor } from "./method-run.js";
-import type { Change } from "../wire.js";
+import { refusalFor } from "./verdicts.js";
 import type { Writes } from "./writes.js";
 
 const MAX_RUNS = 256;
@@ -16,7 +17,7 @@ const MAX_OUTCOMES_LENGTH = 2 * 1024 * 1024;
 
 interface Part {
   readonly run: MethodRun;
-  readonly attempt: Attempt;
+  readonly execution: Execution;
   readonly changes: boolean;
 }
 
@@ -44,8 +45,8 @@ export class Batch {
   async run(first: MethodRun): Promise<void> {
     const { stall } = this.#access.object.shard.context;
     const until = performance.now() + MAX_RUNNING_MS;
-    const attempt = first.attempt(this.#access, this.#row);
-    this.#add(first, attempt instanceof Promise ? await attempt : attempt);
+    const execution = first.execute(this.#access, this.#row);
+    this.#add(first, execution instanceof Promise ? await execution : execution);
     if (mayShare(first)) this.#addWaiting(until);
     try {
       while (stall.mustWait()) await stall.decided;
@@ -54,10 +55,10 @@ export class Batch {
       return this.#fail(error);
     }
     this.#access.object.alarmAssigned ||= this.#alarmAssigned;
-    for (const { run, attempt, changes } of this.#firstLast()) {
+    for (const { run, execution, changes } of this.#firstLast()) {
       run.isCommitted = changes;
       const outcome = changes ? "committed" : "unchanged";
-      run.answer(attempt.verdict, attempt.effect ? outcome : "failed", attempt.failure);
+      run.answer(execution.verdict, execution.effect ? outcome : "failed", execution.failure);
     }
   }
 
@@ -74,7 +75,7 @@ export class Batch {
   /** Those of the last part. Returns whether the batch may take more. */
   #addSuccessors(until: number): boolean {
     const last = this.#parts.at(-1);
-    if (!last?.run.line.successors || last.attempt.failure) return true;
+    if (!last?.run.line.successors || last.execution.failure) return true;
     for (const run of last.run.successors()) {
       if (!this.#addIfItFits(run, this.#access)) break;
       if (this.#isFull || performance.now() >= until) return false;
@@ -83,13 +84,13 @@ export class Batch {
   }
 
   #addIfItFits(run: MethodRun, access: Access): boolean {
-    const attempt = run.attempt(access, this.#next) as Attempt;
-    const writes = attempt.effect?.writes;
-    if ((run.isSuccessor && attempt.failure) || (writes && this.#writes && !this.#writes.hasRoomFor(writes))) {
+    const execution = run.execute(access, this.#next) as Execution;
+    const writes = execution.effect?.writes;
+    if ((run.isSuccessor && execution.failure) || (writes && this.#writes && !this.#writes.hasRoomFor(writes))) {
       run.waitAgain();
       return false;
     }
-    this.#add(run, attempt);
+    this.#add(run, execution);
     return true;
   }
 
@@ -102,10 +103,10 @@ export class Batch {
     return message && mayFollow(message) ? message : undefined;
   }
 
-  #add(run: MethodRun, attempt: Attempt): void {
-    const { effect, verdict } = attempt;
+  #add(run: MethodRun, execution: Execution): void {
+    const { effect, verdict } = execution;
     const changes = effect !== undefined && this.#apply(effect);
-    this.#parts.push({ run, attempt, changes });
+    this.#parts.push({ run, execution, changes });
     if (run.isSuccessor) this.#successors++;
     else if (run.job) this.#messages++;
     if ("outcome" in verdict) this.#outcomesLength += verdict.outcome.length;
@@ -126,9 +127,9 @@ export class Batch {
 
   #commit(): Promise<void> | undefined {
     const runs: NonNullable<Change["runs"]> = [];
-    for (const { run, attempt, changes } of this.#parts) {
-      const { verdict, failure } = attempt;
-      const isStored = changes || run.line.keep || (run.line.message && !failure);
+    for (const { run, execution, changes } of this.#parts) {
+      const { verdict, failure } = execution;
+      const isStored = changes || run.line.keep || (run.consumesMessage && !failure);
       if (isStored && "outcome" in verdict) runs.push({ run: run.line.run, outcome: verdict.outcome });
     }
     if (runs.length === 0) return void this.#access.check();

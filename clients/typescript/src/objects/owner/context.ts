@@ -4,12 +4,12 @@ import type { Clock } from "../../core/clock.js";
 import type { HeldShard, Membership, StallWait } from "../../core/interface.js";
 import type { Logger } from "../../core/service.js";
 import type { CacheOptions } from "../definitions/api.js";
+import { Pacer } from "../pacer.js";
+import { Store } from "../store.js";
 import { Cache } from "./cache.js";
 import { Metrics } from "./metrics.js";
-import { Pacer } from "../pacer.js";
 import { Scheduler } from "./scheduler.js";
 import { ShardObjects } from "./shard.js";
-import { Store } from "../store.js";
 
 export interface ObjectsSetup extends CacheOptions {
   readonly storeTimeoutMs?: number;

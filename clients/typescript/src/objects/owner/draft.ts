@@ -1,19 +1,20 @@
 /** A turn's private copy of an object, and the change that its block has made (K4). */
 
-import type { Access } from "./access.js";
+import { checkKey, taskTime, timerTime } from "../checks.js";
 import type { Turn } from "../definitions/api.js";
-import { checkKey, timerTime } from "../checks.js";
-import { type Encoded, type Encoding, encodeAlarm, isSame } from "../values/encoding.js";
-import { type EntrySource, TurnEntries, TurnLog } from "./entries.js";
-import { EntryValues } from "../values/entry-values.js";
-import { ObjectError } from "../errors.js";
-import type { LocalKind } from "./local.js";
+import type { Signature, TaskFunction } from "../definitions/definition.js";
 import { Method } from "../definitions/method.js";
-import type { Row } from "./object.js";
-import type { Node } from "../values/outline.js";
-import { currentTraceparent } from "../traces.js";
 import type { AnyEntries, Entries, Log, TimerOptions } from "../definitions/turn.js";
+import { ObjectError } from "../errors.js";
+import { currentTraceparent } from "../traces.js";
+import { type Encoded, type Encoding, encodeAlarm, isSame } from "../values/encoding.js";
+import { EntryValues } from "../values/entry-values.js";
+import type { Node } from "../values/outline.js";
 import type { Answers, Change, Collection, EntriesQuery, Send } from "../wire.js";
+import type { Access } from "./access.js";
+import { type EntrySource, TurnEntries, TurnLog } from "./entries.js";
+import type { LocalKind } from "./local.js";
+import type { Row } from "./object.js";
 import { Writes } from "./writes.js";
 
 /** How a method's turn came about. */
@@ -123,6 +124,17 @@ export class Draft<T> implements Turn<T, AnyEntries>, EntrySource {
     this.writes.send({ ...this.#message(method, key, args), at, name: when.name });
   }
 
+  startTask(task: TaskFunction, when: TimerOptions, args: unknown[]): void {
+    const { kind } = this.#access.object.address;
+    if (task.kind.name !== kind) {
+      const advice = "send a message to a method that starts it";
+      throw new ObjectError("INVALID_FIELD", `task: ${task.fullName} is not of this turn's kind "${kind}"; ${advice}`);
+    }
+    this.checkKept("task");
+    const at = taskTime(when, this.now().getTime());
+    this.writes.send({ ...this.#sendTo(task, this.key, args), task: true, at, name: when.name });
+  }
+
   cancel(name: string): void {
     checkKey("name", name);
     this.writes.cancel(name);
@@ -203,12 +215,15 @@ export class Draft<T> implements Turn<T, AnyEntries>, EntrySource {
 
   #message(method: Method, key: string, args: unknown[]): Send {
     if (!(method instanceof Method)) throw new TypeError("method: expected what kind.method returns");
-    checkKey("key", key);
+    return this.#sendTo(method.definition, checkKey("key", key), args);
+  }
+
+  #sendTo(receiver: Signature, key: string, args: unknown[]): Send {
     return {
-      kind: method.kind,
+      kind: receiver.kind.name,
       key,
-      method: method.name,
-      args: method.definition.encodeArguments(args, this.#encoding.warnings),
+      method: receiver.name,
+      args: receiver.encodeArguments(args, this.#encoding.warnings),
       trace: this.#cause ? this.#cause.traceparent : currentTraceparent(),
       spare: this.#cause?.isMessage || undefined,
     };

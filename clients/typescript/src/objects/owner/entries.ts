@@ -1,9 +1,9 @@
 /** The logs and maps of an object during a turn (M6). */
 
 import { checkName } from "../checks.js";
-import type { EntryValues } from "../values/entry-values.js";
-import { checkPosition, checkWhole, oneEntry, pageRange, rangeToDelete } from "../ranges.js";
 import type { Entries, Log, PageOptions, RangeOptions } from "../definitions/turn.js";
+import { checkPosition, checkWhole, oneEntry, pageRange, rangeToDelete } from "../ranges.js";
+import type { EntryValues } from "../values/entry-values.js";
 import type { Answers, Collection, EntriesQuery, Position } from "../wire.js";
 import type { Writes } from "./writes.js";
 

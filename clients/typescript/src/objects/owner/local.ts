@@ -3,17 +3,17 @@
 import type { HeldShard, Membership, OpenCall, StallWait } from "../../core/interface.js";
 import { blockAssignment, currentScope, inBlock, noteCaller } from "../../core/scope.js";
 import type { Awaitable } from "../../core/service.js";
-import { Access } from "./access.js";
-import type { KindOptions, Objects, OpenOptions, Turn, WatchOptions } from "../definitions/api.js";
 import { checkKey, checkSignal, idempotencyKeyIn } from "../checks.js";
-import { changeBetween, Draft, type Effect } from "./draft.js";
-import { decodeResult, Encoding, encodeResult, storedForm } from "../values/encoding.js";
+import type { KindOptions, Objects, OpenOptions, Turn, WatchOptions } from "../definitions/api.js";
 import { hasCode, noted, ObjectError, OutcomeUnknown } from "../errors.js";
+import { decodeResult, Encoding, encodeResult, storedForm } from "../values/encoding.js";
+import { Warnings } from "../values/warnings.js";
+import { Access } from "./access.js";
+import type { OwnerContext } from "./context.js";
+import { changeBetween, Draft, type Effect } from "./draft.js";
+import type { MethodRun } from "./method-run.js";
 import type { TurnCounts } from "./metrics.js";
 import type { CachedObject, Row } from "./object.js";
-import type { MethodRun } from "./method-run.js";
-import type { OwnerContext } from "./context.js";
-import { Warnings } from "../values/warnings.js";
 import { type View, watchStates } from "./watch.js";
 
 const MAX_WAITING_TURNS = 1024;
@@ -179,7 +179,7 @@ export class LocalKind<T> implements Objects<T> {
     }
     object.alarmAssigned ||= alarmAssigned;
     this.turns[changes ? "committed" : "unchanged"]++;
-    return change.result ? JSON.parse(change.result) : value;
+    return change.result ? (decodeResult(change.result) as R) : value;
   }
 
   /** Fails a call of which no block has run. If its shard has left, the caller may repeat it elsewhere. */

@@ -1,8 +1,8 @@
 /** Tells the holder of turns that take long, so that operators can see them (U9). */
 
 import { unscoped } from "../../core/scope.js";
-import type { OwnerContext } from "./context.js";
 import type { LongTurn } from "../wire.js";
+import type { OwnerContext } from "./context.js";
 
 const REPORT_EVERY_MS = 1000;
 const LONG_MS = 1000;

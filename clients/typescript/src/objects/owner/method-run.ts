@@ -1,26 +1,26 @@
 /** One call or message that the holder has asked this executor to run, from its `run` line to its `ran` line. */
 
 import { inspect } from "node:util";
-import { describe, LeaseOver, QuotaError } from "../../core/errors.js";
+import { LeaseOver, QuotaError } from "../../core/errors.js";
 import { inBlock } from "../../core/scope.js";
 import { NotMine } from "../../responses/not-mine.js";
-import type { Access } from "./access.js";
 import type { MethodDefinition } from "../definitions/definition.js";
+import { hasCode, ObjectError, type Reason, Rejected } from "../errors.js";
+import { type RunTrace, traceRun } from "../traces.js";
+import { MIGRATE_METHOD, NOT_FOUND_CODE, type Refusal, type RunLine, type Verdict } from "../wire.js";
+import type { Access } from "./access.js";
 import { type Cause, Draft, type Effect } from "./draft.js";
-import { hasCode, ObjectError, type ObjectErrorCode, Rejected } from "../errors.js";
 import type { LocalKind } from "./local.js";
 import type { TurnCounts } from "./metrics.js";
 import type { Row } from "./object.js";
 import type { Job } from "./scheduler.js";
-import { type RunTrace, traceRun } from "../traces.js";
-import type { Refusal, RunLine, Verdict } from "../wire.js";
+import { refusalFor, returned, thrown } from "./verdicts.js";
 
-const MAX_MESSAGE_LENGTH = 2000;
 /** These come from the turn's own statements, so they are no outcome of the method. */
 const NOT_RUN = ["INVALID_FIELD", "INVALID_STATE", "TURN_CANCELLED"] as const;
 
 /** How the method ended. Nobody may learn of it before the commit. */
-export interface Attempt {
+export interface Execution {
   readonly verdict: Verdict;
   /** Set if the method returned. */
   readonly effect?: Effect;
@@ -73,6 +73,11 @@ export class MethodRun {
     return this.#reply === undefined;
   }
 
+  /** Whether it has a stored message or timer, which only a commit removes. */
+  get consumesMessage(): boolean {
+    return Boolean(this.line.message) && this.line.method !== MIGRATE_METHOD;
+  }
+
   /** They end before the first that cannot share a commit. */
   *successors(): Generator<MethodRun, void, undefined> {
     const { successors = [], trace: _, ...first } = this.line;
@@ -90,7 +95,7 @@ export class MethodRun {
     if (this.stage === "waiting") this.answer(refusal, "refused");
   }
 
-  /** Its attempt is forgotten, and it keeps its place in the queue. A successor is left to a later delivery. */
+  /** Its execution is forgotten, and it keeps its place in the queue. A successor is left to a later delivery. */
   waitAgain(): void {
     this.stage = "waiting";
     if (this.isSuccessor) this.trace?.end({ code: "WITHDRAWN", message: "it is left to a later delivery" });
@@ -98,7 +103,7 @@ export class MethodRun {
     if (this.#interruption) this.answer(this.#interruption, "refused");
   }
 
-  answer(verdict: Verdict, outcome: keyof TurnCounts, failure?: Attempt["failure"]): void {
+  answer(verdict: Verdict, outcome: keyof TurnCounts, failure?: Execution["failure"]): void {
     this.stage = "answered";
     this.kind.turns[outcome]++;
     this.#reply?.(this, verdict);
@@ -111,11 +116,11 @@ export class MethodRun {
   }
 
   /** Runs the method on its own copy of `row`. Only an async method gives a promise. */
-  attempt(access: Access, row: Row): Attempt | Promise<Attempt> {
-    return this.job ? this.job.run(this.method.isAsync, () => this.#attempt(access, row)) : this.#attempt(access, row);
+  execute(access: Access, row: Row): Execution | Promise<Execution> {
+    return this.job ? this.job.run(this.method.isAsync, () => this.#execute(access, row)) : this.#execute(access, row);
   }
 
-  #attempt(access: Access, row: Row): Attempt | Promise<Attempt> {
+  #execute(access: Access, row: Row): Execution | Promise<Execution> {
     const { line, method, trace } = this;
     this.stage = "begun";
     access.until = "half the grace";
@@ -130,6 +135,8 @@ export class MethodRun {
     try {
       const args = this.#args ?? method.decodeArguments(line.args);
       this.#args = undefined;
+      if (line.method === MIGRATE_METHOD) return migrate(access, this.kind, row);
+      if (method.mustExist && !row.state) throw notFound(line);
       draft = new Draft(access, this.kind, row, cause);
       const { held } = access.object.shard;
       const body = (): unknown => method.body(draft, ...args);
@@ -140,32 +147,28 @@ export class MethodRun {
       throw new TypeError(`${method.fullName} returned a promise; declare it async`);
     } catch (error) {
       draft?.close();
-      return thrown(error);
+      return failed(error);
     }
   }
 
-  async #awaited(access: Access, draft: Draft<unknown>, running: Promise<unknown>): Promise<Attempt> {
+  async #awaited(access: Access, draft: Draft<unknown>, running: Promise<unknown>): Promise<Execution> {
     try {
       return this.#returned(draft, await access.wait(running));
     } catch (error) {
       draft.close();
-      return thrown(error);
+      return failed(error);
     }
   }
 
-  #returned(draft: Draft<unknown>, value: unknown): Attempt {
+  #returned(draft: Draft<unknown>, value: unknown): Execution {
     const effect = draft.finish();
     const result = this.method.encodeResult(value, this.kind.encoding.warnings);
-    return { effect, verdict: { outcome: `{"result":${result}}` } };
+    return { effect, verdict: returned(result) };
   }
 }
 
-export function refusalFor(error: unknown): Refusal {
-  return { code: error instanceof ObjectError ? error.reason : "INVALID_STATE", message: messageOf(error) };
-}
-
 /** The refusal's code, if `error` is no outcome. An idempotency key must not keep an error of ours that says "try again". */
-function refusalCodeOf(error: unknown): ObjectErrorCode | undefined {
+function refusalCodeOf(error: unknown): Reason | undefined {
   if (error instanceof ObjectError) return error.retryAfterMs || hasCode(error, ...NOT_RUN) ? error.reason : undefined;
   if (error instanceof QuotaError)
     return error.retryAfterMs !== undefined || error.code === "QUOTA_LOST" ? "OVERLOADED" : undefined;
@@ -173,20 +176,21 @@ function refusalCodeOf(error: unknown): ObjectErrorCode | undefined {
   return error instanceof LeaseOver ? "UNREACHABLE" : undefined;
 }
 
-function thrown(error: unknown): Attempt {
-  const [code, message] = [refusalCodeOf(error), messageOf(error)];
-  if (code) return { verdict: { code, message }, failure: { error } };
-  if (error instanceof Rejected) {
-    return { verdict: { outcome: JSON.stringify({ rejected: { code: cut(error.code), message } }) } };
-  }
-  const name = cut(error instanceof Error ? String(error.name) : "Error");
-  return { verdict: { outcome: JSON.stringify({ error: { name, message } }) }, failure: { error } };
+function failed(error: unknown): Execution {
+  const code = refusalCodeOf(error);
+  if (code) return { verdict: { ...refusalFor(error), code }, failure: { error } };
+  return { verdict: thrown(error), failure: error instanceof Rejected ? undefined : { error } };
 }
 
-function messageOf(error: unknown): string {
-  return cut(error instanceof Error ? String(error.message) : describe(error));
+function notFound({ kind, key }: RunLine): Rejected {
+  return new Rejected(`${kind} ${JSON.stringify(key)} does not exist`, { code: NOT_FOUND_CODE });
 }
 
-function cut(text: string): string {
-  return text.slice(0, MAX_MESSAGE_LENGTH).toWellFormed();
+/** J11: the turn of `objects migrate`. It has no draft, so it creates no object. */
+function migrate({ object }: Access, { encoding }: LocalKind<unknown>, row: Row): Execution {
+  // The operator must hear of a state that `migrate` does not make readable.
+  if (row.state) object.decode(encoding, row.state);
+  const state = row.state && encoding.afterMigration(row.state);
+  const effect = { next: { ...row, state }, writes: undefined, alarmAssigned: false, deletes: false };
+  return { effect, verdict: returned(String(state !== row.state)) };
 }

@@ -1,12 +1,12 @@
 /** One object in memory: its committed row, and the loads and commits that change it. */
 
 import type { WireInteger } from "../../core/wire.js";
-import type { Access } from "./access.js";
-import { type Encoded, type Encoding, stateIn } from "../values/encoding.js";
 import { hasCode, OutcomeUnknown } from "../errors.js";
-import type { ShardObjects } from "./shard.js";
+import { type Encoded, type Encoding, stateIn } from "../values/encoding.js";
 import type { Address, Answers, Change, EntriesQuery, LocalQuestion } from "../wire.js";
-import type { LogNumbers } from "./writes.js";
+import type { Access } from "./access.js";
+import type { ShardObjects } from "./shard.js";
+import { type LogNumbers, withEachNameOnce } from "./writes.js";
 
 /** An absent row has no state. */
 export interface Row {
@@ -116,7 +116,7 @@ export class CachedObject {
   /** `next` is the row after `change`, with the version before it. Only the holder of the turn may call this. */
   async commit(change: Change, next: Row): Promise<void> {
     const { kind, key, epoch } = this.address;
-    const { cache } = this.shard.context;
+    const { cache, store } = this.shard.context;
     const { drops } = cache;
     try {
       const { version, stamp } = await this.#ask({
@@ -126,7 +126,7 @@ export class CachedObject {
         epoch,
         version: next.version,
         base: next.stamp,
-        ...change,
+        ...(store.has("tasks") ? change : withEachNameOnce(change)),
       });
       this.#set(drops === cache.drops ? { ...next, version, stamp } : undefined);
       cache.trim();

@@ -1,9 +1,10 @@
 /** An operator's change of one object. The holder makes it, and this executor only lends it the key's turn (U9). */
 
-import type { Access } from "./access.js";
 import type { OperationLine, Refusal, Verdict } from "../wire.js";
+import type { Access } from "./access.js";
+import { returned } from "./verdicts.js";
 
-const DONE: Verdict = { outcome: '{"result":null}' };
+const DONE = returned("null");
 
 export class Operation {
   readonly line: OperationLine;

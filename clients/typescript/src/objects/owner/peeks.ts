@@ -1,8 +1,8 @@
 /** Cached reads: the committed state from the owner's memory. What is not there, the holder reads from the database. */
 
-import type { Row } from "./object.js";
-import type { OwnerContext } from "./context.js";
 import type { PeekLine } from "../wire.js";
+import type { OwnerContext } from "./context.js";
+import type { Row } from "./object.js";
 
 /** The row, if it is in memory and its shard is served here now. */
 export function peek({ stall, cache }: OwnerContext, kind: string, key: string): Row | undefined {

@@ -1,15 +1,16 @@
 /** Admits the holder's `run` and `operation` lines, and queues each as a turn of its key. */
 
 import { noteCaller, unscoped } from "../../core/scope.js";
-import { Batch } from "./batch.js";
 import type { KindDefinition } from "../definitions/definition.js";
 import { hasCode, NotRun } from "../errors.js";
-import { type LocalKind, queueFor } from "./local.js";
-import { Operation } from "./operation.js";
-import { MethodRun, refusalFor } from "./method-run.js";
-import type { OwnerContext } from "./context.js";
 import { traceRun } from "../traces.js";
-import type { OperationLine, Refusal, RunLine, Verdict } from "../wire.js";
+import { MIGRATE_METHOD, type OperationLine, type Refusal, type RunLine, type Verdict } from "../wire.js";
+import { Batch } from "./batch.js";
+import type { OwnerContext } from "./context.js";
+import { type LocalKind, queueFor } from "./local.js";
+import { MethodRun } from "./method-run.js";
+import { Operation } from "./operation.js";
+import { refusalFor } from "./verdicts.js";
 
 const WITHDRAWN: Refusal = { code: "WITHDRAWN", message: "it was withdrawn before it began" };
 
@@ -31,9 +32,15 @@ export class RunIntake {
     const { definition, kind } = this.#kinds.get(line.kind) ?? {};
     const trace = traceRun(line);
     try {
-      const method = definition?.methods.get(line.method);
+      const method = line.method === MIGRATE_METHOD ? definition?.migration : definition?.methods.get(line.method);
       if (!kind || !method) throw unknownMethod(line, definition);
-      const run = new MethodRun(line, { kind, method, args: method.decodeArguments(line.args), trace, reply: this.#reply });
+      const run = new MethodRun(line, {
+        kind,
+        method,
+        args: method.decodeArguments(line.args),
+        trace,
+        reply: this.#reply,
+      });
       this.#open.set(line.run, run);
       void unscoped(() => this.#queue(run));
     } catch (error) {

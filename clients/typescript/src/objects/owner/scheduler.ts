@@ -1,5 +1,5 @@
 /**
- * Decides when messages, timers and alarms begin, so that callers and the heartbeat come first (M15).
+ * Decides when messages, timers, alarms and tasks begin, so that callers and the heartbeat come first (M15).
  *
  * Nothing can pause a job once it has begun, and an async one may block much later. So each job books the time that it
  * is expected to take, and a method's jobs begin no faster than the event loop could finish them.
@@ -33,7 +33,7 @@ interface Clocks {
   readonly steadyClock: () => number;
 }
 
-/** The jobs of one method, or the alarms of one kind. */
+/** The jobs of one method or task, or the alarms of one kind. */
 class Lane {
   readonly waiting = new Set<Job>();
   /** The lane that has used the least time goes next. */
@@ -85,7 +85,7 @@ class Lane {
   }
 }
 
-/** One message, timer or alarm. */
+/** One message, timer or alarm, or the beginning of an attempt. */
 export class Job {
   /** In Unix milliseconds. */
   readonly due: number;

@@ -2,8 +2,8 @@
 
 import type { HeldShard } from "../../core/interface.js";
 import type { Access } from "./access.js";
-import { CachedObject } from "./object.js";
 import type { OwnerContext } from "./context.js";
+import { CachedObject } from "./object.js";
 
 export class ShardObjects {
   readonly context: OwnerContext;

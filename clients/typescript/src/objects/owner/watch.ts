@@ -2,8 +2,8 @@
 
 import { setTimeout as sleep } from "node:timers/promises";
 import { Deferred, unlessAborted } from "../../core/waiting.js";
-import { isSame } from "../values/encoding.js";
 import { hasCode } from "../errors.js";
+import { isSame } from "../values/encoding.js";
 import type { CachedObject, Row } from "./object.js";
 
 const LOAD_AGAIN_AFTER_MS = 250;

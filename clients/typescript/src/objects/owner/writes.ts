@@ -20,6 +20,8 @@ export class Writes {
   readonly #unnamed: Send[] = [];
   /** `null` cancels the timer. */
   #named: Map<string, Send | null> | undefined;
+  /** A name stays here when it is used again, because only a cancel stops the `then` of a task that has ended. */
+  #cancelled: Set<string> | undefined;
   #logs: LogNumbers | undefined;
   #ownLogs: Map<string, number> | undefined;
   #entries = 0;
@@ -85,6 +87,7 @@ export class Writes {
 
   cancel(name: string): void {
     this.#name(name, null);
+    this.#cancelled = (this.#cancelled ?? new Set()).add(name);
   }
 
   /** Whether one commit can take `later` too. */
@@ -102,6 +105,7 @@ export class Writes {
     }
     this.#unnamed.push(...later.#unnamed);
     for (const [name, send] of later.#named ?? []) this.#named = (this.#named ?? new Map()).set(name, send);
+    for (const name of later.#cancelled ?? []) this.#cancelled = (this.#cancelled ?? new Set()).add(name);
     this.#logs = later.#logs;
     this.#count(later.#entries, later.#sends, later.#bytes);
   }
@@ -111,8 +115,7 @@ export class Writes {
     const sends = hasRow ? this.#allSends() : this.#unnamed.filter((send) => !isTimer(send));
     if (sends.length > 0) change.sends = sends;
     if (!hasRow) return;
-    const cancels = [...(this.#named ?? [])].filter(([, send]) => !send).map(([name]) => name);
-    if (cancels.length > 0) change.cancels = cancels;
+    if (this.#cancelled) change.cancels = [...this.#cancelled];
     if (this.#entries === 0) return;
     const entries: EntryChanges[] = [];
     for (const [log, changes] of this.#changes.log ?? []) {
@@ -165,8 +168,16 @@ export class Writes {
 
 const COLLECTIONS = ["log", "map"] as const;
 
-function isTimer({ at }: Send): boolean {
-  return at !== undefined;
+/** A holder without tasks refuses a name that is both cancelled and set. */
+export function withEachNameOnce(change: Change): Change {
+  if (!change.cancels || !change.sends) return change;
+  const names = new Set(change.sends.map(({ name }) => name));
+  return { ...change, cancels: change.cancels.filter((name) => !names.has(name)) };
+}
+
+/** A task is stored as a timer. */
+function isTimer({ at, task }: Send): boolean {
+  return at !== undefined || task === true;
 }
 
 function sizeOf(value: Position | null | undefined): number {

@@ -3,13 +3,14 @@
 import { inspect, types } from "node:util";
 import { describe } from "../../core/errors.js";
 import type { Codec, KindOptions } from "../definitions/api.js";
-import { Carry, type Field, markOrigins } from "./carry.js";
 import { ObjectError } from "../errors.js";
-import { fromJson, toJson } from "./json.js";
+import type { WireState } from "../wire.js";
+import { fromBase64, tagBytes, toBase64 } from "./bytes.js";
+import { Carry, type Field, markOrigins } from "./carry.js";
+import { fromJson, fromJsonWithBytes, toJson, toJsonWithBytes } from "./json.js";
 import { canonical, findUnknown, type Node, outline, walk } from "./outline.js";
 import { checkReadBack, type LossPolicy } from "./stripped.js";
 import type { Warnings } from "./warnings.js";
-import type { WireState } from "../wire.js";
 
 const MAX_STATE_BYTES = 4 * 1024 * 1024;
 const MAX_VALUE_BYTES = 1024 * 1024;
@@ -36,7 +37,7 @@ export function storedForm(state: Encoded): string | Uint8Array {
   if (state.format === "json") return state.text;
   const known = bytesOf.get(state)?.deref();
   if (known) return known;
-  const bytes = new Uint8Array(Buffer.from(state.text, "base64"));
+  const bytes = fromBase64(state.text);
   bytesOf.set(state, new WeakRef(bytes));
   return bytes;
 }
@@ -76,10 +77,11 @@ export class ValueEncoding<T = unknown> {
 
   encode(state: T): Encoded {
     try {
+      if (this.#name === "entry") return encoded("json", toJsonWithBytes("entry", state));
       if (!this.#codec) return encoded("json", toJson(this.#name, state), !this.#parse && !this.#migrate);
       const value = this.#codec.encode(state);
       if (!types.isUint8Array(value)) return encoded("json", toJson("encode(state)", value));
-      return encoded("bytes", Buffer.from(value.buffer, value.byteOffset, value.length).toString("base64"));
+      return encoded("bytes", toBase64(value));
     } catch (cause) {
       throw invalid(`${this.#name}: it cannot be ${this.#name === "state" ? "encoded" : "stored"}`, cause);
     }
@@ -89,8 +91,7 @@ export class ValueEncoding<T = unknown> {
     if (stable) return JSON.parse(text);
     try {
       if (format === "bytes" && !this.#codec) throw new TypeError("the row has bytes, and the kind has no codec");
-      // A small `Buffer` shares its memory with others.
-      const value = format === "json" ? this.#migrated(text) : new Uint8Array(Buffer.from(text, "base64"));
+      const value = format === "json" ? this.#migrated(text) : fromBase64(text);
       if (this.#parse) return this.#parse(value);
       return this.#codec ? this.#codec.decode(value) : (value as T);
     } catch (cause) {
@@ -101,9 +102,10 @@ export class ValueEncoding<T = unknown> {
   /** If `row` has more fields than its state, which encodes as `known`: the outline of a new copy of that state. */
   unknownFields(row: Encoded, known: Encoded): Node | undefined {
     if (!this.#parse || isSame(row, known)) return undefined;
-    const before = this.#outline(JSON.parse(known.text), known);
+    const before = this.#outline(this.#fromJson(known.text), known);
     if (!before) return undefined;
-    findUnknown(before, this.#migrated(row.text));
+    const stored = this.#migrated(row.text);
+    findUnknown(before, this.#name === "entry" ? tagBytes(stored) : stored);
     if (walk(before).every(({ unknown }) => unknown.size === 0)) return undefined;
     markOrigins(before);
     return before;
@@ -120,6 +122,21 @@ export class ValueEncoding<T = unknown> {
     this.#checkSize(row);
     if (carry.lost.length > 0) this.#reportLoss(key, carry.lost);
     return row;
+  }
+
+  /** What `migrate` makes of a state, or `row` itself if that is equal. No parser strips a field from it. */
+  afterMigration(row: Encoded): Encoded {
+    if (!this.#migrate || row.format === "bytes") return row;
+    try {
+      const next = this.#migrateOnce(row);
+      if (next === row) return row;
+      this.#checkSize(next);
+      // Every read migrates the stored state again.
+      if (this.#migrateOnce(next) !== next) throw new TypeError("migrate must leave its own result as it is");
+      return next;
+    } catch (cause) {
+      throw invalid("state: its migration cannot be stored", cause);
+    }
   }
 
   /** A JSON value of the usual shape, if there is one. It tells records from maps. */
@@ -161,9 +178,19 @@ export class ValueEncoding<T = unknown> {
     this.warnings.once(topics, `a turn drops ${loss}. The option strict refuses such turns`, key);
   }
 
+  #migrateOnce(row: Encoded): Encoded {
+    const text = toJson("migrate(state)", this.#migrated(row.text));
+    const isEqual = text === row.text || canonical(JSON.parse(text)) === canonical(JSON.parse(row.text));
+    return isEqual ? row : encoded("json", text);
+  }
+
+  #fromJson(text: string): unknown {
+    return this.#name === "entry" ? fromJsonWithBytes(text) : fromJson(text);
+  }
+
   #migrated(text: string): unknown {
-    if (!this.#migrate) return fromJson(text);
-    const row = this.#migrate(fromJson(text));
+    if (!this.#migrate) return this.#fromJson(text);
+    const row = this.#migrate(this.#fromJson(text));
     if (row === undefined || row instanceof Promise) throw new TypeError("migrate must return the row, at once");
     return row;
   }
@@ -224,7 +251,7 @@ export class Encoding<T> extends ValueEncoding<T> {
 
 export function encodeResult(value: unknown): string {
   try {
-    const text = toJson("result", value ?? null);
+    const text = toJsonWithBytes("result", value ?? null);
     const size = Buffer.byteLength(text);
     if (size > MAX_VALUE_BYTES) throw new RangeError(`it has ${size} bytes; expected at most ${MAX_VALUE_BYTES}`);
     return text;
@@ -235,7 +262,7 @@ export function encodeResult(value: unknown): string {
 
 export function decodeResult(text: string): unknown {
   try {
-    return fromJson(text);
+    return fromJsonWithBytes(text);
   } catch (cause) {
     throw invalid("result: it cannot be decoded", cause);
   }

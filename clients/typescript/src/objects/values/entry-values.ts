@@ -1,10 +1,10 @@
 /** The values that one turn reads from a log or a map, and writes to it. What it puts back keeps its unknown fields. */
 
+import type { Position } from "../wire.js";
 import { markOrigin } from "./carry.js";
 import { encoded, type ValueEncoding } from "./encoding.js";
 import { ORIGIN } from "./json.js";
 import type { Node } from "./outline.js";
-import type { Position } from "../wire.js";
 
 export class EntryValues {
   readonly #encoding: ValueEncoding;

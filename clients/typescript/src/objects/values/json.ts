@@ -1,6 +1,8 @@
 /** JSON that refuses what `JSON.stringify` and `JSON.parse` would silently change. */
 
+import { types } from "node:util";
 import { replaceLongIntegers } from "../../core/long-integers.js";
+import { bytesIn, parseWithBytes, TAG, tagBytes } from "./bytes.js";
 
 const MAX_DEPTH = 1000;
 const MAX_PATH_LENGTH = 100;
@@ -10,9 +12,21 @@ export const ORIGIN = Symbol("leasehold.origin");
 
 /** `name` begins the path in an error. */
 export function toJson(name: string, value: unknown): string {
-  const fault = findFault(value, 0);
-  if (fault) throw new TypeError(`${name}${fault.path.slice(0, MAX_PATH_LENGTH)} is ${fault.what}, which is not JSON`);
+  check(name, value);
   return JSON.stringify(value);
+}
+
+/** The same for an argument, a result or an entry. */
+export function toJsonWithBytes(name: string, value: unknown): string {
+  const bytes = { found: false };
+  check(name, value, bytes);
+  return JSON.stringify(bytes.found ? tagBytes(value) : value);
+}
+
+/** Bytes are refused unless there is `bytes` to note them. */
+function check(name: string, value: unknown, bytes?: { found: boolean }): void {
+  const fault = findFault(value, 0, bytes);
+  if (fault) throw new TypeError(`${name}${fault.path.slice(0, MAX_PATH_LENGTH)} is ${fault.what}, which is not JSON`);
 }
 
 /** Another language may have written an integer that a `number` would round. */
@@ -20,19 +34,27 @@ export function fromJson(text: string): unknown {
   return JSON.parse(replaceLongIntegers(text, refuseIfRounded));
 }
 
+export function fromJsonWithBytes(text: string): unknown {
+  return parseWithBytes(replaceLongIntegers(text, refuseIfRounded));
+}
+
 function refuseIfRounded(digits: string): string {
   if (String(Number(digits)) === digits) return digits;
   throw new RangeError("it has an integer beyond 2^53, which JavaScript would change; store that as a string");
 }
 
-function findFault(value: unknown, depth: number): { path: string; what: string } | undefined {
+function findFault(
+  value: unknown,
+  depth: number,
+  bytes?: { found: boolean },
+): { path: string; what: string } | undefined {
   if (value === null || typeof value === "string" || typeof value === "boolean" || Number.isFinite(value)) return;
   if (typeof value === "number" || value === undefined) return { path: "", what: String(value) };
   if (typeof value !== "object") return { path: "", what: `a ${typeof value}` };
   if (depth === MAX_DEPTH) return { path: "", what: `circular or deeper than ${MAX_DEPTH} levels` };
   if (Array.isArray(value)) {
     for (let index = 0; index < value.length; index++) {
-      const fault = findFault(value[index], depth + 1);
+      const fault = findFault(value[index], depth + 1, bytes);
       if (fault) return { ...fault, path: `[${index}]${fault.path}` };
     }
     return;
@@ -40,14 +62,18 @@ function findFault(value: unknown, depth: number): { path: string; what: string 
   // A test runner's sandbox has an `Object.prototype` of its own.
   const prototype = Object.getPrototypeOf(value);
   if (prototype && Object.getPrototypeOf(prototype)) {
-    return { path: "", what: `an instance of ${prototype.constructor?.name}` };
+    if (!bytes || !types.isUint8Array(value))
+      return { path: "", what: `an instance of ${prototype.constructor?.name}` };
+    bytes.found = true;
+    return;
   }
   if (Object.getOwnPropertySymbols(value).some((symbol) => symbol !== ORIGIN)) {
     return { path: "", what: "an object with a symbol as a key" };
   }
+  if (bytes && bytesIn(value)) return { path: "", what: `the reserved form of bytes, { "${TAG}": … }` };
   for (const name of Object.keys(value)) {
     const field = (value as Record<string, unknown>)[name];
-    const fault = field === undefined ? undefined : findFault(field, depth + 1);
+    const fault = field === undefined ? undefined : findFault(field, depth + 1, bytes);
     if (fault) return { ...fault, path: `.${name}${fault.path}` };
   }
 }

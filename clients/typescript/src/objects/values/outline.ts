@@ -20,7 +20,7 @@ export interface Node {
 const isContainer = (value: unknown): value is Fields => typeof value === "object" && value !== null;
 export const isList = (node: Node): boolean => Array.isArray(node.value);
 
-/** `value` is a copy of `source`. `initial` is what the initial state has in its place. */
+/** `value` is a copy of `source`, with tags for its bytes. `initial` is what the initial state has in its place. */
 export function outline(
   source: unknown,
   value: unknown,
@@ -28,7 +28,7 @@ export function outline(
   path = "state",
   pattern = "state",
 ): Node | undefined {
-  if (!isContainer(value) || !isContainer(source)) return undefined;
+  if (!isContainer(value) || !isContainer(source) || ArrayBuffer.isView(source)) return undefined;
   const parts = new Map<string, Node>();
   // JSON does not tell a map from a record. A map holds only containers, under keys that the initial state lacks.
   const mayBeMap = Object.values(value).every((inner) => typeof inner === "object");

@@ -1,0 +1,130 @@
+/** One attempt of a task, from its `attempt` line to the verdict for `attempt_done`. The holder keeps the rules. */
+
+import { inspect } from "node:util";
+import { Deferred, sharedController, within } from "../../core/waiting.js";
+import { enterCall, resultOf } from "../caller/caller.js";
+import type { TaskFunction } from "../definitions/definition.js";
+import { Method } from "../definitions/method.js";
+import type { Task } from "../definitions/task.js";
+import { AttemptEnded, NotRun, noted, Rejected } from "../errors.js";
+import { type RunTrace, traceAttempt, traceCall } from "../traces.js";
+import type { AttemptLine, Verdict } from "../wire.js";
+import type { LocalKind } from "./local.js";
+import { refusalFor, returned, thrown } from "./verdicts.js";
+
+/** So long an attempt counts as a job of the scheduler. After that it mostly waits, and must not hold up the next. */
+const BEGINNING_MS = 50;
+
+interface Ending {
+  readonly verdict: Verdict;
+  readonly failure?: { readonly error: unknown };
+}
+
+export class Attempt {
+  readonly #line: AttemptLine;
+  readonly #function: TaskFunction;
+  readonly #kind: LocalKind<unknown>;
+  readonly #trace: RunTrace | undefined;
+  readonly #controller = sharedController();
+  /** Fulfilled when the scheduler admits it, or when it is stopped. */
+  readonly #waited = new Deferred();
+  #hasReturned = false;
+
+  constructor(line: AttemptLine, taskFunction: TaskFunction, kind: LocalKind<unknown>) {
+    this.#line = line;
+    this.#function = taskFunction;
+    this.#kind = kind;
+    this.#trace = traceAttempt(line);
+  }
+
+  /** Returns when the function has ended, or cannot begin. */
+  async run(): Promise<Verdict> {
+    const { verdict, failure } = await this.#begin().catch((error): Ending => ({ verdict: refusalFor(error) }));
+    this.#trace?.end(verdict, failure);
+    if (failure) this.#kind.context.logger.error(`leasehold: ${this} failed: ${inspect(failure.error)}`);
+    return verdict;
+  }
+
+  stop(why: string): void {
+    this.#controller.abort(this.#ended(why));
+    this.#waited.resolve();
+  }
+
+  toString(): string {
+    const { count, key } = this.#line;
+    return `attempt ${count} of the task ${this.#function.fullName} of ${JSON.stringify(key)}`;
+  }
+
+  async #begin(): Promise<Ending> {
+    const job = this.#kind.context.scheduler.job(`task ${this.#function.fullName}`);
+    try {
+      void job.admission().then(this.#waited.resolve);
+      await this.#waited.promise;
+      this.#controller.signal.throwIfAborted();
+      let running!: Promise<Ending>;
+      const early = await job.run(true, () => {
+        running = this.#execute(this.#function.decodeArguments(this.#line.args));
+        return within(BEGINNING_MS, running);
+      });
+      return early ?? running;
+    } finally {
+      job.end();
+    }
+  }
+
+  async #execute(args: unknown[]): Promise<Ending> {
+    const { signal } = this.#controller;
+    const { id, key, name = null, count } = this.#line;
+    const call = this.#call.bind(this) as Task["call"];
+    const task: Task = { id, key, name, attempt: count, mayHaveBegun: count > 1, signal, call };
+    const body = (): unknown => this.#function.body(task, ...args);
+    try {
+      const value = await (this.#trace ? this.#trace.within(body) : body());
+      // A function that returns at the signal has done only a part of its work.
+      signal.throwIfAborted();
+      return { verdict: returned(this.#function.encodeResult(value, this.#kind.encoding.warnings)) };
+    } catch (error) {
+      if (signal.aborted) return { verdict: thrown(signal.reason) };
+      const isFailure = !(error instanceof Rejected || error instanceof AttemptEnded);
+      return { verdict: thrown(error), failure: isFailure ? { error } : undefined };
+    } finally {
+      this.#hasReturned = true;
+    }
+  }
+
+  async #call(method: Method, ...values: unknown[]): Promise<unknown> {
+    const { store, pacer } = this.#kind.context;
+    const { attempt, kind, key } = this.#line;
+    try {
+      checkOwnMethod(method, kind);
+      const target = { kind, key, method: method.name };
+      const args = method.definition.encodeArguments(values, this.#kind.encoding.warnings);
+      // On a later connection, its number may be another attempt's.
+      this.#controller.signal.throwIfAborted();
+      if (this.#hasReturned) throw this.#ended("its function has returned; await each call");
+      enterCall();
+      return await traceCall(target, async (trace) => {
+        const answer = await store.ask({ type: "attempt_call", attempt, method: method.name, args, trace });
+        return resultOf(target, answer, method.definition);
+      });
+    } catch (error) {
+      throw noted(error);
+    } finally {
+      // After a move or an outage, all attempts get their answers together.
+      await pacer.wait();
+    }
+  }
+
+  #ended(why: string): AttemptEnded {
+    return new AttemptEnded(`${this} is over: ${why}`);
+  }
+}
+
+function checkOwnMethod(method: Method, kind: string): void {
+  if (!(method instanceof Method)) throw new TypeError("method: expected what kind.method returns");
+  const { fullName } = method.definition;
+  if (method.kind !== kind) {
+    throw new NotRun("INVALID_FIELD", `method: ${fullName} is not of the task's kind "${kind}"; use its own call`);
+  }
+  if (method.hasOptions) throw new NotRun("INVALID_FIELD", `method: ${fullName} has options; task.call takes none`);
+}
