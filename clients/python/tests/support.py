@@ -9,6 +9,7 @@ import leasehold
 import pytest
 
 PATIENCE_S = 30
+MAX_LINE_BYTES = 4 * 2**20
 
 
 async def until(condition):
@@ -119,7 +120,7 @@ class ScriptedHolder:
 async def scripted():
     with tempfile.TemporaryDirectory() as folder:
         holder = ScriptedHolder(f"{folder}/holder.sock", objects=ScriptedHolder(None))
-        async with await asyncio.start_unix_server(holder.serve, holder.socket):
+        async with await asyncio.start_unix_server(holder.serve, holder.socket, limit=MAX_LINE_BYTES):
             yield holder
             await until(lambda: all(writer.is_closing() for writer in holder.connections))
 

@@ -1,4 +1,4 @@
-"""M15: messages, timers and alarms leave time for callers. The tests count what has run, and measure no delay."""
+"""M15: background work leaves time for callers. The tests count what has run, and measure no delay."""
 
 import asyncio
 import time
@@ -13,7 +13,7 @@ from rooms import opened, run
 from support import until
 
 COUNT, BLOCK_S = 100, 0.01
-every_form = pytest.mark.parametrize("form", ["plain", "late", "alarm"])
+every_form = pytest.mark.parametrize("form", ["plain", "late", "alarm", "task"])
 
 
 class Burst:
@@ -23,6 +23,7 @@ class Burst:
         self.kind = Kind("job", initial=int, on_alarm=self._on_alarm)
         self.plain = self.kind.method(name="plain")(self._block)
         self.late = self.kind.method(name="late")(self._block_late)
+        self.task = self.kind.task(name="task")(self._block_late)
         self.count = self.kind.method(name="count")(self._count)
 
     def _block(self, _):
@@ -52,6 +53,8 @@ async def bursting(form, key=None):
             async with burst.kind.open(number) as turn:
                 if form == "alarm":
                     turn.alarm = due
+                elif form == "task":
+                    burst.task.start(turn, at=due)
                 elif form != "message":
                     turn.send(getattr(burst, form), key or number, at=due)
         if form == "message":

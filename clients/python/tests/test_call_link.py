@@ -15,13 +15,13 @@ RUN = {"type": "run", "kind": "room", "key": "a", "epoch": 7, "method": "note", 
 
 
 @asynccontextmanager
-async def connected(features=("entries", "calls", "messages", "follow")):
+async def connected(features=("entries", "calls", "messages", "follow"), kind=rooms):
     """The holder's side of the second connection, and the shards."""
     begun.clear()
     async with asyncio.timeout(PATIENCE_S), scripted() as holder:
         second = holder.objects
         second.greetings = [{"type": "hello", "holder": "first"} | ({"features": features} if features else {})] * 2
-        async with join(holder, store="sqlite:x.db", store_timeout=600, kinds=[rooms]) as shards:
+        async with join(holder, store="sqlite:x.db", store_timeout=600, kinds=[kind]) as shards:
             try:
                 holder.say(own=dict.fromkeys(range(16), 7))
                 await until(lambda: len(shards.held()) == 16 and shards._objects.store.channel.write)

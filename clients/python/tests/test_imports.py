@@ -1,9 +1,12 @@
 """The parts of the package import each other only as imports.toml allows."""
 
+import pickle
 import shutil
 import subprocess
 import sys
 from pathlib import Path
+
+import leasehold
 
 PACKAGE = Path(__file__).parent.parent
 
@@ -37,3 +40,8 @@ def the_import_check_names_each_planted_import(tmp_path):
     said = " ".join(linted.stdout.split())
     assert linted.returncode == 1
     assert [module for module, imported in planted.items() if f"leasehold.{module} -> {imported} " not in said] == []
+
+
+def a_pickled_class_has_the_path_that_an_older_release_knows():
+    released = b"cleasehold._objects.feeds\nCursor\np0\n."
+    assert (pickle.loads(released), pickle.dumps(leasehold.Cursor, 0)) == (leasehold.Cursor, released)

@@ -3,8 +3,10 @@
 import asyncio
 
 import pytest
+import rooms
 from carts import fails, opened
 from fastapi import FastAPI
+from leasehold import Kind
 from leasehold.asgi import ShardMiddleware, key_from_query
 from starlette.applications import Starlette
 from starlette.middleware.base import BaseHTTPMiddleware
@@ -81,3 +83,16 @@ async def f1_a_request_that_holds_the_shard_waits_for_half_the_grace_at_most():
         with fails("TURN_CANCELLED"):
             await running
         assert ((await moving).handed_over, shop.row()) == (True, None)
+
+
+async def j10_a_missing_object_is_a_404_and_no_error_in_the_log(caplog):
+    users, app = Kind("user", initial=int), FastAPI()
+    greet = users.method(name="greet", must_exist=True)(lambda _: "hello")
+
+    @app.get("/")
+    async def route():
+        return await greet.call("ann")
+
+    async with rooms.opened(users) as shop, calling(ShardMiddleware(app, shop.shards)) as client:
+        answer = await client.get("/")
+    assert (answer.status_code, answer.json()["reason"], caplog.text) == (404, "NOT_FOUND", "")

@@ -4,7 +4,7 @@ import subprocess
 import sys
 
 import pytest
-from leasehold import MethodError
+from leasehold import Kind, MethodError
 from opentelemetry import trace
 from opentelemetry.sdk.trace import TracerProvider
 from opentelemetry.sdk.trace.export import SimpleSpanProcessor
@@ -43,6 +43,22 @@ async def m12_one_trace_shows_a_call_and_the_message_that_follows(spans):
         "leasehold.key": "b",
         "leasehold.method": "note",
     }
+
+
+async def j8_an_attempt_and_its_calls_continue_the_trace_of_the_turn(spans):
+    jobs = Kind("job", initial=int)
+    report = jobs.method(name="report")(lambda _: None)
+
+    @jobs.task
+    async def work(task):
+        await task.call(report)
+
+    async with opened(jobs) as shop:
+        with trace.get_tracer("test").start_as_current_span("request"):
+            async with jobs.open("a") as turn:
+                work.start(turn)
+        await shop.test.deliver()
+    assert list(tree(spans())["request"]["task job.work"]["call job.report"]) == ["run job.report"]
 
 
 async def m12_a_method_that_fails_marks_its_spans(spans):

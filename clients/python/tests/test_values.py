@@ -58,7 +58,8 @@ def changed(record, **fields):
 
 async def carried(way, hint, value, **options):
     """What arrives if `value` is written twice. If that is refused, nothing may be committed."""
-    kind, got = Kind("k", initial=make_dataclass("State", [("it", hint | None, None)]), **options), []
+    state = make_dataclass("State", [("it", hint | None if way == "state" else None, None)])
+    kind, got, failures = Kind("k", initial=state, **options), [], []
 
     @kind.method
     def take(_, it: hint) -> None:
@@ -66,6 +67,14 @@ async def carried(way, hint, value, **options):
 
     @kind.method
     def give(_) -> hint:
+        return value
+
+    @kind.task
+    async def work(_, it: hint) -> None:
+        got.append(it)
+
+    @kind.task(tries=1, then=take, on_failure=kind.method(name="failed")(lambda _, it: failures.append(it["message"])))
+    async def make(_) -> hint:
         return value
 
     async def write(key):
@@ -79,22 +88,29 @@ async def carried(way, hint, value, **options):
                     turn.state.it = value
                 elif way == "entry":
                     turn.log("l", hint).append(value)
+                elif way == "task":
+                    work.start(turn, value)
+                elif way == "then":
+                    make.start(turn)
                 else:
                     turn.send(take, key, value)
             await shop.test.deliver()
+            if failures:
+                raise ObjectError("INVALID_STATE", failures[0])
             got.append((await kind.read(key)).it or await kind.at(key).log("l", hint).get(1))
 
     async with opened(kind) as shop:
         try:
             await write("a")
         except ObjectError:
-            assert not shop.sent("commit")
+            assert not (got if way == "then" else shop.sent("commit"))
             raise
         await write("b")
     return got[0]
 
 
-every_way = pytest.mark.parametrize("way", ["state", "argument", "result", "message", "entry"])
+VALUES = ["argument", "result", "message", "entry", "task", "then"]
+every_way = pytest.mark.parametrize("way", ["state", *VALUES])
 
 
 @every_way
@@ -132,7 +148,9 @@ async def k10_an_equal_value_and_a_field_that_its_class_derives_are_no_loss(way,
 @pytest.mark.parametrize(("hint", "value"), [(list[Item], [Item(-1)]), (Counted, {"count": -1})])
 async def m14_a_constraint_outside_a_model_gets_one_warning_or_is_enforced(way, hint, value, caplog):
     assert await carried(way, hint, value) == value
-    [warning] = caplog.messages
+    # A task and its `then` both declare the constraint.
+    assert len(caplog.messages) == (2 if way == "then" else 1)
+    warning = caplog.messages[0]
     assert ".count" in warning and "strict_values" in warning
     with pytest.raises(ObjectError, match="greater than 0"):
         await carried(way, hint, value, strict_values=True)

@@ -82,7 +82,7 @@ class Reply:
                 return
         elif error.status == 500:
             log.error("%s fails with %s", self, error.code, exc_info=error)
-        elif error.status not in (400, 410, 422, 429):
+        elif error.status not in (400, 404, 410, 422, 429):
             log.warning("%s fails with %s: %s", self, error.code, error)
         await self.answer(error.status, error.headers, error.body)
 
