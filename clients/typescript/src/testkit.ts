@@ -12,8 +12,9 @@ import type { Awaitable, Logger } from "./core/service.js";
 import { Changes } from "./core/waiting.js";
 import type { Answer, Claim, Location, Outgoing } from "./core/wire.js";
 import type { Handler, Lease } from "./handler.js";
+import { checkKey, checkOptionNames } from "./objects/checks.js";
 import type { CacheOptions } from "./objects/definitions/api.js";
-import { type AnyKind, definitionsIn } from "./objects/definitions/kind.js";
+import { type AnyKind, definitionsIn, Kind } from "./objects/definitions/kind.js";
 import type { ObjectsLayer } from "./objects/layer.js";
 import { checkCacheOptions, checkHandler, type JoinOptions } from "./options.js";
 import { pretending } from "./pretending.js";
@@ -33,7 +34,7 @@ leasehold_executor_unflushed_handovers_total 0
 
 /** The options of {@link TestShards}. */
 export interface TestOptions extends CacheOptions {
-  /** The kinds whose methods, messages and timers run here. */
+  /** The kinds whose methods, messages, timers and tasks run here. */
   kinds?: readonly AnyKind[];
   /** How long a hand-over waits for calls, tasks and `onRevoked`. Default: 10,000. */
   graceMs?: number;
@@ -43,6 +44,20 @@ export interface TestOptions extends CacheOptions {
   logger?: Logger;
   /** Refuses a call that reuses an idempotency key with other arguments, as the option of `join` does. */
   strictIdempotency?: boolean;
+  /**
+   * Keeps the times of production: due alarms run by themselves, and a message whose commit was lost pauses before it is
+   * repeated. Default: `false`.
+   */
+  exactTime?: boolean;
+}
+
+/** The options of {@link TestShards.advance} and {@link TestShards.deliver}. */
+export interface StepOptions {
+  /**
+   * Whether to wait for the functions of tasks. Turn it off while the test keeps one waiting, or to let it time out.
+   * Default: `true`.
+   */
+  waitForTasks?: boolean;
 }
 
 /**
@@ -76,6 +91,8 @@ export class TestShards<State = undefined> {
    */
   constructor(handler?: Handler<State>, shardCount = 16, options: TestOptions = {}) {
     const { graceMs = 10_000, timeoutMs = 60_000, logger = console, strictIdempotency = false } = options;
+    const { exactTime = false } = options;
+    if (typeof exactTime !== "boolean") throw new TypeError("exactTime: expected true or false");
     checkHandler(handler);
     checkCacheOptions(options);
     if (!Number.isInteger(shardCount) || shardCount < 1 || shardCount > 65_536) {
@@ -86,10 +103,14 @@ export class TestShards<State = undefined> {
     const clock = (): number => bootClock() + this.#sleptMs;
     const parts = assemble({ name: "test", handler, logger, clock, objects, kinds: definitionsIn(options.kinds) });
     const { member, shards } = parts;
-    this.#holder = new TestHolder(parts.objects as ObjectsLayer, {
+    this.#holder = new TestHolder({
+      objects: parts.objects as ObjectsLayer,
+      shardOf: (key) => shards.shardOf(key),
+      isFrozen: () => this.#frozen,
       heldFor: (key) => this.#heldFor(key),
       logger,
       strictIdempotency,
+      exactTime,
     });
     this.#member = member;
     this.#graceMs = graceMs;
@@ -190,9 +211,10 @@ export class TestShards<State = undefined> {
     this.#sleptMs += VALID_MS;
   }
 
-  /** Ends a `freeze`: every shard and slot is lost, and the executor is a new writer. */
+  /** Ends a `freeze`: every shard, slot and attempt is lost, and the executor is a new writer. */
   async thaw(): Promise<void> {
     this.#frozen = false;
+    this.#holder.tasks.interrupt("replaced");
     this.#writer = randomUUID();
     this.#coming.clear();
     this.#answer();
@@ -200,22 +222,41 @@ export class TestShards<State = undefined> {
   }
 
   /**
-   * Moves the clock of objects, which otherwise stands still, and returns when the due messages, timers and alarms of the
-   * assigned shards have run. Alarms run only during this call, so `advance(0)` runs those that are due now. Leases are
-   * not affected.
-   * @throws LeaseholdError if a message or a timer has failed. The clock then stays at the time of that failure.
+   * Moves the clock of objects, which otherwise stands still, and returns when the due messages, timers, tasks and alarms
+   * of the assigned shards have run. Without `exactTime`, alarms run only during this call, so `advance(0)` runs those that
+   * are due now. The timeouts of tasks go by this clock, and leases do not.
+   * @throws LeaseholdError as `deliver` does. The clock then stays at the time of that failure.
    */
-  async advance(ms: number): Promise<void> {
+  async advance(ms: number, options: StepOptions = {}): Promise<void> {
     checkCount("ms", ms);
-    await this.#holder.advance(ms, this.#graceMs + this.#timeoutMs, true);
+    await this.#step(ms, true, options);
   }
 
   /**
-   * Waits until the due messages of the assigned shards have run, and those that they send. They also run without this.
-   * @throws LeaseholdError if a message or a timer has failed. So does `shards.leave`, unless a step has thrown it.
+   * Waits until the due messages and tasks of the assigned shards have run, and those that they cause. They also run
+   * without this.
+   * @throws LeaseholdError if a message or a timer has failed, or the last try of a task without `onFailure`. So does
+   * `shards.leave`, unless a step has thrown it.
    */
-  deliver(): Promise<void> {
-    return this.#holder.advance(0, this.#graceMs + this.#timeoutMs, false);
+  deliver(options: StepOptions = {}): Promise<void> {
+    return this.#step(0, false, options);
+  }
+
+  async #step(ms: number, alarms: boolean, options: StepOptions): Promise<void> {
+    checkOptionNames(options, ["waitForTasks"]);
+    const { waitForTasks: tasks = true } = options;
+    if (typeof tasks !== "boolean") throw new TypeError("waitForTasks: expected true or false");
+    await this.#holder.advance(ms, { alarms, tasks, timeoutMs: this.#graceMs + this.#timeoutMs });
+  }
+
+  /**
+   * Gives the running attempts of an object back, as a stop does. They are signalled, use no try, and begin again at once.
+   * Returns how many there were.
+   */
+  async interruptTasks(kind: AnyKind, key: string): Promise<number> {
+    if (!(kind instanceof Kind)) throw new TypeError("kind: expected a Kind");
+    this.#holder.startDue();
+    return this.#holder.tasks.interrupt("given_back", { kind: kind.name, key: checkKey("key", key) });
   }
 
   /**
@@ -341,16 +382,18 @@ export interface TestApplication<App> {
  * ```
  * @param start Starts the application. It must join or connect once before it returns.
  * @param options.shardCount How many shards the cluster has. Default: the option of `join`, or 16.
+ * @param options.exactTime Keeps the times of production, as in {@link TestOptions}.
  */
 export async function withoutManager<App>(
   start: () => Awaitable<App>,
-  options: { shardCount?: number } = {},
+  options: { shardCount?: number; exactTime?: boolean } = {},
 ): Promise<TestApplication<App>> {
   if (pretending.join) throw new Error("withoutManager is starting another application; await that first");
   let joined: { test: TestShards<unknown>; loaded: Promise<void> } | undefined;
   pretending.join = async <State>(given: JoinOptions<State>): Promise<Shards<State>> => {
     if (joined) throw new Error("the application joins twice, and withoutManager has one pretend executor");
-    const test = new TestShards(given.handler, options.shardCount ?? given.shardCount, given);
+    const shardCount = options.shardCount ?? given.shardCount;
+    const test = new TestShards(given.handler, shardCount, { ...given, exactTime: options.exactTime });
     joined = { test, loaded: test.assignAll() };
     await joined.loaded;
     return test.shards;

@@ -7,9 +7,9 @@
             ...
         assert (await test.revoke(shard)).handed_over
 
-Objects are kept in memory, across moves. Their calls, messages, timers and followers work as in a cluster:
+Objects are kept in memory, across moves. Their calls, messages, timers, tasks and followers work as in a cluster:
 
-    async with TestShards(kinds=[carts, stock]) as test:
+    async with TestShards(kinds=[carts, stock], exact_time=True) as test:
         await test.assign_all()
         await take.call("tea", "ann", 2)
         await test.advance(timedelta(minutes=30))  # raises if a message or a timer fails
@@ -17,6 +17,7 @@ Objects are kept in memory, across moves. Their calls, messages, timers and foll
 `without_manager` does the same for a whole application.
 """
 
+import asyncio
 import math
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
@@ -30,7 +31,7 @@ from ._core.grace import holders_grace_ms
 from ._core.member import Member
 from ._handler import Handler, callback, checked_handler
 from ._lease import Lease
-from ._objects.definitions.definition import MILLISECOND
+from ._objects.definitions.definition import MAX_KEY_BYTES, MILLISECOND, check_key
 from ._objects.definitions.kind import Kind
 from ._shards import Shards
 from ._testkit.holder import PretendHolder, PretendQuota
@@ -46,7 +47,8 @@ class TestShards(Generic[S]):
     A step that makes no sense raises `ValueError`. One that takes longer than `timeout` seconds raises `TimeoutError`.
 
     A message or a timer that fails raises `LeaseholdError` in `deliver` or `advance`, or else at the end of the block.
-    One that is `Rejected` is only logged. A call or a read waits for its shard until its timeout, in real time.
+    One that is `Rejected` is only logged. A task raises in the same way when it has no try left and no `on_failure`.
+    A call or a read waits for its shard until its timeout, in real time.
     """
 
     __test__ = False  # Not a test class for pytest.
@@ -61,6 +63,7 @@ class TestShards(Generic[S]):
         grace: float = 10,
         timeout: float = 30,
         strict_idempotency: bool = False,
+        exact_time: bool = False,
     ) -> None: ...
     @overload
     def __init__(
@@ -72,6 +75,7 @@ class TestShards(Generic[S]):
         grace: float = 10,
         timeout: float = 30,
         strict_idempotency: bool = False,
+        exact_time: bool = False,
     ) -> None: ...
     def __init__(
         self,
@@ -82,6 +86,7 @@ class TestShards(Generic[S]):
         grace: float = 10,
         timeout: float = 30,
         strict_idempotency: bool = False,
+        exact_time: bool = False,
     ) -> None:
         """Makes a process without shards, which joins in an `async with`.
 
@@ -92,6 +97,8 @@ class TestShards(Generic[S]):
             grace: How many seconds a hand-over waits for calls, tasks and `on_revoked`.
             timeout: How many seconds a step may take.
             strict_idempotency: Refuses a call that reuses an idempotency key with other arguments, as in `join`.
+            exact_time: Keeps the times of production: `advance` also stops at each alarm, and a message whose commit
+                was lost pauses before it is repeated.
         """
         handler = checked_handler(handler)
         if not 1 <= shard_count <= 65_536:
@@ -100,6 +107,7 @@ class TestShards(Generic[S]):
         flushes = callback(handler, "on_revoked") is not None
         self._holder = PretendHolder(shard_count, holders_grace_ms(options, flushes=flushes))
         self._holder.database.strict_idempotency = strict_idempotency
+        self._holder.database.exact_time = exact_time
         self.shards: Shards[S] = Shards(handler, options, self._holder.attach)
         """The shards to give to the code under test."""
         self.shards._serve(kinds)
@@ -120,7 +128,7 @@ class TestShards(Generic[S]):
     async def __aexit__(self, kind: object, error: object, traceback: object) -> None:
         await self.shards.__aexit__(kind, error, traceback)
         if error is None:
-            self._holder.database.outbox.raise_failure()
+            self._holder.database.raise_failure()
 
     async def assign(self, shard: int) -> Lease:
         """Assigns `shard` and waits until it is loaded. Its epochs are 1, 3, 5 and so on; `other` gets those between.
@@ -195,12 +203,13 @@ class TestShards(Generic[S]):
         Nothing is admitted, but no callback has run yet. Write through an earlier entry to check that your storage
         refuses it. The first use of `guard`, `write` or a quota notices the loss.
         """
-        self._holder.frozen, self._member.deadline = True, -math.inf
+        self._holder.freeze()
+        self._member.deadline = -math.inf
         if self._member.watch is not None:
             self._member.watch.cancel()
 
     async def thaw(self) -> None:
-        """Ends a `freeze`: every shard is lost, and the process goes on as a new writer."""
+        """Ends a `freeze`: every shard and attempt is lost, and the process goes on as a new writer."""
         self._holder.thaw()
         await self._until(lambda: not self._member.assignments, "the loss of every shard")
 
@@ -215,49 +224,79 @@ class TestShards(Generic[S]):
         """
         self._holder.define_quota(name, PretendQuota(limit, slots, reject))
 
-    async def deliver(self) -> None:
-        """Waits until the due messages and timers have run, and the messages that they send.
+    async def deliver(self, *, wait_for_tasks: bool = True) -> None:
+        """Waits until the due messages, timers and tasks have run, and those that they cause.
 
         They also run without this. One waits while the shard of its sender or its receiver is not assigned.
         Raises `LeaseholdError` if one has failed.
+
+        Args:
+            wait_for_tasks: Whether to wait for the functions of tasks. Turn it off while the test keeps one waiting.
         """
-        await self._run_due(now() + self._timeout, alarms=False)
+        await self._run_due(now() + self._timeout, alarms=False, tasks=wait_for_tasks)
 
-    async def advance(self, by: timedelta | float = 0) -> None:
-        """Moves `Objects.now()` on, and returns when the due messages, timers and alarms have run.
+    async def advance(self, by: timedelta | float = 0, *, wait_for_tasks: bool = True) -> None:
+        """Moves `Objects.now()` on, and returns when the due messages, timers, tasks and alarms have run.
 
-        Only those of assigned shards run. The clock stops at each timer on its way, and otherwise moves in one step.
-        Stored results and the pauses after failures also go by it; leases and timeouts do not.
+        Only those of assigned shards run. The clock stops at each timer and task on its way, and with `exact_time` at
+        each alarm. Stored results, the pauses after failures and the timeouts of tasks also go by it. Leases and the
+        timeouts of calls do not.
 
-        Raises `LeaseholdError` if a message or a timer has failed. The clock then stays at the time of that failure.
+        Raises `LeaseholdError` if a message, a timer or a task has failed. The clock then stays at that time.
 
         Args:
             by: How far. A number is in seconds, and 0 runs what is due now.
+            wait_for_tasks: Whether the clock waits for the functions of tasks. Otherwise they can time out.
         """
         step = by if isinstance(by, timedelta) else timedelta(seconds=by)
         if step < timedelta(0):
             raise ValueError(f"by must not be negative, but is {by!r}")
         database = self._holder.database
         end, deadline = database.unix_ms + step // MILLISECOND, now() + self._timeout
-        await self._run_due(deadline, alarms=False)
+        await self._run_due(deadline, alarms=database.exact_time, tasks=wait_for_tasks)
         while True:
-            database.unix_ms = max(database.unix_ms, min(end, database.outbox.next_time() or end))
-            await self._run_due(deadline, alarms=True)
+            database.move_clock(end)
+            await self._run_due(deadline, alarms=True, tasks=wait_for_tasks)
             if database.unix_ms >= end:
                 return
 
-    async def _run_due(self, deadline: float, *, alarms: bool) -> None:
-        database = self._holder.database
+    async def _run_due(self, deadline: float, *, alarms: bool, tasks: bool) -> None:
+        database, too_long = self._holder.database, f"took longer than {self._timeout:g} s"
 
-        def is_done() -> bool:
-            return database.outbox.is_idle() and (not alarms or database.alarms_are_done())
+        def unfinished() -> str | None:
+            if not database.outbox.is_idle():
+                return f"running the due messages and timers {too_long}"
+            if alarms and not database.alarms.is_idle():
+                return f"running the due alarms {too_long}"
+            if tasks and (task := database.tasks.running()):
+                return f"{task} {too_long}; if the test keeps it waiting, pass wait_for_tasks=False"
+            return None if database.tasks.is_idle() else f"beginning the due tasks {too_long}"
 
         database.start_due()
-        ended = await self._member.changes.until(lambda: database.outbox.failure or is_done(), deadline - now())
-        database.outbox.raise_failure()
-        if not ended:
-            what = "alarms" if database.outbox.is_idle() else "messages and timers"
-            raise TimeoutError(f"running the due {what} took longer than {self._timeout:g} s")
+        if not tasks:
+            # Functions get their chance to begin before the clock moves on.
+            await asyncio.sleep(0)
+        await self._member.changes.until(lambda: database.failure or not unfinished(), deadline - now())
+        database.raise_failure()
+        if why := unfinished():
+            raise TimeoutError(why)
+
+    async def interrupt_tasks(self, kind: Kind[Any], key: str) -> int:
+        """Gives the running attempts of an object back, as a stop does. Returns how many there were.
+
+        Their functions are cancelled, and begin again at once. That uses no try.
+
+        Args:
+            kind: The object's kind.
+            key: Its key.
+        """
+        if not isinstance(kind, Kind):
+            raise TypeError(f"kind must be a leasehold.Kind, not {kind!r:.128}")
+        check_key("key", key, MAX_KEY_BYTES)
+        database = self._holder.database
+        count = database.tasks.interrupt("given_back", (kind._kind.name, key))
+        database.start_due()
+        return count
 
     def fail_next_commit(self, *, stored: bool) -> None:
         """Makes the next commit of any object raise `OutcomeUnknown`.
@@ -306,18 +345,21 @@ class TestShards(Generic[S]):
 
 
 @contextmanager
-def without_manager(shards: Shards[S], shard_count: int | None = None) -> Iterator[TestShards[S]]:
+def without_manager(
+    shards: Shards[S], shard_count: int | None = None, *, exact_time: bool = False
+) -> Iterator[TestShards[S]]:
     """Within the block, `shards` from `leasehold.join` join a pretend cluster, and start with every shard loaded.
 
         with without_manager(service.shards) as test, TestClient(service.app) as client:
             client.portal.call(test.revoke, 3)
 
     Run the steps of `test` on the application's event loop. If nothing else joins, `async with test` does.
-    The end of the block raises `LeaseholdError` for a failed message or timer that no step has raised.
+    The end of the block raises `LeaseholdError` for a failed message, timer or task that no step has raised.
 
     Args:
         shards: What `leasehold.join` returned. They must not have joined yet.
         shard_count: How many shards the cluster has. By default it is the option of `join`, or 16.
+        exact_time: Keeps the times of production, as in `TestShards`.
     """
     if not isinstance(shards, Shards):
         raise TypeError(f"shards must be the result of leasehold.join, not {shards!r}")
@@ -325,7 +367,7 @@ def without_manager(shards: Shards[S], shard_count: int | None = None) -> Iterat
         raise ValueError("shards have joined already; use without_manager before the application starts")
     count = shards._options.get("shard_count", 16) if shard_count is None else shard_count
     grace, is_strict = shards._options.get("grace_ms", 10_000) / 1000, shards._options.get("strict_idempotency", False)
-    test = TestShards(shards.handler, count, grace=grace, strict_idempotency=is_strict)
+    test = TestShards(shards.handler, count, grace=grace, strict_idempotency=is_strict, exact_time=exact_time)
     # A worker or another test may have had the kinds since `join`.
     shards._serve(shards._kinds)
     test.shards, connect = shards, shards._connect
@@ -334,4 +376,4 @@ def without_manager(shards: Shards[S], shard_count: int | None = None) -> Iterat
         yield test
     finally:
         shards._connect = connect
-    test._holder.database.outbox.raise_failure()
+    test._holder.database.raise_failure()

@@ -2,38 +2,37 @@
 
 import { setTimeout as sleep } from "node:timers/promises";
 import type { HeldShard } from "../core/interface.js";
-import type { Logger } from "../core/service.js";
-import { within } from "../core/waiting.js";
+import { Deferred, within } from "../core/waiting.js";
 import { canonical } from "../objects/values/outline.js";
 import type { Call, Verdict } from "../objects/wire.js";
-import { idOf, type TestDatabase } from "./database.js";
-import { isPassing, type Job, type Runner } from "./runner.js";
+import { idOf } from "./database.js";
+import { isPassing, type Job, type Running } from "./runner.js";
+import type { Setup } from "./setup.js";
 
 /** How often a call looks for its shard, or for the end of its twin. */
 export const TRY_AGAIN_MS = 5;
 
-export interface CallsSetup {
-  readonly database: TestDatabase;
-  readonly runner: Runner;
-  readonly heldFor: (key: string) => HeldShard | undefined;
-  readonly isClosed: () => boolean;
-  readonly logger: Logger;
-  readonly strictIdempotency: boolean;
+/** An attempt of a task, as its calls see it. */
+export interface CallingAttempt {
+  hasEnded: boolean;
+  /** Its calls that have no answer, each with its latest run. */
+  readonly calls: Map<Job, Running | undefined>;
 }
 
 export class Calls {
-  readonly #setup: CallsSetup;
+  readonly #setup: Setup;
   /** The idempotency keys that have a run. */
   readonly #running = new Set<string>();
   /** The methods for which a reused key has been logged. */
   readonly #warned = new Set<string>();
+  #nextChange = new Deferred();
 
-  constructor(setup: CallsSetup) {
+  constructor(setup: Setup) {
     this.#setup = setup;
   }
 
   async call(call: Call): Promise<Verdict> {
-    const { database, heldFor, isClosed } = this.#setup;
+    const { database, heldFor, objects } = this.#setup;
     const { kind, key, method, args, holds, trace, idempotency_key } = call;
     const id = idempotency_key && idOf(call, method, idempotency_key);
     const deadline = performance.now() + call.timeout_ms;
@@ -46,16 +45,53 @@ export class Calls {
         if (id) database.keep(id, outcome, args);
       },
     };
+    let unknown: Verdict | undefined;
     for (; ; await sleep(TRY_AGAIN_MS)) {
       const outcome = id ? database.result(id) : committed;
       if (outcome !== undefined) return (id && this.#checkReuse(call, id)) || { outcome };
       const hasTwin = id !== undefined && this.#running.has(id);
-      if (performance.now() >= deadline || isClosed()) return hasTwin ? UNKNOWN : unreachable(key);
+      if (performance.now() >= deadline || objects.store.closed)
+        return unknown ?? (hasTwin ? UNKNOWN : unreachable(key));
       const held = heldFor(key);
       if (!held || hasTwin) continue;
-      const verdict = await this.#attempt(job, held, id, deadline);
-      if (verdict === UNKNOWN || !isPassing(verdict)) return verdict;
+      const verdict = await this.#run(job, held, id, deadline);
+      if (isPassing(verdict)) continue;
+      if ("outcome" in verdict || verdict === UNKNOWN) return verdict;
+      // After an unknown commit, a call is repeated once.
+      if (unknown || verdict.code !== "OUTCOME_UNKNOWN") return unknown ?? verdict;
+      unknown = verdict;
+      job.line.keep = true;
     }
+  }
+
+  /** J2. It has no deadline, so it waits without a timer, which would keep the test's process alive. */
+  async callFrom(attempt: CallingAttempt, line: Job["line"]): Promise<Verdict> {
+    const { heldFor, runner, wake } = this.#setup;
+    let answer: Verdict | undefined;
+    const job: Job = {
+      line,
+      isWanted: () => !attempt.hasEnded,
+      onCommitted(outcome) {
+        answer = { outcome };
+      },
+    };
+    while (!answer && !attempt.hasEnded) {
+      const held = heldFor(line.key);
+      const running = held?.admits ? runner.start(job, held) : undefined;
+      attempt.calls.set(job, running);
+      const verdict = await (running?.verdict ?? this.#nextChange.promise);
+      if (!verdict || isPassing(verdict)) continue;
+      if ("outcome" in verdict || (!attempt.hasEnded && verdict.code !== "OUTCOME_UNKNOWN")) answer = verdict;
+    }
+    attempt.calls.delete(job);
+    wake();
+    return answer ?? ATTEMPT_ENDED;
+  }
+
+  /** A shard may have come, or an attempt ended. */
+  wake(): void {
+    this.#nextChange.resolve();
+    this.#nextChange = new Deferred();
   }
 
   /** Returns the refusal, if the outcome under `id` is for other arguments and must not be given. */
@@ -72,7 +108,7 @@ export class Calls {
     return undefined;
   }
 
-  async #attempt(job: Job, held: HeldShard, id: string | undefined, deadline: number): Promise<Verdict> {
+  async #run(job: Job, held: HeldShard, id: string | undefined, deadline: number): Promise<Verdict> {
     const running = this.#setup.runner.start(job, held);
     if (id) {
       this.#running.add(id);
@@ -86,6 +122,10 @@ export class Calls {
   }
 }
 
+export const ATTEMPT_ENDED: Verdict = {
+  code: "ATTEMPT_ENDED",
+  message: "the attempt has ended, or its task was cancelled or replaced",
+};
 const UNKNOWN: Verdict = { code: "OUTCOME_UNKNOWN", message: "the method was still running at the call's deadline" };
 const WAITED: Verdict = { code: "UNREACHABLE", message: "the call was still waiting for its turn at its deadline" };
 

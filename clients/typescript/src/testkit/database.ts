@@ -1,7 +1,7 @@
 /** The testkit's rows and results, in memory. */
 
-import type { Commit, WireState } from "../objects/wire.js";
-import { TestEntries } from "./entries.js";
+import type { Commit, Keys, WireState } from "../objects/wire.js";
+import { compare, TestEntries } from "./entries.js";
 
 const KEEP_RESULTS_MS = 86_400_000;
 const FIRST_PAUSE_MS = 1000;
@@ -25,8 +25,6 @@ export interface Row extends Name {
   version: number;
   state: WireState;
   alarm?: number;
-  /** Set once the alarm has failed. */
-  retry?: Retry;
 }
 
 export class TestDatabase {
@@ -36,8 +34,11 @@ export class TestDatabase {
   readonly #results = new Map<string, { result: string | undefined; args?: string; until: number }>();
   #lives = 0;
 
-  rows(): Iterable<Row> {
-    return this.#rows.values();
+  keys({ kind, after = "", limit }: Keys): string[] {
+    const keys = [...this.#rows.values()].flatMap((row) =>
+      row.kind === kind && compare(row.key, after) > 0 ? row.key : [],
+    );
+    return keys.sort(compare).slice(0, limit);
   }
 
   row(name: Name): Row | undefined {

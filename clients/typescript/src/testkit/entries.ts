@@ -2,7 +2,7 @@
 
 import type { EntriesQuery, EntryChange, EntryChanges, Position, Range } from "../objects/wire.js";
 
-const MAX_PAGE_LENGTH = 4 * 1024 * 1024;
+const MAX_PAGE_BYTES = 4 * 1024 * 1024;
 
 export class TestEntries {
   /** The last number of each log. */
@@ -26,12 +26,12 @@ export class TestEntries {
       (after === undefined || compare(position, after) > 0) && (before === undefined || compare(position, before) < 0);
     const positions = only === undefined ? [...entries.keys()].filter(isWanted).sort(compare) : [only];
     const page: EntryChange[] = [];
-    let length = 0;
+    let bytes = 0;
     for (const position of reverse ? positions.reverse() : positions) {
       const text = entries.get(position);
-      if (text === undefined || page.length === limit || length >= MAX_PAGE_LENGTH) break;
+      if (text === undefined || page.length === limit || bytes >= MAX_PAGE_BYTES) break;
       page.push([position, keys_only ? null : text]);
-      if (!keys_only) length += text.length;
+      if (!keys_only) bytes += Buffer.byteLength(text);
     }
     return page;
   }
@@ -50,6 +50,6 @@ function applyTo(entries: Map<Position, string>, changes: readonly EntryChange[]
 }
 
 /** The database orders keys by their bytes in UTF-8, and JavaScript by UTF-16. */
-function compare(a: Position, b: Position): number {
+export function compare(a: Position, b: Position): number {
   return typeof a === "number" ? a - Number(b) : Buffer.compare(Buffer.from(a), Buffer.from(String(b)));
 }

@@ -1,137 +1,161 @@
 /** The testkit's end of the connection for objects. It answers the holder's lines from memory. */
 
 import { setImmediate as nextIteration, setTimeout as sleep } from "node:timers/promises";
-import type { LeaseholdError } from "../core/errors.js";
+import { LeaseholdError } from "../core/errors.js";
 import type { HeldShard } from "../core/interface.js";
 import { unscoped } from "../core/scope.js";
 import { Changes } from "../core/waiting.js";
 import type { Failure } from "../core/wire.js";
 import type { ObjectsLayer } from "../objects/layer.js";
-import type { Address, Answer, Call, Commit, LocalQuestion, Outgoing, Reading } from "../objects/wire.js";
-import { Calls, type CallsSetup, TRY_AGAIN_MS, unreachable } from "./calls.js";
+import type { Answer, Commit, LocalQuestion, Outgoing, Reading, Verdict } from "../objects/wire.js";
+import { Alarms } from "./alarms.js";
+import { Calls, TRY_AGAIN_MS, unreachable } from "./calls.js";
 import { idOf, TestDatabase } from "./database.js";
 import { Outbox } from "./outbox.js";
 import { answerReading } from "./reads.js";
 import { Runner } from "./runner.js";
+import type { HolderOptions } from "./setup.js";
+import { Tasks } from "./tasks.js";
+
+/** What a step of the test waits for, beside messages and timers. */
+interface Patience {
+  readonly alarms: boolean;
+  readonly tasks: boolean;
+  readonly timeoutMs: number;
+}
 
 export class TestHolder {
   readonly database = new TestDatabase();
   /** For each of the next commits that end as unknown, whether it lands. */
   readonly failures: boolean[] = [];
+  readonly tasks: Tasks;
   readonly #objects: ObjectsLayer;
   readonly #heldFor: (key: string) => HeldShard | undefined;
   readonly #runner: Runner;
   readonly #calls: Calls;
   readonly #outbox: Outbox;
-  /** The kinds that have a callback, and the keys whose alarm is unanswered. */
-  readonly #kinds = new Map<string, { max: number; running: Set<string> }>();
+  readonly #alarms: Alarms;
+  readonly #exactTime: boolean;
   /** The reads that wait for a change, by their line. */
   readonly #longPolls = new Map<number, Reading>();
-  readonly #done = new Changes();
+  readonly #changed = new Changes();
   #isWaking = false;
+  /** The first that no step of the test has thrown yet. */
+  #failure: LeaseholdError | undefined;
 
-  constructor(objects: ObjectsLayer, setup: Pick<CallsSetup, "heldFor" | "logger" | "strictIdempotency">) {
-    const { heldFor, logger } = setup;
-    const { database } = this;
-    const runner = new Runner(objects);
-    const onDone = (): void => {
-      this.#done.notify();
-      this.wake();
+  constructor(options: HolderOptions) {
+    const { objects } = options;
+    const fail = (why: string): void => {
+      this.#failure ??= new LeaseholdError("FAILED", why);
     };
+    const setup = { ...options, database: this.database, runner: new Runner(objects), wake: () => this.wake(), fail };
     this.#objects = objects;
-    this.#heldFor = heldFor;
-    this.#runner = runner;
-    this.#calls = new Calls({ ...setup, database, runner, isClosed: () => objects.store.closed });
-    this.#outbox = new Outbox({ database, runner, heldFor, logger, onDone });
+    this.#heldFor = options.heldFor;
+    this.#exactTime = options.exactTime;
+    this.#runner = setup.runner;
+    this.#calls = new Calls(setup);
+    this.#outbox = new Outbox(setup);
+    this.#alarms = new Alarms(setup);
+    this.tasks = new Tasks(setup, this.#outbox, this.#calls);
     const write = (line: Outgoing): boolean => {
       unscoped(() => setImmediate(() => this.#receive(line)));
-      if (line.type === "alarms") this.#kinds.set(line.kind, { max: line.max, running: new Set() });
       return true;
     };
-    objects.connect(write, ["entries", "calls", "messages", "follow"]);
+    objects.connect(write, ["entries", "calls", "messages", "follow", "tasks", "keys"]);
   }
 
-  /** A row or a shard has changed, so a message may be due, or a long poll over. */
+  /** A row or a shard has changed, or work has ended. So other work may be due, or a long poll over. */
   wake(): void {
+    this.#changed.notify();
     if (this.#isWaking) return;
     this.#isWaking = true;
     setImmediate(() => {
       this.#isWaking = false;
       if (this.#objects.store.closed) return;
-      this.#outbox.startDue();
+      this.startDue();
+      this.#calls.wake();
       for (const [to, line] of this.#longPolls) if (this.#heldFor(line.key)) this.#answerReading(line, to);
     });
   }
 
-  /** Moves the clock from one due time to the next, so that each sees its own. It stops at a message that fails. */
-  async advance(ms: number, timeoutMs: number, withAlarms: boolean): Promise<void> {
-    const { database } = this;
-    const target = database.now + ms;
+  startDue(withAlarms = this.#exactTime): void {
+    this.#outbox.startDue();
+    this.tasks.startDue();
+    if (withAlarms) this.#alarms.startDue();
+  }
+
+  /** Moves the clock from one due time to the next, so that each sees its own. It stops at a failure. */
+  async advance(ms: number, patience: Patience): Promise<void> {
+    const { database, tasks } = this;
+    const [target, deadline] = [database.now + ms, performance.now() + patience.timeoutMs];
     // The lines that the test has just caused come first.
     await nextIteration();
-    for (const deadline = performance.now() + timeoutMs; performance.now() < deadline; ) {
-      const next = Math.min(this.#outbox.startDue(), withAlarms ? this.#startDueAlarms() : target);
-      const hasAlarms = withAlarms && [...this.#kinds.values()].some(({ running }) => running.size > 0);
-      if (hasAlarms || this.#outbox.running > 0) {
-        await this.#done.next(100);
+    for (;;) {
+      this.startDue(patience.alarms);
+      if (!patience.tasks) {
+        // Functions get their chance to begin before the clock moves on.
+        await nextIteration();
+        this.startDue(patience.alarms);
+      }
+      const unfinished = this.#unfinished(patience);
+      if (performance.now() >= deadline) throw new Error(`gave up waiting for ${unfinished ?? "the clock"}`);
+      if (unfinished) {
+        await this.#changed.next(100);
         continue;
       }
-      const failure = this.#outbox.takeFailure();
-      if (failure) throw failure;
+      if (this.#failure) throw this.#takeFailure();
       if (database.now >= target) return this.#objects.cache.trim();
-      database.now = Math.min(next, target);
+      const times = [this.#outbox.timetable, this.#alarms.timetable, tasks].map((part) => part.nextTime());
+      const step = Math.min(target, ...times) - database.now;
+      database.now += step;
+      tasks.onClockMoved(step);
     }
-    const what = this.#outbox.running > 0 || !withAlarms ? "messages: a method" : "alarms: onAlarm";
-    throw new Error(`gave up waiting for the ${what} does not return, or keeps setting something that is due`);
   }
 
-  /** Returns the failure of a message that no step has thrown. */
+  #unfinished({ alarms, tasks }: Patience): string | undefined {
+    const endless = "does not return, or keeps setting something that is due";
+    if (this.#outbox.isBusy) return `the messages: a method ${endless}`;
+    if (alarms && this.#alarms.isBusy) return `the alarms: onAlarm ${endless}`;
+    // A function may wait for the very message that has failed.
+    if (this.#failure) return undefined;
+    const running = tasks && this.tasks.running();
+    if (running) return `${running}; if the test keeps it waiting, pass { waitForTasks: false }`;
+    return this.tasks.isBusy ? "a slot: the function of a task ignores its signal" : undefined;
+  }
+
+  /** Returns the failure that no step has thrown. */
   close(): LeaseholdError | undefined {
+    this.tasks.interrupt("given_back");
     this.#objects.close();
-    return this.#outbox.takeFailure();
+    return this.#takeFailure();
   }
 
-  /** Returns when the next alarm is due after now. */
-  #startDueAlarms(): number {
-    let next = Number.POSITIVE_INFINITY;
-    for (const { kind, key, alarm, retry } of this.database.rows()) {
-      const subscribed = this.#kinds.get(kind);
-      if (alarm === undefined || !subscribed || subscribed.running.has(key)) continue;
-      const held = this.#heldFor(key);
-      if (!held?.admits) continue;
-      const at = Math.max(alarm, retry?.at ?? 0);
-      if (at > this.database.now) next = Math.min(next, at);
-      else if (subscribed.running.size < subscribed.max) {
-        subscribed.running.add(key);
-        this.#objects.receive({ type: "alarm", kind, key, epoch: held.offered, alarm });
-      }
-    }
-    return next;
+  #takeFailure(): LeaseholdError | undefined {
+    const failure = this.#failure;
+    this.#failure = undefined;
+    return failure;
   }
 
   #receive(line: Outgoing): void {
     const to = line.line;
-    if (line.type === "alarms" || line.type === "cache_dropped" || line.type === "long_turns" || line.type === "peeked")
-      return;
-    if (line.type === "alarm_done") this.#onAlarmDone(line);
+    if (line.type === "cache_dropped" || line.type === "long_turns" || line.type === "peeked") return;
+    if (line.type === "alarms") this.#alarms.addSlots(line.kind, line.max);
+    else if (line.type === "alarm_done") this.#alarms.onDone(line);
+    else if (line.type === "task") this.tasks.define(line);
+    else if (line.type === "attempt_done") this.tasks.onDone(line.attempt, line);
+    else if (line.type === "attempt_call") void this.#answerCall(this.tasks.call(line), to);
+    else if (line.type === "keys") this.#objects.receive({ type: "keys", to, keys: this.database.keys(line) });
     else if (line.type === "ran") this.#runner.onRan(line.run, line);
     else if (line.type === "abandon") this.#longPolls.delete(line.request);
-    else if (line.type === "call") void this.#call(line, to);
+    else if (line.type === "call") void this.#answerCall(this.#calls.call(line), to);
     // The pretend cluster has no other process, and no secret that one could prove.
     else if (line.type === "serve") this.#objects.receive({ type: "served", to, status: 403, body: "" });
     else if ("epoch" in line) this.#objects.receive(this.#answer(line, to));
     else void this.#read(line, to);
   }
 
-  #onAlarmDone(line: Address & { failed?: true }): void {
-    const row = this.database.row(line);
-    if (row) row.retry = line.failed && this.database.retryAfter(row.retry);
-    this.#kinds.get(line.kind)?.running.delete(line.key);
-    this.#done.notify();
-  }
-
-  async #call(line: Call, to: number): Promise<void> {
-    const verdict = await this.#calls.call(line);
+  async #answerCall(call: Promise<Verdict>, to: number): Promise<void> {
+    const verdict = await call;
     if (this.#objects.store.closed) return;
     if ("outcome" in verdict) this.#objects.receive({ type: "outcome", to, outcome: verdict.outcome });
     else this.#objects.receive({ type: "error", to, code: verdict.code, message: verdict.message });
@@ -178,8 +202,12 @@ export class TestHolder {
     const fail = (code: string, message: string): Failure => ({ type: "error", to, code, message });
     const version = this.database.row(line)?.version ?? 0;
     if (line.version !== version) return fail("VERSION_CONFLICT", `the row has version ${version}`);
-    if (line.runs?.some(({ run }) => !this.#runner.job(run)?.isWanted())) {
-      return fail("TURN_CANCELLED", "its timer was cancelled");
+    const jobs = line.runs?.map(({ run }) => this.#runner.job(run)) ?? [];
+    if (jobs.some((job) => !job?.isWanted())) {
+      return fail("VERSION_CONFLICT", "its timer was cancelled, or its attempt has ended");
+    }
+    if (jobs.length > 1 && this.tasks.callsEndedBy(line).some((call) => jobs.includes(call))) {
+      return fail("VERSION_CONFLICT", "an attempt's call shares the commit that ends the attempt");
     }
     const full = this.#outbox.overflowOf(line);
     if (full) return fail("BACKLOG_FULL", `too many messages wait for ${full.kind} ${JSON.stringify(full.key)}`);
@@ -191,7 +219,7 @@ export class TestHolder {
   /** Returns the new version. */
   #apply(line: Commit): number {
     for (const { run, outcome } of line.runs ?? []) this.#runner.job(run)?.onCommitted(outcome);
-    this.#outbox.apply(line);
+    for (const part of [this.#outbox, this.#alarms, this.tasks]) part.apply(line);
     this.wake();
     return this.database.apply(line);
   }

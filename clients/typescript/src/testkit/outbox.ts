@@ -1,59 +1,51 @@
 /** The testkit's messages and timers. Each runs when it is due, and its sender's and receiver's shards are here. */
 
-import { LeaseholdError } from "../core/errors.js";
 import type { HeldShard } from "../core/interface.js";
-import type { Logger } from "../core/service.js";
 import type { Commit, Outcome, Send, Verdict } from "../objects/wire.js";
-import { idOf, type Name, type Retry, type TestDatabase } from "./database.js";
-import { isPassing, type Job, type Runner, type Running } from "./runner.js";
+import { idOf, type Name, type Retry } from "./database.js";
+import { Names } from "./names.js";
+import { isPassing, type Job, type Running } from "./runner.js";
+import { missingShard, type Setup } from "./setup.js";
+import { Timetable } from "./timetable.js";
 
 const MAX_BACKLOG = 1000;
 const MAX_SPARE_BACKLOG = 10_000;
+const MAX_FOR_ONE_RECEIVER = 128;
+/** The pause when the receiver has too much to do. That is no failure. */
+const BUSY_PAUSE_MS = 1000;
 
 interface Message {
   readonly sender: Name;
   readonly send: Send;
-  /** The messages of its pair, or the timers of its sender. */
-  readonly list: Set<Message>;
+  isGone?: true;
   running?: Running;
   retry?: Retry;
 }
 
-export interface OutboxSetup {
-  readonly database: TestDatabase;
-  readonly runner: Runner;
-  readonly logger: Logger;
-  readonly heldFor: (key: string) => HeldShard | undefined;
-  /** A delivery has ended. */
-  readonly onDone: () => void;
-}
-
 export class Outbox {
-  /** How many deliveries are under way. */
-  running = 0;
-  readonly #setup: OutboxSetup;
-  readonly #pairs = new Map<string, Set<Message>>();
-  readonly #timers = new Map<string, Set<Message>>();
-  /** The first that no step of the test has thrown yet. */
-  #failure: LeaseholdError | undefined;
+  /** The first message of each pair, and all timers, unless they run. */
+  readonly timetable = new Timetable<Message>((message) => this.#obstacleOf(message));
+  readonly #setup: Setup;
+  readonly #pairs = new Map<string, Message[]>();
+  readonly #timers = new Names<Message>();
+  /** The deliveries that are under way, by receiver. */
+  readonly #running = new Map<string, Set<Message>>();
 
-  constructor(setup: OutboxSetup) {
+  constructor(setup: Setup) {
     this.#setup = setup;
   }
 
-  takeFailure(): LeaseholdError | undefined {
-    const failure = this.#failure;
-    this.#failure = undefined;
-    return failure;
+  get isBusy(): boolean {
+    return this.#running.size > 0;
   }
 
   /** The receiver to which `commit` would send too much, if there is one. */
   overflowOf(commit: Commit): Send | undefined {
     const counts = new Map<string, number>();
     return commit.sends?.find((send) => {
-      if (send.at !== undefined) return false;
+      if (send.at !== undefined || send.task) return false;
       const pair = idOf(commit, idOf(send));
-      const count = (counts.get(pair) ?? this.#pairs.get(pair)?.size ?? 0) + 1;
+      const count = (counts.get(pair) ?? this.#pairs.get(pair)?.length ?? 0) + 1;
       counts.set(pair, count);
       return count > (send.spare ? MAX_SPARE_BACKLOG : MAX_BACKLOG);
     });
@@ -61,71 +53,90 @@ export class Outbox {
 
   apply(commit: Commit): void {
     const { kind, key, sends = [], cancels = [] } = commit;
-    const names = new Set([...cancels, ...sends.flatMap(({ name }) => name ?? [])]);
-    for (const timer of this.#timers.get(idOf(commit)) ?? []) {
-      const { name } = timer.send;
-      if (!commit.delete && (name === undefined || !names.has(name))) continue;
-      timer.list.delete(timer);
+    for (const timer of this.#timers.endedBy(commit)) {
+      // The end of a task can be cancelled, but not replaced.
+      if (timer.send.task && !commit.delete && !cancels.some((name) => name === timer.send.name)) continue;
+      this.#remove(timer);
       timer.running?.withdraw();
     }
-    for (const send of sends) {
-      const [lists, id] =
-        send.at === undefined ? [this.#pairs, idOf(commit, idOf(send))] : [this.#timers, idOf(commit)];
-      const list = lists.get(id) ?? new Set();
-      lists.set(id, list.add({ sender: { kind, key }, send, list }));
-    }
+    for (const send of sends) if (!send.task) this.add({ kind, key }, send);
   }
 
-  /** Starts what is due, and returns when the next is due after now. */
-  startDue(): number {
-    const { database, heldFor } = this.#setup;
-    let next = Number.POSITIVE_INFINITY;
-    for (const message of this.#candidates()) {
-      const held = heldFor(message.send.key);
-      if (message.running || !held?.admits || !heldFor(message.sender.key)?.admits) continue;
-      const at = Math.max(message.send.at ?? 0, message.retry?.at ?? 0);
-      if (at > database.now) next = Math.min(next, at);
-      else void this.#deliver(message, held);
-    }
-    return next;
+  /** With `task`, it is the `then` or the `onFailure` of one. */
+  add(sender: Name, send: Send): void {
+    const message = { sender, send };
+    const pair = idOf(sender, idOf(send));
+    if (send.at !== undefined || !this.#pairs.has(pair)) this.timetable.add(message, send.at ?? 0);
+    if (send.at !== undefined) this.#timers.add(message);
+    else if (this.#pairs.has(pair)) this.#pairs.get(pair)?.push(message);
+    else this.#pairs.set(pair, [message]);
   }
 
-  /** The first message of each pair, and all timers by their time. */
-  #candidates(): Message[] {
-    for (const lists of [this.#pairs, this.#timers]) {
-      for (const [id, list] of lists) if (list.size === 0) lists.delete(id);
-    }
-    const timers = [...this.#timers.values()].flatMap((list) => [...list]);
-    timers.sort((a, b) => Number(a.send.at) - Number(b.send.at));
-    return [...[...this.#pairs.values()].flatMap(([first]) => first ?? []), ...timers];
+  startDue(): void {
+    this.timetable.startDue(this.#setup.database.now, (message) => void this.#deliver(message));
   }
 
-  async #deliver(message: Message, held: HeldShard): Promise<void> {
+  #remove(message: Message): void {
+    message.isGone = true;
+    this.timetable.remove(message);
+    if (message.send.at !== undefined) {
+      this.#timers.remove(message);
+      return;
+    }
+    const pair = idOf(message.sender, idOf(message.send));
+    const queue = this.#pairs.get(pair) ?? [];
+    queue.shift();
+    if (queue[0]) this.timetable.add(queue[0], 0);
+    else this.#pairs.delete(pair);
+  }
+
+  #obstacleOf({ sender, send }: Message): string | undefined {
+    const shard = missingShard(this.#setup, sender.key) ?? missingShard(this.#setup, send.key);
+    return shard ?? (this.#running.get(idOf(send))?.size === MAX_FOR_ONE_RECEIVER ? idOf(send) : undefined);
+  }
+
+  async #deliver(message: Message): Promise<void> {
+    const { runner, heldFor, wake } = this.#setup;
     const { kind, key, method, args, at, trace } = message.send;
     const job: Job = {
       line: { kind, key, method, args, message: true, due: at, trace },
-      isWanted: () => message.list.has(message),
-      onCommitted: () => message.list.delete(message),
+      isWanted: () => !message.isGone,
+      onCommitted: (outcome) => this.#consume(message, JSON.parse(outcome)),
     };
-    this.running++;
-    message.running = this.#setup.runner.start(job, held);
+    const receiver = idOf(message.send);
+    const deliveries = this.#running.get(receiver) ?? new Set();
+    this.#running.set(receiver, deliveries.add(message));
+    message.running = runner.start(job, heldFor(key) as HeldShard);
     const verdict = await message.running.verdict;
     message.running = undefined;
-    this.running--;
-    this.#note(message, verdict);
-    this.#setup.onDone();
+    deliveries.delete(message);
+    if (deliveries.size === 0) this.#running.delete(receiver);
+    if (!message.isGone) this.timetable.add(message, this.#judge(message, verdict));
+    wake();
   }
 
-  #note(message: Message, verdict: Verdict): void {
-    const { database, logger } = this.#setup;
-    const { kind, key, method, at } = message.send;
-    const from = `${message.sender.kind} ${JSON.stringify(message.sender.key)}`;
-    const what = `the ${at === undefined ? "message" : "timer"} ${kind}.${method} from ${from} to ${JSON.stringify(key)}`;
-    const outcome: Outcome =
-      "code" in verdict ? { error: { name: verdict.code, message: verdict.message } } : JSON.parse(verdict.outcome);
-    if ("rejected" in outcome) logger.warn(`leasehold: ${what} was rejected: ${outcome.rejected.message}`);
-    if (!("error" in outcome) || isPassing(verdict) || !message.list.has(message)) return;
-    message.retry = database.retryAfter(message.retry);
-    this.#failure ??= new LeaseholdError("FAILED", `${what} failed: ${outcome.error.name}: ${outcome.error.message}`);
+  #consume(message: Message, outcome: Outcome): void {
+    this.#remove(message);
+    if (!("rejected" in outcome)) return;
+    this.#setup.logger.warn(`leasehold: ${describe(message)} was rejected: ${outcome.rejected.message}`);
   }
+
+  /** Returns when a message that has not taken effect is tried again. */
+  #judge(message: Message, verdict: Verdict): number {
+    const { database, exactTime, fail } = this.#setup;
+    const code = "code" in verdict ? verdict.code : undefined;
+    if (code === "OVERLOADED") return database.now + BUSY_PAUSE_MS;
+    if (isPassing(verdict) || (code === "OUTCOME_UNKNOWN" && !exactTime)) return message.send.at ?? 0;
+    if (code !== "OUTCOME_UNKNOWN") {
+      const error = "code" in verdict ? { name: code, message: verdict.message } : JSON.parse(verdict.outcome).error;
+      fail(`${describe(message)} failed: ${error.name}: ${error.message}`);
+    }
+    message.retry = database.retryAfter(message.retry);
+    return message.retry.at;
+  }
+}
+
+function describe({ sender, send: { kind, key, method, at } }: Message): string {
+  const from = `${sender.kind} ${JSON.stringify(sender.key)}`;
+  return `the ${at === undefined ? "message" : "timer"} ${kind}.${method} from ${from} to ${JSON.stringify(key)}`;
 }

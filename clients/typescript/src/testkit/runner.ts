@@ -5,8 +5,8 @@ import { Deferred } from "../core/waiting.js";
 import type { Endpoint } from "../objects/channel.js";
 import type { RunLine, Verdict } from "../objects/wire.js";
 
-/** After these, a call or a message is simply tried again. */
-const PASSING = ["NOT_MINE", "TURN_CANCELLED", "OUTCOME_UNKNOWN", "VERSION_CONFLICT"];
+/** After these nothing was stored, and a call or a message is simply tried again. */
+const PASSING = ["NOT_MINE", "TURN_CANCELLED", "VERSION_CONFLICT"];
 
 export interface Job {
   readonly line: Omit<RunLine, "type" | "run" | "epoch">;

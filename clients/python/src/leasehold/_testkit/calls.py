@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 import logging
 from decimal import Decimal
@@ -14,7 +15,9 @@ from .tables import Name, Tables, name_in
 log = logging.getLogger("leasehold")
 
 # How long a call that was withdrawn at its deadline waits to hear that it has not run.
-MARGIN_S = 0.1
+# It waits in steps, so that one pause of a busy machine cannot use it up.
+MARGIN_STEPS, MARGIN_STEP_S = 10, 0.01
+ATTEMPT_ENDED = ("ATTEMPT_ENDED", "the attempt has ended, or its task was cancelled or replaced")
 
 
 def _json_value(text: str) -> object:
@@ -34,8 +37,9 @@ class Calls:
         # The methods whose idempotency keys were reused with other arguments.
         self.warned: set[str] = set()
 
-    def receive(self, line: Message) -> None:
-        call = PretendCall(self, line)
+    def receive(self, line: Message, of_attempt: set[PretendCall] | None = None) -> None:
+        """The call of a task's attempt has no deadline, and is in `of_attempt` until it is answered."""
+        call = PretendCall(self, line, of_attempt)
         self.open[call] = None
         call.try_to_start()
 
@@ -45,21 +49,37 @@ class Calls:
 
     def close(self) -> None:
         for call in self.open:
-            call.timer.cancel()
+            call.cancel_timer()
 
 
 class PretendCall:
     """Implements `runner.Job`."""
 
-    def __init__(self, calls: Calls, line: Message) -> None:
-        self._calls, self._line = calls, line
+    def __init__(self, calls: Calls, line: Message, of_attempt: set[PretendCall] | None) -> None:
+        self._calls, self._line, self._of_attempt = calls, line, of_attempt
         self._id = (name_in(line), line["method"], line["idempotency_key"]) if "idempotency_key" in line else None
         self._outcome: str | None = None
         self._run: int | None = None
-        self._may_have_run = self._is_late = False
+        self._may_have_run = self._is_late = self._attempt_has_ended = False
         # Where it was last tried. A shard that is leaving gets one attempt.
         self._tried: Assignment | None = None
-        self.timer = calls.runner.loop.call_later(line["timeout_ms"] / 1000, self._withdraw)
+        self._timer: asyncio.TimerHandle | None = None
+        if of_attempt is None:
+            self._timer = calls.runner.loop.call_later(line["timeout_ms"] / 1000, self._withdraw)
+        else:
+            of_attempt.add(self)
+
+    def cancel_timer(self) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
+
+    def end_attempt(self) -> None:
+        """J2: from now on, no commit completes it."""
+        self._attempt_has_ended = True
+        if self._run is None:
+            self._answer(failure(*ATTEMPT_ENDED))
+        else:
+            self._calls.runner.withdraw(self._run)
 
     def try_to_start(self) -> None:
         calls, line = self._calls, self._line
@@ -90,7 +110,7 @@ class PretendCall:
         self._answer({"type": "outcome", "outcome": outcome})
 
     def is_wanted(self) -> bool:
-        return True
+        return not self._attempt_has_ended
 
     def committed(self, outcome: str) -> None:
         self._outcome = outcome
@@ -104,6 +124,8 @@ class PretendCall:
             self._calls.running.remove(self._id)
         if "outcome" in line:
             self._answer({"type": "outcome", "outcome": line["outcome"]})
+        elif self._attempt_has_ended:
+            self._answer(failure(*ATTEMPT_ENDED))
         elif line["code"] == "OUTCOME_UNKNOWN" and not self._may_have_run and not self._is_late:
             self._may_have_run = True
         elif line["code"] not in PASSING:
@@ -115,18 +137,25 @@ class PretendCall:
         runner, self._is_late = self._calls.runner, True
         if self._run is not None:
             runner.withdraw(self._run)
-            why = "the method was still running at the call's deadline"
-            self.timer = runner.loop.call_later(MARGIN_S, self._fail, "OUTCOME_UNKNOWN", why)
+            self._wait_for_refusal(MARGIN_STEPS)
         elif self._id in self._calls.running:
             self._fail("OUTCOME_UNKNOWN", "another call under this idempotency key was still running at the deadline")
         else:
             self._fail("UNREACHABLE", not_served(self._line))
 
+    def _wait_for_refusal(self, steps: int) -> None:
+        if steps:
+            self._timer = self._calls.runner.loop.call_later(MARGIN_STEP_S, self._wait_for_refusal, steps - 1)
+        else:
+            self._fail("OUTCOME_UNKNOWN", "the method was still running at the call's deadline")
+
     def _fail(self, code: str, why: str) -> None:
         self._answer(failure("OUTCOME_UNKNOWN" if self._may_have_run else code, why))
 
     def _answer(self, answer: Message) -> None:
-        self.timer.cancel()
+        self.cancel_timer()
+        if self._of_attempt is not None:
+            self._of_attempt.discard(self)
         if self in self._calls.open:
             del self._calls.open[self]
             self._calls.runner.reply(self._line, answer)

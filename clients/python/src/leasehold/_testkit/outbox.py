@@ -4,25 +4,22 @@ from __future__ import annotations
 
 import json
 import logging
-from collections import Counter
-from collections.abc import Iterator
+from collections import Counter, deque
+from collections.abc import Hashable
 
 from .._core.channel import Message
-from .._core.errors import LeaseholdError
+from .names import Names
 from .runner import PASSING, Runner
 from .tables import MIN_BACKOFF_MS, Name, Tables, name_in, next_pause
+from .timetable import Timetable
 
 log = logging.getLogger("leasehold")
 
 MAX_BACKLOG, MAX_SPARE_BACKLOG = 1000, 10_000
 MAX_FOR_ONE_RECEIVER = 128
 
-# A sender with the receiver of its messages, or with `None` for its timers.
-Queue = tuple[Name, Name | None]
-
-
-def _queue_of(sender: Name, send: Message) -> Queue:
-    return sender, None if "at" in send else name_in(send)
+# A sender and a receiver.
+Pair = tuple[Name, Name]
 
 
 class Outbox:
@@ -32,89 +29,97 @@ class Outbox:
 
     def __init__(self, tables: Tables) -> None:
         self.tables = tables
-        self._queues: dict[Queue, dict[Stored, None]] = {}
+        # The first message of each pair, and all timers, unless they run.
+        self.timetable = Timetable(self._obstacle_of)
+        self._pairs: dict[Pair, deque[Stored]] = {}
+        self._timers = Names[Stored]()
         # The deliveries that are under way, each with the number of its run.
-        self.running: dict[Stored, int] = {}
-        # The first failure that no step of the test has raised yet.
-        self.failure: LeaseholdError | None = None
+        self._running: dict[Stored, int] = {}
+        self._receivers = Counter[Name]()
 
     def connect(self, runner: Runner) -> None:
-        self._runner, self.running = runner, {}
-
-    def raise_failure(self) -> None:
-        """M13."""
-        failure, self.failure = self.failure, None
-        if failure is not None:
-            raise failure
+        self._runner = runner
+        for stored in list(self._running):
+            self.end_run(stored)
 
     def overflow(self, commit: Message) -> str | None:
         """Why the commit would make a pair's backlog too long, if it would."""
-        sender, added = name_in(commit), Counter[Queue]()
-        for send in commit.get("sends", ()):
-            queue, most = _queue_of(sender, send), MAX_SPARE_BACKLOG if send.get("spare") else MAX_BACKLOG
-            added[queue] += 1
-            if "at" not in send and len(self._queues.get(queue, ())) + added[queue] > most:
+        added = Counter[Pair]()
+        for send in (it for it in commit.get("sends", ()) if "at" not in it and not it.get("task")):
+            pair, most = (name_in(commit), name_in(send)), MAX_SPARE_BACKLOG if send.get("spare") else MAX_BACKLOG
+            added[pair] += 1
+            if len(self._pairs.get(pair, ())) + added[pair] > most:
                 return f"{most} of its messages to {send['kind']} {send['key']!r} wait already"
         return None
 
     def commit(self, commit: Message) -> None:
-        sender, sends = name_in(commit), commit.get("sends", ())
-        ended = {*commit.get("cancels", ()), *(send["name"] for send in sends if "name" in send)}
-        for timer in list(self._queues.get((sender, None), ())):
-            if commit.get("delete") or timer.send.get("name") in ended:
+        for timer in self._timers.ended_by(commit):
+            # The end of a task can be cancelled, but not replaced.
+            if not timer.send.get("task") or commit.get("delete") or timer.send["name"] in commit.get("cancels", ()):
                 self.remove(timer)
-                if timer in self.running:
-                    self._runner.withdraw(self.running[timer])
-        for send in sends:
-            stored = Stored(self, sender, send)
-            self._queues.setdefault(stored.queue, {})[stored] = None
+                if timer in self._running:
+                    self._runner.withdraw(self._running[timer])
+        for send in commit.get("sends", ()):
+            if not send.get("task"):
+                self.add(name_in(commit), send)
 
-    def holds(self, stored: Stored) -> bool:
-        return stored in self._queues.get(stored.queue, ())
+    def add(self, sender: Name, send: Message) -> None:
+        """With `task`, it is the `then` or the `on_failure` of one."""
+        stored = Stored(self, sender, send)
+        if "at" in send or stored.pair not in self._pairs:
+            self.timetable.add(stored, stored.time)
+        if "at" in send:
+            self._timers.add(stored, sender, send.get("name"))
+        else:
+            self._pairs.setdefault(stored.pair, deque()).append(stored)
 
     def remove(self, stored: Stored) -> None:
-        del self._queues[stored.queue][stored]
-        if not self._queues[stored.queue]:
-            del self._queues[stored.queue]
+        stored.is_gone = True
+        self.timetable.remove(stored)
+        if "at" in stored.send:
+            self._timers.remove(stored)
+            return
+        queue = self._pairs[stored.pair]
+        queue.popleft()
+        if queue:
+            self.timetable.add(queue[0], queue[0].time)
+        else:
+            del self._pairs[stored.pair]
 
     def is_idle(self) -> bool:
-        return not self.running and not self._due()
-
-    def next_time(self) -> int | None:
-        """When the clock next makes something due."""
-        return min((it.time for it in self._waiting() if it.time > self.tables.unix_ms), default=None)
+        return not self._running and not self.timetable.has_due(self.tables.unix_ms)
 
     def start_due(self) -> None:
-        receivers = Counter(name_in(it.send) for it in self.running)
-        for stored in self._due():
+        for stored in self.timetable.take_due(self.tables.unix_ms):
             send = stored.send
-            if receivers[name_in(send)] < MAX_FOR_ONE_RECEIVER and (held := self._runner.serving(send["key"])):
-                receivers[name_in(send)] += 1
-                fields = {"message": True} | ({"due": send["at"]} if "at" in send else {})
-                self.running[stored] = self._runner.start(stored, send, held.epoch, fields)
+            fields = {"message": True} | ({"due": send["at"]} if "at" in send else {})
+            self._receivers[name_in(send)] += 1
+            self._running[stored] = self._runner.start(stored, send, self._runner.epoch_of(send["key"]), fields)
 
-    def _due(self) -> list[Stored]:
-        return sorted((it for it in self._waiting() if it.time <= self.tables.unix_ms), key=lambda it: it.time)
+    def end_run(self, stored: Stored) -> None:
+        del self._running[stored]
+        self._receivers[name_in(stored.send)] -= 1
+        if stored.is_wanted():
+            self.timetable.add(stored, stored.time)
 
-    def _waiting(self) -> Iterator[Stored]:
-        """The first message of each pair, and all timers, unless they run or their shards are not served."""
-        for (sender, receiver), queue in self._queues.items():
-            if self._runner.serving(sender[1]):
-                candidates = queue if receiver is None else [next(iter(queue))]
-                yield from (it for it in candidates if it not in self.running and self._runner.serving(it.send["key"]))
+    def _obstacle_of(self, stored: Stored) -> Hashable:
+        sender, receiver = stored.pair
+        shard = self._runner.missing_shard(sender[1]) or self._runner.missing_shard(receiver[1])
+        return shard or (receiver if self._receivers[receiver] >= MAX_FOR_ONE_RECEIVER else None)
 
 
 class Stored:
     """A message or a timer. Implements `runner.Job`."""
 
     def __init__(self, outbox: Outbox, sender: Name, send: Message) -> None:
-        self._outbox, self.send, self.queue = outbox, send, _queue_of(sender, send)
+        self._outbox, self.send, self.pair = outbox, send, (sender, name_in(send))
         # When it is next tried.
         self.time: int = send.get("at", outbox.tables.unix_ms)
+        self.is_gone = False
         self._pause = 0
 
     def is_wanted(self) -> bool:
-        return self._outbox.holds(self)
+        return not self.is_gone
 
     def committed(self, outcome: str) -> None:
         self._outbox.remove(self)
@@ -122,20 +127,23 @@ class Stored:
             log.warning("%s was rejected, and is consumed: %s: %s", self, rejected["code"], rejected["message"])
 
     def ran(self, line: Message) -> None:
-        outbox, code = self._outbox, line.get("code")
-        del outbox.running[self]
-        if code in (*PASSING, "OUTCOME_UNKNOWN") or not self.is_wanted():
-            return
+        tables, code = self._outbox.tables, line.get("code")
         if code == "OVERLOADED":
-            self.time = outbox.tables.unix_ms + MIN_BACKOFF_MS
-            return
+            self.time = tables.unix_ms + MIN_BACKOFF_MS
+        elif code == "OUTCOME_UNKNOWN":
+            if tables.exact_time:
+                self._back_off()
+        elif code not in PASSING and self.is_wanted():
+            self._back_off()
+            error = {"name": code, "message": line["message"]} if code else json.loads(line["outcome"])["error"]
+            tables.note_failure(f"{self} failed: {error['name']}: {error['message']}")
+        self._outbox.end_run(self)
+
+    def _back_off(self) -> None:
         self._pause = next_pause(self._pause)
-        self.time = outbox.tables.unix_ms + self._pause
-        error = {"name": code, "message": line["message"]} if code else json.loads(line["outcome"])["error"]
-        why = f"{self} failed: {error['name']}: {error['message']}"
-        outbox.failure = outbox.failure or LeaseholdError("FAILED", why)
+        self.time = self._outbox.tables.unix_ms + self._pause
 
     def __str__(self) -> str:
-        (kind, key), send = self.queue[0], self.send
+        (kind, key), send = self.pair[0], self.send
         what = "timer" if "at" in send else "message"
         return f"the {what} {send['kind']}.{send['method']} from {kind} {key!r} to {send['key']!r}"

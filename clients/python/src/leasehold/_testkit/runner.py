@@ -30,6 +30,7 @@ class Runner:
 
     def __init__(self, member: Member, store: Store) -> None:
         self._member, self._store, self.loop = member, store, member.loop
+        self.changes = member.changes
         self._numbers = itertools.count(1)
         self.jobs: dict[int, Job] = {}
 
@@ -40,24 +41,32 @@ class Runner:
             return None
         return assignment if assignment.admits or assignment.ending else None
 
-    def serving(self, key: str) -> Assignment | None:
-        """Like `held`, unless it is leaving."""
+    def missing_shard(self, key: str) -> str | None:
+        """Names the shard of `key`, unless it is held and is not leaving."""
+        if not self._member.serving:
+            return "any shard"
         assignment = self.held(key)
-        return assignment if assignment and assignment.admits else None
+        return None if assignment and assignment.admits else f"shard {self._store.membership.shard_of(key)}"
+
+    def epoch_of(self, key: str) -> int:
+        return self._member.assignments[self._store.membership.shard_of(key)].epoch
 
     def start(self, job: Job, of: Message, epoch: int, fields: Message) -> int:
         """`of` is a call or a send. Returns the number of the run."""
         number = next(self._numbers)
         self.jobs[number] = job
         line = {name: of[name] for name in ("kind", "key", "method", "args", "holds", "trace") if name in of}
-        self._store.receive(line | fields | {"type": "run", "run": number, "epoch": epoch})
+        self.tell(line | fields | {"type": "run", "run": number, "epoch": epoch})
         return number
 
+    def tell(self, line: Message) -> None:
+        self._store.receive(line)
+
     def withdraw(self, number: int) -> None:
-        self._store.receive({"type": "withdraw", "run": number})
+        self.tell({"type": "withdraw", "run": number})
 
     def reply(self, request: Message, answer: Message) -> None:
-        self._store.receive(answer | {"to": request["line"]})
+        self.tell(answer | {"to": request["line"]})
 
 
 def not_served(request: Message) -> str:

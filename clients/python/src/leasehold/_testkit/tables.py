@@ -1,4 +1,4 @@
-"""What the testkit's database holds, except messages: rows, entries and results, with the clock."""
+"""What the testkit's database holds, except what falls due: rows, entries and results, with the clock."""
 
 import itertools
 from dataclasses import dataclass, field
@@ -6,6 +6,7 @@ from time import time_ns
 from typing import Any
 
 from .._core.channel import Message
+from .._core.errors import LeaseholdError
 from .._objects.owner.draft import Collection
 from .._objects.values.json import size_of
 
@@ -22,7 +23,7 @@ def name_in(line: Message) -> Name:
 
 
 def next_pause(last_pause: int) -> int:
-    """The milliseconds that an alarm or a message waits after a failure."""
+    """The milliseconds that an alarm, a message or a task waits after a failure."""
     return min(max(2 * last_pause, MIN_BACKOFF_MS), MAX_BACKOFF_MS)
 
 
@@ -43,13 +44,27 @@ class Tables:
         self.unix_ms = time_ns() // 1_000_000
         # Each row has the fields of the line `object`. A commit replaces it, and never changes it in place.
         self.rows: dict[Name, Message] = {}
-        self.alarms: dict[Name, int] = {}
         self._lives: dict[Name, Life] = {}
         # The arguments of the call that stored each result, as JSON text.
         self.arguments: dict[tuple[Name, str, str], str] = {}
-        self.strict_idempotency = False
+        self.strict_idempotency = self.exact_time = False
+        # The first failure that no step of the test has raised yet.
+        self.failure: LeaseholdError | None = None
         self._life_ids = itertools.count(1)
         self._results: dict[tuple[Name, str | None, str], tuple[str, int]] = {}
+
+    def note_failure(self, why: str) -> None:
+        self.failure = self.failure or LeaseholdError("FAILED", why)
+
+    def raise_failure(self) -> None:
+        """M13."""
+        failure, self.failure = self.failure, None
+        if failure is not None:
+            raise failure
+
+    def keys(self, request: Message) -> list[str]:
+        after = request.get("after") or ""
+        return sorted(key for kind, key in self.rows if kind == request["kind"] and key > after)[: request["limit"]]
 
     def row(self, name: Name) -> Message:
         return self.rows.get(name, {"version": 0})
@@ -92,8 +107,6 @@ class Tables:
         if "idempotency_key" in request:
             self.keep_result(name, None, request["idempotency_key"], request["result"])
         changes = {field: request[field] for field in ("json", "bytes", "alarm") if field in request}
-        if "alarm" in changes or request.get("delete"):
-            self.alarms.pop(name, None)
         if request.get("delete"):
             self.rows.pop(name, None)
             self._lives.pop(name, None)
@@ -101,8 +114,6 @@ class Tables:
             replaced = {"json": None, "bytes": None} if changes.keys() - {"alarm"} else {}
             row = self.row(name) | replaced | changes | {"version": self.row(name)["version"] + 1}
             self.rows[name] = {field: value for field, value in row.items() if value is not None}
-        if changes.get("alarm") is not None:
-            self.alarms[name] = changes["alarm"]
         for changed in request.get("entries", ()):
             self._change_entries(name, changed)
 

@@ -1,0 +1,219 @@
+"""J1-J6: the testkit's tasks. It begins their attempts, counts their tries, and sends their ends as timers."""
+
+from __future__ import annotations
+
+import asyncio
+import itertools
+import json
+import secrets
+from collections import Counter
+from collections.abc import Hashable
+from dataclasses import dataclass, field
+
+from .._core.channel import Message, failure
+from .calls import ATTEMPT_ENDED, Calls, PretendCall
+from .names import Names
+from .outbox import Outbox
+from .runner import Runner
+from .tables import Name, Tables, name_in, next_pause
+from .timetable import Timetable
+
+MAX_ATTEMPTS = 16_384
+# How long a function that ignores its signal keeps its slot, in real time.
+SIGNALLED_SLOT_S = 10.0
+
+
+@dataclass(eq=False)
+class StoredTask:
+    send: Message
+    id: str = field(default_factory=lambda: str(1 + secrets.randbits(62)))
+    attempts: int = 0
+    used_tries: int = 0
+    pause: int = 0
+
+    @property
+    def routine(self) -> tuple[str, str]:
+        return self.send["kind"], self.send["method"]
+
+    def __str__(self) -> str:
+        return f"the task {'.'.join(self.routine)} of {self.send['key']!r}"
+
+
+@dataclass(eq=False)
+class Attempt:
+    number: int
+    task: StoredTask
+    # On the testkit's clock.
+    deadline: int
+    # Those without an answer.
+    calls: set[PretendCall] = field(default_factory=set)
+
+
+class Tasks:
+    """Tasks outlive memberships, and attempts do not."""
+
+    _runner: Runner
+    _calls: Calls
+
+    def __init__(self, tables: Tables, outbox: Outbox) -> None:
+        self._tables, self._outbox = tables, outbox
+        self._timetable, self._names = Timetable(self._obstacle_of), Names[StoredTask]()
+        self._definitions: dict[tuple[str, str], Message] = {}
+        self._numbers = itertools.count(1)
+        # Every attempt that has a slot. It is also in one of the next two.
+        self._attempts: dict[int, Attempt] = {}
+        self._current: dict[StoredTask, Attempt] = {}
+        self._signalled: dict[Attempt, asyncio.TimerHandle] = {}
+        self._used_slots = Counter[tuple[str, str]]()
+        # Whether the process has slept through its lease, so that its attempts were replaced without its knowledge.
+        self.is_frozen = False
+
+    def connect(self, runner: Runner, calls: Calls) -> None:
+        self._runner, self._calls, self._definitions, self.is_frozen = runner, calls, {}, False
+
+    def disconnect(self) -> None:
+        self.interrupt("given_back")
+        for attempt in list(self._signalled):
+            self._free_slot(attempt)
+
+    def define(self, line: Message) -> None:
+        self._definitions[line["kind"], line["task"]] = line
+
+    def calls_ended_by(self, commit: Message) -> set[PretendCall]:
+        attempts = (self._current.get(task) for task in self._names.ended_by(commit))
+        return {call for attempt in attempts if attempt for call in attempt.calls}
+
+    def commit(self, commit: Message) -> None:
+        for task in self._names.ended_by(commit):
+            self._names.remove(task)
+            self._timetable.remove(task)
+            if task in self._current:
+                self._stop(self._current[task], "replaced")
+        for task in (StoredTask(send) for send in commit.get("sends", ()) if send.get("task")):
+            self._names.add(task, name_in(commit), task.send.get("name"))
+            self._timetable.add(task, task.send.get("at", self._tables.unix_ms))
+
+    def interrupt(self, why: str, owner: Name | None = None) -> int:
+        """Stops the attempts of one object, or of all. Their tasks are due again at once."""
+        attempts = [it for it in self._current.values() if owner in (None, name_in(it.task.send))]
+        for attempt in attempts:
+            self._stop(attempt, why)
+            self._timetable.add(attempt.task, self._tables.unix_ms)
+        return len(attempts)
+
+    def is_idle(self) -> bool:
+        """Whether no attempt is about to begin."""
+        if self._timetable.has_due(self._tables.unix_ms):
+            return False
+        return not any(self._timetable.waits_for(it.task.routine) for it in self._signalled)
+
+    def running(self) -> StoredTask | None:
+        """A task whose function can end without a further step of the test."""
+        return next((task for task, it in self._current.items() if not self._waits_for_owner(it)), None)
+
+    def next_time(self) -> int | None:
+        deadlines = (it.deadline for it in self._current.values() if not self._waits_for_owner(it))
+        return min((it for it in (self._timetable.next_time(), *deadlines) if it is not None), default=None)
+
+    def clock_moved(self, by: int) -> None:
+        for attempt in list(self._current.values()):
+            if self._waits_for_owner(attempt):
+                attempt.deadline += by
+            elif attempt.deadline <= self._tables.unix_ms:
+                self._stop(attempt, "timeout")
+                timeout_ms = self._definitions[attempt.task.routine]["timeout_ms"]
+                self._use_try(attempt.task, "Timeout", f"it has not ended within {timeout_ms} ms")
+
+    def start_due(self) -> None:
+        for task in self._timetable.take_due(self._tables.unix_ms):
+            send, number = task.send, next(self._numbers)
+            deadline = self._tables.unix_ms + self._definitions[task.routine]["timeout_ms"]
+            self._attempts[number] = self._current[task] = Attempt(number, task, deadline)
+            self._used_slots[task.routine] += 1
+            task.attempts += 1
+            line = {"type": "attempt", "attempt": number, "task": send["method"], "id": task.id, "count": task.attempts}
+            self._runner.tell(line | {it: send[it] for it in ("kind", "key", "args", "name", "trace") if it in send})
+
+    def call(self, line: Message) -> None:
+        attempt = self._attempts.get(line["attempt"])
+        if attempt is None or attempt in self._signalled:
+            self._runner.reply(line, failure(*ATTEMPT_ENDED))
+        else:
+            kind, key = name_in(attempt.task.send)
+            self._calls.receive(line | {"kind": kind, "key": key}, attempt.calls)
+
+    def done(self, line: Message) -> None:
+        if (attempt := self._attempts.get(line["attempt"])) is None:
+            return
+        if attempt not in self._signalled:
+            self._end(attempt)
+            self._judge(attempt.task, line)
+        self._free_slot(attempt)
+
+    def _judge(self, task: StoredTask, done: Message) -> None:
+        if self.is_frozen:
+            self._timetable.add(task, self._tables.unix_ms)
+        elif "outcome" not in done:
+            self._tables.note_failure(f"{task} cannot begin: {done['code']}: {done['message']}")
+            self._back_off(task)
+        elif "result" in (outcome := json.loads(done["outcome"])):
+            self._finish(task, self._definitions[task.routine].get("then"), outcome["result"])
+        elif rejected := outcome.get("rejected"):
+            self._give_up(task, "Rejected", rejected["message"], rejected["code"])
+        else:
+            self._use_try(task, outcome["error"]["name"], outcome["error"]["message"])
+
+    def _use_try(self, task: StoredTask, error: str, message: str) -> None:
+        task.used_tries += 1
+        if task.used_tries < self._definitions[task.routine]["tries"]:
+            self._back_off(task)
+        else:
+            self._give_up(task, error, message, None)
+
+    def _back_off(self, task: StoredTask) -> None:
+        task.pause = next_pause(task.pause)
+        self._timetable.add(task, self._tables.unix_ms + task.pause)
+
+    def _give_up(self, task: StoredTask, error: str, message: str, code: str | None) -> None:
+        method = self._definitions[task.routine].get("on_failure")
+        if method is None:
+            self._tables.note_failure(f"{task} failed: {error}: {message}")
+        failed = {"id": task.id, "name": task.send.get("name"), "error": error, "message": message, "code": code}
+        self._finish(task, method, failed)
+
+    def _finish(self, task: StoredTask, method: str | None, argument: object) -> None:
+        self._names.remove(task)
+        if method is not None:
+            args = json.dumps([argument], ensure_ascii=False, separators=(",", ":"))
+            self._outbox.add(
+                name_in(task.send), task.send | {"method": method, "args": args, "at": self._tables.unix_ms}
+            )
+
+    def _stop(self, attempt: Attempt, why: str) -> None:
+        self._runner.tell({"type": "stop_attempt", "attempt": attempt.number, "why": why})
+        self._signalled[attempt] = self._runner.loop.call_later(SIGNALLED_SLOT_S, self._abandon, attempt)
+        self._end(attempt)
+
+    def _end(self, attempt: Attempt) -> None:
+        del self._current[attempt.task]
+        for call in list(attempt.calls):
+            call.end_attempt()
+
+    def _abandon(self, attempt: Attempt) -> None:
+        self._free_slot(attempt)
+        self.start_due()
+        self._runner.changes.notify()
+
+    def _free_slot(self, attempt: Attempt) -> None:
+        del self._attempts[attempt.number]
+        self._used_slots[attempt.task.routine] -= 1
+        if timer := self._signalled.pop(attempt, None):
+            timer.cancel()
+
+    def _waits_for_owner(self, attempt: Attempt) -> bool:
+        return self.is_frozen or bool(attempt.calls and self._runner.missing_shard(attempt.task.send["key"]))
+
+    def _obstacle_of(self, task: StoredTask) -> Hashable:
+        limit = self._definitions.get(task.routine, {"limit": 0})["limit"]
+        is_full = self._used_slots[task.routine] >= limit or len(self._attempts) >= MAX_ATTEMPTS
+        return self._runner.missing_shard(task.send["key"]) or (task.routine if is_full else None)

@@ -1,0 +1,33 @@
+/** What the parts of the testkit's holder share. */
+
+import type { HeldShard } from "../core/interface.js";
+import type { Logger } from "../core/service.js";
+import type { ObjectsLayer } from "../objects/layer.js";
+import type { TestDatabase } from "./database.js";
+import type { Runner } from "./runner.js";
+
+export interface HolderOptions {
+  readonly objects: ObjectsLayer;
+  readonly logger: Logger;
+  readonly strictIdempotency: boolean;
+  readonly exactTime: boolean;
+  readonly shardOf: (key: string) => number;
+  /** The assignment of the key's shard, unless the executor's lease has run out. */
+  readonly heldFor: (key: string) => HeldShard | undefined;
+  /** Whether the process has slept through its lease, so that its attempts were replaced without its knowledge. */
+  readonly isFrozen: () => boolean;
+}
+
+export interface Setup extends HolderOptions {
+  readonly database: TestDatabase;
+  readonly runner: Runner;
+  /** Something has ended or changed, so other work may be due. */
+  readonly wake: () => void;
+  /** Fails the test. */
+  readonly fail: (why: string) => void;
+}
+
+/** Names the shard of `key`, unless it is held and is not leaving. */
+export function missingShard({ heldFor, shardOf }: Setup, key: string): string | undefined {
+  return heldFor(key)?.admits ? undefined : `shard ${shardOf(key)}`;
+}

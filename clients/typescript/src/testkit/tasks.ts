@@ -1,0 +1,220 @@
+/** The testkit's tasks (J1-J6). It begins their attempts, counts their tries, and sends their ends as timers. */
+
+import { randomInt } from "node:crypto";
+import type { AttemptCall, Commit, Outcome, Send, StopAttempt, TaskLine, Verdict } from "../objects/wire.js";
+import { ATTEMPT_ENDED, type CallingAttempt, type Calls } from "./calls.js";
+import { idOf, type Name, type Retry } from "./database.js";
+import { Names } from "./names.js";
+import type { Outbox } from "./outbox.js";
+import type { Job } from "./runner.js";
+import { missingShard, type Setup } from "./setup.js";
+import { Timetable } from "./timetable.js";
+
+const MAX_ATTEMPTS = 16_384;
+/** How long a function that ignores its signal keeps its slot, in real time. */
+const SIGNALLED_SLOT_MS = 10_000;
+
+interface StoredTask {
+  readonly sender: Name;
+  readonly send: Send;
+  readonly id: string;
+  /** The key of its definition. */
+  readonly routine: string;
+  attempts: number;
+  usedTries: number;
+  retry?: Retry;
+}
+
+interface Definition extends TaskLine {
+  usedSlots: number;
+}
+
+interface Attempt extends CallingAttempt {
+  readonly number: number;
+  readonly task: StoredTask;
+  readonly definition: Definition;
+  /** On the testkit's clock. */
+  deadline: number;
+}
+
+export class Tasks {
+  readonly #setup: Setup;
+  readonly #outbox: Outbox;
+  readonly #calls: Calls;
+  readonly #timetable = new Timetable<StoredTask>((task) => this.#obstacleOf(task));
+  readonly #names = new Names<StoredTask>();
+  readonly #definitions = new Map<string, Definition>();
+  /** Every attempt that has a slot. It is also in one of the next two. */
+  readonly #attempts = new Map<number, Attempt>();
+  readonly #current = new Map<StoredTask, Attempt>();
+  readonly #signalled = new Map<Attempt, NodeJS.Timeout>();
+  #numbers = 0;
+
+  constructor(setup: Setup, outbox: Outbox, calls: Calls) {
+    this.#setup = setup;
+    this.#outbox = outbox;
+    this.#calls = calls;
+  }
+
+  define(line: TaskLine): void {
+    this.#definitions.set(`${line.kind}/${line.task}`, { ...line, usedSlots: 0 });
+  }
+
+  callsEndedBy(commit: Commit): Job[] {
+    return this.#names.endedBy(commit).flatMap((task) => [...(this.#current.get(task)?.calls.keys() ?? [])]);
+  }
+
+  apply(commit: Commit): void {
+    for (const task of this.#names.endedBy(commit)) {
+      const attempt = this.#current.get(task);
+      this.#names.remove(task);
+      this.#timetable.remove(task);
+      if (attempt) this.#stop(attempt, "replaced");
+    }
+    for (const send of commit.sends?.filter(({ task }) => task) ?? []) {
+      const [id, routine] = [String(randomInt(1, 2 ** 48)), `${send.kind}/${send.method}`];
+      const task = { sender: send, send, id, routine, attempts: 0, usedTries: 0 };
+      this.#names.add(task);
+      this.#timetable.add(task, send.at ?? this.#setup.database.now);
+    }
+  }
+
+  /** Stops the attempts of one object, or of all. Their tasks are due again at once. */
+  interrupt(why: StopAttempt["why"], owner?: Name): number {
+    const attempts = [...this.#current.values()].filter(({ task }) => !owner || idOf(owner) === idOf(task.sender));
+    for (const attempt of attempts) {
+      this.#stop(attempt, why);
+      this.#timetable.add(attempt.task, this.#setup.database.now);
+    }
+    return attempts.length;
+  }
+
+  /** Whether a task waits for a slot that is about to be free. */
+  get isBusy(): boolean {
+    return [...this.#signalled.keys()].some(({ task }) => this.#timetable.waitsFor(task.routine));
+  }
+
+  /** Describes a task whose function can end without a further step of the test. */
+  running(): string | undefined {
+    for (const [task, attempt] of this.#current) if (!this.#waitsForOwner(attempt)) return describe(task);
+    return undefined;
+  }
+
+  nextTime(): number {
+    const timed = [...this.#current.values()].filter((attempt) => !this.#waitsForOwner(attempt));
+    return timed.reduce((next, { deadline }) => Math.min(next, deadline), this.#timetable.nextTime());
+  }
+
+  onClockMoved(ms: number): void {
+    for (const attempt of this.#current.values()) {
+      if (this.#waitsForOwner(attempt)) attempt.deadline += ms;
+      else if (attempt.deadline <= this.#setup.database.now) {
+        this.#stop(attempt, "timeout");
+        this.#useTry(attempt, "Timeout", `it has not ended within ${attempt.definition.timeout_ms} ms`);
+      }
+    }
+  }
+
+  startDue(): void {
+    const { database, objects } = this.#setup;
+    this.#timetable.startDue(database.now, (task) => {
+      const { kind, key, method, args, name, trace } = task.send;
+      const definition = this.#definitions.get(task.routine) as Definition;
+      const [number, deadline] = [++this.#numbers, database.now + definition.timeout_ms];
+      const attempt = { number, task, definition, deadline, hasEnded: false, calls: new Map() };
+      this.#attempts.set(number, attempt);
+      this.#current.set(task, attempt);
+      definition.usedSlots++;
+      const which = { attempt: number, id: task.id, count: ++task.attempts };
+      objects.receive({ type: "attempt", ...which, kind, key, task: method, args, name, trace });
+    });
+  }
+
+  async call({ attempt: number, method, args, trace }: AttemptCall): Promise<Verdict> {
+    const attempt = this.#attempts.get(number);
+    if (!attempt) return ATTEMPT_ENDED;
+    const { kind, key } = attempt.task.sender;
+    return this.#calls.callFrom(attempt, { kind, key, method, args, trace });
+  }
+
+  onDone(number: number, verdict: Verdict): void {
+    const attempt = this.#attempts.get(number);
+    if (!attempt) return;
+    if (!attempt.hasEnded) {
+      this.#end(attempt);
+      this.#judge(attempt, verdict);
+    }
+    this.#freeSlot(attempt);
+  }
+
+  #judge(attempt: Attempt, verdict: Verdict): void {
+    const { database, isFrozen, fail } = this.#setup;
+    const { task, definition } = attempt;
+    if (isFrozen()) this.#timetable.add(task, database.now);
+    else if ("code" in verdict) {
+      fail(`${describe(task)} cannot begin: ${verdict.code}: ${verdict.message}`);
+      this.#backOff(task);
+    } else {
+      const outcome: Outcome = JSON.parse(verdict.outcome);
+      if ("result" in outcome) this.#finish(task, definition.then, outcome.result);
+      else if ("error" in outcome) this.#useTry(attempt, outcome.error.name, outcome.error.message);
+      else this.#giveUp(attempt, "Rejected", outcome.rejected.message, outcome.rejected.code);
+    }
+  }
+
+  #useTry(attempt: Attempt, error: string, message: string): void {
+    if (++attempt.task.usedTries < attempt.definition.tries) this.#backOff(attempt.task);
+    else this.#giveUp(attempt, error, message, null);
+  }
+
+  #backOff(task: StoredTask): void {
+    task.retry = this.#setup.database.retryAfter(task.retry);
+    this.#timetable.add(task, task.retry.at);
+  }
+
+  #giveUp({ task, definition }: Attempt, error: string, message: string, code: string | null): void {
+    if (!definition.on_failure) this.#setup.fail(`${describe(task)} failed: ${error}: ${message}`);
+    this.#finish(task, definition.on_failure, { id: task.id, name: task.send.name ?? null, error, message, code });
+  }
+
+  #finish(task: StoredTask, method: string | undefined, argument: unknown): void {
+    const at = this.#setup.database.now;
+    this.#names.remove(task);
+    if (method) this.#outbox.add(task.sender, { ...task.send, method, args: JSON.stringify([argument]), at });
+  }
+
+  #stop(attempt: Attempt, why: StopAttempt["why"]): void {
+    this.#setup.objects.receive({ type: "stop_attempt", attempt: attempt.number, why });
+    this.#signalled.set(attempt, setTimeout(() => this.#freeSlot(attempt), SIGNALLED_SLOT_MS).unref());
+    this.#end(attempt);
+  }
+
+  #end(attempt: Attempt): void {
+    attempt.hasEnded = true;
+    this.#current.delete(attempt.task);
+    for (const running of attempt.calls.values()) running?.withdraw();
+    this.#setup.wake();
+  }
+
+  #freeSlot(attempt: Attempt): void {
+    clearTimeout(this.#signalled.get(attempt));
+    this.#signalled.delete(attempt);
+    this.#attempts.delete(attempt.number);
+    attempt.definition.usedSlots--;
+    this.#setup.wake();
+  }
+
+  #waitsForOwner({ calls, task }: Attempt): boolean {
+    return this.#setup.isFrozen() || (calls.size > 0 && missingShard(this.#setup, task.send.key) !== undefined);
+  }
+
+  #obstacleOf({ routine, send }: StoredTask): string | undefined {
+    const definition = this.#definitions.get(routine);
+    const hasSlot = definition && definition.usedSlots < definition.limit && this.#attempts.size < MAX_ATTEMPTS;
+    return missingShard(this.#setup, send.key) ?? (hasSlot ? undefined : routine);
+  }
+}
+
+function describe({ send: { kind, key, method } }: StoredTask): string {
+  return `the task ${kind}.${method} of ${JSON.stringify(key)}`;
+}
