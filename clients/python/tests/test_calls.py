@@ -11,7 +11,7 @@ from typing import Annotated
 import leasehold
 import pytest
 from carts import idle, started
-from leasehold import InvalidOption, Kind, MethodError, NotRun, ObjectError, OutcomeUnknown, Rejected, Turn
+from leasehold import InvalidOption, Kind, MethodError, NotRun, ObjectError, Rejected, Turn
 from leasehold._core.caller import Caller, current
 from leasehold._objects.owner import batch, run_intake
 from pydantic import Field
@@ -153,12 +153,6 @@ async def m1_a_method_does_not_see_the_context_of_its_caller():
         assert await run(lambda _: user.get()) is None
 
 
-async def case_94_a_method_that_the_owner_lacks_is_not_run():
-    async with opened():
-        with raises(NotRun, "UNKNOWN_METHOD", "room.later"):
-            await rooms.at("a").call("later")
-
-
 async def m2_case_92_a_methods_own_error_comes_back_after_one_run_and_stores_nothing(caplog):
     async with opened():
         broken.add("bad")
@@ -183,52 +177,6 @@ async def m2_case_92_a_cancellation_that_a_method_lets_out_is_its_own_error():
         with raises(MethodError, "METHOD_ERROR", "cancelled"):
             await run(await_cancelled)
         assert begun == ["once"]
-
-
-async def m2_an_idempotency_key_keeps_any_outcome_for_a_day_and_belongs_to_one_method():
-    async with opened() as shop:
-        assert await all_of(*(note.call("a", "hi", idempotency_key="k") for _ in range(3))) == [1, 1, 1]
-        assert await run(lambda _: "other", idempotency_key="k") == "other"
-        for text in ("no", "yes"):
-            with raises(Rejected, "NO"):
-                await note.call("a", text, idempotency_key="refused")
-        await shop.test.advance(24 * 3600)
-        assert (await note.call("a", "again", idempotency_key="k"), begun) == (2, ["hi", "no", "again"])
-
-
-@pytest.mark.parametrize("stored", [True, False])
-async def m2_a_call_is_repeated_once_after_an_unknown_commit_with_one_effect(stored):
-    async with opened() as shop:
-        shop.test.fail_next_commit(stored=stored)
-        assert (await note.call("a", "hi"), await notes()) == (1, ["hi"])
-        shop.test.fail_next_commit(stored=False)
-        shop.test.fail_next_commit(stored=stored)
-        with raises(OutcomeUnknown, "OUTCOME_UNKNOWN"):
-            await note.call("a", "ho")
-
-
-async def m2_at_its_deadline_a_waiting_call_is_withdrawn_and_a_running_one_is_unknown():
-    async with opened() as shop:
-        slow, release = await blocked(timeout=0.5)
-        waiting, patient = await started(note.call("a", "late", timeout=0.01)), await started(note.call("a", "patient"))
-        await asyncio.wait([slow, waiting])
-        assert (type(slow.exception()), shop.sent("ran")[0]["code"]) == (OutcomeUnknown, "WITHDRAWN")
-        release()
-        assert (await patient, await notes()) == (2, ["slow", "patient"])
-        await shop.test.revoke(0)
-        with raises(NotRun, "UNREACHABLE", "has not assigned"):
-            await note.call("a", "nowhere", timeout=0.01)
-
-
-async def m2_a_method_that_outlives_its_lease_is_cancelled_and_the_call_goes_on_at_the_next_owner():
-    async with opened() as shop:
-        slow, release = await blocked()
-        await shop.test.lose(0)
-        await until(lambda: shop.sent("ran"))
-        assert (shop.sent("ran")[0]["code"], shop.sent("commit")) == ("TURN_CANCELLED", [])
-        release()
-        await shop.test.assign(0)
-        assert (await slow, await notes()) == (None, ["slow"])
 
 
 async def m3_a_call_inside_a_turn_fails_at_once_and_points_to_send():

@@ -20,15 +20,6 @@ async function alarms(callback: (key: string, signal: AbortSignal) => unknown, g
   return { ...kit, fired, set };
 }
 
-test("K7: an alarm fires once at its time, and a cleared or deleted one never", async () => {
-  const { objects, cluster, fired, set, move } = await alarms(() => {});
-  for (const key of ["a", "cleared", "deleted", "moved"]) await set(key, 100);
-  await Promise.all([set("cleared", null), set("moved", 200), objects.open("deleted", (turn) => turn.delete())]);
-  await move();
-  await cluster.advance(LONG_MS);
-  assert.deepEqual([fired, await objects.open("a", ({ alarm }) => alarm)], [["a@100", "moved@200"], null]);
-});
-
 test("K7: an alarm that a turn sets during the callback stays, even at the same time", async () => {
   const times = [100, 300];
   const { cluster, fired, set } = await alarms((key): unknown => times.length && set(key, Number(times.shift())));

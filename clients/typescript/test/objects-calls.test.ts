@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { connect, join, Kind, MethodError, NotRun, type Objects, OutcomeUnknown, Rejected, type Turn } from "leasehold";
+import { connect, join, Kind, MethodError, NotRun, type Objects, Rejected, type Turn } from "leasehold";
 import { withoutManager } from "leasehold/testkit";
 import { z } from "zod";
 import { chat, DAY_MS, defineChat, occupy, running } from "./chat.js";
@@ -104,25 +104,8 @@ test("M2, case 92: a method that throws has run once, stores nothing, and its ca
   assert.match(logs[0] ?? "", /^error leasehold: room.fail of "a" failed: RangeError: x+\n +at /);
 });
 
-test("M2: an idempotency key belongs to one method, keeps a rejection too, and lasts a day", async () => {
-  const { users, award, say, cluster, move } = await chat();
-  const double = users.method("double", (user) => (user.state.points *= 2));
-  const once = { idempotencyKey: "k" };
-  assert.deepEqual(await Promise.all([1, 2].map(() => award.with(once).call("ann", 3))), [3, 3]);
-  await move();
-  assert.deepEqual([await double.with(once).call("ann"), await award.with(once).call("ann", 3)], [6, 3]);
-  for (const text of ["", "hi"]) await assert.rejects(say.with(once).call("a", "bob", text), { code: "EMPTY" });
-  await cluster.advance(DAY_MS);
-  assert.equal(await award.with(once).call("ann", 3), 9);
-});
-
-test("M2: a call has one effect through an unknown commit and a move", async () => {
+test("M2: a call that waits for its turn during a move goes to the next owner", async () => {
   const { users, award, cluster } = await chat();
-  for (const stored of [true, false]) {
-    cluster.failNextCommit({ stored });
-    assert.equal(await award.call(`${stored}`, 1), 1);
-    assert.deepEqual(await users.read(`${stored}`), { points: 1 });
-  }
   const { finish } = await occupy(users, "ann");
   const waiting = award.call("ann", 1);
   await turns();
@@ -131,20 +114,6 @@ test("M2: a call has one effect through an unknown commit and a move", async () 
   await revoked;
   await cluster.assign(0);
   assert.equal(await waiting, 1);
-});
-
-test("M2, case 93: at its deadline a waiting call is not run, and a running one is unknown", async () => {
-  const { users, award } = await chat();
-  const { opened, open } = gate();
-  const slow = users.method("slow", async (user) => {
-    await opened;
-    return ++user.state.points;
-  });
-  await assert.rejects(slow.with({ timeoutMs: 100, idempotencyKey: "k" }).call("ann"), OutcomeUnknown);
-  await assert.rejects(award.with({ timeoutMs: 20 }).call("ann", 10), { name: "NotRun", code: "UNREACHABLE" });
-  const again = slow.with({ idempotencyKey: "k" }).call("ann");
-  open();
-  assert.deepEqual([await again, await award.call("ann", 0)], [1, 1]);
 });
 
 test("case 94: a method that the owner lacks is refused as not run", async () => {

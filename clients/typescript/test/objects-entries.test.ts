@@ -11,51 +11,15 @@ async function boxes() {
 
 const upTo = (count: number): number[] => Array.from({ length: count }, (_, at) => at + 1);
 
-test("M6: a log is numbered from 1, and uses no number twice, also after a trim and a move", async () => {
-  const { inTurn, box, move } = await boxes();
-  assert.deepEqual(await inTurn((turn) => upTo(3).map((n) => turn.log("constructor").append(n * 10))), [1, 2, 3]);
-  assert.equal(await inTurn((turn) => turn.log("constructor").deleteRange()), 3);
-  await move();
-  assert.equal(await inTurn((turn) => turn.log("constructor").append(null)), 4);
+test("M6: a missing entry is undefined, and every key comes after the empty string", async () => {
+  const { inTurn, box } = await boxes();
+  await inTurn((turn) => turn.map("m").put("a", null));
+  const map = box.map("m");
   assert.deepEqual(
-    [await box.log("constructor").page(), await box.log("constructor").get(1)],
-    [[[4, null]], undefined],
+    [await map.get("a"), await map.get("b"), await map.page({ after: "" })],
+    [null, undefined, [["a", null]]],
   );
-});
-
-test("M6: a turn's reads see its own changes, and nobody else's do before its commit", async () => {
-  const { inTurn, box } = await boxes();
-  await inTurn((turn) => ["a", "b", "c", "d"].map((key) => turn.map("m").put(key, key)));
-  const failing = inTurn(async (turn) => {
-    const map = turn.map("m");
-    map.delete("b");
-    map.put("bb", 1);
-    assert.deepEqual([await map.get("a"), await map.get("b"), await map.get("bb")], ["a", undefined, 1]);
-    assert.deepEqual((await map.page({ after: "a", limit: 2 })).flat(), ["bb", 1, "c", "c"]);
-    assert.deepEqual((await map.page({ before: "d", limit: 2, reverse: true })).flat(), ["c", "c", "bb", 1]);
-    assert.deepEqual(
-      [await map.deleteRange({ limit: 2 }), await map.deleteRange(), await map.deleteRange()],
-      [2, 2, 0],
-    );
-    assert.equal(await box.map("m").get("b"), "b");
-    throw new Error("undone");
-  });
-  await assert.rejects(failing, /^Error: undone/);
-  assert.equal((await box.map("m").page({ after: "" })).length, 4);
-});
-
-test("M6: keys are ordered by UTF-8, and a log and a map may share a name", async () => {
-  const { inTurn, box } = await boxes();
-  await inTurn((turn) => [["😀", "\uffff", "z"].map((key) => turn.map("m").put(key, 0)), turn.log("m").append(0)]);
-  assert.deepEqual(Object.keys(Object.fromEntries(await box.map("m").page())), ["z", "\uffff", "😀"]);
-});
-
-test("M6: a new object under a deleted one's key inherits nothing", async () => {
-  const { inTurn, box } = await boxes();
-  await inTurn((turn) => [turn.log("l").append("old"), turn.map("m").put("k", "old")]);
-  await inTurn((turn) => [turn.log("l").append("dropped"), turn.delete()]);
-  await inTurn((turn) => turn.log("l").append("new"));
-  assert.deepEqual([await box.log("l").page(), await box.map("m").page()], [[[1, "new"]], []]);
+  assert.equal(await inTurn((turn) => turn.map("m").get("b")), undefined);
 });
 
 test("M6: bad input and too much in one turn are refused at their statement, by name", async () => {
@@ -70,12 +34,9 @@ test("M6: bad input and too much in one turn are refused at their statement, by 
     ["INVALID_STATE", /^entry: .* undefined/, (turn) => turn.log("l").append(undefined)],
     ["INVALID_STATE", /^entry: .* at most 1048576/, (turn) => turn.log("l").append(`${large}x`)],
     ["INVALID_STATE", /4194304 bytes/, (turn) => upTo(5).map(() => turn.log("l").append(large))],
-    ["INVALID_STATE", /10000 changes/, (turn) => upTo(10_001).map((n) => turn.log("l").append(n))],
-    ["INVALID_STATE", /"l101" .* 100 logs/, (turn) => upTo(101).map((n) => turn.log(`l${n}`).append(n))],
   ];
   for (const [code, message, block] of cases) await assert.rejects(inTurn(block), { code, message });
   assert.deepEqual(await box.log("l").page(), []);
-  await inTurn((turn) => upTo(10_001).map(() => turn.map("m").put("the same key", large.slice(0, 1000))));
 });
 
 test("M6: a misspelt bound deletes nothing, and a turn that is over takes nothing", async () => {

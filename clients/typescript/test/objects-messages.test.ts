@@ -16,46 +16,12 @@ async function inboxes(shardCount = 1) {
   return { kind, note, broken, from, ...(await running([kind], {}, shardCount)) };
 }
 
-test("M8: a message takes effect if and only if its turn commits, once and in order", async () => {
-  const { kind, note, from, cluster } = await inboxes();
-  await assert.rejects(from("a", (turn) => [turn.send(note, "b", "thrown"), assert.fail()]));
-  cluster.failNextCommit({ stored: false });
-  await assert.rejects(from("a", (turn) => turn.send(note, "b", "lost")));
-  await from("a", (turn) => ["1", "2", "3"].map((text) => turn.send(note, "b", text)));
-  for (const stored of [true, false]) cluster.failNextCommit({ stored });
-  await cluster.deliver();
-  assert.deepEqual(await kind.read("b"), ["1", "2", "3"]);
-});
-
-test("M8, case 95: messages outlive their sender, and those of its successor take effect", async () => {
-  const { kind, note, from, cluster } = await inboxes();
-  await from("a", (turn) => turn.state.push("exists"));
-  await from("a", (turn) => [turn.send(note, "b", "old"), turn.delete()]);
-  await from("a", (turn) => turn.send(note, "b", "new"));
-  await cluster.deliver();
-  assert.deepEqual(await kind.read("b"), ["old", "new"]);
-});
-
-test("M9, M13, case 96: a failing message fails the test, holds up only its pair, and is kept", async () => {
-  const { kind, note, broken, from, cluster } = await inboxes();
-  broken.add("1");
-  await from("a", (turn) => [turn.send(note, "b", "1"), turn.send(note, "b", "2"), turn.send(note, "c", "3")]);
-  const failure = /the message inbox.note from inbox "a" to "b" failed: Error: it is broken/;
-  await assert.rejects(cluster.deliver(), failure);
-  await assert.rejects(cluster.advance(DAY_MS), failure);
-  broken.clear();
-  await cluster.advance(1999);
-  assert.deepEqual([await kind.read("b"), await kind.read("c")], [[], ["3"]]);
-  await cluster.advance(1);
-  assert.deepEqual(await kind.read("b"), ["1", "2"]);
-});
-
 test("M13: leaving throws a failure that no step has thrown", async () => {
   const { note, broken, from, shards } = await inboxes();
   broken.add("1");
   await from("a", (turn) => turn.send(note, "b", "1"));
   await turns();
-  await assert.rejects(shards.leave(), /it is broken/);
+  await assert.rejects(shards.leave(), /the message inbox.note from inbox "a" to "b" failed: Error: it is broken/);
 });
 
 test("M9: a rejection consumes its message, and is logged", async () => {
@@ -66,38 +32,8 @@ test("M9: a rejection consumes its message, and is logged", async () => {
   assert.match(logs.join(), /rejected: it is empty$/);
 });
 
-test("M9: a full backlog refuses a caller's turn, and not a message's", async () => {
-  const { kind, note, from, cluster } = await inboxes();
-  const relay = kind.method("relay", (turn) => turn.send(note, "b", "relayed"));
-  const { finish } = await occupy(kind, "b");
-  const many = (count: number) => from("a", (turn) => Array.from({ length: count }, () => turn.send(note, "b", "x")));
-  await assert.rejects(many(1001), { code: "INVALID_STATE", message: /1000 messages/ });
-  await many(1000);
-  await assert.rejects(many(1), { code: "BACKLOG_FULL", status: 429 });
-  await assert.rejects(relay.call("a"), { name: "NotRun", code: "BACKLOG_FULL" });
-  await from("c", (turn) => turn.send(relay, "a"));
-  await turns();
-  finish();
-  await cluster.deliver();
-  assert.deepEqual((await kind.read("b")).slice(999), ["x", "relayed"]);
-});
-
-test("M10: a name replaces or cancels a timer, also within one turn", async () => {
-  const { kind, note, from, cluster } = await inboxes();
-  const set = (turn: Turn<string[]>, name: string, afterMs: number) =>
-    turn.schedule({ name, afterMs }, note, "b", `${name} ${afterMs}`);
-  await from("a", (turn) => [set(turn, "p", 1), set(turn, "q", 1), set(turn, "r", 1), turn.cancel("r")]);
-  await from("a", (turn) => [
-    set(turn, "p", 2),
-    set(turn, "p", 30),
-    turn.cancel("q"),
-    turn.cancel("s"),
-    set(turn, "s", 20),
-  ]);
-  await cluster.advance(29);
-  assert.deepEqual(await kind.read("b"), ["s 20"]);
-  await cluster.advance(1);
-  assert.deepEqual(await kind.read("b"), ["s 20", "p 30"]);
+test("M10: a timer needs exactly one valid time", async () => {
+  const { note, from } = await inboxes();
   for (const when of [{}, { afterMs: Number.NaN }, { at: 5 }, { at: new Date(), afterMs: 1 }]) {
     const turn = from("a", (turn) => turn.schedule(when as never, note, "b", "x"));
     await assert.rejects(turn, { code: "INVALID_FIELD", message: /^when: / });
@@ -117,24 +53,6 @@ test("M10: a timer that waits for its object does not begin once an earlier turn
   finish();
   await Promise.all([stopped, advanced]);
   assert.equal(body.mock.callCount(), 0);
-});
-
-test("M10, case 98: a timer repeats from its due time, until its method deletes the object", async () => {
-  const { kind, note, cluster } = await inboxes();
-  const start = kind.now().getTime();
-  const times: number[] = [];
-  const tick = kind.method("tick", (turn) => {
-    const due = (turn.due ?? new Date(start - 500)).getTime();
-    times.push(due - start);
-    turn.log("ticks").append(due);
-    turn.schedule({ at: new Date(due + 400), name: "tick" }, tick, turn.key);
-    turn.schedule({ afterMs: DAY_MS }, note, "b", "cancelled");
-    if (due > start + 500) turn.delete();
-  });
-  await tick.call("a");
-  await cluster.advance(2 * DAY_MS);
-  assert.deepEqual(times, [-500, -100, 300, 700]);
-  assert.deepEqual([await kind.at("a").log("ticks").page(), await kind.read("b")], [[], []]);
 });
 
 test("M13: the chat's calls, messages and timers run on the movable clock, across shards", async () => {

@@ -1,0 +1,99 @@
+"""Plays the scenarios of tests/contract on the testkit. Its README has the format."""
+
+import asyncio
+import json
+from pathlib import Path
+
+import pytest
+from contract_boxes import MS, Boxes, collection
+from leasehold import LeaseholdError
+from leasehold.testkit import TestShards
+from support import PATIENCE_S, until
+
+SCENARIOS = {
+    f"{file.stem}: {name}": scenario
+    for file in sorted((Path(__file__).parents[3] / "tests/contract").glob("*.json"))
+    for name, scenario in json.loads(file.read_bytes()).items()
+}
+assert SCENARIOS
+
+
+async def perform(test, boxes, step):
+    kind = boxes.kind
+    match step:
+        case {"call": key, "do": script}:
+            options = {"idempotency_key": step.get("idempotency_key"), "timeout": step.get("timeout", 30_000) / 1000}
+            return await kind.at(key).call(step.get("method", "run"), script, **options)
+        case {"open": key, "do": script}:
+            return await boxes.open(key, script)
+        case {"late_call": number, "do": script}:
+            return await boxes.attempts[number - 1].call(boxes.methods["run"], script)
+        case {"bytes": key, "method": method, "parts": parts}:
+            return [it.hex() for it in await boxes.methods[method].call(key, [bytes.fromhex(it) for it in parts])]
+        case {"read": key}:
+            return await kind.at(key).read()
+        case {"blobs": key}:
+            return [it.hex() for _, it in await kind.at(key).log("blobs", bytes).page()]
+        case {"page": key, "of": of}:
+            return await collection(kind.at(key), of).page(**step.get("range", {}))
+        case {"keys": options}:
+            return await kind.keys(**options)
+        case {"advance": ms}:
+            await test.advance(ms * MS, wait_for_tasks=step.get("wait_for_tasks", True))
+        case {"clock": None}:
+            return boxes.since_start(kind.now())
+        case {"shard": "revoke" | "lose" | "assign" as how}:
+            await getattr(test, how)(0)
+        case {"lose_commits": commits}:
+            for stored in commits:
+                test.fail_next_commit(stored=stored)
+        case {"interrupt": key}:
+            return await test.interrupt_tasks(kind, key)
+        case {"set": flag}:
+            boxes.flags[flag].set()
+        case {"marks": count}:
+            await until(lambda: len(boxes.marks) >= count)
+            marks, boxes.marks = boxes.marks, []
+            return sorted(marks) if step.get("sorted") else marks
+        case _:
+            raise ValueError("unknown step")
+    return None
+
+
+def fits(given, expected):
+    if isinstance(expected, dict):
+        return isinstance(given, dict) and all(it in given and fits(given[it], expected[it]) for it in expected)
+    if isinstance(expected, list):
+        return isinstance(given, list | tuple) and len(given) == len(expected) and all(map(fits, given, expected))
+    return type(given) is type(expected) and given == expected
+
+
+async def check(step, work):
+    if "fails" in step:
+        with pytest.raises(LeaseholdError) as raised:
+            await work
+        assert raised.value.code == step["fails"] and step.get("saying", "") in str(raised.value)
+        return
+    given = await work
+    assert "gives" not in step or fits(given, step["gives"]), f"it gave {given}"
+    assert "count" not in step or len(given) == step["count"]
+
+
+@pytest.mark.parametrize("name", SCENARIOS)
+async def the_testkit_keeps_the_contract(name):
+    scenario, background = SCENARIOS[name], {}
+    boxes = Boxes(scenario.get("on_alarm", []))
+    async with TestShards(shard_count=1, kinds=[boxes.kind], exact_time=True) as test:
+        await test.assign(0)
+        boxes.start = boxes.kind.now()
+        for number, step in list(enumerate(scenario["steps"], 1)) * scenario.get("times", 1):
+            work = background.pop(step["await"]) if "await" in step else asyncio.create_task(perform(test, boxes, step))
+            if "as" in step:
+                background[step["as"]] = work
+                continue
+            try:
+                await check(step, asyncio.wait_for(work, 2 * PATIENCE_S))
+            except BaseException as error:
+                error.add_note(f"in step {number}: {json.dumps(step)}")
+                raise
+        assert not background

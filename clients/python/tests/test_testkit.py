@@ -1,0 +1,128 @@
+"""What the testkit does for objects beyond the contract: its defaults, its own steps, and its cost."""
+
+import asyncio
+from contextlib import asynccontextmanager, suppress
+
+import leasehold
+import pytest
+from contract_boxes import Boxes
+from leasehold._testkit import tasks
+from leasehold._testkit.runner import Runner
+from leasehold.testkit import TestShards, without_manager
+from support import forever, until
+from web import key_on
+
+WAITS = [["start", "once", [["mark", "$attempt"], ["wait", "go"], ["mark", "ends"], ["return", [["note", 1]]]]]]
+
+
+@asynccontextmanager
+async def opened(shard_count=1, **options):
+    boxes = Boxes([["mark", "$now"]])
+    async with TestShards(shard_count=shard_count, kinds=[boxes.kind], **options) as test:
+        await test.assign_all()
+        boxes.start = boxes.kind.now()
+        yield test, boxes
+
+
+def joining(boxes):
+    return leasehold.join("manager.invalid:1", name="a", store="sqlite:unused", kinds=[boxes.kind])
+
+
+@pytest.mark.parametrize(("options", "time"), [({}, 1000), ({"exact_time": True}, 5)])
+async def m13_the_clock_stops_at_an_alarm_only_with_exact_time(options, time):
+    boxes = Boxes([["mark", "$now"]])
+    with without_manager(joining(boxes), 1, **options) as test:
+        async with test:
+            boxes.start = boxes.kind.now()
+            await boxes.open("a", [["alarm", 5]])
+            await test.advance(1)
+    assert boxes.marks == [time]
+
+
+async def m13_the_work_for_a_timer_or_an_alarm_does_not_grow_with_their_number(monkeypatch):
+    looks, missing_shard = [], Runner.missing_shard
+    monkeypatch.setattr(Runner, "missing_shard", lambda *arguments: looks.append(1) or missing_shard(*arguments))
+    async with opened(2, exact_time=True) as (test, boxes):
+        here, away = (key_on(test.shards, shard) for shard in (0, 1))
+        for ms in range(1, 301):
+            await boxes.open(here, [["send", key, [["mark", 1]], {"after": ms}] for key in (here, away)])
+            await boxes.open(f"key {ms}", [["alarm", ms]])
+        await test.revoke(1)
+        await test.advance(1)
+        await test.assign(1)
+        await test.advance()
+        assert len(boxes.marks) == 900 and len(looks) < 30 * 900
+
+
+async def j8_a_step_that_waits_in_vain_names_the_task_and_the_end_of_the_test_signals_it():
+    async with opened() as (test, boxes):
+        await boxes.open("a", WAITS)
+        await until(lambda: boxes.marks)
+        test._timeout = 0.01
+        with pytest.raises(TimeoutError, match="the task box.once of 'a' .* wait_for_tasks=False"):
+            await test.deliver()
+        await test.deliver(wait_for_tasks=False)
+        with pytest.raises(TypeError, match="kind must be"):
+            await test.interrupt_tasks("box", "a")
+    await until(lambda: boxes.marks == [1, "stopped"])
+
+
+async def j4_a_timeout_stands_still_while_the_attempts_call_waits_for_an_owner():
+    async with opened() as (test, boxes):
+        await boxes.open("a", [["start", "once", [["wait", "go"], ["own_call", [["note", "$now"]]]]]])
+        await test.revoke(0)
+        boxes.flags["go"].set()
+        await test.advance(3600)
+        await test.assign(0)
+        await test.deliver()
+        assert await boxes.kind.read("a") == [3_600_000]
+
+
+@pytest.mark.parametrize("end", ["stopped", "ends"])
+async def j2_case_101_a_frozen_attempt_is_replaced_and_its_result_is_dropped(end):
+    async with opened() as (test, boxes):
+        await boxes.open("a", WAITS)
+        await until(lambda: boxes.marks)
+        test.freeze()
+        if end == "ends":
+            boxes.flags["go"].set()
+            await until(lambda: not test._holder.database.tasks._attempts)
+        await test.thaw()
+        boxes.flags["go"].set()
+        await test.assign(0)
+        await test.deliver()
+        assert (boxes.marks, await boxes.kind.read("a")) == ([1, end, 2, "ends"], [1])
+
+
+async def j5_case_102_a_task_begins_again_when_the_application_joins_anew():
+    boxes = Boxes([])
+    with without_manager(joining(boxes), 1) as test:
+        async with test:
+            await boxes.open("a", WAITS)
+            await until(lambda: boxes.marks)
+        boxes.flags["go"].set()
+        async with test:
+            await test.deliver()
+            assert (boxes.marks, await boxes.kind.read("a")) == ([1, "stopped", 2, "ends"], [1])
+
+
+async def j6_a_function_that_ignores_its_signal_loses_its_slot(monkeypatch):
+    monkeypatch.setattr(tasks, "SIGNALLED_SLOT_S", 0.01)
+    begun, gate = [], asyncio.Event()
+    async with opened() as (test, boxes):
+
+        @boxes.kind.task(limit=1)
+        async def stubborn(task):
+            begun.append(task.attempt)
+            if task.attempt == 1:
+                with suppress(asyncio.CancelledError):
+                    await forever()
+                await gate.wait()
+
+        async with boxes.kind.open("a") as box:
+            stubborn.start(box)
+        await until(lambda: begun)
+        await test.interrupt_tasks(boxes.kind, "a")
+        await test.deliver()
+        assert begun == [1, 2]
+        gate.set()

@@ -1,0 +1,93 @@
+/** Plays the scenarios of tests/contract on the testkit. Its README has the format. */
+
+import assert from "node:assert/strict";
+import { readdirSync, readFileSync } from "node:fs";
+import { test } from "node:test";
+import type { TestShards } from "leasehold/testkit";
+import { running } from "./chat.js";
+import { Boxes, collection, type Json } from "./contract-boxes.js";
+import { until } from "./support.js";
+
+/** This file runs from build/test. */
+const FOLDER = new URL("../../../../tests/contract/", import.meta.url);
+
+function toHex(bytes: unknown): string {
+  assert.ok(bytes instanceof Uint8Array);
+  return Buffer.from(bytes).toString("hex");
+}
+
+async function perform(cluster: TestShards, boxes: Boxes, step: Json): Promise<unknown> {
+  const { kind, methods, marks, attempts } = boxes;
+  const { method = "run", idempotency_key: idempotencyKey, timeout: timeoutMs } = step;
+  const fromHex = (text: string) => Uint8Array.from(Buffer.from(text, "hex"));
+  const steps: Record<string, (value: Json) => unknown> = {
+    call: (key) =>
+      methods[method]?.with({ idempotencyKey, timeoutMs }).call(key, step.do) ?? kind.at(key).call(method, step.do),
+    open: (key) => boxes.open(key, step.do),
+    late_call: (number) => (attempts[number - 1] ?? assert.fail("no such attempt")).call(methods.run, step.do),
+    bytes: async (key) => (await methods[method].call(key, step.parts.map(fromHex))).map(toHex),
+    read: (key) => kind.at(key).read(),
+    blobs: async (key) => (await kind.at(key).log("blobs").page()).map(([, bytes]) => toHex(bytes)),
+    page: (key) => collection(kind.at(key), step.of).page(step.range),
+    keys: (options) => kind.keys(options),
+    advance: (ms) => cluster.advance(ms, { waitForTasks: step.wait_for_tasks }),
+    clock: () => boxes.sinceStart(kind.now()),
+    shard: (how: "revoke" | "lose" | "assign") => cluster[how](0),
+    lose_commits: (commits: boolean[]) => commits.map((stored) => cluster.failNextCommit({ stored })),
+    interrupt: (key) => cluster.interruptTasks(kind, key),
+    set: (flag) => boxes.set(flag),
+    async marks(count) {
+      await until(() => marks.length >= count);
+      return step.sorted ? marks.splice(0).sort() : marks.splice(0);
+    },
+  };
+  const [name, run] = Object.entries(steps).find(([name]) => name in step) ?? assert.fail("unknown step");
+  return run(step[name]);
+}
+
+/** `given`, without the fields that `expected` does not list. */
+function narrowed(given: Json, expected: Json): unknown {
+  if (Array.isArray(given)) return given.map((item, at) => narrowed(item, expected?.[at]));
+  if (given?.constructor !== Object || expected?.constructor !== Object) return given;
+  return Object.fromEntries(Object.keys(expected).map((name) => [name, narrowed(given[name], expected[name])]));
+}
+
+async function check(step: Json, [ended]: PromiseSettledResult<Json>[] = []): Promise<void> {
+  assert.ok(ended, "no step has that name");
+  if (ended.status === "rejected") {
+    const { code, message } = ended.reason;
+    if (!step.fails || code !== step.fails || !message.includes(step.saying ?? "")) throw ended.reason;
+    return;
+  }
+  assert.ok(!step.fails, "it has succeeded");
+  if ("gives" in step) assert.deepEqual(narrowed(ended.value, step.gives), step.gives);
+  if ("count" in step) assert.equal(ended.value.length, step.count);
+}
+
+async function play({ steps, times = 1, on_alarm }: Json): Promise<void> {
+  const boxes = new Boxes(on_alarm);
+  const { cluster } = await running([boxes.kind], { exactTime: true });
+  const background = new Map<string, Promise<PromiseSettledResult<unknown>[]> | undefined>();
+  boxes.start = boxes.kind.now().getTime();
+  for (let round = 0; round < times; round++) {
+    for (const [at, step] of steps.entries()) {
+      const work = step.await ? background.get(step.await) : Promise.allSettled([perform(cluster, boxes, step)]);
+      const explain = (cause: unknown): never => {
+        throw new Error(`step ${at + 1}: ${JSON.stringify(step)}`, { cause });
+      };
+      background.delete(step.await);
+      if (step.as) background.set(step.as, work);
+      else await check(step, await work).catch(explain);
+    }
+  }
+  assert.equal(background.size, 0);
+  await cluster.shards.leave();
+}
+
+const files = readdirSync(FOLDER).filter((file) => file.endsWith(".json"));
+assert.ok(files.length > 0);
+for (const file of files) {
+  for (const [name, scenario] of Object.entries(JSON.parse(readFileSync(new URL(file, FOLDER), "utf8")))) {
+    test(`${file.replace(".json", "")}: ${name}`, () => play(scenario));
+  }
+}

@@ -1,0 +1,71 @@
+/** What the testkit does for objects beyond the contract: its defaults and its own steps. */
+
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import { join } from "leasehold";
+import { type TestOptions, withoutManager } from "leasehold/testkit";
+import { running } from "./chat.js";
+import { Boxes } from "./contract-boxes.js";
+import { turns } from "./serving.js";
+import { until } from "./support.js";
+
+/** The object `a` has a task with one try, which waits for the flag `go`, and then plays `action`. */
+async function waitingTask(action: unknown[], options: TestOptions = {}) {
+  const boxes = new Boxes();
+  const { cluster } = await running([boxes.kind], options);
+  await boxes.open("a", [["start", "once", [["mark", "$attempt"], ["wait", "go"], action]]]);
+  await until(() => boxes.marks.length);
+  return { boxes, cluster };
+}
+
+test("M13: only with exactTime does an alarm run by itself, and a message pause after a lost commit", async () => {
+  for (const exactTime of [undefined, true]) {
+    const boxes = new Boxes([["mark", "alarm"]]);
+    const options = { name: "a", store: "sqlite:unused", kinds: [boxes.kind] };
+    const { test: cluster } = await withoutManager(() => join("m.invalid:1", options), { exactTime });
+    await boxes.open("a", [["send", "b", [["note", 1]]]]);
+    cluster.failNextCommit({ stored: false });
+    await cluster.deliver();
+    await boxes.open("a", [["alarm", 0]]);
+    await (exactTime ? until(() => boxes.marks.length) : turns());
+    assert.deepEqual([boxes.marks, await boxes.kind.read("b")], exactTime ? [["alarm"], []] : [[], [1]]);
+  }
+});
+
+test("J8: a step that waits in vain names the task", async () => {
+  const { cluster } = await waitingTask(["mark", "ends"], { graceMs: 1000, timeoutMs: 1000 });
+  await assert.rejects(cluster.deliver(), /the task box.once of "a"; .* waitForTasks: false/);
+});
+
+test("J8: steps refuse bad input by name, and leaving signals an attempt", async () => {
+  const { boxes, cluster } = await waitingTask(["mark", "ends"]);
+  await cluster.deliver({ waitForTasks: false });
+  await assert.rejects(cluster.advance(0, { wait: false } as never), /expected { waitForTasks }/);
+  await assert.rejects(cluster.interruptTasks("box" as never, "a"), /^TypeError: kind: /);
+  await cluster.shards.leave();
+  await until(() => boxes.marks.includes("stopped"));
+});
+
+test("J4: a timeout stands still while the attempt's call waits for an owner", async () => {
+  const { boxes, cluster } = await waitingTask(["own_call", [["note", 1]]]);
+  await cluster.revoke(0);
+  boxes.set("go");
+  await cluster.advance(3_600_000);
+  await cluster.assign(0);
+  await cluster.deliver();
+  assert.deepEqual(await boxes.kind.read("a"), [1]);
+});
+
+test("J2, case 101: a frozen attempt is replaced, and its result is dropped", async () => {
+  for (const returns of [false, true]) {
+    const { boxes, cluster } = await waitingTask(["return", [["note", 1]]]);
+    cluster.freeze();
+    if (returns) boxes.set("go");
+    await turns();
+    await cluster.thaw();
+    boxes.set("go");
+    await cluster.assign(0);
+    await cluster.deliver();
+    assert.deepEqual([boxes.marks, await boxes.kind.read("a")], [returns ? [1, 2] : [1, "stopped", 2], [1]]);
+  }
+});
