@@ -27,7 +27,7 @@ async def perform(test, boxes, step):
         case {"open": key, "do": script}:
             return await boxes.open(key, script)
         case {"late_call": number, "do": script}:
-            return await boxes.attempts[number - 1].call(boxes.methods["run"], script)
+            return await boxes.attempts[number - 1].call(boxes.methods[step.get("method", "run")], script)
         case {"bytes": key, "method": method, "parts": parts}:
             return [it.hex() for it in await boxes.methods[method].call(key, [bytes.fromhex(it) for it in parts])]
         case {"read": key}:

@@ -69,29 +69,17 @@ async def j8_a_step_that_waits_in_vain_names_the_task_and_the_end_of_the_test_si
 
 async def j4_a_timeout_stands_still_while_the_attempts_call_waits_for_an_owner():
     async with opened() as (test, boxes):
-        await boxes.open("a", [["start", "once", [["wait", "go"], ["own_call", [["note", "$now"]]]]]])
+        await boxes.open(
+            "a", [["start", "once", [["wait", "go"], ["own_call", [["give", "$now"]]], ["wait", "never"]]]]
+        )
         await test.revoke(0)
         boxes.flags["go"].set()
         await test.advance(3600)
         await test.assign(0)
-        await test.deliver()
-        assert await boxes.kind.read("a") == [3_600_000]
-
-
-@pytest.mark.parametrize("end", ["stopped", "ends"])
-async def j2_case_101_a_frozen_attempt_is_replaced_and_its_result_is_dropped(end):
-    async with opened() as (test, boxes):
-        await boxes.open("a", WAITS)
-        await until(lambda: boxes.marks)
-        test.freeze()
-        if end == "ends":
-            boxes.flags["go"].set()
-            await until(lambda: not test._holder.database.tasks._attempts)
-        await test.thaw()
-        boxes.flags["go"].set()
-        await test.assign(0)
-        await test.deliver()
-        assert (boxes.marks, await boxes.kind.read("a")) == ([1, end, 2, "ends"], [1])
+        assert await until(lambda: boxes.marks) == [3_600_000]
+        for seconds, failures in ((299, 0), (1, 1)):
+            await test.advance(seconds, wait_for_tasks=False)
+            assert len(await boxes.kind.read("a")) == failures
 
 
 async def j5_case_102_a_task_begins_again_when_the_application_joins_anew():

@@ -106,7 +106,6 @@ export class TestShards<State = undefined> {
     this.#holder = new TestHolder({
       objects: parts.objects as ObjectsLayer,
       shardOf: (key) => shards.shardOf(key),
-      isFrozen: () => this.#frozen,
       heldFor: (key) => this.#heldFor(key),
       logger,
       strictIdempotency,
@@ -211,10 +210,9 @@ export class TestShards<State = undefined> {
     this.#sleptMs += VALID_MS;
   }
 
-  /** Ends a `freeze`: every shard, slot and attempt is lost, and the executor is a new writer. */
+  /** Ends a `freeze`: every shard and slot is lost, and the executor is a new writer. */
   async thaw(): Promise<void> {
     this.#frozen = false;
-    this.#holder.tasks.interrupt("replaced");
     this.#writer = randomUUID();
     this.#coming.clear();
     this.#answer();
@@ -256,7 +254,7 @@ export class TestShards<State = undefined> {
   async interruptTasks(kind: AnyKind, key: string): Promise<number> {
     if (!(kind instanceof Kind)) throw new TypeError("kind: expected a Kind");
     this.#holder.startDue();
-    return this.#holder.tasks.interrupt("given_back", { kind: kind.name, key: checkKey("key", key) });
+    return this.#holder.tasks.interrupt({ kind: kind.name, key: checkKey("key", key) });
   }
 
   /**

@@ -24,7 +24,7 @@ async function perform(cluster: TestShards, boxes: Boxes, step: Json): Promise<u
     call: (key) =>
       methods[method]?.with({ idempotencyKey, timeoutMs }).call(key, step.do) ?? kind.at(key).call(method, step.do),
     open: (key) => boxes.open(key, step.do),
-    late_call: (number) => (attempts[number - 1] ?? assert.fail("no such attempt")).call(methods.run, step.do),
+    late_call: (number) => (attempts[number - 1] ?? assert.fail("no such attempt")).call(methods[method], step.do),
     bytes: async (key) => (await methods[method].call(key, step.parts.map(fromHex))).map(toHex),
     read: (key) => kind.at(key).read(),
     blobs: async (key) => (await kind.at(key).log("blobs").page()).map(([, bytes]) => toHex(bytes)),

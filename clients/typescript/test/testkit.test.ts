@@ -9,11 +9,11 @@ import { Boxes } from "./contract-boxes.js";
 import { turns } from "./serving.js";
 import { until } from "./support.js";
 
-/** The object `a` has a task with one try, which waits for the flag `go`, and then plays `action`. */
-async function waitingTask(action: unknown[], options: TestOptions = {}) {
+/** The object `a` has a task with one try, which waits for the flag `go`, and then plays `actions`. */
+async function waitingTask(actions: unknown[], options: TestOptions = {}) {
   const boxes = new Boxes();
   const { cluster } = await running([boxes.kind], options);
-  await boxes.open("a", [["start", "once", [["mark", "$attempt"], ["wait", "go"], action]]]);
+  await boxes.open("a", [["start", "once", [["mark", "$attempt"], ["wait", "go"], ...actions]]]);
   await until(() => boxes.marks.length);
   return { boxes, cluster };
 }
@@ -33,12 +33,12 @@ test("M13: only with exactTime does an alarm run by itself, and a message pause 
 });
 
 test("J8: a step that waits in vain names the task", async () => {
-  const { cluster } = await waitingTask(["mark", "ends"], { graceMs: 1000, timeoutMs: 1000 });
+  const { cluster } = await waitingTask([], { graceMs: 1000, timeoutMs: 1000 });
   await assert.rejects(cluster.deliver(), /the task box.once of "a"; .* waitForTasks: false/);
 });
 
 test("J8: steps refuse bad input by name, and leaving signals an attempt", async () => {
-  const { boxes, cluster } = await waitingTask(["mark", "ends"]);
+  const { boxes, cluster } = await waitingTask([]);
   await cluster.deliver({ waitForTasks: false });
   await assert.rejects(cluster.advance(0, { wait: false } as never), /expected { waitForTasks }/);
   await assert.rejects(cluster.interruptTasks("box" as never, "a"), /^TypeError: kind: /);
@@ -47,25 +47,17 @@ test("J8: steps refuse bad input by name, and leaving signals an attempt", async
 });
 
 test("J4: a timeout stands still while the attempt's call waits for an owner", async () => {
-  const { boxes, cluster } = await waitingTask(["own_call", [["note", 1]]]);
+  const { boxes, cluster } = await waitingTask([
+    ["own_call", [["give", "$now"]]],
+    ["wait", "never"],
+  ]);
   await cluster.revoke(0);
   boxes.set("go");
   await cluster.advance(3_600_000);
   await cluster.assign(0);
-  await cluster.deliver();
-  assert.deepEqual(await boxes.kind.read("a"), [1]);
-});
-
-test("J2, case 101: a frozen attempt is replaced, and its result is dropped", async () => {
-  for (const returns of [false, true]) {
-    const { boxes, cluster } = await waitingTask(["return", [["note", 1]]]);
-    cluster.freeze();
-    if (returns) boxes.set("go");
-    await turns();
-    await cluster.thaw();
-    boxes.set("go");
-    await cluster.assign(0);
-    await cluster.deliver();
-    assert.deepEqual([boxes.marks, await boxes.kind.read("a")], [returns ? [1, 2] : [1, "stopped", 2], [1]]);
-  }
+  await until(() => boxes.marks.length === 2);
+  await cluster.advance(299_999, { waitForTasks: false });
+  assert.deepEqual(await boxes.kind.read("a"), []);
+  await cluster.advance(1, { waitForTasks: false });
+  assert.equal((await boxes.kind.read("a")).length, 1);
 });

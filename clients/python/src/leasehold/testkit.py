@@ -203,13 +203,12 @@ class TestShards(Generic[S]):
         Nothing is admitted, but no callback has run yet. Write through an earlier entry to check that your storage
         refuses it. The first use of `guard`, `write` or a quota notices the loss.
         """
-        self._holder.freeze()
-        self._member.deadline = -math.inf
+        self._holder.frozen, self._member.deadline = True, -math.inf
         if self._member.watch is not None:
             self._member.watch.cancel()
 
     async def thaw(self) -> None:
-        """Ends a `freeze`: every shard and attempt is lost, and the process goes on as a new writer."""
+        """Ends a `freeze`: every shard is lost, and the process goes on as a new writer."""
         self._holder.thaw()
         await self._until(lambda: not self._member.assignments, "the loss of every shard")
 
@@ -294,7 +293,7 @@ class TestShards(Generic[S]):
             raise TypeError(f"kind must be a leasehold.Kind, not {kind!r:.128}")
         check_key("key", key, MAX_KEY_BYTES)
         database = self._holder.database
-        count = database.tasks.interrupt("given_back", (kind._kind.name, key))
+        count = database.tasks.interrupt((kind._kind.name, key))
         database.start_due()
         return count
 

@@ -11,6 +11,9 @@ import type { Setup } from "./setup.js";
 
 /** How often a call looks for its shard, or for the end of its twin. */
 export const TRY_AGAIN_MS = 5;
+/** The call of an attempt is repeated after these, with a pause in real time. */
+const OUTAGES = ["OUTCOME_UNKNOWN", "OVERLOADED", "STORE_UNAVAILABLE", "UNREACHABLE"];
+const OUTAGE_PAUSE_MS = 50;
 
 /** An attempt of a task, as its calls see it. */
 export interface CallingAttempt {
@@ -64,7 +67,7 @@ export class Calls {
     }
   }
 
-  /** J2. It has no deadline, so it waits without a timer, which would keep the test's process alive. */
+  /** J2. It has no deadline, so it waits for its shard without a timer, which would keep the test's process alive. */
   async callFrom(attempt: CallingAttempt, line: Job["line"]): Promise<Verdict> {
     const { heldFor, runner, wake } = this.#setup;
     let answer: Verdict | undefined;
@@ -81,7 +84,8 @@ export class Calls {
       attempt.calls.set(job, running);
       const verdict = await (running?.verdict ?? this.#nextChange.promise);
       if (!verdict || isPassing(verdict)) continue;
-      if ("outcome" in verdict || (!attempt.hasEnded && verdict.code !== "OUTCOME_UNKNOWN")) answer = verdict;
+      if ("code" in verdict && OUTAGES.includes(verdict.code)) await sleep(OUTAGE_PAUSE_MS);
+      else if ("outcome" in verdict || !attempt.hasEnded) answer = verdict;
     }
     attempt.calls.delete(job);
     wake();

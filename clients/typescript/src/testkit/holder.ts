@@ -125,7 +125,7 @@ export class TestHolder {
 
   /** Returns the failure that no step has thrown. */
   close(): LeaseholdError | undefined {
-    this.tasks.interrupt("given_back");
+    this.tasks.interrupt();
     this.#objects.close();
     return this.#takeFailure();
   }

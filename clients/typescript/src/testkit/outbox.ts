@@ -53,9 +53,11 @@ export class Outbox {
 
   apply(commit: Commit): void {
     const { kind, key, sends = [], cancels = [] } = commit;
+    // A new task does not replace the end of an earlier one.
+    const spared = new Set(sends.filter(({ task }) => task).map(({ name }) => name));
+    for (const name of cancels) spared.delete(name);
     for (const timer of this.#timers.endedBy(commit)) {
-      // The end of a task can be cancelled, but not replaced.
-      if (timer.send.task && !commit.delete && !cancels.some((name) => name === timer.send.name)) continue;
+      if (timer.send.task && spared.has(timer.send.name)) continue;
       this.#remove(timer);
       timer.running?.withdraw();
     }

@@ -14,8 +14,6 @@ export interface HolderOptions {
   readonly shardOf: (key: string) => number;
   /** The assignment of the key's shard, unless the executor's lease has run out. */
   readonly heldFor: (key: string) => HeldShard | undefined;
-  /** Whether the process has slept through its lease, so that its attempts were replaced without its knowledge. */
-  readonly isFrozen: () => boolean;
 }
 
 export interface Setup extends HolderOptions {

@@ -80,10 +80,10 @@ export class Tasks {
   }
 
   /** Stops the attempts of one object, or of all. Their tasks are due again at once. */
-  interrupt(why: StopAttempt["why"], owner?: Name): number {
+  interrupt(owner?: Name): number {
     const attempts = [...this.#current.values()].filter(({ task }) => !owner || idOf(owner) === idOf(task.sender));
     for (const attempt of attempts) {
-      this.#stop(attempt, why);
+      this.#stop(attempt, "given_back");
       this.#timetable.add(attempt.task, this.#setup.database.now);
     }
     return attempts.length;
@@ -148,11 +148,9 @@ export class Tasks {
   }
 
   #judge(attempt: Attempt, verdict: Verdict): void {
-    const { database, isFrozen, fail } = this.#setup;
     const { task, definition } = attempt;
-    if (isFrozen()) this.#timetable.add(task, database.now);
-    else if ("code" in verdict) {
-      fail(`${describe(task)} cannot begin: ${verdict.code}: ${verdict.message}`);
+    if ("code" in verdict) {
+      this.#setup.fail(`${describe(task)} cannot begin: ${verdict.code}: ${verdict.message}`);
       this.#backOff(task);
     } else {
       const outcome: Outcome = JSON.parse(verdict.outcome);
@@ -205,7 +203,7 @@ export class Tasks {
   }
 
   #waitsForOwner({ calls, task }: Attempt): boolean {
-    return this.#setup.isFrozen() || (calls.size > 0 && missingShard(this.#setup, task.send.key) !== undefined);
+    return calls.size > 0 && missingShard(this.#setup, task.send.key) !== undefined;
   }
 
   #obstacleOf({ routine, send }: StoredTask): string | undefined {

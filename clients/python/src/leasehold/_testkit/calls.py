@@ -17,6 +17,8 @@ log = logging.getLogger("leasehold")
 # How long a call that was withdrawn at its deadline waits to hear that it has not run.
 # It waits in steps, so that one pause of a busy machine cannot use it up.
 MARGIN_STEPS, MARGIN_STEP_S = 10, 0.01
+# The call of an attempt is repeated after these, with a pause in real time.
+OUTAGES, OUTAGE_PAUSE_S = ("OUTCOME_UNKNOWN", "OVERLOADED", "STORE_UNAVAILABLE", "UNREACHABLE"), 0.05
 ATTEMPT_ENDED = ("ATTEMPT_ENDED", "the attempt has ended, or its task was cancelled or replaced")
 
 
@@ -60,7 +62,7 @@ class PretendCall:
         self._id = (name_in(line), line["method"], line["idempotency_key"]) if "idempotency_key" in line else None
         self._outcome: str | None = None
         self._run: int | None = None
-        self._may_have_run = self._is_late = self._attempt_has_ended = False
+        self._may_have_run = self._is_late = self._attempt_has_ended = self._pauses = False
         # Where it was last tried. A shard that is leaving gets one attempt.
         self._tried: Assignment | None = None
         self._timer: asyncio.TimerHandle | None = None
@@ -85,7 +87,7 @@ class PretendCall:
         calls, line = self._calls, self._line
         if self._run is not None or self._id in calls.running or (held := calls.runner.held(line["key"])) is None:
             return
-        if held.ending and (not line.get("holds") or held is self._tried):
+        if self._pauses or held.ending and (not line.get("holds") or held is self._tried):
             return
         outcome = self._outcome if self._id is None else calls.tables.result(*self._id)
         if outcome is not None:
@@ -126,12 +128,18 @@ class PretendCall:
             self._answer({"type": "outcome", "outcome": line["outcome"]})
         elif self._attempt_has_ended:
             self._answer(failure(*ATTEMPT_ENDED))
+        elif self._of_attempt is not None and line["code"] in OUTAGES:
+            self._pauses, self._timer = True, self._calls.runner.loop.call_later(OUTAGE_PAUSE_S, self._end_pause)
         elif line["code"] == "OUTCOME_UNKNOWN" and not self._may_have_run and not self._is_late:
             self._may_have_run = True
         elif line["code"] not in PASSING:
             self._fail(line["code"], line["message"])
         elif self._is_late:
             self._fail("UNREACHABLE", line["message"])
+
+    def _end_pause(self) -> None:
+        self._pauses = False
+        self.try_to_start()
 
     def _withdraw(self) -> None:
         runner, self._is_late = self._calls.runner, True

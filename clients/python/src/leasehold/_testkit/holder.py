@@ -109,12 +109,7 @@ class PretendHolder:
         self._coming = self._coming | {shard} if coming else self._coming - {shard}
         self._answer()
 
-    def freeze(self) -> None:
-        self.frozen = self.database.tasks.is_frozen = True
-
     def thaw(self) -> None:
-        self.database.tasks.is_frozen = False
-        self.database.tasks.interrupt("replaced")
         self.frozen, self._writer, self._coming = False, str(uuid.uuid4()), set()
         for shard in [*self._own, *self._leaving]:
             self._drop(shard)

@@ -53,9 +53,10 @@ class Outbox:
         return None
 
     def commit(self, commit: Message) -> None:
+        # A new task does not replace the end of an earlier one.
+        spared = {it.get("name") for it in commit.get("sends", ()) if it.get("task")} - {*commit.get("cancels", ())}
         for timer in self._timers.ended_by(commit):
-            # The end of a task can be cancelled, but not replaced.
-            if not timer.send.get("task") or commit.get("delete") or timer.send["name"] in commit.get("cancels", ()):
+            if not (timer.send.get("task") and timer.send.get("name") in spared):
                 self.remove(timer)
                 if timer in self._running:
                     self._runner.withdraw(self._running[timer])

@@ -65,14 +65,12 @@ class Tasks:
         self._current: dict[StoredTask, Attempt] = {}
         self._signalled: dict[Attempt, asyncio.TimerHandle] = {}
         self._used_slots = Counter[tuple[str, str]]()
-        # Whether the process has slept through its lease, so that its attempts were replaced without its knowledge.
-        self.is_frozen = False
 
     def connect(self, runner: Runner, calls: Calls) -> None:
-        self._runner, self._calls, self._definitions, self.is_frozen = runner, calls, {}, False
+        self._runner, self._calls, self._definitions = runner, calls, {}
 
     def disconnect(self) -> None:
-        self.interrupt("given_back")
+        self.interrupt()
         for attempt in list(self._signalled):
             self._free_slot(attempt)
 
@@ -93,11 +91,11 @@ class Tasks:
             self._names.add(task, name_in(commit), task.send.get("name"))
             self._timetable.add(task, task.send.get("at", self._tables.unix_ms))
 
-    def interrupt(self, why: str, owner: Name | None = None) -> int:
+    def interrupt(self, owner: Name | None = None) -> int:
         """Stops the attempts of one object, or of all. Their tasks are due again at once."""
         attempts = [it for it in self._current.values() if owner in (None, name_in(it.task.send))]
         for attempt in attempts:
-            self._stop(attempt, why)
+            self._stop(attempt, "given_back")
             self._timetable.add(attempt.task, self._tables.unix_ms)
         return len(attempts)
 
@@ -151,9 +149,7 @@ class Tasks:
         self._free_slot(attempt)
 
     def _judge(self, task: StoredTask, done: Message) -> None:
-        if self.is_frozen:
-            self._timetable.add(task, self._tables.unix_ms)
-        elif "outcome" not in done:
+        if "outcome" not in done:
             self._tables.note_failure(f"{task} cannot begin: {done['code']}: {done['message']}")
             self._back_off(task)
         elif "result" in (outcome := json.loads(done["outcome"])):
@@ -211,7 +207,7 @@ class Tasks:
             timer.cancel()
 
     def _waits_for_owner(self, attempt: Attempt) -> bool:
-        return self.is_frozen or bool(attempt.calls and self._runner.missing_shard(attempt.task.send["key"]))
+        return bool(attempt.calls and self._runner.missing_shard(attempt.task.send["key"]))
 
     def _obstacle_of(self, task: StoredTask) -> Hashable:
         limit = self._definitions.get(task.routine, {"limit": 0})["limit"]
