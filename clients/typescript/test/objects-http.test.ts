@@ -1,6 +1,7 @@
 import assert from "node:assert/strict";
 import { type TestContext, test } from "node:test";
-import { ObjectError, type ObjectErrorCode, Rejected } from "leasehold";
+import { Kind, ObjectError, type ObjectErrorCode, Rejected } from "leasehold";
+import { TestShards } from "leasehold/testkit";
 import { FRAMEWORKS, POST } from "./frameworks.js";
 import { add, type Counter, slowTurn } from "./objects.js";
 import { assertFailed, assertRefused, SHORT_GRACE, serving } from "./serving.js";
@@ -45,6 +46,17 @@ for (const [name, mount] of Object.entries(FRAMEWORKS)) {
     await mount(server, () => Promise.reject(new Rejected("not enough", { code: "SOLD_OUT" })));
     const { status, body } = await call("/", POST, "{}");
     assert.deepEqual([status, JSON.parse(body).code, JSON.parse(body).detail], [422, "SOLD_OUT", "not enough"]);
+  });
+
+  test(`${name}, J10: a call to an object that must exist, and does not, becomes a 404`, async (t) => {
+    const { server, call, logs } = await servingObjects(t);
+    const users = new Kind("user", { initial: () => 0, storeInitial: true });
+    const greet = users.method("greet", { mustExist: true }, () => "hello");
+    await new TestShards(undefined, 1, { kinds: [users] }).assignAll();
+    await mount(server, () => greet.call("ann"));
+    const { status, headers, body } = await call("/", POST, "{}");
+    assert.deepEqual([status, JSON.parse(body).reason, logs], [404, "NOT_FOUND", []]);
+    assert.equal(headers["content-type"], "application/problem+json");
   });
 
   test(`${name}, F1: a request has entered once its block begins, and not by a read or a watch`, async (t) => {

@@ -9,7 +9,7 @@ test("K10: what JSON would change is refused by its path, and nothing is stored"
   const { objects } = await counters();
   const circular: unknown[] = [];
   circular.push(circular);
-  const values = [NaN, Infinity, 1n, new Map(), new Set(), new Date(), Buffer.of(1), add, [undefined], circular];
+  const values = [NaN, Infinity, 1n, new Map(), new Set(), new Date(), Int8Array.of(1), add, [undefined], circular];
   for (const extra of [...values, { [Symbol.iterator]: 1 }]) {
     const turn = objects.open("a", ({ state }) => Object.assign(state, { count: 1, extra }));
     await assert.rejects(turn, { code: "INVALID_STATE", message: /state\.extra/ });

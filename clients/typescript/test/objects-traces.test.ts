@@ -53,3 +53,19 @@ test("M12: a method's own spans and a message from open join the trace, and a fa
   for (const path of [run, "request > call room.fail"])
     assert.equal(spans.get(path)?.status.code, SpanStatusCode.ERROR);
 });
+
+test("J8: each attempt continues its turn's trace, with its own spans and its calls", async () => {
+  const { rooms, say, cluster } = await chat();
+  const think = rooms.task("think", async (task) => {
+    if (!task.mayHaveBegun) throw new Error("it failed");
+    await task.call(say, "ann", "hi");
+    tracer.startSpan("own").end();
+  });
+  const ask = rooms.method("ask", (room) => think.start(room));
+  const spans = await spansOf(() => ask.call("a").then(() => cluster.advance(1000)));
+  const task = "request > call room.ask > run room.ask > method > task room.think";
+  assert.deepEqual([spans.has(`${task} > own`), spans.has(`${task} > call room.say > run room.say`)], [true, true]);
+  const attempts = exporter.getFinishedSpans().filter(({ name }) => name === "task room.think");
+  const statuses = attempts.map(({ attributes, status }) => [attributes["leasehold.attempt"], status.code]);
+  assert.deepEqual(Object.fromEntries(statuses), { 1: SpanStatusCode.ERROR, 2: SpanStatusCode.UNSET });
+});

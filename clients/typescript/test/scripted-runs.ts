@@ -22,7 +22,8 @@ export async function scripted(t: TestContext, features = ["entries", "calls", "
   kind.method("peek", (turn) => turn.state);
   kind.method("peekLater", async (turn) => turn.state);
   const holder = await new ScriptedHolder().listen(t);
-  const options = { store: "sqlite:unused", storeTimeoutMs: LONG_MS, logger: recorder().logger, kinds: [kind] };
+  const { logger, logs } = recorder();
+  const options = { store: "sqlite:unused", storeTimeoutMs: LONG_MS, logger, kinds: [kind] };
   const shards = await holder.join(options);
   await holder.answer({ own: { 0: 7 } });
   const send = (...lines: object[]) =>
@@ -62,5 +63,5 @@ export async function scripted(t: TestContext, features = ["entries", "calls", "
         frozen
     )(performance.now()),
   );
-  return { kind, add, holder, shards, send, expect, greet, run, ran, silent, now };
+  return { kind, add, holder, shards, send, expect, greet, run, ran, silent, now, logs };
 }
