@@ -1,8 +1,10 @@
-// Applications and a worker under `shard-manager dev -- COMMAND`. BIN names the folder of the binaries.
+// Applications and a worker under `shard-manager dev` and `up`. BIN names the folder of the binaries.
 import assert from "node:assert/strict";
+import { once } from "node:events";
 import { join, resolve } from "node:path";
 import { test } from "node:test";
-import { BIN, Processes } from "./processes.mjs";
+import { WebSocket } from "ws";
+import { BIN, freePorts, Processes } from "./processes.mjs";
 
 const MANAGER = join(BIN, "shard-manager");
 const inPackage = (path) => resolve("clients/typescript", path);
@@ -12,14 +14,52 @@ async function dev(t, script, ...flags) {
   const args = ["dev", "--shards", 8, ...flags, "--", process.execPath, inPackage(script)];
   // The executors have sessions of their own, so only dev can end them.
   const { child, managers, gateway } = await processes.dev(MANAGER, args, { signal: "SIGTERM" });
-  const ask = async (path, options) => {
+  return { processes, child, managers, gateway, ask: asking(processes, gateway) };
+}
+
+async function up(t, script, ...flags) {
+  const processes = new Processes(t, {});
+  const [store, port] = [await processes.postgres(), await freePorts(6)];
+  const where = ["--store", store, "--address", "127.0.0.1", "--port", port, "--cluster-port", port + 1];
+  const args = ["up", ...where, "--copies", 2, ...flags, "--", process.execPath, inPackage(script)];
+  processes.start(MANAGER, args, { signal: "SIGTERM" });
+  const gateway = `http://127.0.0.1:${port}`;
+  await processes.until("the unit", async () => (await fetch(`${gateway}/readyz`).catch(() => undefined))?.ok);
+  return { gateway, ask: asking(processes, gateway) };
+}
+
+function asking(processes, gateway) {
+  return async (path, options) => {
     const response = await fetch(new URL(path, gateway), { ...options, signal: AbortSignal.timeout(60_000) });
     const text = await response.text();
     assert.equal(response.status, 200, `${text}${processes.logs()}`);
     return JSON.parse(text || "null");
   };
-  return { processes, child, managers, ask };
 }
+
+for (const start of [dev, up]) {
+  test(`U1: the bank runs under ${start.name} with no arguments`, async (t) => {
+    const { ask } = await start(t, "build/examples/bank.js");
+    const request = { method: "POST", headers: { "content-type": "application/json" }, body: '{"to":"b","amount":5}' };
+    assert.deepEqual(await ask("/accounts/a/transfers", request), { number: 1 });
+  });
+
+  test(`U1: the room runs under ${start.name} with no arguments`, { timeout: 120_000 }, async (t) => {
+    const { gateway } = await start(t, "build/examples/room.js", "--key", "path:/rooms/{key}");
+    for (const room of "abcdefgh") {
+      const client = new WebSocket(`ws://${new URL(gateway).host}/rooms/${room}`);
+      await once(client, "message");
+      client.send(room);
+      assert.deepEqual(JSON.parse((await once(client, "message"))[0]), [room]);
+      client.close();
+    }
+  });
+}
+
+test("U1: the chat runs under up with no arguments", async (t) => {
+  const { ask } = await up(t, "build/examples/chat.js");
+  assert.deepEqual(await ask("/rooms/lobby/visits?user=ann", { method: "POST" }), ["ann"]);
+});
 
 test("U1: the chat and a worker run under dev with no arguments", async (t) => {
   const { processes, managers, ask } = await dev(t, "build/examples/chat.js");

@@ -10,12 +10,22 @@ import { until } from "../../../tests/page/harness.mjs";
 export const BIN = resolve(process.env.BIN || join(process.env.CARGO_TARGET_DIR ?? "target", "debug"));
 const POSTGRES = "/usr/lib/postgresql/15/bin";
 
-export async function freePort() {
-  const server = createServer().listen(0, "127.0.0.1");
+export async function freePort(wanted = 0) {
+  const server = createServer().listen(wanted, "127.0.0.1");
   await once(server, "listening");
   const { port } = server.address();
   await once(server.close(), "close");
   return port;
+}
+
+// The first of `count` free ports in a row.
+export function freePorts(count) {
+  const find = async () => {
+    const first = await freePort();
+    const tried = await Promise.allSettled(Array.from({ length: count }, (_, at) => freePort(first + at)));
+    return tried.every(({ status }) => status === "fulfilled") && first;
+  };
+  return until(find, () => `${count} free ports`);
 }
 
 export class Processes {

@@ -1,9 +1,10 @@
 /**
  * Accounts that send each other money by messages. The Python and Rust banks can join the same cluster.
  *
- * Usage: `bank MANAGERS ADDRESS STORE`. Then ask any executor: `POST /accounts/alice/transfers` with
+ * Usage: `shard-manager dev -- node bank.js`. Then ask any executor: `POST /accounts/alice/transfers` with
  * `{"to":"bob","amount":5}` and an `Idempotency-Key`, `GET /accounts/bob`, or `GET /accounts/bob/ledger` for server-sent
  * events. It checks nobody's identity.
+ * Without `up` or `dev`: `bank MANAGERS ADDRESS STORE`.
  */
 
 import { Readable } from "node:stream";
@@ -48,11 +49,12 @@ const deposit = accounts.method("deposit", (account, sender: string, amount: num
   book(account, { other: sender, amount, transfer: number }),
 );
 
-const [managers, address, store, ...rest] = process.argv.slice(2);
-if (!managers || !address || !store || rest.length > 0) {
-  console.error("usage: bank MANAGERS ADDRESS STORE");
+const args = process.argv.slice(2);
+if (args.length !== 0 && args.length !== 3) {
+  console.error("usage: bank [MANAGERS ADDRESS STORE]");
   process.exit(1);
 }
+const [managers = null, address, store] = args;
 const shards = await join(managers, { address, store, service: "bank", kinds: [accounts] });
 const app = Fastify();
 new ShardMiddleware(shards).attach(app.server);
@@ -82,6 +84,6 @@ app.get<Route>("/accounts/:key/ledger", ({ params, headers }, reply) => {
   return reply.type("text/event-stream").send(Readable.from(events()));
 });
 
-const colon = address.lastIndexOf(":");
-await app.listen({ host: address.slice(0, colon).replace(/[[\]]/g, ""), port: Number(address.slice(colon + 1)) });
+const [, host = process.env.HOST, port = process.env.PORT] = address?.match(/^\[?(.*?)\]?:(\d+)$/) ?? [];
+await app.listen({ host, port: Number(port) });
 await shards.runUntilSignal(app.server);

@@ -2,8 +2,9 @@
  * A chat room as an object. Each connection gets the room's last messages as a JSON list, now and after each change.
  * When the room moves, its connections close with 1012, and clients connect again.
  *
- * Usage: `room MANAGERS ADDRESS STORE`, with a gateway whose key is `path:/rooms/{key}`. Then open a WebSocket to
- * `/rooms/lobby` and send text. A message is stored once you see it in the list.
+ * Usage: `shard-manager dev --key 'path:/rooms/{key}' -- node room.js`. Then open a WebSocket to `/rooms/lobby` and send
+ * text. A message is stored once you see it in the list.
+ * Without `up` or `dev`: `room MANAGERS ADDRESS STORE`.
  */
 
 import { createServer } from "node:http";
@@ -13,11 +14,12 @@ import { WebSocketServer } from "ws";
 const MAX_MESSAGES = 100;
 const MAX_MESSAGE_BYTES = 4096;
 
-const [managers, address, store, ...rest] = process.argv.slice(2);
-if (!managers || !address || !store || rest.length > 0) {
-  console.error("usage: room MANAGERS ADDRESS STORE");
+const args = process.argv.slice(2);
+if (args.length !== 0 && args.length !== 3) {
+  console.error("usage: room [MANAGERS ADDRESS STORE]");
   process.exit(1);
 }
+const [managers = null, address, store] = args;
 const shards = await join(managers, { address, store });
 const rooms = shards.objects<string[]>("room", { initial: () => [] });
 
@@ -51,6 +53,5 @@ new WebSocketServer({ server, maxPayload: MAX_MESSAGE_BYTES }).on("connection", 
   }
 });
 
-const colon = address.lastIndexOf(":");
-const host = address.slice(0, colon).replace(/[[\]]/g, "");
-await shards.runUntilSignal(server.listen(Number(address.slice(colon + 1)), host));
+const [, host = process.env.HOST, port = process.env.PORT] = address?.match(/^\[?(.*?)\]?:(\d+)$/) ?? [];
+await shards.runUntilSignal(server.listen(Number(port), host));
