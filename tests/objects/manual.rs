@@ -1,11 +1,12 @@
-//! The Rust samples of the manual's pages on calls, entries, messages and testing. `tests/docs` compares them with this.
+//! The Rust samples of the manual's pages on objects. `tests/docs` compares them with this.
 
 #![allow(dead_code, unused_variables, clippy::let_unit_value, reason = "samples are compiled, and not all are run")]
 
-use futures::TryStreamExt;
+use futures::{Stream, TryStreamExt};
 use leasehold_objects::testkit::TestStore;
 use leasehold_objects::{
-    Appended, Client, Kind, Method, MethodError, MethodResult, Methods, Page, Secret, Start, Timer, Turn,
+    Appended, Client, Kind, Method, MethodError, MethodResult, Methods, Page, Secret, Start, Task, TaskDefinition,
+    Timer, Turn,
 };
 use leasehold_shards::testkit::TestShards;
 use serde::{Deserialize, Serialize};
@@ -141,12 +142,59 @@ async fn follow(client: Client, seen: Option<Arc<str>>) -> Done {
 async fn the_manuals_transfer_arrives() -> Done {
     let cluster = TestShards::new((), 1);
     cluster.assign(0).await?;
-    let test = TestStore::start(&cluster.shards()).await;
+    let test = TestStore::start(&cluster.shards()).await.exact_time();
     test.store().serve(Methods::new().method(TRANSFER, transfer).method(DEPOSIT, deposit))?;
     let client = test.store().client();
 
     client.call(TRANSFER, "ann", ("bob".into(), 30)).await?;
     test.deliver().await;
     assert_eq!(client.at(ACCOUNTS, "bob").read().await?.0, 130);
+    Ok(())
+}
+
+const CHATS: Kind<String> = Kind::new("chat");
+const ASK: Method<String, (String,)> = CHATS.method("ask");
+const APPEND: Method<String, (String,)> = CHATS.method("append");
+const ANSWERED: Method<String, (String,)> = CHATS.method("answered");
+
+fn add_text(chat: &mut Turn<String>, text: String) -> MethodResult {
+    chat.state.extend([text]);
+    Ok(())
+}
+
+fn model(prompt: String) -> impl Stream<Item = std::io::Result<String>> + Unpin {
+    futures::stream::iter([Ok(prompt), Ok(", ".into())])
+}
+
+// Beside the methods; serve it with `Methods::task(THINK, think)`.
+const THINK: TaskDefinition<String, (String,), String> = CHATS.task("think").tries(3).then(ANSWERED);
+
+async fn think(task: Task<String>, prompt: String) -> MethodResult<String> {
+    if task.may_have_begun() {
+        task.call(APPEND, ("<restart>".into(),)).await?;
+    }
+    let mut answer = model(prompt);
+    while let Some(text) = answer.try_next().await? {
+        task.call(APPEND, (text,)).await?;
+    }
+    Ok("done".into())
+}
+
+fn ask(chat: &mut Turn<String>, prompt: String) -> MethodResult {
+    Ok(chat.start_with(Timer::now().name("answer"), THINK, (prompt,))?)
+}
+
+#[tokio::test]
+async fn the_manuals_task_streams_its_answer_and_ends() -> Done {
+    let cluster = TestShards::new((), 1);
+    cluster.assign(0).await?;
+    let test = TestStore::start(&cluster.shards()).await.exact_time();
+    let methods = Methods::new().method(ASK, ask).method(APPEND, add_text).method(ANSWERED, add_text);
+    test.store().serve(methods.task(THINK, think))?;
+    let client = test.store().client();
+
+    client.call(ASK, "ann", ("hello".into(),)).await?;
+    test.deliver().await;
+    assert_eq!(client.at(CHATS, "ann").read().await?, "hello, done");
     Ok(())
 }

@@ -1,4 +1,4 @@
-"""The manual's samples of calls, entries and messages, as it has them. `manual.rs` has those in Rust.
+"""The manual's samples of calls, entries, messages and tasks, as it has them. `manual.rs` has those in Rust.
 
 A page's definitions go into an executor and into a worker. The worker runs the page's other samples.
 """
@@ -17,7 +17,7 @@ from testbed.processes import Child
 from testbed.waiting import PATIENCE
 
 PACKAGE = ROOT / "clients/typescript"
-KINDS = {"calls": "stock", "entries": "rooms", "messages": "accounts"}
+KINDS = {"calls": "stock", "entries": "rooms", "messages": "accounts", "tasks": "chats"}
 FENCES = {"python": "python", "node": "ts"}
 IMPORTS = {
     "python": """
@@ -27,6 +27,10 @@ from datetime import timedelta
 from leasehold import Turn
 from leasehold.asgi import ShardMiddleware
 from leasehold.testkit import TestShards
+
+async def model(prompt):
+    for word in prompt.split():
+        yield word
 """,
     "node": """
 import assert from "node:assert/strict";
@@ -35,6 +39,10 @@ import { connect, join, Kind, Rejected, ShardMiddleware } from "leasehold";
 import { TestShards } from "leasehold/testkit";
 import type { WebSocket } from "ws";
 import { z } from "zod";
+
+async function* model(prompt: string, _signal: AbortSignal) {
+  yield* prompt.split(" ");
+}
 """,
 }
 EXECUTOR = {
@@ -94,6 +102,18 @@ await waive.call("ann");
 for await (const balance of accounts.at("bob").watch()) if (balance === 130) break;
 assert.equal(await accounts.at("ann").read(), 69);
 """,
+    ("tasks", "python"): """
+await ask.call("ann", "a b")
+async for state in chats.at("ann").watch():
+    if state == "done":
+        break
+assert await chats.at("ann").log("answer").page() == [(1, "a"), (2, "b")]
+""",
+    ("tasks", "node"): """
+await ask.call("ann", "a b");
+for await (const state of chats.at("ann").watch()) if (state === "done") break;
+assert.deepEqual(await chats.at("ann").log("answer").page(), [[1, "a"], [2, "b"]]);
+""",
 }
 
 
@@ -144,7 +164,8 @@ def test_the_manuals_samples_do_what_it_says(page, language, tmp_path_factory, m
     folder, port = tmp_path_factory.mktemp("m"), free_port()
     defined = definitions(page, language)
     (join,) = (it for it in samples("calls", language) if "join(" in it)
-    steps = [WORKER[language], *(it for it in samples(page, language) if it not in (*defined, join))]
+    others = [it for it in samples(page, language) if it not in (*defined, join) and "TestShards" not in it]
+    steps = [WORKER[language], *others]
     with LocalCluster(folder) as cluster:
         cluster.cluster(4)
 
@@ -163,11 +184,17 @@ def test_the_manuals_samples_do_what_it_says(page, language, tmp_path_factory, m
         assert child.exit_code() == 0, child.log.read_text()
 
 
+def run_on_testkit(folder, language, page, steps):
+    assert steps
+    (command,) = build(folder, language, {"sample": "\n".join([*definitions(page, language), script(language, steps)])})
+    subprocess.run(command, check=True, timeout=PATIENCE)
+
+
 @pytest.mark.only("python", "node")
 def test_the_manuals_test_of_messages_passes(language, tmp_path):
-    steps = samples("testing", language, "Calls, messages and timers")
-    assert steps
-    (command,) = build(
-        tmp_path, language, {"sample": "\n".join([*definitions("messages", language), script(language, steps)])}
-    )
-    subprocess.run(command, check=True, timeout=PATIENCE)
+    run_on_testkit(tmp_path, language, "messages", samples("testing", language, "Calls, messages and timers"))
+
+
+@pytest.mark.only("python")
+def test_the_manuals_test_of_tasks_passes(language, tmp_path):
+    run_on_testkit(tmp_path, language, "tasks", samples("tasks", language, "Testing"))
