@@ -21,7 +21,7 @@ async def connected(features=("entries", "calls", "messages", "follow"), kind=ro
     async with asyncio.timeout(PATIENCE_S), scripted() as holder:
         second = holder.objects
         second.greetings = [{"type": "hello", "holder": "first"} | ({"features": features} if features else {})] * 2
-        async with join(holder, store="sqlite:x.db", store_timeout=600, kinds=[kind]) as shards:
+        async with join(holder, store="sqlite:x.db", store_timeout=2 * PATIENCE_S, kinds=[kind]) as shards:
             try:
                 holder.say(own=dict.fromkeys(range(16), 7))
                 await until(lambda: len(shards.held()) == 16 and shards._objects.store.channel.write)

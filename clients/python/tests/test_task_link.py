@@ -3,6 +3,7 @@
 import asyncio
 import json
 from contextlib import asynccontextmanager
+from contextvars import ContextVar
 from dataclasses import dataclass
 
 import pytest
@@ -240,6 +241,23 @@ async def j2_an_attempt_calls_only_its_own_kind_and_not_inside_a_turn():
         await loading
 
 
+async def an_attempt_has_the_context_of_the_join_and_not_of_its_cause_or_another_attempt():
+    user, seen = ContextVar("user"), []
+
+    async def body(_):
+        seen.append(user.get(None))
+        user.set("attempt")
+        return ""
+
+    user.set("join")
+    async with serving(body) as jobs:
+        user.set("turn")
+        for number in (1, 2):
+            jobs.store.receive(ATTEMPT | {"attempt": number})
+        await jobs.holder.request("attempt_done", 2)
+    assert seen == ["join", "join"]
+
+
 async def a_plain_function_runs_in_a_thread_and_ends_at_a_refused_call():
     async with serving() as jobs:
         jobs.kind.task(name="plain")(lambda task: task.call_blocking(jobs.done, task.call_blocking(jobs.done, "a")))
@@ -255,6 +273,7 @@ async def j5_a_stop_gives_the_holder_all_the_time_that_attempts_may_take():
         asked_at = asyncio.get_running_loop().time()
         leaving = await started(shards.leave())
         await holder.claim(leave=True)
-        assert shards._executor._leave_timer.when() > asked_at + 60 + 1.5 * 3600 + 2 and not leaving.done()
+        has_waited = not leaving.done()
         holder.say(left=True)
         await leaving
+    assert has_waited and shards._executor._leave_timer.when() > asked_at + 60 + 1.5 * 3600 + 2

@@ -2,7 +2,6 @@
 
 import asyncio
 import math
-from contextvars import ContextVar
 
 import pytest
 from leasehold import InvalidOption, Kind, NotRun, ObjectError, TaskFailure
@@ -119,24 +118,6 @@ async def j3_then_can_start_its_own_task_again_and_on_failure_gets_a_record(jobs
         await divided.call("a", 2)
         await shop.test.deliver()
         assert await jobs.read("a") == [2, 1, 0, "again", "ZeroDivisionError"]
-
-
-async def an_attempt_has_the_context_of_the_join_and_not_of_a_turn_or_another_attempt(jobs):
-    user, seen = ContextVar("user"), []
-
-    @jobs.task
-    async def work(task):
-        seen.append(user.get(None))
-        user.set("attempt")
-
-    user.set("join")
-    async with opened(jobs) as shop:
-        user.set("turn")
-        async with jobs.open("a") as job:
-            work.start(job)
-            work.start(job)
-        await shop.test.deliver()
-    assert seen == ["join", "join"]
 
 
 async def j11_keys_can_be_listed_from_a_thread_and_a_bad_bound_is_named():
