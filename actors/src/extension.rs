@@ -106,6 +106,18 @@ pub trait Membership<L, R>: Send + Sync {
     /// The timeline of PostgreSQL on which this process was granted its lease, if the managers have one.
     fn timeline(&self) -> watch::Receiver<Option<Timeline>>;
 
+    /// The name of this executor.
+    fn name(&self) -> &str;
+
+    /// How this process is doing.
+    fn health(&self) -> Health;
+
+    /// Waits until the process begins to leave. Returns for how long work that holds no shard may then go on.
+    fn leaving(&self) -> BoxFuture<'static, Duration>;
+
+    /// `Shards::leave` returns only after the result is dropped. The shards are handed over as usual.
+    fn delay_leave(&self) -> Box<dyn Send>;
+
     /// Waits until the process has left the cluster.
     fn left(&self) -> BoxFuture<'static, ()>;
 
@@ -123,6 +135,19 @@ impl<L, R> Clone for Box<dyn Membership<L, R>> {
     fn clone(&self) -> Self {
         self.boxed()
     }
+}
+
+/// See [`Membership::health`].
+#[derive(Debug, Clone, Copy)]
+pub struct Health {
+    /// What is left of its lease.
+    pub valid_for: Duration,
+    /// Whether a leader grants, as far as it knows. A testkit always has one.
+    pub has_leader: bool,
+    /// Whether the process that shards are delegated to hangs or has ended.
+    pub has_failed: bool,
+    /// That process's last heartbeat. It changes about once a second, or more often.
+    pub heartbeat: Option<u64>,
 }
 
 /// What is known of the failure of the process that shards are delegated to.

@@ -83,12 +83,12 @@ groups:
 
       - alert: LeaseholdMessageFailing
         expr: >-
-          max by (job, sort, kind, key) (leasehold_problems{sort=~"message failing|timer failing|message backlog"}
+          max by (job, sort, kind, key) (leasehold_problems{sort=~"message failing|timer failing|task failing|task failed|message backlog"}
           and on (job, instance) (leasehold_is_leader == 1)) > 0
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: An object's message or timer keeps failing, or its backlog is full.
+          summary: An object's message, timer or task keeps failing, or its backlog is full.
           runbook: Run shard-manager objects show KIND KEY for the error. Fix the cause, or drop the message.
 
       - alert: LeaseholdPasswordRefused
@@ -103,12 +103,12 @@ groups:
 
       - alert: LeaseholdWorkHeld
         expr: >-
-          max by (job, sort) (leasehold_problems{sort=~"messages held|alarms held"}
+          max by (job, sort) (leasehold_problems{sort=~"messages held|tasks held|alarms held"}
           and on (job, instance) (leasehold_is_leader == 1)) > 0
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: A method's messages or a kind's alarms are held, because they end processes.
+          summary: A method's messages, a task or a kind's alarms are held, because they end processes.
           runbook: Deploy a fix, then run the command that shard-manager status prints.
 
       - alert: LeaseholdDeliveriesLate

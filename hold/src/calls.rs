@@ -26,10 +26,13 @@ impl Asks {
     /// Begins the request of the line `to`, whose answer goes to `replies`.
     pub fn begin(&mut self, to: u64, ask: Ask, replies: Option<mpsc::WeakSender<Reply>>) -> Result<(), Error> {
         self.check_room()?;
-        let (client, only_reads) = (self.client.clone(), matches!(ask, Ask::Query(..)));
+        let (client, only_reads) = (self.client.clone(), !matches!(ask, Ask::Call(_)));
         let task = self.tasks.spawn(async move {
             let answer = match ask {
                 Ask::Call(call) => client.call(call).await.map(Answer::Outcome),
+                Ask::Keys { kind, after, limit, timeout } => {
+                    client.keys(kind, after, limit, timeout).await.map(Answer::Keys)
+                }
                 Ask::Query(object, query, timeout) => client.query(object, query, timeout).await,
             };
             send(replies.as_ref(), answer.map_or_else(|error| refusal(to, &error), |answer| reply(to, answer)));
@@ -79,7 +82,8 @@ fn reply(to: u64, answer: Answer) -> Reply {
         Answer::State(state) => Reply::State { to, state },
         Answer::Entries(entries) => Reply::Entries { to, entries },
         Answer::Appended(appended) => Reply::Appended { to, appended },
-        Answer::Delivered | Answer::DeliveredWith(_) | Answer::Operated(_) | Answer::Turn(_) => {
+        Answer::Keys(keys) => Reply::Keys { to, keys },
+        Answer::Heard | Answer::Delivered | Answer::DeliveredWith(_) | Answer::Operated(_) | Answer::Turn(_) => {
             Reply::refusal(to, "UNREACHABLE", "the owner has answered another request")
         }
     }

@@ -1,6 +1,6 @@
 //! The lines on the socket.
 
-use leasehold_objects_calls::{Appended, State};
+use leasehold_objects_calls::{Appended, State, StopReason};
 use leasehold_objects_storage::entries::{Listing, Logs};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -10,7 +10,7 @@ use std::sync::Arc;
 pub(crate) const VERSION: u32 = 1;
 /// An older holder ignores the fields and lines of these, so a client checks that they are listed.
 pub(crate) const FEATURES: &[&str] =
-    &["entries", "calls", "messages", "follow", "operations", "strict_idempotency", "ends_at_commit"];
+    &["entries", "calls", "messages", "follow", "operations", "strict_idempotency", "ends_at_commit", "tasks", "keys"];
 /// Bytes of one line without its end. A claim of 65,536 shards takes about half.
 pub(crate) const MAX_LINE: usize = 8 * 1024 * 1024;
 /// Bytes of a complaint. The parser's own quote the input.
@@ -264,7 +264,16 @@ pub(crate) enum Reply {
         status: u16,
         body: String,
     },
+    Keys {
+        to: u64,
+        keys: Vec<Arc<str>>,
+    },
     Run(Box<RunLine>),
+    Attempt(Box<AttemptLine>),
+    StopAttempt {
+        attempt: u64,
+        why: StopReason,
+    },
     Operation {
         run: u64,
         kind: Arc<str>,
@@ -302,6 +311,7 @@ impl Reply {
                 | Self::Result { .. }
                 | Self::Committed { .. }
                 | Self::Run(_)
+                | Self::Attempt(_)
                 | Self::Peek { .. }
                 | Self::State { .. }
                 | Self::Outcome { .. }
@@ -336,6 +346,23 @@ pub(crate) struct RunLine {
     pub(crate) trace: Option<Arc<str>>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) successors: Vec<leasehold_objects_calls::Successor>,
+}
+
+/// Asks the application to run the function of a task.
+#[derive(Debug, Serialize)]
+pub(crate) struct AttemptLine {
+    pub(crate) attempt: u64,
+    pub(crate) kind: Arc<str>,
+    pub(crate) key: Arc<str>,
+    pub(crate) task: Arc<str>,
+    pub(crate) args: Arc<str>,
+    /// As text, since it is too large for JavaScript's numbers.
+    pub(crate) id: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) name: Option<Arc<str>>,
+    pub(crate) count: u32,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) trace: Option<Arc<str>>,
 }
 
 /// The whole truth, in answer to a claim.

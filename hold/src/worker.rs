@@ -38,6 +38,9 @@ pub(crate) async fn serve(Greeted { mut connection, hello, .. }: Greeted) {
             | Request::CacheDropped(_)
             | Request::Serve { .. }
             | Request::LongTurns(_)
+            | Request::Task(_)
+            | Request::AttemptCall { .. }
+            | Request::AttemptDone(..)
             | Request::Peeked(..)
             | Request::Ran(..) => Err(Error::InvalidField("type: a worker holds no shards".to_owned())),
         });

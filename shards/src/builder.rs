@@ -400,6 +400,8 @@ impl Builder {
         let keeper = FenceKeeper::new();
         let mut member = Member::new(identity, keeper.fence(), clock, life);
         (member.reach, member.awaits_admission) = (Some(reach), unit.is_some().into());
+        // With the times that a unit sets, this is 70 % of its stop.
+        member.last_work_time = self.grace.saturating_add(self.stop_drain * 3 / 2);
         let host = Host::new(handler, member, self.grace, self.preparing);
         let security = dialer.security().clone();
         expiry::register_metric(&mut crate::lock(&host.member.metrics), move || security.expiries());

@@ -7,7 +7,7 @@ use crate::{Handler, Lease, NotMine, Shards, lock};
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use futures::{FutureExt, StreamExt};
-use leasehold_actors::extension::{AnyEntry, Failure, LeaseExt, Membership, OpenProblem, Reach, ShardsExt};
+use leasehold_actors::extension::{AnyEntry, Failure, Health, LeaseExt, Membership, OpenProblem, Reach, ShardsExt};
 use leasehold_model::problem::Problem;
 use leasehold_model::timeline::Timeline;
 use leasehold_model::unit::MAX_KINDS;
@@ -119,6 +119,35 @@ impl<H: Handler> Membership<Lease, NotMine> for Untyped<H> {
 
     fn timeline(&self) -> watch::Receiver<Option<Timeline>> {
         self.0.host.member.timeline.subscribe()
+    }
+
+    fn name(&self) -> &str {
+        self.0.host.member.identity.name.as_str()
+    }
+
+    fn health(&self) -> Health {
+        let member = &self.0.host.member;
+        Health {
+            valid_for: member.lease_left(),
+            has_leader: self.0.has_leader() || member.reach.is_none(),
+            has_failed: lock(&member.failed).is_some(),
+            heartbeat: member.heartbeats.delegated(),
+        }
+    }
+
+    fn leaving(&self) -> BoxFuture<'static, Duration> {
+        let member = Arc::clone(&self.0.host.member);
+        Box::pin(async move {
+            tokio::select! {
+                _ = member.leaving.wait() => {}
+                _ = member.left.wait() => {}
+            }
+            member.last_work_time
+        })
+    }
+
+    fn delay_leave(&self) -> Box<dyn Send> {
+        Box::new(self.0.host.member.last_work.token())
     }
 
     fn left(&self) -> BoxFuture<'static, ()> {

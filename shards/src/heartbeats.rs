@@ -58,6 +58,11 @@ impl Heartbeats {
         *lock(&self.delegated) = Some((number, stall_timeout));
     }
 
+    /// In a holder: the number of its application's last one.
+    pub(crate) fn delegated(&self) -> Option<u64> {
+        lock(&self.delegated).map(|(number, _)| number)
+    }
+
     /// The number of the last one, and the silence after which the service counts as stalled.
     pub(crate) fn last(&self) -> (u64, Duration) {
         lock(&self.delegated).unwrap_or((self.number.load(Ordering::Relaxed), STALL_TIMEOUT))

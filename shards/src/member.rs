@@ -4,6 +4,7 @@ use crate::heartbeats::Heartbeats;
 use crate::reporting::OpenProblems;
 use crate::strays::Strays;
 use crate::table_copy::TableCopy;
+use crate::tasks::Tasks;
 use crate::{Error, Lease, Quotas, Refusal, lock};
 use futures::channel::mpsc::UnboundedSender;
 use leasehold_actors::clock::SharedClock;
@@ -73,6 +74,9 @@ pub(crate) struct Member {
     pub(crate) leaving: SetOnce<()>,
     /// Set when the process has left and its callbacks have ended.
     pub(crate) left: SetOnce<Result<(), Error>>,
+    /// Work that holds no shard, and that leaving waits for. It may go on for `last_work_time` after `leaving`.
+    pub(crate) last_work: Tasks,
+    pub(crate) last_work_time: Duration,
     /// Set when the last `Shards` handle is dropped.
     pub(crate) dropped: SetOnce<()>,
     /// The last sum of `Handler::load`.
@@ -138,6 +142,8 @@ impl Member {
             strays: Strays::default(),
             leaving: SetOnce::new(),
             left: SetOnce::new(),
+            last_work: Tasks::new(),
+            last_work_time: Duration::ZERO,
             dropped: SetOnce::new(),
             load: AtomicU32::new(0),
             calls: AtomicU32::new(0),

@@ -240,12 +240,14 @@ impl<H: Handler> Shards<H> {
 
     /// Hands every shard over and leaves the cluster. Each shard is served until its turn comes, for the
     /// [drain time](crate::Builder::stop_drain) at most. Afterwards [`enter`](Self::enter) names the new owners.
+    /// It also waits for the running tasks of objects, for the grace plus 1.5 times the drain time at most.
     ///
     /// # Errors
     /// The process had to leave earlier, or could not hand over.
     pub async fn leave(&self) -> Result<(), Error> {
         self.host.member.leaving.set(()).ok();
         tunnel::closed(&self.host.member).await;
+        self.host.member.last_work.join().await;
         self.host.member.left.wait().await.clone()
     }
 }

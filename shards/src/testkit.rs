@@ -121,7 +121,7 @@ impl<H: Handler> TestShards<H> {
         let owners = vec![owner(identity("test")), owner(identity("other"))];
         let mut member = Member::new(identity("test"), keeper.fence(), Arc::new(StoppedClock), Default::default());
         let quotas = Arc::new(TestManager::start());
-        member.quotas = quotas.quotas();
+        (member.quotas, member.last_work_time) = (quotas.quotas(), grace);
         member.life.begin(owners[0].executor);
         let table = Arc::new(RoutingTable {
             cluster: member.identity.cluster.clone(),

@@ -2,7 +2,7 @@
 
 use crate::protocol::{Numbered, Reply, read};
 use base64::prelude::{BASE64_STANDARD, Engine};
-use leasehold_objects_calls::{Call as MethodCall, Follow, LongTurn, Query};
+use leasehold_objects_calls::{Call as MethodCall, Follow, LongTurn, Query, TaskDefinition};
 use leasehold_objects_storage::entries::{self, Changes, Collection, EntryChanges, Position, Range};
 use leasehold_objects_storage::{Change, Commit, Draft, Encoded, Error, ObjectId, Outgoing, Row};
 use serde::{Deserialize, Deserializer};
@@ -46,6 +46,17 @@ pub(crate) enum Request {
     Peeked(u64, Option<Encoded>),
     /// All turns that have run for long.
     LongTurns(Vec<LongTurn>),
+    /// A task that the application can run.
+    Task(TaskDefinition),
+    /// A call by the attempt with this number.
+    AttemptCall {
+        attempt: u64,
+        method: Arc<str>,
+        args: Arc<str>,
+        trace: Option<Arc<str>>,
+    },
+    /// How the function of that attempt has ended.
+    AttemptDone(u64, Result<Arc<str>, Error>),
     /// From a later version of a client.
     Unknown,
 }
@@ -54,6 +65,7 @@ pub(crate) enum Request {
 pub(crate) enum Ask {
     Call(MethodCall),
     Query(ObjectId, Query, Duration),
+    Keys { kind: Arc<str>, after: Option<Arc<str>>, limit: u32, timeout: Duration },
 }
 
 #[derive(Debug)]
@@ -104,6 +116,10 @@ enum Type {
     Peeked,
     Operate,
     LongTurns,
+    Keys,
+    Task,
+    AttemptCall,
+    AttemptDone,
     #[serde(other)]
     Unknown,
 }
@@ -165,6 +181,11 @@ struct Fields {
     code: Option<String>,
     message: Option<String>,
     turns: Option<Vec<LongTurn>>,
+    task: Option<Arc<str>>,
+    tries: Option<u32>,
+    then: Option<Arc<str>>,
+    on_failure: Option<Arc<str>>,
+    attempt: Option<u64>,
 }
 
 /// Tells `null` from a field that is left out.
@@ -218,15 +239,15 @@ impl Fields {
                     body: required("body", self.body)?,
                 }));
             }
-            Type::Ran => {
-                let ended = match (self.outcome, self.code) {
-                    (Some(outcome), _) => Ok(outcome),
-                    (None, code) => {
-                        Err(Error::from_code(&required("outcome", code)?, self.message.unwrap_or_default()))
-                    }
-                };
-                return Ok(Request::Ran(required("run", self.run)?, ended));
+            Type::Ran => return Ok(Request::Ran(required("run", self.run)?, self.ended()?)),
+            Type::Keys => return Ok(Request::Ask(self.keys(timeout?)?)),
+            Type::Task => return Ok(Request::Task(self.task()?)),
+            Type::AttemptCall => {
+                let (method, args) = (required("method", self.method)?, required("args", self.args)?);
+                let attempt = required("attempt", self.attempt)?;
+                return line.and(Ok(Request::AttemptCall { attempt, method, args, trace: self.trace }));
             }
+            Type::AttemptDone => return Ok(Request::AttemptDone(required("attempt", self.attempt)?, self.ended()?)),
             Type::Entries => {
                 let (range, changed) = (self.range(), self.changes.unwrap_or_default());
                 let changed = range.checked().and_then(|span| changes(&span.of, changed));
@@ -250,6 +271,34 @@ impl Fields {
         let (method, args) = (required("method", self.method)?, required("args", self.args)?);
         let (idempotency_key, holds, trace) = (self.idempotency_key, self.holds.unwrap_or(false), self.trace);
         Ok(MethodCall { to, method, args, idempotency_key, timeout, holds, trace })
+    }
+
+    fn ended(self) -> Result<Result<Arc<str>, Error>, String> {
+        Ok(match self.outcome {
+            Some(outcome) => Ok(outcome),
+            None => Err(Error::from_code(&required("outcome", self.code)?, self.message.unwrap_or_default())),
+        })
+    }
+
+    fn keys(self, timeout: Duration) -> Result<Ask, String> {
+        let after = match self.after {
+            None => None,
+            Some(Position::Key(key)) => Some(key),
+            Some(Position::Number(_)) => return Err("after: expected a key".to_owned()),
+        };
+        Ok(Ask::Keys { kind: self.kind, after, limit: required("limit", self.limit)?, timeout })
+    }
+
+    fn task(self) -> Result<TaskDefinition, String> {
+        Ok(TaskDefinition {
+            kind: self.kind,
+            task: required("task", self.task)?,
+            tries: required("tries", self.tries)?,
+            timeout_ms: required("timeout_ms", self.timeout_ms)?,
+            limit: required("limit", self.limit)?,
+            then: self.then,
+            on_failure: self.on_failure,
+        })
     }
 
     fn range(&mut self) -> Range {

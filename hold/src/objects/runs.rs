@@ -1,8 +1,8 @@
-//! Gives runs of methods and operations to the application, as lines.
+//! Gives runs of methods, attempts of tasks and operations to the application, as lines.
 
 use crate::calls::send;
-use crate::protocol::{Hello, Reply, RunLine};
-use leasehold_objects_calls::{Run, Runner};
+use crate::protocol::{AttemptLine, Hello, Reply, RunLine};
+use leasehold_objects_calls::{Attempt, Run, Runner, StopReason};
 use leasehold_objects_storage::{Error, ObjectId};
 use leasehold_shards::Lease;
 use tokio::sync::mpsc;
@@ -84,6 +84,25 @@ impl Runner for Lines {
             return Err(Error::UnknownMethod("the owner's package does not read from memory".to_owned()));
         }
         self.send(Reply::Peek { run: number, kind: kind.clone(), key: key.clone(), epoch: lease.epoch() })
+    }
+
+    fn attempt(&self, Attempt { number, object, task, args, id, name, count, trace }: Attempt) -> Result<(), Error> {
+        let (ObjectId { kind, key }, id) = (object, id.to_string());
+        self.send(Reply::Attempt(Box::new(AttemptLine {
+            attempt: number,
+            kind,
+            key,
+            task,
+            args,
+            id,
+            name,
+            count,
+            trace,
+        })))
+    }
+
+    fn stop_attempt(&self, number: u64, why: StopReason) {
+        send(Some(&self.replies), Reply::StopAttempt { attempt: number, why });
     }
 
     fn withdraw(&self, number: u64) {

@@ -1,4 +1,4 @@
-//! Serves the application's connection for objects. Requests outlive their connection, and alarms do not.
+//! Serves the application's connection for objects. Requests outlive their connection, and alarms and tasks do not.
 
 use super::drops::{CacheDrop, SpeakingTime};
 use super::order::Order;
@@ -203,6 +203,21 @@ impl Server {
             }
             Request::LongTurns(turns) => {
                 self.calls.note_long_turns(turns);
+                Ok(())
+            }
+            Request::Task(definition) => self.calls.tasks().define(definition),
+            Request::AttemptCall { attempt, method, args, trace } => {
+                let (calls, replies) = (Arc::clone(&self.calls), self.replies());
+                self.asks.spawn(async move {
+                    let outcome = calls.tasks().call(attempt, method, args, trace).await;
+                    send(
+                        replies.as_ref(),
+                        outcome.map_or_else(|error| refusal(to, &error), |outcome| Reply::Outcome { to, outcome }),
+                    );
+                })
+            }
+            Request::AttemptDone(attempt, ended) => {
+                self.calls.tasks().ended(attempt, ended);
                 Ok(())
             }
             Request::Unknown => Ok(()),

@@ -1,4 +1,4 @@
-//! Calls and messages between objects, which `leasehold-objects` and the holder share. It is not a public API.
+//! Calls, messages and tasks of objects, which `leasehold-objects` and the holder share. It is not a public API.
 //!
 //! ```text
 //! call, query ─▶ client ─┬─ this process has the shard ──────────────▶ owner ─▶ Runner: the method, then Calls::commit
@@ -21,13 +21,15 @@ mod outcome;
 mod owner;
 mod secret;
 mod split;
+mod tasks;
 mod wire;
 
 pub use client::{Call, Client, Posted, TestNetwork};
-pub use outcome::Outcome;
-pub use owner::{LONG_TURN, LongTurn, MAX_LONG_TURNS, Run, Runner, Successor};
+pub use outcome::{NOT_FOUND_CODE, Outcome};
+pub use owner::{LONG_TURN, LongTurn, MAX_LONG_TURNS, MIGRATE_METHOD, Run, Runner, Successor};
 pub use secret::{SecretSource, stored_secret};
 pub use split::refuse_other_store;
+pub use tasks::{Attempt, StopReason, TaskDefinition, Tasks};
 pub use wire::{Answer, Appended, CONTENT_TYPE, Follow, MAX_REQUEST_BYTES, Operation, Query, RunningTurn, State};
 
 use futures::FutureExt;
@@ -53,6 +55,7 @@ pub struct Calls {
     owner: Arc<Owner>,
     client: Client,
     outbox: Arc<Outbox>,
+    tasks: Arc<Tasks>,
 }
 
 impl Calls {
@@ -66,11 +69,13 @@ impl Calls {
         metrics.register(&mut shards.metrics());
         let owner = Arc::new(Owner::new(storage, shards.clone(), &metrics));
         let client = Client::new(Some(Arc::clone(&owner)), shards.reach(), Arc::clone(&secret), metrics.clone());
-        let outbox = Outbox::new(storage, client.clone(), metrics);
-        let work = futures::future::join(Arc::clone(&outbox).run(), Arc::clone(&owner).wake_after_restores());
+        let tasks = Tasks::start(storage, shards, client.clone(), Arc::clone(&owner.watches), metrics.clone());
+        let outbox = Outbox::new(storage, client.clone(), (Arc::clone(&tasks), &owner.watches), metrics);
+        let listen = Arc::clone(&owner.watches).listen();
+        let work = futures::future::join3(Arc::clone(&outbox).run(), Arc::clone(&owner).wake_after_restores(), listen);
         tokio::spawn(futures::future::select(work.boxed(), shards.left()));
         tokio::spawn(futures::future::select(split::look(Arc::clone(storage), shards.clone()).boxed(), shards.left()));
-        Arc::new(Self { storage: Arc::clone(storage), secret, owner, client, outbox })
+        Arc::new(Self { storage: Arc::clone(storage), secret, owner, client, outbox, tasks })
     }
 
     /// Calls and reads any object of the cluster.
@@ -79,8 +84,15 @@ impl Calls {
         &self.client
     }
 
+    /// The tasks that this process runs.
+    #[must_use]
+    pub fn tasks(&self) -> &Tasks {
+        &self.tasks
+    }
+
     /// Says who runs methods from now on. Without a runner, callers wait. The runs of the last one end as unknown.
     pub fn set_runner(&self, runner: Option<Arc<dyn Runner>>) {
+        self.tasks.set_runner(runner.clone());
         self.owner.runs.set_runner(runner);
     }
 
@@ -112,7 +124,7 @@ impl Calls {
         // The clock of a database may be set forward.
         effects.receipt_kept_ms =
             (self.storage.timeout() + wire::CLOCK_MARGIN).as_millis().try_into().unwrap_or(i64::MAX);
-        self.owner.runs.complete(&commit.id, runs, &mut effects)?;
+        self.owner.runs.complete(&commit, runs, &mut effects)?;
         if commit.change == Change::Keep && !effects.entries.is_empty() {
             commit.change = Change::Save { state: None, alarm: None };
         }
@@ -170,9 +182,10 @@ impl Calls {
         }
     }
 
-    /// For a test: whether a message or a timer is being delivered, or may be due.
+    /// For a test: whether a message or a timer is being delivered or may be due, or a task is beginning or ending.
     #[must_use]
     pub fn has_due_messages(&self) -> bool {
-        self.outbox.is_busy()
+        // Work passes between the two, and another thread may do that meanwhile.
+        self.tasks.is_busy() || self.outbox.is_busy() || self.tasks.is_busy()
     }
 }

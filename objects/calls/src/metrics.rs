@@ -1,4 +1,4 @@
-//! The metrics of calls and messages.
+//! The metrics of calls, messages and tasks.
 
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
@@ -16,6 +16,8 @@ pub(crate) struct Metrics {
     pub message_lateness: Histogram,
     pub messages_failing: Gauge,
     pub long_polls: Gauge,
+    pub task_attempts: ByOutcome,
+    pub tasks_running: Gauge,
 }
 
 impl Default for Metrics {
@@ -27,6 +29,8 @@ impl Default for Metrics {
             message_lateness: Histogram::new(exponential_buckets(0.005, 2.5, 14)),
             messages_failing: Gauge::default(),
             long_polls: Gauge::default(),
+            task_attempts: Family::default(),
+            tasks_running: Gauge::default(),
         }
     }
 }
@@ -45,9 +49,13 @@ impl Metrics {
             Unit::Seconds,
             self.message_lateness.clone(),
         );
-        let help = "Messages and timers that have failed, and wait for another attempt";
+        let help = "Messages, timers and tasks that have failed, and wait for another attempt";
         registry.register("leasehold_objects_messages_failing", help, self.messages_failing.clone());
         let help = "Followers and watchers, one for each process, that wait for a commit here";
         registry.register("leasehold_objects_long_polls", help, self.long_polls.clone());
+        let help = "Attempts of tasks that have ended in this process, by outcome";
+        registry.register("leasehold_objects_task_attempts", help, self.task_attempts.clone());
+        let help = "Attempts of tasks that run in this process";
+        registry.register("leasehold_objects_tasks_running", help, self.tasks_running.clone());
     }
 }

@@ -3,6 +3,9 @@
 use leasehold_objects_storage::Error;
 use serde::{Deserialize, Serialize};
 
+/// A method that requires its object, and finds none, ends as rejected with this code. So callers of 0.1.3 can read it.
+pub const NOT_FOUND_CODE: &str = "LEASEHOLD_NOT_FOUND";
+
 /// See the module.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -33,6 +36,7 @@ impl<R> Outcome<R> {
     pub fn into_result(self) -> Result<R, Error> {
         match self {
             Self::Result(result) => Ok(result),
+            Self::Rejected { code, message } if code == NOT_FOUND_CODE => Err(Error::NotFound(message)),
             Self::Rejected { code, message } => Err(Error::Rejected { code, message }),
             Self::Error { name, message } => Err(Error::MethodError { name, message }),
         }

@@ -5,6 +5,7 @@
 use base64::prelude::{BASE64_STANDARD, Engine};
 use leasehold_objects_storage::entries::{Listing, Range};
 use leasehold_objects_storage::{Encoded, Error, ObjectId, unix_ms};
+use leasehold_persistence::objects::tasks::TaskChange;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
@@ -50,6 +51,21 @@ pub(crate) enum Wants {
         holds: bool,
         trace: Option<Arc<str>>,
     },
+    /// A call by an attempt of a task. It is no field of `Call`, because 0.1.3 would ignore that and run it unchecked.
+    AttemptCall {
+        attempt: AttemptId,
+        method: Arc<str>,
+        args: Arc<str>,
+        is_repeat: bool,
+        trace: Option<Arc<str>>,
+    },
+    /// The attempt lives.
+    Heartbeat(AttemptId),
+    /// The attempt has stored its end.
+    AttemptEnd {
+        attempt: AttemptId,
+        remainder: Remainder,
+    },
     /// The message with this id, which the owner reads from the database.
     Delivery(i64),
     /// The response that a bundle has left for later, under this number.
@@ -66,6 +82,33 @@ pub(crate) enum Wants {
     },
 }
 
+/// Names an attempt in the cluster.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) struct AttemptId {
+    pub task: i64,
+    pub token: i64,
+}
+
+/// What an attempt has left for the owner: its task, or the timer with its result.
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+pub(crate) struct Remainder {
+    /// It is due no earlier. `None` if nothing is left.
+    pub time: Option<i64>,
+    /// Whether `status` may have to show it.
+    pub may_fail: bool,
+}
+
+impl Remainder {
+    pub const fn after(change: &TaskChange) -> Self {
+        Self { time: change.time(), may_fail: matches!(change, TaskChange::Record { failures: 1.., .. }) }
+    }
+
+    /// Anything may be left, from `time` on.
+    pub const fn unknown(time: i64) -> Self {
+        Self { time: Some(time), may_fail: true }
+    }
+}
+
 /// An operator's change of an object (U9).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -74,8 +117,10 @@ pub enum Operation {
     Delete,
     /// Clears its alarm.
     DropAlarm,
-    /// Removes the message or the timer with this id, which the object has sent.
+    /// Removes the message, timer or task with this id, which the object has sent.
     DropMessage(i64),
+    /// Stores what its kind's `migrate` makes of its state, if that differs.
+    Migrate,
 }
 
 /// A turn that has run for a second or more.
@@ -106,6 +151,13 @@ pub enum Query {
     Page(Range),
     /// What was appended to one of its logs.
     Follow(Follow),
+    /// Keys of its kind. Its own key only leads to an executor.
+    Keys {
+        /// The last key of the page before.
+        after: Option<Arc<str>>,
+        /// The most keys.
+        limit: u32,
+    },
 }
 
 /// See [`Query::Follow`].
@@ -137,6 +189,10 @@ pub enum Answer {
     Entries(Listing),
     /// Of [`Query::Follow`].
     Appended(Appended),
+    /// Of [`Query::Keys`].
+    Keys(Vec<Arc<str>>),
+    /// Of the heartbeat or the end of an attempt.
+    Heard,
     /// Of an [`Operation`]: whether the row, the alarm or the message was there.
     Operated(bool),
     /// The object's long turn, if it has one.

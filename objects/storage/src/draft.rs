@@ -5,11 +5,12 @@ use crate::{Error, ObjectId};
 use leasehold_persistence::objects::effects::Effects;
 use leasehold_persistence::objects::entries::EntryChanges;
 use leasehold_persistence::objects::messages::NewMessage;
+use leasehold_persistence::objects::tasks::METHOD_PREFIX;
 use serde::Deserialize;
 use std::collections::HashSet;
 use std::sync::Arc;
 
-/// A message or a timer, as a turn sends it.
+/// A message, a timer or a task, as a turn sends it.
 #[derive(Debug, Clone, Deserialize)]
 pub struct Outgoing {
     /// The receiver's kind.
@@ -29,6 +30,9 @@ pub struct Outgoing {
     /// Whether a message or a timer began the turn, so that the pair's backlog may be longer.
     #[serde(default)]
     pub spare: bool,
+    /// Whether `method` names a task of the sender. That is a timer, also without a time.
+    #[serde(default)]
+    pub task: bool,
 }
 
 impl Outgoing {
@@ -36,9 +40,9 @@ impl Outgoing {
     /// Which of its fields is wrong.
     pub fn check(&self) -> Result<(), Error> {
         limits::check_call(&self.receiver(), &self.method, &self.args, self.trace.as_deref())?;
-        match (&self.name, self.at) {
-            (Some(_), None) => Err(Error::InvalidField("name: only a timer has one; give it a time".to_owned())),
-            (Some(name), Some(_)) => limits::check_text("name", name, limits::MAX_TIMER_NAME_BYTES),
+        match (&self.name, self.task || self.at.is_some()) {
+            (Some(_), false) => Err(Error::InvalidField("name: only a timer has one; give it a time".to_owned())),
+            (Some(name), true) => limits::check_text("name", name, limits::MAX_TIMER_NAME_BYTES),
             (None, _) => Ok(()),
         }
     }
@@ -48,9 +52,10 @@ impl Outgoing {
     }
 
     fn stored(self, now_ms: i64) -> NewMessage {
-        let (to, Self { method, args, at, name, trace, spare, .. }) = (self.receiver(), self);
+        let (to, Self { method, args, at, name, trace, spare, task, .. }) = (self.receiver(), self);
+        let method = if task { format!("{METHOD_PREFIX}{method}").into() } else { method };
         let (due, max_backlog) = (at.unwrap_or(now_ms), if spare { MAX_SPARE_BACKLOG } else { MAX_BACKLOG });
-        NewMessage { id: random_id(), to, method, args, due, is_timer: at.is_some(), name, trace, max_backlog }
+        NewMessage { id: random_id(), to, method, args, due, is_timer: task || at.is_some(), name, trace, max_backlog }
     }
 }
 
@@ -91,13 +96,23 @@ impl Draft {
         if let Some(again) = self.entries.iter().find(|it| !collections.insert(&it.of)) {
             return twice("entries", &again.of.name);
         }
-        let mut names = self.cancels.iter().chain(self.sends.iter().filter_map(|it| it.name.as_ref()));
+        let mut names = self.only_cancelled().chain(self.names());
         names.find(|name| !timers.insert(*name)).map_or(Ok(()), |name| twice("name", name))
+    }
+
+    fn names(&self) -> impl Iterator<Item = &Arc<str>> {
+        self.sends.iter().filter_map(|it| it.name.as_ref())
+    }
+
+    /// A name may be cancelled and then set again. That counts once.
+    fn only_cancelled(&self) -> impl Iterator<Item = &Arc<str>> {
+        let mut set_again: HashSet<_> = self.names().collect();
+        self.cancels.iter().filter(move |name| !set_again.remove(name))
     }
 
     fn check_amounts(&self) -> Result<(), String> {
         let changes: usize = self.entries.iter().map(|it| it.changes.len()).sum();
-        let sends = self.sends.len() + self.cancels.len();
+        let sends = self.sends.len() + self.only_cancelled().count();
         if changes > MAX_ENTRY_CHANGES {
             return Err(format!("entries: a turn changes {changes}; the limit is {MAX_ENTRY_CHANGES}"));
         }

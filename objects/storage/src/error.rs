@@ -77,6 +77,12 @@ pub enum Error {
     /// A follower cannot go on from its cursor.
     #[error("{1}")]
     CursorLost(CursorLoss, String),
+    /// The method requires its object, and that does not exist.
+    #[error("{0}")]
+    NotFound(String),
+    /// The attempt of a task has ended, or was cancelled or replaced. It can store nothing more.
+    #[error("{0}")]
+    AttemptEnded(String),
 }
 
 /// Why a follower cannot go on.
@@ -107,6 +113,7 @@ impl Error {
             "UNKNOWN_METHOD" => Self::UnknownMethod(why),
             "INVALID_ARGUMENT" => Self::InvalidArgument(why),
             "BAD_SECRET" => Self::BadSecret(why),
+            "ATTEMPT_ENDED" => Self::AttemptEnded(why),
             "OBJECT_DELETED" => Self::CursorLost(CursorLoss::ObjectDeleted, why),
             "LOG_TRIMMED" => Self::CursorLost(CursorLoss::LogTrimmed, why),
             "LOG_REWOUND" => Self::CursorLost(CursorLoss::LogRewound, why),
@@ -145,6 +152,8 @@ impl Error {
             Self::Rejected { .. } => ("REJECTED", StatusCode::UNPROCESSABLE_ENTITY),
             Self::MethodError { .. } => ("METHOD_ERROR", StatusCode::INTERNAL_SERVER_ERROR),
             Self::InvalidResult(_) => ("INVALID_RESULT", StatusCode::INTERNAL_SERVER_ERROR),
+            Self::NotFound(_) => ("NOT_FOUND", StatusCode::NOT_FOUND),
+            Self::AttemptEnded(_) => ("ATTEMPT_ENDED", StatusCode::CONFLICT),
             Self::CursorLost(CursorLoss::ObjectDeleted, _) => ("OBJECT_DELETED", StatusCode::GONE),
             Self::CursorLost(CursorLoss::LogTrimmed, _) => ("LOG_TRIMMED", StatusCode::GONE),
             Self::CursorLost(CursorLoss::LogRewound, _) => ("LOG_REWOUND", StatusCode::GONE),
@@ -155,6 +164,13 @@ impl Error {
 /// The text of an error that concerns one object.
 pub fn about(id: &ObjectId, lease: &Lease, what: impl Display) -> String {
     format!("{} {:?} in {lease}: {what}", id.kind, id.key)
+}
+
+/// `why`, as the column `error` can hold it.
+#[must_use]
+pub fn storable(why: &str) -> String {
+    const MAX_BYTES: usize = 2000;
+    why[..why.floor_char_boundary(MAX_BYTES)].replace('\0', " ")
 }
 
 /// A caller is not told the database's address. The log has that.
@@ -168,6 +184,7 @@ impl<B: From<String>> From<Error> for Response<B> {
             Error::StoreUnavailable(_) => problem("the database is unavailable, and nothing was stored; try again"),
             Error::Overloaded(why) | Error::VersionConflict(why) | Error::InvalidField(why) => problem(why),
             Error::InvalidArgument(why) | Error::CursorLost(_, why) => problem(why),
+            Error::NotFound(why) | Error::AttemptEnded(why) => problem(why),
             Error::Rejected { code, message } => {
                 problem_response(error.status(), error.code(), message, serde_json::json!({ "code": code }))
             }

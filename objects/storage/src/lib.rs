@@ -17,12 +17,14 @@ mod alarms;
 mod backlog;
 mod batches;
 mod breaker;
+mod clock;
 mod connect;
 mod draft;
 mod due;
 pub mod entries;
 pub mod error;
 mod failing_alarms;
+mod keys;
 pub mod limits;
 mod marks;
 mod messages;
@@ -34,9 +36,11 @@ mod request;
 mod restores;
 mod shard;
 mod slow;
+mod tasks;
 mod timetable;
 
 pub use backlog::Backlog;
+pub use breaker::Trial;
 pub use connect::{Database, Settings};
 pub use draft::{Draft, Outgoing, random_id};
 pub use due::Due;
@@ -59,7 +63,7 @@ use request::Request;
 use restores::Restores;
 use shard::Shard;
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicI64, Ordering};
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, OnceLock, Weak};
 use std::time::{Duration, SystemTime};
 use tokio::sync::{Notify, Semaphore};
@@ -84,6 +88,7 @@ pub struct Storage {
     pages: Batches<PageRead>,
     writes: Batches<Write>,
     messages: messages::Calls,
+    tasks: tasks::Calls,
     /// What is left of [`request::MAX_BYTES`].
     room: Semaphore,
     schedules: Mutex<Vec<Weak<Schedule>>>,
@@ -97,8 +102,9 @@ pub struct Storage {
     failing_alarms: FailingAlarms,
     /// An operator has deleted an object, so its entries and timers must not wait for the next sweep.
     erased: Notify,
-    /// How far the testkit has moved the clock.
-    clock_offset_ms: AtomicI64,
+    /// Held while keys are listed, so that loads keep a session.
+    listing: tokio::sync::Mutex<()>,
+    clock: clock::Clock,
     metrics: StorageMetrics,
 }
 
@@ -110,6 +116,7 @@ impl Storage {
             pages: Batches::start(&store, &namespace),
             writes: Batches::start(&store, &namespace),
             messages: messages::Calls::start(&store, &namespace),
+            tasks: tasks::Calls::start(&store, &namespace),
             observer: OnceLock::new(),
             marks: marks::Shared::start(&store, &namespace),
             breakers: breaker::Breakers::default(),
@@ -124,7 +131,8 @@ impl Storage {
             restores: Restores::default(),
             failing_alarms: FailingAlarms::default(),
             erased: Notify::new(),
-            clock_offset_ms: AtomicI64::new(0),
+            listing: tokio::sync::Mutex::default(),
+            clock: clock::Clock::start(),
             metrics: StorageMetrics::new(&mut shards.metrics()),
         });
         let (own, loaded) = (Arc::clone(&storage), shards.loaded());
@@ -272,16 +280,6 @@ impl Storage {
             self.note_alarm(&commit.id.kind, lease.shard(), at);
         }
         Ok(stamp)
-    }
-
-    /// The time of alarms, in Unix milliseconds.
-    pub fn now_ms(&self) -> i64 {
-        unix_ms(SystemTime::now()).saturating_add(self.clock_offset_ms.load(Ordering::Acquire))
-    }
-
-    /// For a test: moves the time of alarms forward.
-    pub fn advance_clock(&self, by_ms: i64) {
-        self.clock_offset_ms.fetch_add(by_ms, Ordering::AcqRel);
     }
 
     /// The shard of `lease`. The first call begins to acquire it.

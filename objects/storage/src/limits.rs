@@ -2,6 +2,7 @@
 
 use crate::Error;
 use leasehold_persistence::objects::effects::Effects;
+use leasehold_persistence::objects::tasks::task_of;
 use leasehold_persistence::objects::{Change, Commit, Encoded, ObjectId};
 use serde::de::IgnoredAny;
 
@@ -60,6 +61,19 @@ pub fn check_text(field: &str, text: &str, most: usize) -> Result<(), Error> {
     }))
 }
 
+/// Checks a request for a page of keys.
+pub fn check_listing(kind: &str, after: Option<&str>, limit: u32) -> Result<(), Error> {
+    check_name("kind", kind)?;
+    after.map_or(Ok(()), |after| check_text("after", after, MAX_KEY_BYTES))?;
+    check_count("limit", limit.into(), MAX_PAGE_ENTRIES.into())
+}
+
+/// Checks that a number is from 1 to `most`.
+pub fn check_count(field: &str, count: u64, most: u64) -> Result<(), Error> {
+    let invalid = || Error::InvalidField(format!("{field}: {count}; expected 1 to {most}"));
+    (1..=most).contains(&count).then_some(()).ok_or_else(invalid)
+}
+
 /// Checks what a call and a message have in common.
 pub fn check_call(to: &ObjectId, method: &str, args: &str, trace: Option<&str>) -> Result<(), Error> {
     check_keys(to, None)?;
@@ -94,6 +108,9 @@ fn check_effects(commit: &Commit, effects: &Effects) -> Result<(), String> {
     let has_row = commit.change != Change::Delete && (commit.version > 0 || commit.change.state().is_some());
     if effects.needs_life() && !has_row {
         return Err("state: entries and timers need an object that is stored".to_owned());
+    }
+    if effects.sends.iter().any(|send| task_of(&send.method).is_some() && send.to != commit.id) {
+        return Err("task: a turn can start one only on its own object".to_owned());
     }
     if effects.sends.iter().any(|send| !(0..=LATEST_MS).contains(&send.due)) {
         return Err("at: expected a time in the years 1970 to 9999".to_owned());

@@ -88,7 +88,7 @@ impl Calls {
     }
 }
 
-fn unavailable(error: StoreError) -> Error {
+pub(super) fn unavailable(error: StoreError) -> Error {
     Error::StoreUnavailable(format!("messages: {error}"))
 }
 

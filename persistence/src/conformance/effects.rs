@@ -7,6 +7,7 @@ use crate::objects::effects::{CallOutcome, Effects, Expiry};
 use crate::objects::entries::{Collection, EntryChanges, Page, PageRead, Place};
 use crate::objects::messages::{MessageId, MessageRead, NewMessage, Note, Pair, Routine, TimedRead, Waiting};
 use crate::objects::operations::{ERASED_OUTCOME, Erased, Erasure};
+use crate::objects::tasks::{Swapped, TaskChange, TaskRead, TaskSwap};
 use crate::objects::{Alarm, Change, Encoded, Found, ObjectStore, Read, Row, SecretChange, Wanted, Write};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
@@ -16,6 +17,9 @@ use std::sync::atomic::{AtomicI64, Ordering};
 macro_rules! effects_conformance {
     ($open:expr) => {
         $crate::effects_conformance! { $open;
+            j2_only_the_recorded_attempt_commits_and_none_after_a_deletion,
+            j3_a_task_ends_once_and_only_a_cancel_stops_its_result,
+            j11_keys_are_listed_by_pages_in_byte_order,
             m2_an_outcome_is_stored_once_and_not_after_its_expiry,
             m4_the_secret_is_made_once_and_can_be_replaced,
             m6_entries_are_paged_both_ways_within_their_bounds,
@@ -246,7 +250,8 @@ pub async fn m9_a_scan_finds_each_pair_once_and_failures_are_listed(store: &dyn 
     let notes = [(2, postpone(1, Some("why"))), (9, postpone(1, None)), (5, Note::Discard), (1, Note::Marks(4))];
     assert_eq!(store.note(NAMESPACE, &notes.each_ref()).await, Ok(vec![true, false, true, true]));
     store.note(NAMESPACE, &[&(2, postpone(2, None))]).await.unwrap();
-    let failing = store.failing(NAMESPACE, &[0, 1], 10).await.unwrap();
+    assert_eq!(store.failing(NAMESPACE, &[0, 1], 10, 30).await.unwrap(), []);
+    let failing = store.failing(NAMESPACE, &[0, 1], 10, i64::MAX).await.unwrap();
     let [Waiting { id: 2, failures: 2, retry_at: Some(30), backlog: 2, error: Some(error), .. }] = &failing[..] else {
         panic!("{failing:?}")
     };
@@ -384,4 +389,68 @@ pub async fn m8_successors_are_the_next_messages_of_the_pair_in_order(store: &dy
     assert_eq!(store.write(NAMESPACE, &[&with("b", 0, save("1"), consumes(6))]).await, Ok(vec![Applied]));
     assert_eq!(store.successors(NAMESPACE, &[&(9, 9)]).await, Ok(vec![vec![5]]));
     assert_eq!(store.successors("other", &[&(9, 9)]).await, Ok(vec![vec![]]));
+}
+
+fn starts(number: MessageId) -> Effects {
+    sends([NewMessage { method: "task:think".into(), ..timer(number, number, Some("answer")) }])
+}
+
+fn records(record: &str) -> TaskChange {
+    TaskChange::Record { record: record.into(), time: 50, failures: 0, error: None }
+}
+
+async fn swap(store: &dyn ObjectStore, id: MessageId, old: Option<&str>, change: TaskChange) -> Swapped {
+    store.swap_tasks(NAMESPACE, &[&TaskSwap { id, old: old.map(Into::into), change }]).await.unwrap()[0]
+}
+
+pub async fn j2_only_the_recorded_attempt_commits_and_none_after_a_deletion(store: &dyn ObjectStore) {
+    let by = |record: &str, version| {
+        with("a", version, save("2"), Effects { attempts: vec![(1, record.into())], ..Effects::default() })
+    };
+    let read = TaskRead(MessageRead { id: 1, max_bytes: 9 });
+    assert_eq!(write(store, [with("a", 0, save("1"), starts(1))]).await, [Applied]);
+    assert_eq!(write(store, [by("first", 1)]).await, [Conflict]);
+    assert_eq!(swap(store, 1, None, records("first")).await, Swapped::Applied);
+    assert_eq!(swap(store, 1, None, records("first")).await, Swapped::Applied, "it may be repeated");
+    assert_eq!(swap(store, 1, None, records("rival")).await, Swapped::Conflict);
+    assert_eq!(write(store, [by("first", 1)]).await, [Applied]);
+
+    assert_eq!(swap(store, 1, Some("first"), records("second")).await, Swapped::Applied);
+    assert_eq!(write(store, [by("first", 2), commit("b", 0, save("1"))]).await, [Conflict, Applied]);
+    let task = store.tasks(NAMESPACE, &[&read]).await.unwrap().remove(0).unwrap();
+    assert_eq!((task.record.as_deref(), task.time, task.timer.args), (Some("second"), 50, Ok("[1]".into())));
+
+    assert_eq!(write(store, [commit("a", 2, Change::Delete)]).await, [Applied]);
+    assert_eq!(write(store, [by("second", 0)]).await, [Conflict]);
+    assert_eq!(swap(store, 1, Some("second"), records("third")).await, Swapped::Conflict);
+    assert_eq!(store.tasks(NAMESPACE, &[&read]).await.unwrap(), [None]);
+}
+
+pub async fn j3_a_task_ends_once_and_only_a_cancel_stops_its_result(store: &dyn ObjectStore) {
+    let finish = |id| TaskChange::Finish { id, method: "answered".into(), args: "[7]".into(), time: id };
+    assert_eq!(write(store, [with("a", 0, save("1"), starts(1))]).await, [Applied]);
+    assert_eq!(swap(store, 1, None, records("first")).await, Swapped::Applied);
+    assert_eq!(swap(store, 1, Some("first"), finish(2)).await, Swapped::Applied);
+    assert_eq!(swap(store, 1, Some("first"), finish(3)).await, Swapped::Conflict);
+    let result = store.messages(NAMESPACE, &[&MessageRead { id: 2, max_bytes: 9 }]).await.unwrap().remove(0).unwrap();
+    assert_eq!((&*result.method, result.args, result.due), ("answered", Ok("[7]".into()), 2));
+
+    for number in [4, 5] {
+        assert_eq!(write(store, [with("a", 1, Change::Keep, starts(number))]).await, [Applied]);
+        assert_eq!(swap(store, number, None, records("later")).await, Swapped::Applied);
+        assert_eq!(timed(store).await, [2, number]);
+    }
+    let cancel = Effects { cancels: vec!["answer".into()], ..starts(6) };
+    assert_eq!(write(store, [with("a", 1, Change::Keep, cancel)]).await, [Applied]);
+    assert_eq!(timed(store).await, [6]);
+    assert_eq!(swap(store, 6, None, TaskChange::Remove).await, Swapped::Applied);
+    assert!(timed(store).await.is_empty());
+}
+
+pub async fn j11_keys_are_listed_by_pages_in_byte_order(store: &dyn ObjectStore) {
+    assert_eq!(write(store, ["é", "b", "a", "Z"].map(|key| commit(key, 0, save("1")))).await, [Applied; 4]);
+    let own = id("a").kind;
+    for (kind, after, expected) in [(&*own, "", "Zab"), (&own, "b", "é"), (&own, "é", ""), ("0", "", "")] {
+        assert_eq!(store.keys(NAMESPACE, kind, after, 3).await.unwrap().concat(), expected);
+    }
 }

@@ -3,6 +3,7 @@
 use super::effects::Expiry;
 use super::entries::Logs;
 use super::messages::{Message, Note, Pair, Routine, Waiting};
+use super::tasks::{Task, TaskChange};
 use super::{Alarm, Change, Encoded, Fence, Found, ObjectId, Row, Wanted};
 
 /// The column `generation` has the fence's count of writes in its low bits, so the tables are still those of 0.1.2.
@@ -116,6 +117,43 @@ pub(super) fn message(row: MessageColumns) -> (i64, Message) {
     let (name, trace, marks) = (name.map(Into::into), trace.map(Into::into), marks.max(0).cast_unsigned());
     (id, Message { pair, method: method.into(), args, due, is_timer, name, trace, marks })
 }
+
+/// [`MessageColumns`]; then the end of its pause, and its record.
+pub(super) type TaskColumns = (
+    i32,
+    String,
+    String,
+    String,
+    String,
+    i64,
+    String,
+    i32,
+    Option<String>,
+    i64,
+    bool,
+    Option<String>,
+    Option<String>,
+    i32,
+    Option<i64>,
+    Option<String>,
+);
+
+pub(super) fn task(row: TaskColumns) -> (i64, Task) {
+    let (shard, kind, key, to_kind, to_key, id, method, size, args, due, is_timer, name, trace, marks, pause, record) =
+        row;
+    let (_, timer) =
+        message((shard, kind, key, to_kind, to_key, id, method, size, args, due, is_timer, name, trace, marks));
+    (id, Task { timer, time: pause.unwrap_or(due), record: record.map(Into::into) })
+}
+
+/// The record, failures and error of a task that stays.
+pub(super) fn recorded(change: &TaskChange) -> (Option<&str>, i32, Option<&str>) {
+    let TaskChange::Record { record, failures, error, .. } = change else { return (None, 0, None) };
+    (Some(record), (*failures).try_into().unwrap_or(i32::MAX), error.as_deref())
+}
+
+pub(super) const KEYS: &str =
+    "SELECT key FROM objects WHERE namespace = $1 AND kind = $2 AND key > $3 ORDER BY key LIMIT $4";
 
 /// The action, time, count and error of a note.
 pub(super) fn note(note: &Note) -> (&'static str, Option<i64>, i32, Option<&str>) {

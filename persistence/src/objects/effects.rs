@@ -5,6 +5,7 @@
 use super::ObjectId;
 use super::entries::{EntryChanges, Logs};
 use super::messages::{MessageId, NewMessage};
+use super::tasks::task_of;
 use std::collections::HashMap;
 use std::sync::Arc;
 
@@ -36,6 +37,8 @@ pub struct Effects {
     pub outcomes: Vec<CallOutcome>,
     /// The messages that it removes. It is a conflict if one is gone, or is a timer whose sender was deleted.
     pub consumes: Vec<MessageId>,
+    /// The tasks whose attempts have called it, each with the record that it must have. Otherwise it is a conflict.
+    pub attempts: Vec<(MessageId, Arc<str>)>,
 }
 
 /// How a call has ended.
@@ -81,7 +84,13 @@ impl Effects {
 
     /// The names of the timers that it cancels or replaces.
     pub fn ended_timers(&self) -> impl Iterator<Item = &Arc<str>> {
-        self.cancels.iter().chain(self.sends.iter().filter_map(|it| it.name.as_ref()))
+        self.ended_names().map(|(name, _)| name)
+    }
+
+    /// The same, each with whether the results of ended tasks stay. They do if a task takes the name.
+    pub(super) fn ended_names(&self) -> impl Iterator<Item = (&Arc<str>, bool)> {
+        let replaced = self.sends.iter().filter_map(|it| Some((it.name.as_ref()?, task_of(&it.method).is_some())));
+        self.cancels.iter().map(|name| (name, false)).chain(replaced)
     }
 
     /// The last number of each log that it changes.

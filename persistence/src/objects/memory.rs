@@ -2,6 +2,7 @@
 
 mod effects;
 mod marks;
+mod message_rows;
 mod messages;
 mod operations;
 
@@ -10,7 +11,8 @@ use super::{
     SecretChange, Wanted, Write, Written,
 };
 use async_trait::async_trait;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
+use std::ops::Bound;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 /// What goes wrong with a batch of writes. Its caller hears [`Error::Unknown`].
@@ -29,11 +31,23 @@ struct Stored {
     retry: (i64, u32),
 }
 
+impl Stored {
+    fn alarm(&self, id: &ObjectId) -> Option<Alarm> {
+        let (at, (until, failures)) = (self.row.alarm?, self.retry);
+        Some(Alarm { shard: self.shard, key: id.key.clone(), at, due: at.max(until), failures })
+    }
+}
+
+/// By due time and key.
+type Alarms = BTreeMap<(i64, Arc<str>), Alarm>;
+
 #[derive(Default)]
 struct Namespace {
     shard_count: Option<u32>,
     fences: BTreeMap<u32, Fence>,
     objects: BTreeMap<ObjectId, Stored>,
+    /// By kind and shard.
+    alarms: BTreeMap<(Arc<str>, u32), Alarms>,
     /// Each with the milliseconds that it is still kept.
     results: BTreeMap<(ObjectId, Arc<str>), (Arc<str>, i64)>,
     marks: marks::Scopes,
@@ -44,8 +58,8 @@ struct Namespace {
 #[derive(Default)]
 struct State {
     namespaces: BTreeMap<String, Namespace>,
-    /// With whether the read after it fails.
-    fault: Option<(Fault, bool)>,
+    /// One for each of the next batches, with whether the read after it fails.
+    faults: VecDeque<(Fault, bool)>,
     fails_next_read: bool,
     late: Vec<(String, Write)>,
 }
@@ -55,9 +69,9 @@ struct State {
 pub struct MemoryObjectStore(Mutex<State>);
 
 impl MemoryObjectStore {
-    /// Lets the next batch of writes go wrong. With `hides_outcome`, the read that looks it up is refused.
+    /// Lets one more batch of writes go wrong. With `hides_outcome`, the read that looks it up is refused.
     pub fn fail_next_write(&self, fault: Fault, hides_outcome: bool) {
-        self.state().fault = Some((fault, hides_outcome));
+        self.state().faults.push_back((fault, hides_outcome));
     }
 
     /// Carries out the writes that were [delayed](Fault::Delayed).
@@ -73,6 +87,12 @@ impl MemoryObjectStore {
             namespace.results.retain(|_, (_, left)| *left > 0);
             namespace.effects.age_outcomes(by_ms);
         }
+    }
+
+    /// The earliest time at which an alarm is due, from `from` on.
+    pub fn next_alarm(&self, from: i64) -> Option<i64> {
+        let next = |alarms: &Alarms| alarms.range((from, Arc::from(""))..).next().map(|(_, alarm)| alarm.due);
+        self.state().namespaces.values().flat_map(|it| it.alarms.values()).filter_map(next).min()
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -137,23 +157,28 @@ impl Namespace {
             Change::Save { alarm: Some(_), .. } => (0, 0),
             Change::Save { alarm: None, .. } | Change::Keep | Change::Delete => retry,
         };
-        match commit.applied_to(&row) {
-            Row { version: 0, .. } => self.objects.remove(&commit.id),
-            row => self.objects.insert(commit.id.clone(), Stored { shard: fence.shard, row, retry }),
-        };
+        self.put(&commit.id, Stored { shard: fence.shard, row: commit.applied_to(&row), retry });
         self.results.extend(result);
         Written::Applied
     }
 
+    /// A row without a version is removed.
+    fn put(&mut self, id: &ObjectId, stored: Stored) {
+        if let Some(old) = self.objects.remove(id).and_then(|it| it.alarm(id)) {
+            self.alarms.entry((id.kind.clone(), old.shard)).or_default().remove(&(old.due, old.key));
+        }
+        if stored.row.version == 0 {
+            return;
+        }
+        if let Some(new) = stored.alarm(id) {
+            self.alarms.entry((id.kind.clone(), new.shard)).or_default().insert((new.due, new.key.clone()), new);
+        }
+        self.objects.insert(id.clone(), stored);
+    }
+
     fn alarms(&self, kind: &str, (shard, limit): (u32, u32)) -> Vec<Alarm> {
-        let alarm = |(id, Stored { row, retry, .. }): (&ObjectId, &Stored)| {
-            row.alarm.map(|at| Alarm { shard, key: id.key.clone(), at, due: at.max(retry.0), failures: retry.1 })
-        };
-        let objects = self.objects.iter().filter(|(id, stored)| *id.kind == *kind && stored.shard == shard);
-        let mut alarms = Vec::from_iter(objects.filter_map(alarm));
-        alarms.sort_by_key(|alarm| alarm.due);
-        alarms.truncate(limit as usize);
-        alarms
+        let alarms = self.alarms.get(&(kind.into(), shard)).into_iter().flat_map(BTreeMap::values);
+        alarms.take(limit as usize).cloned().collect()
     }
 }
 
@@ -176,13 +201,21 @@ impl ObjectStore for MemoryObjectStore {
 
     async fn write(&self, namespace: &str, writes: &[&Write]) -> Result<Vec<Written>, Error> {
         let write = || self.within(namespace, |it| it.write_batch(writes));
-        let Some((fault, hides_outcome)) = self.state().fault.take() else { return write() };
+        let Some((fault, hides_outcome)) = self.state().faults.pop_front() else { return write() };
         match fault {
             Fault::AnswerLost => drop(write()?),
             Fault::Delayed => self.state().late.extend(writes.iter().map(|it| (namespace.to_owned(), (*it).clone()))),
         }
         self.state().fails_next_read = hides_outcome;
         Err(Error::Unknown("the connection broke".to_owned()))
+    }
+
+    async fn keys(&self, namespace: &str, kind: &str, after: &str, limit: u32) -> Result<Vec<Arc<str>>, Error> {
+        let later = (Bound::Excluded(ObjectId { kind: kind.into(), key: after.into() }), Bound::Unbounded);
+        self.within(namespace, |it| {
+            let ids = it.objects.range(later).map(|(id, _)| id).take_while(|id| *id.kind == *kind);
+            ids.take(limit as usize).map(|id| id.key.clone()).collect()
+        })
     }
 
     async fn alarms(&self, namespace: &str, kind: &str, shards: &[(u32, u32)]) -> Result<Vec<Alarm>, Error> {

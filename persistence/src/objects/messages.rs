@@ -92,6 +92,12 @@ impl Waiting {
         Routine { kind: self.pair.to.kind.clone(), method: Some(self.method.clone()) }
     }
 
+    /// Whether it is a task.
+    #[must_use]
+    pub fn is_task(&self) -> bool {
+        super::tasks::task_of(&self.method).is_some()
+    }
+
     /// When it may run next.
     #[must_use]
     pub fn time(&self) -> i64 {
@@ -177,8 +183,8 @@ pub trait MessageStore {
     /// For each message, up to so many of those that follow it in its pair, in order. One that is gone has none.
     async fn successors(&self, namespace: &str, firsts: &[&(MessageId, u32)]) -> Result<Vec<Vec<MessageId>>, Error>;
 
-    /// Up to `limit` messages and timers of these shards that have failed, the oldest first.
-    async fn failing(&self, namespace: &str, shards: &[u32], limit: u32) -> Result<Vec<Waiting>, Error>;
+    /// Up to `limit` messages and timers of these shards that have failed and run again `before` a time, the oldest first.
+    async fn failing(&self, namespace: &str, shards: &[u32], limit: u32, before: i64) -> Result<Vec<Waiting>, Error>;
 
     /// Up to `limit` messages and timers of these shards that run `routine`, and have had no [`Note::Retry`] since they failed.
     async fn paused(

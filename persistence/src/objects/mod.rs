@@ -17,6 +17,7 @@ mod postgres;
 #[cfg(feature = "sqlite")]
 mod sqlite;
 mod stamp;
+pub mod tasks;
 
 pub use memory::{Fault, MemoryObjectStore};
 #[cfg(feature = "postgres")]
@@ -247,6 +248,13 @@ impl Commit {
         state + self.result.as_ref().map_or(0, |(_, it)| it.len()) + self.effects.as_deref().map_or(0, Effects::bytes)
     }
 
+    /// Whether it starts a task, or an attempt has called it.
+    #[must_use]
+    pub fn has_tasks(&self) -> bool {
+        let starts = |it: &Effects| it.sends.iter().any(|send| tasks::task_of(&send.method).is_some());
+        self.effects.as_deref().is_some_and(|it| !it.attempts.is_empty() || starts(it))
+    }
+
     /// The row's version after it; 0 if there is none.
     #[must_use]
     pub const fn version_after(&self) -> u64 {
@@ -281,7 +289,8 @@ pub enum Written {
     Applied,
     /// The writer's fence is not the recorded one, has counted more, or is being replaced.
     OtherFence,
-    /// The row has another version, a result or an outcome is stored already, or a consumed message is gone.
+    /// The row has another version, a result or an outcome is stored already, a consumed message is gone, or an
+    /// attempt is over.
     Conflict,
     /// A transaction has the row locked, or a message that it removes.
     Locked,
@@ -331,7 +340,14 @@ pub enum Error {
 /// See the module. Every call has a deadline.
 #[async_trait]
 pub trait ObjectStore:
-    marks::MarkStore + entries::EntryStore + messages::MessageStore + operations::OperationStore + Send + Sync + 'static
+    marks::MarkStore
+    + entries::EntryStore
+    + messages::MessageStore
+    + operations::OperationStore
+    + tasks::TaskStore
+    + Send
+    + Sync
+    + 'static
 {
     /// Records the shard count of `namespace` unless it has one. Returns the recorded one.
     async fn register(&self, namespace: &str, shard_count: u32) -> Result<u32, Error>;
@@ -349,6 +365,9 @@ pub trait ObjectStore:
 
     /// Writes different objects in one transaction. The first that is applied is counted in the record of its shard.
     async fn write(&self, namespace: &str, writes: &[&Write]) -> Result<Vec<Written>, Error>;
+
+    /// The first `limit` keys of `kind` that come after `after`, in byte order.
+    async fn keys(&self, namespace: &str, kind: &str, after: &str, limit: u32) -> Result<Vec<Arc<str>>, Error>;
 
     /// For each shard, so many of its alarms of `kind` that are due first, in that order.
     async fn alarms(&self, namespace: &str, kind: &str, shards: &[(u32, u32)]) -> Result<Vec<Alarm>, Error>;

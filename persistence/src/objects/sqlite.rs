@@ -6,6 +6,7 @@ pub(super) mod inspect;
 mod marks;
 mod messages;
 mod operations;
+mod tasks;
 
 use super::{
     Acquired, Alarm, Change, Commit, Error, Fence, Found, ObjectStore, RESULTS_KEPT_MS, Read, SecretChange, Write,
@@ -15,6 +16,7 @@ use async_trait::async_trait;
 use futures::future::BoxFuture;
 use sqlx::sqlite::{SqliteConnectOptions, SqliteConnection, SqliteJournalMode, SqliteSynchronous};
 use sqlx::{AssertSqlSafe, ConnectOptions, query, query_as, query_scalar, raw_sql};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::sync::Mutex;
@@ -91,6 +93,7 @@ pub(super) struct SqliteObjectStore {
     marks: LateTables,
     effects: LateTables,
     breakers: LateTables,
+    task_column: LateTables,
 }
 
 impl SqliteObjectStore {
@@ -116,6 +119,7 @@ impl SqliteObjectStore {
             marks: LateTables::default(),
             effects: LateTables::default(),
             breakers: LateTables::default(),
+            task_column: LateTables::default(),
         })
     }
 }
@@ -331,7 +335,17 @@ impl ObjectStore for SqliteObjectStore {
         if writes.iter().any(|(_, commit)| commit.effects.is_some()) {
             self.prepare_effects().await?;
         }
+        if writes.iter().any(|(_, commit)| commit.has_tasks()) {
+            self.prepare_tasks().await?;
+        }
         self.writer.transaction((namespace, writes), |db, it| Box::pin(write(db, it.0, it.1))).await
+    }
+
+    async fn keys(&self, namespace: &str, kind: &str, after: &str, limit: u32) -> Result<Vec<Arc<str>>, Error> {
+        let select = query_scalar(columns::KEYS).bind(namespace.to_owned()).bind(kind.to_owned());
+        let select = select.bind(after.to_owned()).bind(limit);
+        let keys: Vec<String> = self.reader.transaction((), |db, ()| Box::pin(select.fetch_all(db))).await?;
+        Ok(keys.into_iter().map(Into::into).collect())
     }
 
     async fn alarms(&self, namespace: &str, kind: &str, shards: &[(u32, u32)]) -> Result<Vec<Alarm>, Error> {

@@ -35,7 +35,9 @@ pub(super) struct Attempts<'a> {
     /// What the owner has said to the last attempt.
     refusal: Option<Error>,
     proof_refused_at: Option<Instant>,
-    may_have_run: bool,
+    pub may_have_run: bool,
+    /// How many attempts got no answer at all.
+    breaks: u32,
 }
 
 pub(super) enum Way {
@@ -54,6 +56,7 @@ impl<'a> Attempts<'a> {
             refusal: None,
             proof_refused_at: None,
             may_have_run: false,
+            breaks: 0,
         }
     }
 
@@ -62,12 +65,11 @@ impl<'a> Attempts<'a> {
         let (kind, key) = (&self.request.kind, &self.request.key);
         let cause = ended.last.words().unwrap_or_else(|| ended.attempts.to_string());
         match self.refusal.take() {
-            _ if ended.attempts.may_have_run
-                && matches!(self.request.wants, Wants::Operation(_) | Wants::Retry { .. }) =>
-            {
+            Some(ended @ Error::AttemptEnded(_)) => ended,
+            _ if self.may_have_run && matches!(self.request.wants, Wants::Operation(_) | Wants::Retry { .. }) => {
                 Error::OutcomeUnknown(cause)
             }
-            _ if ended.attempts.may_have_run && !matches!(self.request.wants, Wants::Query(_) | Wants::Turn) => {
+            _ if self.may_have_run && !matches!(self.request.wants, Wants::Query(_) | Wants::Turn) => {
                 Error::OutcomeUnknown(format!("{kind} {key:?}: the method may have run: {cause}"))
             }
             None if matches!(ended.last, Outcome::Refused(Refusal::Overloaded { .. })) => {
@@ -82,6 +84,21 @@ impl<'a> Attempts<'a> {
         }
     }
 
+    /// Whether only an outage has kept it from an answer.
+    pub const fn may_succeed_later(&self) -> bool {
+        use Error::{OutcomeUnknown, Overloaded, StoreUnavailable, Unreachable};
+        !self.may_end_owners()
+            && matches!(
+                self.refusal,
+                None | Some(Unreachable(_) | OutcomeUnknown(_) | StoreUnavailable(_) | Overloaded(_))
+            )
+    }
+
+    /// A task's call is repeated while its owner says "unknown", but only once after no answer, like any other.
+    const fn may_end_owners(&self) -> bool {
+        self.breaks > 1 && matches!(self.request.wants, Wants::AttemptCall { .. })
+    }
+
     fn is_long_poll(&self) -> bool {
         matches!(&self.request.wants, Wants::Query(query) if query.waits())
     }
@@ -90,7 +107,7 @@ impl<'a> Attempts<'a> {
         let remaining = deadline.remaining();
         let within = remaining - (remaining / 10).min(LONGEST_MARGIN);
         self.request.within_ms = within.as_millis().try_into().unwrap_or(u64::MAX);
-        if let Wants::Call { is_repeat, .. } = &mut self.request.wants {
+        if let Wants::Call { is_repeat, .. } | Wants::AttemptCall { is_repeat, .. } = &mut self.request.wants {
             *is_repeat = self.may_have_run;
         }
         let Way::There(to) = way else {
@@ -117,7 +134,7 @@ impl<'a> Attempts<'a> {
             // The request has arrived, so a refusal of this one proves nothing. The bundle's response says "unknown".
             Ok(collected.ok().filter(|it| it.answers.is_some()).unwrap_or(response))
         };
-        let Response { with, .. } = match (&to, &mut self.course) {
+        let Response { with, answers, .. } = match (&to, &mut self.course) {
             (Destination::Executor(chosen), Some(course)) => {
                 course.attempt((chosen, deadline), &part.is_sent, exchange).boxed().await?
             }
@@ -126,7 +143,12 @@ impl<'a> Attempts<'a> {
                 .await
                 .ok_or_else(|| Outcome::Unknown("no answer came".to_owned()))??,
         };
-        Ok(with.map_err(|refusal| Error::from_code(&refusal.code, refusal.message)))
+        // J7: an owner of 0.1.3 cannot read a task's call, which waits for one that can.
+        let must_wait = answers.is_none() && matches!(request.wants, Wants::AttemptCall { .. });
+        Ok(match with.map_err(|refusal| Error::from_code(&refusal.code, refusal.message)) {
+            Err(Error::UnknownMethod(why)) if must_wait => Err(Error::Unreachable(why)),
+            answer => answer,
+        })
     }
 }
 
@@ -140,7 +162,11 @@ impl Call for Attempts<'_> {
             Wants::Call { .. } => 1,
             // A second deletion could remove what a turn has stored after the first.
             Wants::Delivery(_) | Wants::Collect(_) | Wants::Operation(_) | Wants::Retry { .. } => 0,
-            Wants::Query(_) | Wants::Turn => u32::MAX,
+            Wants::Query(_)
+            | Wants::Turn
+            | Wants::AttemptCall { .. }
+            | Wants::Heartbeat(_)
+            | Wants::AttemptEnd { .. } => u32::MAX,
         }
     }
 
@@ -156,8 +182,14 @@ impl Call for Attempts<'_> {
             return (Target::default(), to.map(Way::There).ok_or_else(unassigned));
         };
         // A shard that is leaving can still be read.
-        let takes_leaving =
-            matches!(self.request.wants, Wants::Call { holds: true, .. } | Wants::Query(_) | Wants::Turn);
+        let takes_leaving = matches!(
+            self.request.wants,
+            Wants::Call { holds: true, .. }
+                | Wants::Query(_)
+                | Wants::Turn
+                | Wants::Heartbeat(_)
+                | Wants::AttemptEnd { .. }
+        );
         let (target, chosen) = self.course.get_or_insert_with(|| direct.course(self.key, takes_leaving)).locate();
         (target, chosen.map(Destination::Executor).map(Way::There))
     }
@@ -171,7 +203,9 @@ impl Call for Attempts<'_> {
     }
 
     fn repeat(&mut self, outcome: &Outcome, history: &History, _: Duration) -> Repeat {
-        self.may_have_run = history.may_have_run;
+        self.may_have_run |= history.may_have_run;
+        let is_broken = self.refusal.is_none() && outcome.may_have_run();
+        self.breaks += u32::from(is_broken);
         // U5: the whole service is stopping, and its server would wait for this call until it is killed.
         if self.course.as_ref().is_some_and(Course::finds_nobody)
             && self.client.local.as_ref().is_some_and(|it| it.has_left())
@@ -179,6 +213,7 @@ impl Call for Attempts<'_> {
             return Repeat::Never;
         }
         let helps = match &self.refusal {
+            _ if self.may_end_owners() => false,
             None => !matches!(outcome, Outcome::Refused(Refusal::ShardParked { .. } | Refusal::UnknownMethod { .. })),
             Some(Error::Unreachable(_) | Error::OutcomeUnknown(_)) => true,
             Some(Error::BadSecret(_)) => {
@@ -193,7 +228,6 @@ impl Call for Attempts<'_> {
         if let (true, None, Some(course)) = (helps, &self.lease, &self.course) {
             course.refresh();
         }
-        let is_broken = self.refusal.is_none() && outcome.may_have_run();
         if helps { Repeat::After(if is_broken { PAUSE_AFTER_BREAK } else { Duration::ZERO }) } else { Repeat::Never }
     }
 

@@ -42,10 +42,12 @@ impl From<&Destination> for OwnerId {
 /// Calls, reads and deliveries take different times, so they do not share a bundle.
 type Lane = (OwnerId, Discriminant<Wants>);
 
+type Reply = oneshot::Sender<Result<Response, Outcome>>;
+
 struct Bundle {
     to: Destination,
     key: Key,
-    parts: Vec<(Arc<Part>, oneshot::Sender<Result<Response, Outcome>>)>,
+    parts: Vec<(Arc<Part>, Reply)>,
 }
 
 pub(super) struct Bundles {
@@ -82,9 +84,9 @@ impl Shared {
         part: &Arc<Part>,
     ) -> Option<impl Future<Output = Result<Response, Outcome>> + use<>> {
         let is_quick = match &request.wants {
-            Wants::Call { .. } | Wants::Delivery(_) => true,
+            Wants::Call { .. } | Wants::Delivery(_) | Wants::AttemptCall { .. } | Wants::AttemptEnd { .. } => true,
             Wants::Query(query) => !query.waits(),
-            Wants::Collect(_) | Wants::Operation(_) | Wants::Turn | Wants::Retry { .. } => false,
+            Wants::Collect(_) | Wants::Operation(_) | Wants::Turn | Wants::Retry { .. } | Wants::Heartbeat(_) => false,
         };
         let lane = (OwnerId::from(to), discriminant(&request.wants));
         let fits = is_quick && part.json.len() <= MAX_PART_BYTES && request.within_ms >= MIN_WITHIN_MS;

@@ -4,6 +4,7 @@ mod attempts;
 mod bundles;
 mod network;
 mod post;
+mod tasks;
 
 pub use network::{Posted, TestNetwork};
 
@@ -68,6 +69,8 @@ struct Shared {
     /// Each sort has places of its own, so that none can crowd another out.
     calls: Retrier,
     polls: Retrier,
+    task_calls: Retrier,
+    heartbeats: Retrier,
     metrics: Metrics,
 }
 
@@ -83,10 +86,24 @@ impl Client {
     pub(crate) fn new(local: Option<Arc<Owner>>, reach: Option<Reach>, secret: Arc<Secret>, metrics: Metrics) -> Self {
         let calls = Retrier::new("calls", &RouterSettings::with_calls(MAX_CALLS));
         // A long poll is silent by design, so that says nothing about its owner.
-        let polls = RouterSettings { calls_most: MAX_CALLS, waiting_most: MAX_CALLS, ..RouterSettings::default() };
-        let polls = Retrier::new("followed and watched objects", &polls);
+        let silent = |most| RouterSettings { calls_most: most, waiting_most: most, ..RouterSettings::default() };
+        let polls = Retrier::new("followed and watched objects", &silent(MAX_CALLS));
+        let heartbeats = Retrier::new("running tasks", &silent(crate::tasks::MAX_ATTEMPTS));
+        let task_calls = Retrier::new("calls of tasks", &RouterSettings::with_calls(MAX_CALLS));
         let (direct, test_network, bundles) = Default::default();
-        Self(Arc::new(Shared { local, reach, direct, test_network, secret, bundles, calls, polls, metrics }))
+        Self(Arc::new(Shared {
+            local,
+            reach,
+            direct,
+            test_network,
+            secret,
+            bundles,
+            calls,
+            polls,
+            task_calls,
+            heartbeats,
+            metrics,
+        }))
     }
 
     /// For a test: reaches the keys of other executors through `network`.
@@ -128,6 +145,8 @@ impl Client {
             | Answer::Entries(_)
             | Answer::Appended(_)
             | Answer::Operated(_)
+            | Answer::Keys(_)
+            | Answer::Heard
             | Answer::Turn(_) => Err(mixed_up()),
         });
         let label = match &outcome {
@@ -149,6 +168,34 @@ impl Client {
         let (retrier, longer) =
             if query.waits() { (&self.0.polls, LONG_POLL) } else { (&self.0.calls, Duration::ZERO) };
         self.send(retrier, object, Wants::Query(query), checked(timeout)? + longer).await
+    }
+
+    /// The first `limit` keys of `kind` after `after`, in byte order. A worker asks any executor.
+    ///
+    /// # Errors
+    /// A field is wrong, or the database or the executors were away.
+    pub async fn keys(
+        &self,
+        kind: Arc<str>,
+        after: Option<Arc<str>>,
+        limit: u32,
+        timeout: Duration,
+    ) -> Result<Vec<Arc<str>>, Error> {
+        /// During a rollout, some executors cannot list.
+        const TRIES: u32 = 32;
+        limits::check_listing(&kind, after.as_deref(), limit)?;
+        let (deadline, mut tries) = (Instant::now() + checked(timeout)?, 1);
+        if let Some(owner) = &self.0.local {
+            return owner.storage.keys(&kind, after.as_deref(), limit, deadline).await;
+        }
+        loop {
+            let any = ObjectId { kind: kind.clone(), key: rand::random::<u32>().to_string().into() };
+            let wants = Wants::Query(Query::Keys { after: after.clone(), limit });
+            match self.send(&self.0.calls, any, wants, deadline - Instant::now()).await {
+                Err(Error::UnknownMethod(_)) if tries < TRIES => tries += 1,
+                answer => return if let Answer::Keys(keys) = answer? { Ok(keys) } else { Err(mixed_up()) },
+            }
+        }
     }
 
     /// Has the owner of `object` carry out `operation`. Returns whether the row, the alarm or the message was there.

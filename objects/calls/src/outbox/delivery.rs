@@ -1,10 +1,11 @@
-//! One attempt to deliver a message or a timer, from its method's queue to the pause after a failure (M9).
+//! One attempt to deliver a message or a timer, or to begin a task, from its method's queue to the pause after a failure (M9).
 
 use super::shares::WINDOW_STEP;
 use super::{Outbox, STORE_PAUSE, Work};
+use futures::FutureExt;
 use leasehold_gateway::retry::Retrier;
 use leasehold_model::backoff::{doubled, jittered};
-use leasehold_objects_storage::Error;
+use leasehold_objects_storage::{Error, error};
 use leasehold_persistence::objects::messages::{Note, Pair, Waiting};
 use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
@@ -18,7 +19,11 @@ const LONGEST_RETRY: Duration = Duration::from_secs(300);
 const BUSY_PAUSE: Duration = Duration::from_secs(1);
 /// Such a delivery keeps its slot this long, which bounds the writes of those pauses.
 const BUSY_SLOT: Duration = Duration::from_millis(100);
-const MAX_ERROR_BYTES: usize = 2000;
+
+/// The pause after a failure that follows so many others.
+pub(crate) fn retry_pause(failures: u32) -> Duration {
+    doubled(FIRST_RETRY, failures, LONGEST_RETRY)
+}
 
 impl Outbox {
     /// Queues the first message of a pair that is listed in `serving`.
@@ -67,7 +72,7 @@ impl Outbox {
 
     /// Begins as many as the shares allow.
     pub(super) fn begin_deliveries(self: &Arc<Self>, mut work: MutexGuard<'_, Work>) {
-        while let Some((message, retrier)) = work.shares.begin() {
+        while let Some((message, retrier)) = work.shares.begin(&self.tasks) {
             work.late.note(&message, self.storage.now_ms());
             let own = Arc::clone(self);
             tokio::spawn(async move {
@@ -75,7 +80,7 @@ impl Outbox {
                 own.end_delivery(message, again);
             });
         }
-        if work.shares.has_waiting() {
+        if work.shares.has_waiting(&self.tasks) {
             self.has_waiting.notify_one();
         }
         if work.shares.wants_refill() {
@@ -92,17 +97,24 @@ impl Outbox {
         }
     }
 
+    /// Begins tasks when others have ended. It does not return.
+    pub(super) async fn fill_slots(self: &Arc<Self>) {
+        loop {
+            self.tasks.has_room.notified().await;
+            self.begin_deliveries(self.work());
+        }
+    }
+
     fn end_delivery(self: &Arc<Self>, message: Waiting, again: Option<i64>) {
         let mut work = self.work();
         work.shares.end(&message);
         work.ended.iter_mut().for_each(|ended| _ = ended.insert(message.id));
+        let again = again.into_iter().chain(work.timers.remove(&message.id).flatten()).min();
         // Only now, since a read skips it while it runs.
         if again.is_some_and(|at| work.times.note(message.pair.shard, at)) {
             self.times_changed.notify_one();
         }
-        if message.is_timer {
-            work.timers.remove(&message.id);
-        } else {
+        if !message.is_timer {
             // If its pause could not be stored, the index of times will not find it.
             self.end_pair(&mut work, message.pair, again.is_some() || message.backlog > 1);
         }
@@ -114,6 +126,18 @@ impl Outbox {
         let note = match self.storage.served(message.pair.shard) {
             None => return Some(message.time()),
             Some(_) if message.is_cancelled => Note::Discard,
+            Some(lease) if message.is_task() => match self.tasks.begin(&lease, message).boxed().await {
+                Ok(again) => {
+                    self.problems.may_have_changed_if(message.failures > 0);
+                    return again;
+                }
+                Err(Error::StoreUnavailable(_)) => {
+                    sleep(STORE_PAUSE).await;
+                    return Some(message.time());
+                }
+                Err(Error::Unreachable(why)) => self.postponement(message, Error::Overloaded(why)).await,
+                Err(error) => self.postponement(message, error).await,
+            },
             Some(_) => self.attempt(message, retrier).await?,
         };
         let (again, has_failed) = if let Note::Postpone { until, error, .. } = &note {
@@ -134,28 +158,32 @@ impl Outbox {
     async fn pause_after_failure(&self, message: &Waiting) -> Duration {
         let held_ms = self.storage.held_until(&message.routine()).await.map(|until| until - self.storage.now_ms());
         let held = held_ms.and_then(|ms| ms.try_into().ok()).map_or(Duration::MAX, Duration::from_millis);
-        doubled(FIRST_RETRY, message.failures, LONGEST_RETRY).min(held)
+        retry_pause(message.failures).min(held)
     }
 
     /// Returns how to postpone the message, unless it has taken effect.
     async fn attempt(&self, message: &Waiting, retrier: &Retrier) -> Option<Note> {
+        let successors = match self.send(message, retrier).await {
+            Ok(successors) => successors,
+            Err(error) => return Some(self.postponement(message, error).await),
+        };
+        for due in successors.into_iter().chain([message.due]) {
+            self.metrics.messages.get_or_create(&[("outcome", "delivered")]).inc();
+            self.metrics.message_lateness.observe(self.storage.now_ms().saturating_sub(due) as f64 / 1000.0);
+        }
+        self.problems.may_have_changed_if(message.failures > 0);
+        None
+    }
+
+    async fn postponement(&self, message: &Waiting, error: Error) -> Note {
         let Waiting { id, pair: Pair { from, to, .. }, method, failures, .. } = message;
-        let (outcome, pause, error) = match self.send(message, retrier).await {
-            Ok(successors) => {
-                for due in successors.into_iter().chain([message.due]) {
-                    self.metrics.messages.get_or_create(&[("outcome", "delivered")]).inc();
-                    self.metrics.message_lateness.observe(self.storage.now_ms().saturating_sub(due) as f64 / 1000.0);
-                }
-                self.problems.may_have_changed_if(*failures > 0);
-                return None;
-            }
-            Err(Error::Overloaded(_)) => {
+        let (outcome, pause, error) = match matches!(error, Error::Overloaded(_)) {
+            true => {
                 sleep(BUSY_SLOT).await;
                 ("postponed", jittered(BUSY_PAUSE, rand::random()), None)
             }
-            Err(error) => {
-                let (pause, mut why) = (self.pause_after_failure(message).await, error.to_string().replace('\0', " "));
-                why.truncate(why.floor_char_boundary(MAX_ERROR_BYTES));
+            false => {
+                let (pause, why) = (self.pause_after_failure(message).await, error::storable(&error.to_string()));
                 let (kind, key, to_kind, to_key, method) = (&*from.kind, &*from.key, &*to.kind, &*to.key, &**method);
                 tracing::warn!(
                     kind,
@@ -174,7 +202,7 @@ impl Outbox {
         self.metrics.messages.get_or_create(&[("outcome", outcome)]).inc();
         let until = self.storage.now_ms().saturating_add(pause.as_millis().try_into().unwrap_or(i64::MAX));
         let failures = (failures + u32::from(error.is_some())).min(i32::MAX.cast_unsigned());
-        Some(Note::Postpone { until, failures, error })
+        Note::Postpone { until, failures, error }
     }
 
     /// Returns the times of the successors that have taken effect with it.

@@ -18,10 +18,10 @@ const LOOK_EVERY: Duration = Duration::from_secs(3);
 pub(super) struct Late(HashMap<Routine, (i64, u32)>);
 
 impl Late {
-    /// `message` has waited until `now`. One that has failed is shown as such.
+    /// `message` has waited until `now`. One that has failed is shown as such, and a task waits by design.
     pub fn note(&mut self, message: &Waiting, now: i64) {
         let waited = now.saturating_sub(message.due);
-        if waited >= LATE_MS && message.failures == 0 {
+        if waited >= LATE_MS && message.failures == 0 && !message.is_task() {
             let longest = self.0.entry(message.routine()).or_default();
             *longest = (waited, message.pair.shard).max(*longest);
         }

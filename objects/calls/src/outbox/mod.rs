@@ -1,4 +1,4 @@
-//! Delivers the messages and timers that the objects of this process have sent (M8 to M10).
+//! Delivers the messages and timers that the objects of this process have sent (M8 to M10), and finds their due tasks.
 //!
 //! Only the owner writes a shard, so it knows what is due. Memory holds one time for each shard, a bounded list of pairs,
 //! and a bounded queue for each method.
@@ -18,8 +18,13 @@ mod problems;
 mod shares;
 mod timed;
 
+pub(crate) use delivery::retry_pause;
+
 use crate::client::Client;
 use crate::metrics::Metrics;
+use crate::owner::Watches;
+use crate::tasks::Tasks;
+use crate::wire::Remainder;
 use futures::FutureExt;
 use hashlink::LinkedHashSet;
 use late::Late;
@@ -49,6 +54,7 @@ const STORE_PAUSE: Duration = Duration::from_millis(500);
 pub(crate) struct Outbox {
     storage: Arc<Storage>,
     client: Client,
+    tasks: Arc<Tasks>,
     work: Mutex<Work>,
     has_ready: Notify,
     has_waiting: Notify,
@@ -72,8 +78,8 @@ struct Work {
     scans: BTreeMap<u32, (Option<Pair>, bool)>,
     /// The pairs that are being served, each with whether a message was sent meanwhile.
     serving: HashMap<Pair, bool>,
-    /// The timers that are queued or being delivered.
-    timers: HashSet<MessageId>,
+    /// The timers that are queued or being delivered. A task whose attempt has ended meanwhile has its next time here.
+    timers: HashMap<MessageId, Option<i64>>,
     /// How many deliveries each receiver has.
     receivers: HashMap<ObjectId, u32>,
     /// While the index of times is read, the deliveries that have ended. Their rows may be outdated when the answer comes.
@@ -98,12 +104,18 @@ impl Work {
 }
 
 impl Outbox {
-    pub fn new(storage: &Arc<Storage>, client: Client, metrics: Metrics) -> Arc<Self> {
+    pub fn new(
+        storage: &Arc<Storage>,
+        client: Client,
+        (tasks, watches): (Arc<Tasks>, &Watches),
+        metrics: Metrics,
+    ) -> Arc<Self> {
         let (work, has_ready, has_waiting, may_scan, times_changed, problems) = Default::default();
         let storage = Arc::clone(storage);
         let outbox = Arc::new(Self {
             storage,
             client,
+            tasks,
             work,
             has_ready,
             has_waiting,
@@ -114,6 +126,11 @@ impl Outbox {
         });
         let observer = Arc::downgrade(&outbox);
         outbox.storage.observe(move |shard| observer.upgrade().into_iter().for_each(|outbox| outbox.look_at(shard)));
+        let observer = Arc::downgrade(&outbox);
+        let note = move |shard, task, left| {
+            observer.upgrade().into_iter().for_each(|it| it.note_attempt_end(shard, task, left))
+        };
+        watches.observer.get_or_init(|| Box::new(note));
         outbox.look_at_all();
         outbox
     }
@@ -133,6 +150,7 @@ impl Outbox {
             self.report_failing(),
             self.report_late(),
             self.widen_windows(),
+            self.fill_slots(),
             reread
         );
     }
@@ -149,10 +167,19 @@ impl Outbox {
         }
     }
 
+    fn note_attempt_end(&self, shard: u32, task: MessageId, Remainder { time, may_fail }: Remainder) {
+        self.problems.may_have_changed_if(may_fail);
+        let Some(time) = time else { return };
+        self.work().timers.entry(task).and_modify(|next| *next = Some(next.unwrap_or(time).min(time)));
+        self.note_time(shard, time);
+    }
+
     pub fn is_busy(&self) -> bool {
         let work = self.work();
-        let is_idle =
-            work.ready.is_empty() && work.scans.is_empty() && work.serving.is_empty() && work.shares.is_empty();
+        let is_idle = work.ready.is_empty()
+            && work.scans.is_empty()
+            && work.serving.is_empty()
+            && work.shares.is_idle(&self.tasks);
         !is_idle || work.ended.is_some() || work.times.first() <= self.storage.now_ms()
     }
 

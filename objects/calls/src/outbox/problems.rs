@@ -7,6 +7,7 @@ use leasehold_objects_storage::limits::MAX_BACKLOG;
 use leasehold_objects_storage::problems::{self, Shown, name, show, spawn};
 use leasehold_objects_storage::{RETRIED, lock};
 use leasehold_persistence::objects::messages::{Note, Pair, Waiting};
+use leasehold_persistence::objects::tasks::{NEVER, task_of};
 use leasehold_shards::Lease;
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
@@ -39,6 +40,7 @@ impl Problems {
 
 fn advice(Waiting { id, pair: Pair { to, .. }, method, failures, error, .. }: &Waiting) -> String {
     let key = &to.key[..to.key.floor_char_boundary(MAX_KEY_SHOWN)];
+    let method = task_of(method).unwrap_or(method);
     let cause = format!(
         "id {id}, {method} of {} {key:?}, attempt {failures}: {}",
         to.kind,
@@ -50,15 +52,15 @@ fn advice(Waiting { id, pair: Pair { to, .. }, method, failures, error, .. }: &W
 impl Outbox {
     /// The database says which ones fail, so a new owner shows them at once.
     pub(super) async fn report_failing(self: &Arc<Self>) {
-        let ((store, namespace), mut shown) = (self.storage.store(), HashMap::new());
+        let mut shown = HashMap::new();
         loop {
             self.problems.changed.notified().await;
-            match store.failing(namespace, &self.storage.held(), MAX_REPORTED).await {
+            match self.read_failing().await {
                 Ok(failing) => {
                     let mut earlier = std::mem::take(&mut shown);
                     for message in failing.into_iter().filter(|it| !it.is_cancelled) {
                         let Some(lease) = self.storage.served(message.pair.shard) else { continue };
-                        let which = (message.id, message.failures, lease.epoch());
+                        let which = (message.id, message.failures, message.time() >= NEVER, lease.epoch());
                         shown
                             .insert(which, earlier.remove(&which).unwrap_or_else(|| self.show_failing(lease, message)));
                     }
@@ -73,8 +75,24 @@ impl Outbox {
         }
     }
 
+    /// Failed tasks stay for good, and must not hide what fails later.
+    async fn read_failing(&self) -> Result<Vec<Waiting>, leasehold_persistence::objects::Error> {
+        let ((store, namespace), shards) = (self.storage.store(), self.storage.held());
+        let mut failing = store.failing(namespace, &shards, MAX_REPORTED, i64::MAX).await?;
+        if failing.len() == MAX_REPORTED as usize && failing.iter().any(|it| it.time() >= NEVER) {
+            failing.retain(|it| it.time() >= NEVER);
+            failing.extend(store.failing(namespace, &shards, MAX_REPORTED, NEVER).await?);
+        }
+        Ok(failing)
+    }
+
     fn show_failing(self: &Arc<Self>, lease: Lease, message: Waiting) -> Shown {
-        let what = if message.is_timer { "timer failing" } else { "message failing" };
+        let what = match (message.is_task(), message.is_timer) {
+            (true, _) if message.time() >= NEVER => "task failed",
+            (true, _) => "task failing",
+            (false, true) => "timer failing",
+            (false, false) => "message failing",
+        };
         let problem = lease.report(Problem::new(what, Some(name(&message.pair.from)), &advice(&message), true));
         let (own, Waiting { id, pair, due, retry_at, .. }) = (Arc::clone(self), message);
         spawn(async move {

@@ -1,5 +1,6 @@
 //! Shares the deliveries of a process between methods (M15). Nothing here does I/O or awaits.
 
+use crate::tasks::Tasks;
 use leasehold_gateway::retry::Retrier;
 use leasehold_gateway::router::RouterSettings;
 use leasehold_objects_storage::{Backlog, Routine, Timetable};
@@ -44,6 +45,11 @@ impl Default for Share {
 }
 
 impl Share {
+    /// Tasks that wait for a slot do not count.
+    fn has_waiting(&self, routine: &Routine, tasks: &Tasks) -> bool {
+        !self.queue.is_empty() && tasks.has_room_for(routine, self.running)
+    }
+
     fn is_window_open(&self) -> bool {
         self.running < self.window.1 + self.window.0.elapsed().div_duration_f32(WINDOW_STEP) as usize
     }
@@ -84,12 +90,10 @@ impl Shares {
     }
 
     /// Begins a delivery of the method that has the fewest.
-    pub fn begin(&mut self) -> Option<(Waiting, Arc<Retrier>)> {
-        let share = self
-            .all
-            .values_mut()
-            .filter(|share| !share.queue.is_empty() && share.is_window_open())
-            .min_by_key(|share| share.running)?;
+    pub fn begin(&mut self, tasks: &Tasks) -> Option<(Waiting, Arc<Retrier>)> {
+        let ready =
+            self.all.iter_mut().filter(|(routine, share)| share.has_waiting(routine, tasks) && share.is_window_open());
+        let (_, share) = ready.min_by_key(|(_, share)| share.running)?;
         let message = (share.running < MAX_RUNNING - self.running).then(|| share.queue.pop())??;
         (share.running, self.running) = (share.running + 1, self.running + 1);
         Some((message, Arc::clone(&share.retrier)))
@@ -102,8 +106,8 @@ impl Shares {
         self.forget_idle();
     }
 
-    pub fn has_waiting(&self) -> bool {
-        self.all.values().any(|share| !share.queue.is_empty())
+    pub fn has_waiting(&self, tasks: &Tasks) -> bool {
+        self.all.iter().any(|(routine, share)| share.has_waiting(routine, tasks))
     }
 
     pub fn wants_refill(&self) -> bool {
@@ -135,7 +139,7 @@ impl Shares {
         self.all.values().filter_map(|share| share.queue.iter().find(|it| it.failures == 0))
     }
 
-    pub fn is_empty(&self) -> bool {
-        self.all.is_empty()
+    pub fn is_idle(&self, tasks: &Tasks) -> bool {
+        self.running == 0 && !self.has_waiting(tasks) && !self.wants_refill()
     }
 }

@@ -46,7 +46,7 @@ impl Work {
     }
 
     fn take_due(&mut self, row: &Waiting) {
-        if self.timers.contains(&row.id) || self.ended.as_ref().is_some_and(|ended| ended.contains(&row.id)) {
+        if self.timers.contains_key(&row.id) || self.ended.as_ref().is_some_and(|ended| ended.contains(&row.id)) {
             return;
         }
         match self.serving.get_mut(&row.pair).filter(|_| !row.is_timer) {
@@ -54,7 +54,7 @@ impl Work {
             None if !self.shares.has_room_for(row) => {
                 return self.shares.note_overflow(row.routine(), row.pair.shard, row.time());
             }
-            None if row.is_timer => _ = self.timers.insert(row.id),
+            None if row.is_timer => _ = self.timers.insert(row.id, None),
             None => {
                 self.ready.remove(&row.pair);
                 self.serving.insert(row.pair.clone(), true);

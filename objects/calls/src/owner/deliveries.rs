@@ -74,6 +74,13 @@ impl Admitted {
     }
 }
 
+pub(crate) fn arguments_of(message: &Message) -> Result<Arc<str>, Error> {
+    message
+        .args
+        .clone()
+        .map_err(|bytes| Error::InvalidArgument(format!("args: they have {bytes} bytes; the limit is 1 MiB")))
+}
+
 async fn all_stay(lease: &Lease, messages: impl IntoIterator<Item = Admitted>) {
     join_all(messages.into_iter().map(|it| it.stays(lease, Ending::Unfinished))).await;
 }
@@ -126,8 +133,7 @@ impl Owner {
         (id, message): (MessageId, Message),
         deadline: Instant,
     ) -> Result<Admitted, Error> {
-        let too_large = |bytes| Error::InvalidArgument(format!("args: they have {bytes} bytes; the limit is 1 MiB"));
-        let args = message.args.clone().map_err(too_large)?;
+        let args = arguments_of(&message)?;
         Ok(Admitted { mark: self.storage.mark_message(lease, id, &message, deadline).await?, id, message, args })
     }
 

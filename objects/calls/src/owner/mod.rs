@@ -4,19 +4,23 @@ mod arguments;
 mod bundles;
 mod deliveries;
 mod follow;
+mod listening;
 mod long_turns;
 mod operations;
 mod reads;
 mod runs;
 mod twins;
 mod waits;
+mod watches;
 
-pub(crate) use deliveries::MAX_SUCCESSORS;
+pub(crate) use deliveries::{MAX_SUCCESSORS, arguments_of};
 pub use long_turns::{LONG_TURN, LongTurn, MAX_LONG_TURNS};
+pub use operations::MIGRATE_METHOD;
 pub use runs::{Run, Runner, Successor};
+pub(crate) use watches::Watches;
 
 use crate::metrics::Metrics;
-use crate::wire::{Answer, Request, Wants};
+use crate::wire::{Answer, AttemptId, Request, Wants};
 use arguments::Arguments;
 use bundles::Uncollected;
 use futures::FutureExt;
@@ -35,6 +39,7 @@ use tokio::sync::Semaphore;
 use tokio::time::Instant;
 use twins::Twins;
 use waits::Waits;
+use watches::Current;
 
 /// Calls and messages that wait or run in one process.
 const MAX_OPEN: usize = 16_384;
@@ -44,7 +49,8 @@ const BEGIN_WITHIN: f64 = 0.8;
 const SHORTEST_WAIT: Duration = Duration::from_secs(1);
 
 pub(crate) struct Owner {
-    storage: Arc<Storage>,
+    pub storage: Arc<Storage>,
+    pub watches: Arc<Watches>,
     shards: AnyShards,
     pub runs: Runs,
     pub arguments: Arguments,
@@ -63,6 +69,7 @@ impl Owner {
         let room_for_successors = Semaphore::new(deliveries::MAX_SUCCESSORS_AT_ONCE);
         Self {
             storage: Arc::clone(storage),
+            watches: Arc::new(Watches::new(storage, &shards)),
             shards,
             runs,
             arguments,
@@ -102,7 +109,16 @@ impl Owner {
             Wants::Query(query) => self.read(&lease, &object, &query, deadline).boxed().await,
             Wants::Collect(_) => unreachable!("it is answered above"),
             Wants::Turn => Ok(Answer::Turn(self.long_turns.of(&object, &lease))),
-            Wants::Call { holds: false, .. } | Wants::Delivery(_) | Wants::Operation(_) if is_leaving => {
+            Wants::Heartbeat(attempt) => {
+                self.watches.heartbeat(&lease, &object, attempt, deadline).boxed().await.map(|()| Answer::Heard)
+            }
+            Wants::AttemptEnd { attempt, remainder } => {
+                self.watches.end(&lease, &object, attempt, remainder);
+                Ok(Answer::Heard)
+            }
+            Wants::Call { holds: false, .. } | Wants::AttemptCall { .. } | Wants::Delivery(_) | Wants::Operation(_)
+                if is_leaving =>
+            {
                 Err(not_here())
             }
             Wants::Operation(operation) => {
@@ -135,20 +151,14 @@ impl Owner {
                     Some(key) => (format!("{KEYED_PREFIX}{method}:{key}"), Expiry::After(RESULTS_KEPT_MS)),
                     None => (format!("{CALL_PREFIX}{id}"), Expiry::At(expires)),
                 };
-                let run = Run {
-                    number: 0,
-                    lease,
-                    object,
-                    method,
-                    args,
-                    keep,
-                    is_message: false,
-                    due: None,
-                    holds,
-                    trace,
-                    successors: Vec::new(),
-                };
-                self.detached(async move { own.call(run, id.into(), expiry, deadline).await }.boxed()).await
+                let run = Run { keep, holds, trace, ..Run::new(lease, object, method, args) };
+                self.detached(async move { own.call(run, (id.into(), expiry), None, deadline).await }.boxed()).await
+            }
+            Wants::AttemptCall { attempt, method, args, is_repeat, trace } => {
+                limits::check_call(&object, &method, &args, trace.as_deref())?;
+                let run = Run { keep: is_repeat, trace, ..Run::new(lease, object, method, args) };
+                let id = (format!("{CALL_PREFIX}{id}").into(), Expiry::At(expires));
+                self.detached(own.call_for_attempt(run, id, attempt, deadline).boxed()).await
             }
         };
         let may_repeat =
@@ -165,7 +175,13 @@ impl Owner {
     }
 
     /// M2: the commit stores the outcome under `id`, and is refused if that has one.
-    async fn call(&self, run: Run, id: Arc<str>, expiry: Expiry, deadline: Instant) -> Result<Answer, Error> {
+    async fn call(
+        &self,
+        run: Run,
+        (id, expiry): (Arc<str>, Expiry),
+        attempt: Option<Current>,
+        deadline: Instant,
+    ) -> Result<Answer, Error> {
         let (lease, object) = (&run.lease, &run.object);
         let twin = self.twins.enter(object, &id, deadline).await?;
         if (run.keep || twin.has_waited)
@@ -179,22 +195,39 @@ impl Owner {
             self.arguments.compare(&self.storage, &run, &id).boxed().await?;
             return Ok(Answer::Outcome(outcome));
         }
-        let ticket =
-            self.runs.open(object, Completion::Call { arguments: arguments::record(&id, &run.args), id, expiry })?;
+        let ticket = self
+            .runs
+            .open(object, Completion::Call { arguments: arguments::record(&id, &run.args), id, expiry, attempt })?;
         ticket.run(run, deadline).await.unwrap_or_else(|| Err(crashed())).map(Answer::Outcome)
+    }
+
+    /// J2: the commit is also refused unless `attempt` is the recorded one.
+    async fn call_for_attempt(
+        self: Arc<Self>,
+        run: Run,
+        id: (Arc<str>, Expiry),
+        attempt: AttemptId,
+        deadline: Instant,
+    ) -> Result<Answer, Error> {
+        let watch = self.watches.open(&run.lease, &run.object, attempt, None)?;
+        let current = watch.current(&run.lease, deadline).await?;
+        // The commit may have found another record. If so, the repeat of the call hears that.
+        self.call(run, id, Some(current), deadline).await.inspect_err(|_| watch.doubt())
     }
 
     /// `commit` is stored, or may be.
     pub fn note_commit(&self, commit: &Commit) {
         self.runs.withdraw_ended_timers(commit);
+        self.watches.note_commit(commit);
         self.waits.wake(commit);
     }
 
-    /// K12: has every long poll read again when the database has gone back.
+    /// K12: has every long poll and every watch read again when the database has gone back.
     pub async fn wake_after_restores(self: Arc<Self>) {
         let mut restores = self.storage.restores();
         while restores.changed().await.is_ok() {
             self.waits.wake_all();
+            self.watches.doubt_all();
         }
     }
 }

@@ -2,16 +2,19 @@
 //!
 //! The application only finds that turn. What has happened is known here, so the answer does not depend on what it reports.
 
-use super::Owner;
 use super::runs::Completion;
-use crate::Calls;
+use super::{Owner, Run};
 use crate::wire::{Answer, Operation};
+use crate::{Calls, Outcome};
 use leasehold_objects_storage::{Change, Commit, Error, ObjectId, Routine, Row, error};
 use leasehold_persistence::objects::messages::{MessageId, Note};
 use leasehold_shards::Lease;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use tokio::time::Instant;
+
+/// The method of a run that stores a migration. It returns whether the state has changed.
+pub const MIGRATE_METHOD: &str = "#migrate";
 
 /// How far an operation on a row is.
 pub(super) struct Progress {
@@ -38,6 +41,7 @@ impl Owner {
         deadline: Instant,
     ) -> Result<Answer, Error> {
         let done = match operation {
+            Operation::Migrate => return self.migrate(lease, object, deadline).await.map(Answer::Operated),
             Operation::Delete => self.in_turn(&lease, &object, true, deadline).await,
             Operation::DropAlarm => self.in_turn(&lease, &object, false, deadline).await,
             Operation::DropMessage(id) => self.drop_message(&lease, &object, id).await,
@@ -61,6 +65,16 @@ impl Owner {
         };
         has_any.then(|| tracing::warn!(%routine, "an operator has retried held or failing work"));
         Ok(Answer::Operated(has_any))
+    }
+
+    /// J11: it runs as a message does, so callers go first.
+    async fn migrate(&self, lease: Lease, object: ObjectId, deadline: Instant) -> Result<bool, Error> {
+        let ticket = self.runs.open(&object, Completion::Migration)?;
+        let run = Run { is_message: true, ..Run::new(lease, object, MIGRATE_METHOD.into(), "[]".into()) };
+        let outcome = ticket.run(run, deadline).await.ok_or_else(super::crashed)??;
+        let outcome = serde_json::from_str::<Outcome<bool>>(&outcome)
+            .map_err(|why| Error::InvalidState(format!("outcome: {why}")))?;
+        outcome.into_result().map_err(|why| Error::InvalidState(why.to_string()))
     }
 
     async fn in_turn(&self, lease: &Lease, object: &ObjectId, deletes: bool, deadline: Instant) -> Result<bool, Error> {
@@ -130,6 +144,7 @@ impl Owner {
             return Ok(false);
         }
         let discarded = self.storage.note(id, Note::Discard).await;
+        self.watches.doubt(sender, |it| it.task == id);
         // The messages behind it may go now.
         self.storage.look_for_work(lease.shard());
         match discarded.map_err(|why| Error::OutcomeUnknown(why.to_string()))? {

@@ -67,6 +67,9 @@ impl Owner {
             Query::Page(range) => {
                 (Answer::Entries(self.storage.entries((lease, object), range, &Changes::new(), deadline).await?), true)
             }
+            Query::Keys { after, limit } => {
+                (Answer::Keys(self.storage.keys(&object.kind, after.as_deref(), *limit, deadline).await?), true)
+            }
             Query::Follow(follow) => {
                 let appended = self.appended(lease, object, follow).await?;
                 let is_news = follow.cursor.as_ref() != Some(&appended.cursor);

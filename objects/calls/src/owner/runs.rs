@@ -1,6 +1,8 @@
 //! The runs of methods that were given to the application, and what their commits must store.
 
 use super::operations::Progress;
+use super::watches::Current;
+use crate::tasks::{Attempt, StopReason};
 use leasehold_objects_storage::{Change, Commit, Encoded, Error, ObjectId, lock};
 use leasehold_persistence::objects::effects::{CallOutcome, Effects, Expiry};
 use leasehold_persistence::objects::messages::MessageId;
@@ -38,6 +40,25 @@ pub struct Run {
     pub successors: Vec<Successor>,
 }
 
+impl Run {
+    /// That of a plain call. Its ticket gives it a number.
+    pub(super) const fn new(lease: Lease, object: ObjectId, method: Arc<str>, args: Arc<str>) -> Self {
+        Self {
+            number: 0,
+            lease,
+            object,
+            method,
+            args,
+            keep: false,
+            is_message: false,
+            due: None,
+            holds: false,
+            trace: None,
+            successors: Vec::new(),
+        }
+    }
+}
+
 /// See [`Run::successors`].
 #[derive(Debug, Clone, serde::Serialize)]
 pub struct Successor {
@@ -50,7 +71,7 @@ pub struct Successor {
     pub trace: Option<Arc<str>>,
 }
 
-/// Runs methods, and finds the turns for operations. No function may wait, or call back at once.
+/// Runs methods and tasks, and finds the turns for operations. No function may wait, or call back at once.
 pub trait Runner: Send + Sync {
     /// Whether it takes runs. Until it does, callers wait.
     fn takes_runs(&self) -> bool;
@@ -76,6 +97,15 @@ pub trait Runner: Send + Sync {
 
     /// The run must not begin. Unless it has begun, it ends with [`Error::Unreachable`].
     fn withdraw(&self, number: u64);
+
+    /// Starts the function of a task.
+    ///
+    /// # Errors
+    /// Why it will not run.
+    fn attempt(&self, attempt: Attempt) -> Result<(), Error>;
+
+    /// Tells that function to stop.
+    fn stop_attempt(&self, number: u64, why: StopReason);
 }
 
 /// What the commit of a run stores.
@@ -85,8 +115,12 @@ pub(super) enum Completion {
         expiry: Expiry,
         /// The hash of its arguments, if it has an idempotency key.
         arguments: Option<CallOutcome>,
+        /// Its caller, if that is an attempt of a task.
+        attempt: Option<Current>,
     },
     Message(Arc<Mutex<Consumed>>),
+    /// Its commit stores only the state.
+    Migration,
     /// It has no commit, and gets a state.
     Peek(Arc<OnceLock<Option<Encoded>>>),
     /// No turn of the application commits it.
@@ -163,7 +197,8 @@ impl Runs {
     pub(super) fn open(&self, object: &ObjectId, completion: Completion) -> Result<Ticket<'_>, Error> {
         let (mut state, (ended, receiver)) = (lock(&self.0), oneshot::channel());
         let is_able = |runner: &Arc<dyn Runner>| {
-            runner.takes_runs() || matches!(completion, Completion::Operation(_) | Completion::Peek(_))
+            runner.takes_runs()
+                || matches!(completion, Completion::Operation(_) | Completion::Migration | Completion::Peek(_))
         };
         let runner = state
             .runner
@@ -199,12 +234,23 @@ impl Runs {
         }
     }
 
-    /// Adds to a commit of `object` what completes these runs.
-    pub fn complete(&self, object: &ObjectId, runs: Vec<(u64, Arc<str>)>, effects: &mut Effects) -> Result<(), Error> {
-        let state = lock(&self.0);
+    /// Adds to the effects of `commit` what completes these runs.
+    pub fn complete(&self, commit: &Commit, runs: Vec<(u64, Arc<str>)>, effects: &mut Effects) -> Result<(), Error> {
+        let (state, object, is_shared) = (lock(&self.0), &commit.id, runs.len() > 1);
         for (number, outcome) in runs {
             match state.open.get(&number).filter(|open| open.object == *object).map(|open| &open.completion) {
-                Some(Completion::Call { id, expiry, arguments }) => {
+                Some(Completion::Call { id, expiry, arguments, attempt }) => {
+                    if let Some(Current { task, record, name }) = attempt {
+                        // J2: the database would not see that an earlier turn of this commit has ended the task.
+                        let ends_task = commit.change == Change::Delete
+                            || effects.ended_timers().any(|it| Some(it) == name.as_ref());
+                        if is_shared && ends_task {
+                            return Err(Error::VersionConflict(
+                                "a task's call shares a commit that ends the task".to_owned(),
+                            ));
+                        }
+                        effects.attempts.push((*task, record.clone()));
+                    }
                     effects.outcomes.extend(arguments.clone());
                     effects.outcomes.push(CallOutcome { id: id.clone(), outcome, expiry: *expiry })
                 }
@@ -217,6 +263,7 @@ impl Runs {
                     effects.consumes.push(*ids.get(outcomes.len()).ok_or_else(too_many)?);
                     outcomes.push(outcome);
                 }
+                Some(Completion::Migration) => {}
                 Some(Completion::Operation(_) | Completion::Peek(_)) | None => {
                     return Err(Error::TurnCancelled(format!("runs: {number} is not open, so nothing was stored")));
                 }

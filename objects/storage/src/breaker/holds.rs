@@ -8,6 +8,7 @@ use futures::future::try_join_all;
 use leasehold_actors::extension::LeaseExt;
 use leasehold_model::problem::Problem;
 use leasehold_persistence::objects::messages::{Note, Routine};
+use leasehold_persistence::objects::tasks::task_of;
 use leasehold_shards::Lease;
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,7 +20,10 @@ const RETRIED_AT_ONCE: u32 = 1000;
 
 fn problem(routine: &Routine) -> Problem {
     let (what, flag) = match &routine.method {
-        Some(method) => ("messages held", format!("--method {method}")),
+        Some(method) => match task_of(method) {
+            Some(task) => ("tasks held", format!("--task {task}")),
+            None => ("messages held", format!("--method {method}")),
+        },
         None => ("alarms held", "--alarms".to_owned()),
     };
     let advice = format!(

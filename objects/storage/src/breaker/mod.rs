@@ -73,9 +73,10 @@ pub(crate) enum Refusal {
 }
 
 /// A run that the breaker has recorded. Dropping it without [`end`](Self::end) counts as a crash.
-pub(crate) struct Trial(oneshot::Sender<Ending>);
+pub struct Trial(oneshot::Sender<Ending>);
 
 impl Trial {
+    /// Its process lives on.
     pub fn end(self, ending: Ending) {
         // Its task ends first only with the runtime.
         self.0.send(ending).ok();

@@ -22,6 +22,29 @@ pub struct MessageMark {
 }
 
 impl Storage {
+    /// Waits until the breaker of its method lets a message or a task run. `marks` is `None` if it cannot have ended a process.
+    ///
+    /// # Errors
+    /// As [`mark_message`](Self::mark_message).
+    pub async fn ask_breaker(
+        self: &Arc<Self>,
+        lease: &Lease,
+        message: &Message,
+        marks: Option<u32>,
+        deadline: Instant,
+    ) -> Result<Option<Trial>, Error> {
+        let to = &message.pair.to;
+        let routine = Routine { kind: to.kind.clone(), method: Some(message.method.clone()) };
+        let admission = Admission::new(self, lease, (routine, &to.key), message.due, marks);
+        admission.wait(deadline).await.map_err(|refusal| match refusal {
+            Refusal::HeldUntil(_) => {
+                Error::InvalidState("its method has ended processes under several keys, and is held".to_owned())
+            }
+            Refusal::Busy => Error::Unreachable(error::about(to, lease, "another message of its method runs alone")),
+            Refusal::Store(why) => Error::StoreUnavailable(format!("breakers: {why}")),
+        })
+    }
+
     /// Stores the mark of a message that needs one. It must not run unless this succeeds.
     ///
     /// # Errors
@@ -47,15 +70,7 @@ impl Storage {
                 ));
             }
         };
-        let routine = Routine { kind: to.kind.clone(), method: Some(message.method.clone()) };
-        let admission = Admission::new(self, lease, (routine, &to.key), message.due, Some(crashes));
-        let trial = admission.wait(deadline).await.map_err(|refusal| match refusal {
-            Refusal::HeldUntil(_) => {
-                Error::InvalidState("its method has ended processes under several keys, and is held".to_owned())
-            }
-            Refusal::Busy => waits("another message of its method runs alone"),
-            Refusal::Store(why) => Error::StoreUnavailable(format!("breakers: {why}")),
-        })?;
+        let trial = self.ask_breaker(lease, message, Some(crashes), deadline).await?;
         if trial.is_none() && crashes == 0 && message.due >= since {
             return Ok(None);
         }

@@ -4,6 +4,7 @@ use super::{Inspector, Summary};
 use crate::objects::entries::Place;
 use crate::objects::messages::MessageId;
 use crate::objects::operations::{ARGUMENTS_PREFIX, KEYED_PREFIX};
+use crate::objects::tasks::METHOD_PREFIX;
 use crate::objects::{Error, ObjectId};
 use serde::Deserialize;
 
@@ -64,7 +65,7 @@ impl EntryStart {
     }
 }
 
-/// A message or a timer that an object has sent, and that waits.
+/// A message or a timer that an object has sent and that waits, or a task that has not ended.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 pub struct Sent {
     /// Its id.
@@ -89,6 +90,8 @@ pub struct Sent {
     pub retry_at: Option<i64>,
     /// Why it failed last.
     pub error: Option<String>,
+    /// The record of a task that has had an attempt.
+    pub task: Option<String>,
 }
 
 /// See the module. Its parts are read one after the other, so a turn may commit between them.
@@ -104,6 +107,8 @@ pub struct Details {
     pub timers: (u64, Vec<Sent>),
     /// The same for its messages.
     pub messages: (u64, Vec<Sent>),
+    /// The same for its tasks.
+    pub tasks: (u64, Vec<Sent>),
     /// How many results and outcomes are stored under idempotency keys.
     pub results: u64,
 }
@@ -115,7 +120,7 @@ struct FirstEntry {
 }
 
 impl Inspector {
-    /// Reads the object `id` of `shard`, with up to `limit` entries of each log and map, timers, and messages.
+    /// Reads the object `id` of `shard`, with up to `limit` entries of each log and map, timers, messages and tasks.
     pub async fn details(&self, namespace: &str, id: &ObjectId, shard: u32, limit: u32) -> Result<Details, Error> {
         let object = [namespace, &id.kind, &id.key];
         let (row, results) =
@@ -124,7 +129,9 @@ impl Inspector {
             return Ok(Details { row, results, ..Details::default() });
         }
         let (collections, has_more_collections) = self.collections(object, limit).await?;
-        let timers = self.sent(&format!("{OF_LIFE} AND life IS NOT NULL"), "due_at", &object, limit).await?;
+        let timed = |like| format!("{OF_LIFE} AND life IS NOT NULL AND method {like} '{METHOD_PREFIX}%'");
+        let timers = self.sent(&timed("NOT LIKE"), "due_at", &object, limit).await?;
+        let tasks = self.sent(&timed("LIKE"), "due_at", &object, limit).await?;
         let of_sender = format!("{OF_OBJECT} AND shard = {shard} AND number IS NOT NULL");
         let messages = self.sent(&of_sender, "to_kind, to_key, number", &object, limit).await?;
         let keyed = format!(
@@ -132,7 +139,7 @@ impl Inspector {
              AND id NOT LIKE '{ARGUMENTS_PREFIX}%'"
         );
         let results = results + self.count(&keyed, &object).await?;
-        Ok(Details { row, collections, has_more_collections, timers, messages, results })
+        Ok(Details { row, collections, has_more_collections, timers, messages, tasks, results })
     }
 
     async fn row(&self, object: &[&str]) -> Result<Option<StoredRow>, Error> {
@@ -174,10 +181,13 @@ impl Inspector {
 
     async fn sent(&self, which: &str, order: &str, object: &[&str], limit: u32) -> Result<(u64, Vec<Sent>), Error> {
         let (millis, from) = (self.dialect.millis, format!("FROM messages WHERE {which}"));
+        // The column is added when the first task is used.
+        let task = if self.holds(self.dialect.has_column, &["messages", "task"]).await? { "task" } else { "NULL" };
         let fields = format!(
             "'id', id, 'to_kind', to_kind, 'to_key', to_key, 'method', method, \
              'args', substr(CAST(args AS TEXT), 1, {MAX_VALUE_CHARS}), 'bytes', octet_length(CAST(args AS TEXT)), \
-             'due', {}, 'name', name, 'failures', failures, 'retry_at', {}, 'error', error",
+             'due', {}, 'name', name, 'failures', failures, 'retry_at', {}, 'error', error, \
+             'task', CAST({task} AS TEXT)",
             millis("due_at"),
             millis("retry_at")
         );

@@ -3,8 +3,10 @@
 //! Both databases get the same statements, each of which returns its rows as JSON. Every answer is bounded.
 
 mod details;
+mod tasks;
 
 pub use details::{Collection, Details, EntryStart, MAX_COLLECTIONS, Sent, StoredRow};
+pub use tasks::{FoundTask, TaskSelection};
 
 use super::{Error, Location};
 use async_trait::async_trait;
@@ -23,6 +25,8 @@ pub(super) struct Dialect {
     pub row: &'static str,
     /// Whether the table `$1` is there.
     pub has_table: &'static str,
+    /// Whether the table `$1` has the column `$2`.
+    pub has_column: &'static str,
     /// A time in Unix milliseconds.
     pub millis: fn(&str) -> String,
     pub hex: fn(&str) -> String,
@@ -137,7 +141,7 @@ impl Inspector {
             let parameters = Vec::from_iter([namespace].into_iter().chain(bounds.iter().map(String::as_str)));
             let from = format!("FROM objects WHERE namespace = $1 AND {range}");
             let Some(kind) = self.values::<String>("kind", &from, &parameters).await?.pop() else { break };
-            let objects = self.count("FROM objects WHERE namespace = $1 AND kind = $2", &[namespace, &kind]).await?;
+            let objects = self.count_keys(namespace, &kind, "").await?;
             kinds.push(KindCount { kind, objects });
         }
         Ok(kinds)
@@ -145,10 +149,31 @@ impl Inspector {
 
     /// The objects of `kind`.
     pub async fn keys(&self, namespace: &str, kind: &str, selection: Selection<'_>) -> Result<Vec<Summary>, Error> {
+        self.objects(&self.summary_fields(), namespace, kind, selection).await
+    }
+
+    /// Only their keys, for which no state is read.
+    pub async fn bare_keys(&self, namespace: &str, kind: &str, selection: Selection<'_>) -> Result<Vec<String>, Error> {
+        let rows = self.objects::<Single<String>>("'value', key", namespace, kind, selection).await?;
+        Ok(rows.into_iter().map(|row| row.value).collect())
+    }
+
+    /// How many keys of `kind` come `after` one, up to [`MAX_COUNTED`].
+    pub async fn count_keys(&self, namespace: &str, kind: &str, after: &str) -> Result<u64, Error> {
+        self.count("FROM objects WHERE namespace = $1 AND kind = $2 AND key > $3", &[namespace, kind, after]).await
+    }
+
+    async fn objects<T: DeserializeOwned>(
+        &self,
+        fields: &str,
+        namespace: &str,
+        kind: &str,
+        selection: Selection<'_>,
+    ) -> Result<Vec<T>, Error> {
         let (range, bounds) = selection.sql("key", 3);
         let parameters = Vec::from_iter([namespace, kind].into_iter().chain(bounds.iter().map(String::as_str)));
         let from = format!("FROM objects WHERE namespace = $1 AND kind = $2 AND {range}");
-        self.rows(&self.summary_fields(), &from, &parameters).await
+        self.rows(fields, &from, &parameters).await
     }
 
     fn summary_fields(&self) -> String {
@@ -160,7 +185,11 @@ impl Inspector {
     }
 
     async fn has_table(&self, name: &str) -> Result<bool, Error> {
-        Ok(!self.values::<u8>("1", &format!("WHERE {}", self.dialect.has_table), &[name]).await?.is_empty())
+        self.holds(self.dialect.has_table, &[name]).await
+    }
+
+    async fn holds(&self, condition: &str, parameters: &[&str]) -> Result<bool, Error> {
+        Ok(!self.values::<u8>("1", &format!("WHERE {condition}"), parameters).await?.is_empty())
     }
 
     async fn count(&self, from: &str, parameters: &[&str]) -> Result<u64, Error> {

@@ -54,7 +54,7 @@ impl Tables {
     pub fn apply(&mut self, shard: u32, Commit { id, change, effects, .. }: &Commit) {
         if *change == Change::Delete {
             self.lives.remove(id);
-            self.messages.cancel_timers(id, |_| true);
+            self.messages.cancel_timers(id);
         }
         let Some(effects) = effects.as_deref() else { return };
         if effects.needs_life() {

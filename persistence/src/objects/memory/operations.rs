@@ -1,6 +1,6 @@
 //! What an owner asks of the store in memory for its operators.
 
-use super::{MemoryObjectStore, Stored};
+use super::MemoryObjectStore;
 use crate::objects::operations::{CALL_PREFIX, ERASED_OUTCOME, Erased, Erasure, KEYED_PREFIX, OperationStore};
 use crate::objects::{Alarm, Error, ObjectId};
 use async_trait::async_trait;
@@ -25,16 +25,7 @@ impl OperationStore for MemoryObjectStore {
     }
 
     async fn alarms_of(&self, namespace: &str, ids: &[&ObjectId]) -> Result<Vec<Option<Alarm>>, Error> {
-        let alarm = |id: &ObjectId, Stored { shard, row, retry }: &Stored| {
-            row.alarm.map(|at| Alarm {
-                shard: *shard,
-                key: id.key.clone(),
-                at,
-                due: at.max(retry.0),
-                failures: retry.1,
-            })
-        };
-        self.within(namespace, |it| ids.iter().map(|id| alarm(id, it.objects.get(id)?)).collect())
+        self.within(namespace, |it| ids.iter().map(|id| it.objects.get(id)?.alarm(id)).collect())
     }
 
     async fn epochs(&self, namespace: &str) -> Result<Vec<(u32, u64)>, Error> {

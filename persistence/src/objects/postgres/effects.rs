@@ -88,6 +88,16 @@ pub(super) fn bind<'a, T>(binder: Binder<'a, T>, commits: &[&'a Commit]) -> Bind
         .bind(consumes.1)
 }
 
+/// Adds its last parameters, which concern tasks.
+pub(super) fn bind_tasks<'a, T>(binder: Binder<'a, T>, commits: &[&'a Commit]) -> Binder<'a, T> {
+    let attempts = Parts::of(commits, |it| it.attempts.iter().map(|(id, record)| (*id, &**record)));
+    binder
+        .bind(Parts::of(commits, Effects::ended_names).each(|(_, keeps_results)| *keeps_results))
+        .bind(attempts.0.clone())
+        .bind(attempts.each(|(id, _)| *id))
+        .bind(attempts.each(|(_, record)| *record))
+}
+
 impl PostgresObjectStore {
     pub(super) async fn remove_outcomes(&self, limit: u32) -> Result<u64, Error> {
         const REMOVE: &str = "DELETE FROM outcomes WHERE ctid = ANY (ARRAY(SELECT ctid FROM outcomes \

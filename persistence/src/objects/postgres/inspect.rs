@@ -29,6 +29,8 @@ impl Source for Reader {
         Dialect {
             row: "json_build_object",
             has_table: "EXISTS (SELECT FROM pg_tables WHERE schemaname = 'leasehold_objects' AND tablename::text = $1)",
+            has_column: "EXISTS (SELECT FROM pg_attribute \
+                         WHERE attrelid = to_regclass('leasehold_objects.' || $1) AND attname::text = $2)",
             millis: |column| format!("(extract(epoch FROM {column}) * 1000)::bigint"),
             hex: |bytes| format!("encode({bytes}, 'hex')"),
         }

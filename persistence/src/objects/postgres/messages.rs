@@ -25,6 +25,33 @@ macro_rules! waiting {
     };
 }
 
+/// Selects [`columns::MessageColumns`] and `$more`, for [`by_id`].
+macro_rules! select_by_id {
+    ($more:literal) => {
+        concat!(
+            "SELECT shard, kind, key, to_kind, to_key, m.id, method, size, \
+                CASE WHEN size <= g.max_bytes THEN args::text END, (extract(epoch FROM due_at) * 1000)::bigint, \
+                life IS NOT NULL, name, trace, marks",
+            $more,
+            " FROM unnest($2::bigint[], $3::bigint[]) AS g (id, max_bytes), LATERAL ( \
+                SELECT *, octet_length(args::text) AS size FROM messages WHERE id = g.id LIMIT 1 \
+            ) m WHERE namespace = $1 AND (m.life IS NULL OR (SELECT true FROM lives WHERE life = m.life))"
+        )
+    };
+}
+pub(super) use select_by_id;
+
+/// The statement of `reads`, and the most bytes that it returns.
+pub(super) fn by_id<'a, T: for<'r> FromRow<'r, PgRow>>(
+    sql: &'static str,
+    namespace: &'a str,
+    reads: &[&MessageRead],
+) -> (Statement<'a, T>, usize) {
+    let statement = query_as(sql).bind(namespace).bind(each(reads, |it| it.id));
+    let statement = statement.bind(each(reads, |it| i64::try_from(it.max_bytes).unwrap_or(i64::MAX)));
+    (statement, reads.iter().map(|it| it.max_bytes).fold(0, usize::saturating_add))
+}
+
 /// A statement whose first six parameters are the namespace and the pairs.
 fn of_pairs<'a, T: for<'r> FromRow<'r, PgRow>>(
     sql: &'static str,
@@ -116,14 +143,17 @@ impl MessageStore for PostgresObjectStore {
         Ok(self.run_on(&self.effects, &self.readers, statement, 0).await?.into_iter().map(|(ids,)| ids).collect())
     }
 
-    async fn failing(&self, namespace: &str, shards: &[u32], limit: u32) -> Result<Vec<Waiting>, Error> {
+    async fn failing(&self, namespace: &str, shards: &[u32], limit: u32, before: i64) -> Result<Vec<Waiting>, Error> {
         const FAILING: &str = waiting!(
             "FROM (SELECT f.* FROM unnest($2::int[]) AS g (shard), LATERAL ( \
-                 SELECT * FROM messages WHERE namespace = $1 AND shard = g.shard AND failures > 0 ORDER BY due_at LIMIT $3 \
+                 SELECT * FROM messages WHERE namespace = $1 AND shard = g.shard AND failures > 0 \
+                    AND extract(epoch FROM coalesce(retry_at, due_at)) * 1000 < $4::bigint ORDER BY due_at LIMIT $3 \
              ) f ORDER BY due_at LIMIT $3) m ORDER BY m.due_at"
         );
         let shards = Vec::from_iter(shards.iter().map(|shard| shard.cast_signed()));
-        let rows = self.read_messages(query_as(FAILING).bind(namespace).bind(shards).bind(i64::from(limit))).await?;
+        let rows = self
+            .read_messages(query_as(FAILING).bind(namespace).bind(shards).bind(i64::from(limit)).bind(before))
+            .await?;
         Ok(rows.into_iter().map(columns::waiting).collect())
     }
 
@@ -144,15 +174,7 @@ impl MessageStore for PostgresObjectStore {
     }
 
     async fn messages(&self, namespace: &str, reads: &[&MessageRead]) -> Result<Vec<Option<Message>>, Error> {
-        const READ: &str = "SELECT shard, kind, key, to_kind, to_key, m.id, method, size, \
-                 CASE WHEN size <= g.max_bytes THEN args::text END, (extract(epoch FROM due_at) * 1000)::bigint, \
-                 life IS NOT NULL, name, trace, marks \
-             FROM unnest($2::bigint[], $3::bigint[]) AS g (id, max_bytes), LATERAL ( \
-                 SELECT *, octet_length(args::text) AS size FROM messages WHERE id = g.id LIMIT 1 \
-             ) m WHERE namespace = $1 AND (m.life IS NULL OR (SELECT true FROM lives WHERE life = m.life))";
-        let statement = query_as(READ).bind(namespace).bind(each(reads, |it| it.id));
-        let statement = statement.bind(each(reads, |it| i64::try_from(it.max_bytes).unwrap_or(i64::MAX)));
-        let bytes = reads.iter().map(|it| it.max_bytes).fold(0, usize::saturating_add);
+        let (statement, bytes) = by_id(select_by_id!(""), namespace, reads);
         // Another process may have made the tables.
         let rows = self.run_on(&self.effects, &self.readers, statement, bytes).await?;
         let found: HashMap<_, _> = rows.into_iter().map(columns::message).collect();

@@ -8,6 +8,7 @@ mod late;
 mod marks;
 mod messages;
 mod operations;
+mod tasks;
 mod template;
 mod write;
 
@@ -27,6 +28,7 @@ use sqlx::postgres::{PgArguments, PgRow};
 use sqlx::query::QueryAs;
 use sqlx::{FromRow, Postgres, query_as};
 use std::collections::{HashMap, HashSet};
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, LazyLock, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::runtime::Handle;
@@ -65,7 +67,8 @@ static READ: LazyLock<[String; 2]> = LazyLock::new(|| {
 /// The SQL by which an administrator adds the tables that are otherwise made at their first use. It may be run again.
 #[must_use]
 pub fn script() -> String {
-    [marks::TABLES.script(), effects::TABLES.script(), marks::BREAKERS.script()].join("\n\n")
+    [marks::TABLES.script(), effects::TABLES.script(), marks::BREAKERS.script(), tasks::ADD_COLUMN.to_owned()]
+        .join("\n\n")
 }
 
 type Statement<'a, T> = QueryAs<'a, Postgres, T, PgArguments>;
@@ -78,6 +81,8 @@ pub(super) struct PostgresObjectStore {
     marks: LateTables,
     effects: LateTables,
     breakers: LateTables,
+    /// Whether the last statement on the records of tasks has worked.
+    has_task_column: AtomicBool,
     /// For each shard, the start time of the server on which it was acquired last.
     acquired_on: Mutex<HashMap<u32, i64>>,
     floors: Floors,
@@ -104,6 +109,7 @@ impl PostgresObjectStore {
             marks,
             effects,
             breakers: LateTables::new(&marks::BREAKERS),
+            has_task_column: false.into(),
             unsettled: Unsettled::new(),
             acquired_on: Mutex::default(),
             floors: Floors::default(),
@@ -286,7 +292,15 @@ impl ObjectStore for PostgresObjectStore {
     }
 
     async fn write(&self, namespace: &str, writes: &[&Write]) -> Result<Vec<Written>, Error> {
-        self.write_batch(namespace, writes).await
+        match writes.iter().any(|(_, commit)| commit.has_tasks()) {
+            true => Box::pin(self.write_with_tasks(namespace, writes)).await,
+            false => self.write_batch(namespace, writes).await,
+        }
+    }
+
+    async fn keys(&self, namespace: &str, kind: &str, after: &str, limit: u32) -> Result<Vec<Arc<str>>, Error> {
+        let statement = query_as(columns::KEYS).bind(namespace).bind(kind).bind(after).bind(i64::from(limit));
+        Ok(self.run::<(String,)>(&self.readers, statement).await?.into_iter().map(|(key,)| key.into()).collect())
     }
 
     async fn alarms(&self, namespace: &str, kind: &str, shards: &[(u32, u32)]) -> Result<Vec<Alarm>, Error> {

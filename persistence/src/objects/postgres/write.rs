@@ -10,7 +10,7 @@ use std::sync::OnceLock;
 const TEMPLATE: &str =
     concat!(include_str!("write_checks.sql"), include_str!("write_effects.sql"), include_str!("write_rows.sql"));
 /// The names after `-- #if`. They are few, because each session keeps a plan for each combination.
-const PARTS: [&str; 6] = ["creates", "uncommon", "effects", "lives", "sends", "removals"];
+const PARTS: [&str; 7] = ["creates", "uncommon", "effects", "lives", "sends", "removals", "tasks"];
 
 /// Which of [`PARTS`] a batch needs.
 fn needs(commits: &[&Commit]) -> [bool; PARTS.len()] {
@@ -25,6 +25,7 @@ fn needs(commits: &[&Commit]) -> [bool; PARTS.len()] {
         deletes || ends_timers || any_effects(Effects::needs_life),
         any_effects(|it| !it.sends.is_empty()),
         ends_timers || any_effects(|it| !it.consumes.is_empty()),
+        any(Commit::has_tasks),
     ]
 }
 
@@ -80,7 +81,7 @@ impl PostgresObjectStore {
             .bind(each(&commits, |it| it.result.as_ref().map(|(_, result)| &**result)))
             .bind(RESULTS_KEPT_MS);
         let (bytes, pairs) = (commits.iter().map(|it| it.bytes()).sum(), self.floors.of_batch(namespace, writes));
-        let statement = pairs.bind(effects::bind(binder, &commits)).statement;
+        let statement = effects::bind_tasks(pairs.bind(effects::bind(binder, &commits)), &commits).statement;
         let Some(rows) = self.transfer_fenced((&fences, has_effects), &self.writers, statement, bytes).await? else {
             return Ok(vec![Written::OtherFence; writes.len()]);
         };

@@ -51,18 +51,36 @@
         LEFT JOIN LATERAL (SELECT ctid AS place, life FROM messages WHERE id = c.id LIMIT 1) m ON true
 -- #if lives
         UNION ALL
-        SELECT c.n, m.place, NULL FROM life_of, unnest($36::int[], $37::text[]) AS c (n, name),
+        SELECT c.n, m.place, NULL FROM life_of, unnest($36::int[], $37::text[]) WITH ORDINALITY AS c (n, name, at),
         -- The order names the index. With `=`, a plan that was made for an empty table would read all of messages_timed.
         LATERAL (
-            SELECT ctid AS place FROM messages WHERE life = life_of.lives[c.n] AND name BETWEEN c.name AND c.name ORDER BY name LIMIT 1
+            SELECT ctid AS place FROM messages WHERE life = life_of.lives[c.n] AND name BETWEEN c.name AND c.name
+-- #if tasks
+                    -- A new task leaves the results of ended ones alone.
+                    AND NOT (($50::bool[])[c.at] AND task IS NOT NULL AND method NOT LIKE 'task:%')
+-- #end
+                ORDER BY name
         ) m
 -- #end
     ) r
+-- #end
+-- #if tasks
+), attempts AS MATERIALIZED (
+    -- The lock makes the end of an attempt come wholly before its call or wholly after it.
+    SELECT a.n, CASE
+        WHEN m.task IS DISTINCT FROM a.record OR (SELECT true FROM lives WHERE life = m.life) IS NULL THEN 'conflict'
+        WHEN m.place IS DISTINCT FROM (SELECT ctid FROM messages WHERE ctid = m.place FOR UPDATE SKIP LOCKED) THEN 'locked'
+    END AS why
+    FROM unnest($51::int[], $52::bigint[], $53::text[]) AS a (n, id, record)
+    LEFT JOIN LATERAL (SELECT ctid AS place, life, task FROM messages WHERE id = a.id LIMIT 1) m ON true
 -- #end
 ), refusals AS MATERIALIZED (
     SELECT n, 'conflict' AS why FROM given_outcomes g
     WHERE (SELECT true FROM outcomes WHERE namespace = $1 AND kind = g.kind AND key = g.key AND id = g.id)
     UNION ALL SELECT n, 'expired' FROM given_outcomes WHERE expires_at < clock_timestamp()
+-- #if tasks
+    UNION ALL SELECT n, why FROM attempts WHERE why IS NOT NULL
+-- #end
 -- #if removals
     UNION ALL SELECT n, why FROM removals WHERE why IS NOT NULL
 -- #end

@@ -1,7 +1,7 @@
 //! The effects of commits in SQLite, and the secret.
 
 use super::SqliteObjectStore;
-use super::{entries, messages};
+use super::{entries, messages, tasks};
 use crate::objects::effects::EXPIRY_MARGIN_MS;
 use crate::objects::{Commit, Error, ObjectStore, SecretChange, Written, columns};
 use sqlx::sqlite::SqliteConnection;
@@ -29,6 +29,11 @@ pub(super) async fn refusal(
             (true, _) => return Ok(Some(Written::Conflict)),
             (_, true) => return Ok(Some(Written::Expired)),
             (false, false) => {}
+        }
+    }
+    for (task, record) in &effects.attempts {
+        if tasks::record(db, namespace, *task).await?.flatten().as_deref() != Some(record) {
+            return Ok(Some(Written::Conflict));
         }
     }
     messages::refusal(db, namespace, (shard, id), effects).await

@@ -35,6 +35,7 @@ impl Source for Reader {
         Dialect {
             row: "json_object",
             has_table: "EXISTS (SELECT 1 FROM sqlite_schema WHERE name = $1)",
+            has_column: "EXISTS (SELECT 1 FROM pragma_table_info($1) WHERE name = $2)",
             millis: str::to_owned,
             hex: |bytes| format!("iif({bytes} IS NULL, NULL, lower(hex({bytes})))"),
         }

@@ -89,8 +89,12 @@ pub(super) async fn apply(
     for id in &effects.consumes {
         query("DELETE FROM messages WHERE id = ?").bind(id).execute(&mut *db).await?;
     }
-    for name in effects.ended_timers() {
-        query("DELETE FROM messages WHERE life = ? AND name = ?").bind(life).bind(&**name).execute(&mut *db).await?;
+    for (name, keeps_results) in effects.ended_names() {
+        let remove = match keeps_results {
+            true => "DELETE FROM messages WHERE life = ? AND name = ? AND (task IS NULL OR method GLOB 'task:*')",
+            false => "DELETE FROM messages WHERE life = ? AND name = ?",
+        };
+        query(remove).bind(life).bind(&**name).execute(&mut *db).await?;
     }
     for send in &effects.sends {
         let insert = about_pair::<()>(SEND, namespace, sender, &send.to).bind(send.id).bind(&*send.method);
@@ -137,18 +141,29 @@ async fn first_messages(
     Ok(found)
 }
 
-async fn messages(
+/// Selects [`columns::MessageColumns`] and `$more`, for [`by_id`].
+macro_rules! select_by_id {
+    ($more:literal) => {
+        concat!(
+            "SELECT shard, kind, key, to_kind, to_key, id, method, octet_length(args), \
+                iif(octet_length(args) <= ?3, args, NULL), due_at, life IS NOT NULL, name, trace, marks",
+            $more,
+            " FROM messages m WHERE namespace = ?1 AND id = ?2 \
+                AND (life IS NULL OR EXISTS (SELECT 1 FROM lives WHERE life = m.life))"
+        )
+    };
+}
+pub(super) use select_by_id;
+
+pub(super) async fn by_id<T: for<'r> FromRow<'r, SqliteRow> + Send + Unpin>(
     db: &mut SqliteConnection,
-    namespace: &str,
-    reads: &[&MessageRead],
-) -> sqlx::Result<Vec<Option<Message>>> {
-    const READ: &str = "SELECT shard, kind, key, to_kind, to_key, id, method, octet_length(args), \
-             iif(octet_length(args) <= ?3, args, NULL), due_at, life IS NOT NULL, name, trace, marks \
-         FROM messages m WHERE namespace = ?1 AND id = ?2 AND (life IS NULL OR EXISTS (SELECT 1 FROM lives WHERE life = m.life))";
+    sql: &'static str,
+    &(namespace, reads): &(&str, &[&MessageRead]),
+) -> sqlx::Result<Vec<Option<T>>> {
     let mut found = Vec::new();
     for MessageRead { id, max_bytes } in reads {
-        let select = query_as(READ).bind(namespace).bind(id).bind(i64::try_from(*max_bytes).unwrap_or(i64::MAX));
-        found.push(select.fetch_optional(&mut *db).await?.map(|row| columns::message(row).1));
+        let select = query_as(sql).bind(namespace).bind(id).bind(i64::try_from(*max_bytes).unwrap_or(i64::MAX));
+        found.push(select.fetch_optional(&mut *db).await?);
     }
     Ok(found)
 }
@@ -242,11 +257,13 @@ impl MessageStore for SqliteObjectStore {
         Ok(found)
     }
 
-    async fn failing(&self, namespace: &str, shards: &[u32], limit: u32) -> Result<Vec<Waiting>, Error> {
+    async fn failing(&self, namespace: &str, shards: &[u32], limit: u32, before: i64) -> Result<Vec<Waiting>, Error> {
         const FAILING: &str = waiting!(
-            "messages m INDEXED BY messages_failing WHERE namespace = ?1 AND shard = ?2 AND failures > 0 ORDER BY due_at LIMIT ?3"
+            "messages m INDEXED BY messages_failing WHERE namespace = ?1 AND shard = ?2 AND failures > 0 \
+                AND coalesce(retry_at, due_at) < ?4 ORDER BY due_at LIMIT ?3"
         );
-        let selects = shards.iter().map(|shard| query_as(FAILING).bind(namespace).bind(shard).bind(limit)).collect();
+        let selects =
+            shards.iter().map(|shard| query_as(FAILING).bind(namespace).bind(shard).bind(limit).bind(before)).collect();
         let mut failing = Vec::from_iter(self.read_messages(selects).await?.into_iter().map(columns::waiting));
         failing.sort_by_key(|it| it.due);
         failing.truncate(limit as usize);
@@ -270,7 +287,9 @@ impl MessageStore for SqliteObjectStore {
     async fn messages(&self, namespace: &str, reads: &[&MessageRead]) -> Result<Vec<Option<Message>>, Error> {
         // Another process may have made the tables.
         self.prepare_effects().await?;
-        self.reader.transaction((namespace, reads), |db, it| Box::pin(messages(db, it.0, it.1))).await
+        let rows =
+            self.reader.transaction((namespace, reads), |db, it| Box::pin(by_id(db, select_by_id!(""), it))).await?;
+        Ok(rows.into_iter().map(|row| Some(columns::message(row?).1)).collect())
     }
 
     async fn note(&self, namespace: &str, notes: &[&(MessageId, Note)]) -> Result<Vec<bool>, Error> {

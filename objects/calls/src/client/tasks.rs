@@ -1,0 +1,87 @@
+//! What an attempt of a task asks of the owner of its object.
+
+use super::attempts::Attempts;
+use super::{Client, mixed_up};
+use crate::wire::{Answer, AttemptId, CLOCK_MARGIN, Remainder, Request, Wants};
+use futures::future::BoxFuture;
+use leasehold_gateway::retry::Deadline;
+use leasehold_model::backoff::jittered;
+use leasehold_objects_storage::{Error, ObjectId, limits};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
+
+/// A call that waits through an outage is made in rounds of this length, with a pause between them.
+const ROUND: Duration = Duration::from_secs(30);
+const ROUND_PAUSE: Duration = Duration::from_millis(250);
+const REPORT_WITHIN: Duration = Duration::from_secs(5);
+
+impl Client {
+    /// Runs a method once, however long its owner or the database is away. `None` if it may have run, and its id is about to
+    /// expire.
+    pub(crate) fn call_for_attempt<'a>(
+        &'a self,
+        (object, attempt): (&'a ObjectId, AttemptId),
+        method: Arc<str>,
+        args: Arc<str>,
+        trace: Option<Arc<str>>,
+    ) -> BoxFuture<'a, Option<Result<Arc<str>, Error>>> {
+        Box::pin(async move {
+            if let Err(invalid) = limits::check_call(object, &method, &args, trace.as_deref()) {
+                return Some(Err(invalid));
+            }
+            let wants = Wants::AttemptCall { attempt, method, args, is_repeat: false, trace };
+            let anew = || {
+                (
+                    Attempts::new(&self.0, &object.key, Request::new(object.clone(), wants.clone(), ROUND)),
+                    Instant::now(),
+                )
+            };
+            let (mut attempts, mut began) = anew();
+            while began.elapsed() < CLOCK_MARGIN / 2 {
+                match self.0.task_calls.run(&mut attempts, &Deadline::after(ROUND)).await {
+                    Ok(Answer::Outcome(outcome)) => return Some(Ok(outcome)),
+                    Ok(_) => return Some(Err(mixed_up())),
+                    Err(ended) if !attempts.may_succeed_later() => return Some(Err(attempts.error(&ended, ROUND))),
+                    Err(_) => sleep(jittered(ROUND_PAUSE, rand::random())).await,
+                }
+                if !attempts.may_have_run {
+                    (attempts, began) = anew();
+                }
+            }
+            None
+        })
+    }
+
+    /// The owner holds it back for a while, unless the attempt has ended.
+    pub(crate) async fn heartbeat(
+        &self,
+        (object, attempt): (&ObjectId, AttemptId),
+        timeout: Duration,
+    ) -> Result<(), Error> {
+        self.send(&self.0.heartbeats, object.clone(), Wants::Heartbeat(attempt), timeout).await.map(drop)
+    }
+
+    pub(crate) async fn report_end(
+        &self,
+        (object, attempt): (&ObjectId, AttemptId),
+        remainder: Remainder,
+    ) -> Result<(), Error> {
+        if self.finds_nobody(&object.key) {
+            return Ok(());
+        }
+        self.send(&self.0.heartbeats, object.clone(), Wants::AttemptEnd { attempt, remainder }, REPORT_WITHIN)
+            .await
+            .map(drop)
+    }
+
+    /// Whether there is no executor that could own `key`.
+    pub(crate) fn finds_nobody(&self, key: &str) -> bool {
+        if self.0.local.as_ref().is_some_and(|owner| owner.lease(key).is_some()) {
+            return false;
+        }
+        let Some(direct) = self.0.direct() else { return self.0.test_network.get().is_none() };
+        let mut course = direct.course(key, true);
+        course.locate().1.is_err() && course.finds_nobody()
+    }
+}

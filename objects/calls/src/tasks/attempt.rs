@@ -1,0 +1,137 @@
+//! One attempt, from the start of its function until its end is stored.
+
+use super::begin::Slot;
+use super::rules::{End, Recorded};
+use super::{Attempt, StopReason};
+use crate::wire::Remainder;
+use futures::FutureExt;
+use leasehold_objects_storage::{Ending, Error, Trial};
+use leasehold_persistence::objects::tasks::TaskSwap;
+use leasehold_shards::{Lease, Over};
+use std::convert::Infallible;
+use std::time::Duration;
+use tokio::time::{sleep, timeout};
+
+/// The pause after a heartbeat that no owner has taken.
+const HEARTBEAT_PAUSE: Duration = Duration::from_millis(500);
+/// A function that ignores its signal keeps its slot this long.
+const STOP_PATIENCE: Duration = Duration::from_secs(10);
+
+impl Slot {
+    /// Gives the attempt to the runner, and looks after it from then on.
+    pub fn run(self, mut recorded: Recorded, trial: Option<(Trial, Lease)>) {
+        let Self { tasks, runner, progress, .. } = &self;
+        let attempt = Attempt { args: std::mem::take(&mut recorded.attempt.args), ..recorded.attempt.clone() };
+        progress.timeout.start(tasks.storage.uptime() + Duration::from_millis(recorded.definition.timeout_ms));
+        if tasks.state().is_stopping || progress.end.initialized() {
+            progress.end_function(End::Stopped(StopReason::GivenBack));
+        } else if let Err(refusal) = runner.attempt(attempt) {
+            progress.end_function(End::NotBegun(refusal));
+        }
+        tokio::spawn(async move {
+            tokio::select! {
+                biased;
+                _ = self.tasks.stopped.wait() => {}
+                _ = futures::future::join(self.settle(&recorded), self.end_trial(trial)) => {}
+            }
+            self.progress.settled.set(()).ok();
+            if timeout(STOP_PATIENCE, self.progress.returned.wait()).await.is_err() {
+                let Attempt { object, task, id, .. } = &recorded.attempt;
+                let (kind, key, task) = (&*object.kind, &*object.key, &**task);
+                tracing::warn!(kind, key, task, id, "a task ignores the signal to stop; it can store nothing more");
+            }
+        });
+    }
+
+    async fn settle(&self, recorded: &Recorded) {
+        let remainder = tokio::select! {
+            biased;
+            remainder = async { self.store(recorded, self.ended(recorded).await).await } => remainder,
+            never = self.keep_in_touch(recorded) => match never {},
+        };
+        if let Some(remainder) = remainder
+            && let Err(error) = self.tasks.client.report_end((&self.progress.object, self.progress.id), remainder).await
+        {
+            tracing::debug!(id = recorded.attempt.id, %error, "the owner will find the end of an attempt by itself");
+        }
+    }
+
+    async fn ended(&self, recorded: &Recorded) -> &End {
+        let Self { tasks, runner, progress, .. } = self;
+        tokio::select! {
+            biased;
+            _ = progress.end.wait() => {}
+            () = progress.timeout.passed(&tasks.storage) => drop(progress.end(End::Stopped(StopReason::Timeout))),
+        }
+        let end = progress.end.wait().await;
+        if let (End::Stopped(why), false) = (end, progress.returned.initialized()) {
+            runner.stop_attempt(recorded.attempt.number, *why);
+        }
+        tasks.metrics.task_attempts.get_or_create(&[("outcome", end.label())]).inc();
+        end
+    }
+
+    /// Offers the end until it is stored or the attempt is replaced. Returns what to tell the owner.
+    async fn store(&self, recorded: &Recorded, end: &End) -> Option<Remainder> {
+        let stored = match self.offer(recorded, end).await {
+            Err(refusal) => self.offer(recorded, &End::invalid(&refusal.to_string())).await,
+            stored => stored,
+        };
+        stored.unwrap_or_else(|error| {
+            tracing::error!(id = recorded.attempt.id, %error, "the end of a task cannot be stored, and counts as a crash");
+            None
+        })
+    }
+
+    async fn offer(&self, recorded: &Recorded, end: &End) -> Result<Option<Remainder>, Error> {
+        let (storage, Attempt { object, task, id, count, .. }) = (&self.tasks.storage, &recorded.attempt);
+        let Some((change, error)) = recorded.after(end, storage.now_ms()) else { return Ok(None) };
+        let swap = TaskSwap { id: *id, old: Some(recorded.record.text()), change };
+        let is_stored = storage.swap_task(&swap).await?;
+        if let Some(why) = error.filter(|_| is_stored) {
+            let (kind, key, task) = (&*object.kind, &*object.key, &**task);
+            tracing::warn!(kind, key, task, id, attempt = count, why, "an attempt of a task failed");
+        }
+        // Otherwise the owner must read what is left.
+        Ok(Some(if is_stored { Remainder::after(&swap.change) } else { Remainder::unknown(0) }))
+    }
+
+    /// J4: shows each owner of the key that the attempt lives, and learns when it is replaced.
+    async fn keep_in_touch(&self, recorded: &Recorded) -> Infallible {
+        let Self { tasks, progress, .. } = self;
+        loop {
+            if !tasks.shards.health().has_failed {
+                match tasks.client.heartbeat((&progress.object, progress.id), tasks.watches.lease_length() / 2).await {
+                    Ok(()) => continue,
+                    Err(Error::AttemptEnded(_)) => break,
+                    Err(error) => tracing::debug!(id = progress.id.task, %error, "no owner has heard an attempt"),
+                }
+            }
+            let read = timeout(HEARTBEAT_PAUSE, tasks.storage.task(progress.id.task, false));
+            if let (Ok(Ok(task)), ()) = tokio::join!(read, sleep(HEARTBEAT_PAUSE))
+                && task.and_then(|it| it.record) != Some(recorded.record.text())
+            {
+                break;
+            }
+        }
+        progress.end(End::Stopped(StopReason::Replaced));
+        std::future::pending().await
+    }
+
+    /// The breaker takes a trial that outlasts its shard for a crash, so a hand-over ends it.
+    async fn end_trial(&self, trial: Option<(Trial, Lease)>) {
+        let Some((trial, lease)) = trial else { return };
+        let end = tokio::select! {
+            biased;
+            end = self.progress.end.wait() => Some(end),
+            () = lease.ending() => None,
+        };
+        let has_failed =
+            self.tasks.shards.health().has_failed || matches!(lease.over().now_or_never(), Some(Over::Lost(_)));
+        match end {
+            Some(End::Finished(_)) => trial.end(Ending::Finished),
+            _ if has_failed || matches!(end, Some(End::Crashed(_))) => drop(trial),
+            Some(_) | None => trial.end(Ending::Unfinished),
+        }
+    }
+}

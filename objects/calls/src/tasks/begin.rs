@@ -1,0 +1,145 @@
+//! What the owner does with a task that is due: it records an attempt, or watches the one that runs.
+
+use super::rules::{self, End, Recorded};
+use super::{Attempt, Progress, TaskDefinition, Tasks};
+use crate::Runner;
+use crate::wire::AttemptId;
+use leasehold_objects_storage::{Ending, Error, Routine, random_id};
+use leasehold_persistence::objects::messages::Waiting;
+use leasehold_persistence::objects::tasks::{Running, Task, TaskChange, TaskRecord, TaskSwap};
+use leasehold_shards::Lease;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// For so long after a runner has come, a task that it lacks is no failure.
+const DEFINED_WITHIN: Duration = Duration::from_secs(1);
+
+/// The place of one attempt, until it is dropped.
+pub(super) struct Slot {
+    pub tasks: Arc<Tasks>,
+    pub runner: Arc<dyn Runner>,
+    pub progress: Arc<Progress>,
+    number: u64,
+    routine: Routine,
+}
+
+impl Drop for Slot {
+    fn drop(&mut self) {
+        let mut state = self.tasks.state();
+        state.attempts.remove(&self.number);
+        state.counts.get_mut(&self.routine).into_iter().for_each(|count| *count -= 1);
+        state.suspects.end(self.number, matches!(self.progress.end.get(), Some(End::Finished(_))));
+        self.progress.settled.set(()).ok();
+        self.tasks.metrics.tasks_running.dec();
+        self.tasks.has_room.notify_one();
+    }
+}
+
+impl Tasks {
+    /// Returns the time from which the outbox must read again, unless a watch will tell it.
+    ///
+    /// # Errors
+    /// [`Error::Overloaded`] or [`Error::Unreachable`] if the task must wait a little. No error uses a try.
+    pub(crate) async fn begin(self: &Arc<Self>, lease: &Lease, due: &Waiting) -> Result<Option<i64>, Error> {
+        if self.watches.has(lease, &due.pair.to, due.id) {
+            return Ok(None);
+        }
+        // One that is gone may have left a result.
+        let Some(task) = self.storage.task(due.id, true).await? else { return Ok(Some(due.time())) };
+        let (record, now) = (TaskRecord::read(task.record.as_deref()), self.storage.now_ms());
+        if let Some(Running { token, .. }) = record.running {
+            return self
+                .watches
+                .open(lease, &due.pair.to, AttemptId { task: due.id, token }, Some(task.time))
+                .map(|_| None);
+        }
+        if task.time > now {
+            return Ok(Some(task.time));
+        }
+        if record.has_failed {
+            let change = rules::due_after_failure(&record, task.time == task.timer.due, now);
+            return self.swap(lease, TaskSwap { id: due.id, old: task.record, change }).await.map(|_| Some(task.time));
+        }
+        self.begin_attempt(lease, due, task, record).await
+    }
+
+    async fn begin_attempt(
+        self: &Arc<Self>,
+        lease: &Lease,
+        due: &Waiting,
+        Task { timer, time, record: old }: Task,
+        mut record: TaskRecord,
+    ) -> Result<Option<i64>, Error> {
+        let args = crate::owner::arguments_of(&timer)?;
+        let (slot, definition) = self.take_slot(due, &record)?;
+        // For the breaker, only a task that runs alone is a suspect.
+        let marks = (record.crashes > 0).then_some(1 + u32::from(record.suspect_slots == Some(1)));
+        let trial = self.storage.ask_breaker(lease, &timer, marks, self.storage.deadline()).await?;
+
+        // It stays due, so that each later owner finds it.
+        let (id, since) = (slot.progress.id, self.storage.now_ms());
+        record.attempts = record.attempts.saturating_add(1);
+        record.running = Some(Running { token: id.token, process: self.shards.name().to_owned(), since });
+        let change = TaskChange::Record { record: record.text(), time, failures: 0, error: None };
+        let is_recorded = self.swap(lease, TaskSwap { id: due.id, old, change }).await;
+        if is_recorded != Ok(true) {
+            trial.into_iter().for_each(|trial| trial.end(Ending::Unfinished));
+            return is_recorded.map(|_| Some(time));
+        }
+        let watched = self.watches.open(lease, &due.pair.to, id, Some(time));
+        let attempt = Attempt {
+            number: slot.number,
+            object: timer.pair.to,
+            task: definition.task.clone(),
+            args,
+            id: due.id,
+            name: timer.name,
+            count: record.attempts,
+            trace: timer.trace,
+        };
+        slot.run(Recorded { definition, attempt, record }, trial.map(|trial| (trial, lease.clone())));
+        Ok(watched.is_err().then_some(time))
+    }
+
+    /// It outlasts a hand-over, or the next owner would wait a lease for an attempt that has not begun.
+    async fn swap(&self, lease: &Lease, swap: TaskSwap) -> Result<bool, Error> {
+        let too_late = async {
+            lease.over().await;
+            tokio::time::sleep(self.storage.timeout()).await;
+        };
+        tokio::select! {
+            biased;
+            is_stored = self.storage.swap_task(&swap) => is_stored,
+            () = too_late => Ok(false),
+        }
+    }
+
+    fn take_slot(self: &Arc<Self>, due: &Waiting, record: &TaskRecord) -> Result<(Slot, TaskDefinition), Error> {
+        let (mut state, routine) = (self.state(), due.routine());
+        let not_yet = || Error::Unreachable("the owner runs no tasks yet".to_owned());
+        let runner = state.runner.clone().filter(|it| it.takes_runs()).ok_or_else(not_yet)?;
+        let unknown = || match state.runner_since.is_some_and(|since| since.elapsed() < DEFINED_WITHIN) {
+            true => not_yet(),
+            false => Error::UnknownMethod(format!("the owner's release does not define {routine}")),
+        };
+        let (definition, number) =
+            (state.definitions.get(&routine).cloned().ok_or_else(unknown)?, state.last_number + 1);
+        if record.crashes == 1 {
+            state.suspects.note_crash();
+        }
+        if !state.has_room(&routine, 0)
+            || record.suspect_slots.is_some_and(|slots| !state.suspects.admit(number, slots))
+        {
+            return Err(Error::Overloaded("the task waits for a slot".to_owned()));
+        }
+        let (object, id) = (due.pair.to.clone(), AttemptId { task: due.id, token: random_id() });
+        let (timeout, end, returned, settled) = Default::default();
+        let progress =
+            Arc::new(Progress { object, id, was_in_crash: record.crashes > 0, timeout, end, returned, settled });
+        state.last_number = number;
+        state.attempts.insert(number, Arc::clone(&progress));
+        *state.counts.entry(routine.clone()).or_default() += 1;
+        self.metrics.tasks_running.inc();
+        Ok((Slot { tasks: Arc::clone(self), runner, progress, number, routine }, definition))
+    }
+}

@@ -1,0 +1,83 @@
+//! What an application says of its tasks, and what it is given to run.
+
+use leasehold_objects_storage::limits::{check_count, check_name};
+use leasehold_objects_storage::{Error, ObjectId, Routine};
+use leasehold_persistence::objects::tasks::METHOD_PREFIX;
+use serde::Serialize;
+use std::sync::Arc;
+
+const MAX_TRIES: u64 = 1_000_000;
+const MAX_TIMEOUT_MS: u64 = 7 * 24 * 3600 * 1000;
+const MAX_LIMIT: u64 = 10_000;
+
+/// A task that this process can run.
+#[derive(Debug, Clone)]
+pub struct TaskDefinition {
+    /// The kind of its objects.
+    pub kind: Arc<str>,
+    /// Its name.
+    pub task: Arc<str>,
+    /// How many of its attempts may fail or time out.
+    pub tries: u32,
+    /// Of one attempt.
+    pub timeout_ms: u64,
+    /// How many of its attempts run at a time in this process.
+    pub limit: u32,
+    /// The method that gets its result.
+    pub then: Option<Arc<str>>,
+    /// The method that gets its last error.
+    pub on_failure: Option<Arc<str>>,
+}
+
+impl TaskDefinition {
+    /// # Errors
+    /// Which of its fields is wrong.
+    pub fn check(&self) -> Result<(), Error> {
+        check_name("kind", &self.kind)?;
+        check_name("task", &self.task)?;
+        check_count("tries", self.tries.into(), MAX_TRIES)?;
+        if !(1..=MAX_TIMEOUT_MS).contains(&self.timeout_ms) {
+            return Err(Error::InvalidField(format!("timeout: {} ms; expected 1 ms to 7 days", self.timeout_ms)));
+        }
+        check_count("limit", self.limit.into(), MAX_LIMIT)?;
+        self.then.iter().try_for_each(|method| check_name("then", method))?;
+        self.on_failure.iter().try_for_each(|method| check_name("on_failure", method))
+    }
+
+    pub(super) fn routine(&self) -> Routine {
+        Routine { kind: self.kind.clone(), method: Some(format!("{METHOD_PREFIX}{}", self.task).into()) }
+    }
+}
+
+/// One run of a task's function. It ends with [`Tasks::ended`](super::Tasks::ended), also after a signal.
+#[derive(Debug, Clone)]
+pub struct Attempt {
+    /// Names it in this process.
+    pub number: u64,
+    /// The task's object.
+    pub object: ObjectId,
+    /// The name of the definition.
+    pub task: Arc<str>,
+    /// A JSON array, as text.
+    pub args: Arc<str>,
+    /// The task's id, which is the same in each attempt.
+    pub id: i64,
+    /// The name under which it was started.
+    pub name: Option<Arc<str>>,
+    /// Which attempt of the task it is, from 1.
+    pub count: u32,
+    /// The W3C `traceparent` of its turn.
+    pub trace: Option<Arc<str>>,
+}
+
+/// Why a function is told to stop.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum StopReason {
+    /// The task was cancelled or replaced, its object was deleted, or another attempt has taken over.
+    Replaced,
+    /// It has run for too long.
+    Timeout,
+    /// Another process goes on with the task.
+    GivenBack,
+}

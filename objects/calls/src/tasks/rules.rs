@@ -1,0 +1,219 @@
+//! What becomes of a task when an attempt ends (J3, J5). Nothing here does I/O, reads a clock, logs or awaits.
+//!
+//! | The attempt | Uses | The next one begins |
+//! | --- | --- | --- |
+//! | has returned | | never: the result goes to `then` |
+//! | has failed, or timed out | a try | after a doubling pause; without a try left, the error goes to `on_failure` |
+//! | has rejected | all tries | never |
+//! | could not begin | | after a doubling pause |
+//! | was given back | | at once |
+//! | was in a crash | | after a doubling pause, and from the second crash on beside half as many suspects |
+
+use super::{Attempt, StopReason, TaskDefinition};
+use crate::Outcome;
+use crate::outbox::retry_pause;
+use leasehold_model::backoff::doubled;
+use leasehold_objects_storage::error::storable;
+use leasehold_objects_storage::limits::{MAX_VALUE_BYTES, check_size};
+use leasehold_objects_storage::{Error, random_id};
+use leasehold_persistence::objects::tasks::{NEVER, TaskChange, TaskRecord};
+use serde_json::value::RawValue;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// After so many crashes a task is a suspect, and after so many lone ones it is stopped.
+const SUSPECT_CRASHES: u32 = 2;
+const LONE_CRASHES: u32 = 2;
+const FIRST_STOP: Duration = Duration::from_secs(60);
+const LONGEST_STOP: Duration = Duration::from_secs(3600);
+
+/// How an attempt has ended.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) enum End {
+    /// With its result as JSON text, or its error.
+    Finished(Result<String, Failure>),
+    NotBegun(Error),
+    Stopped(StopReason),
+    /// With how many attempts may be to blame.
+    Crashed(u32),
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Failure {
+    error: String,
+    message: String,
+    /// Only a rejection has one.
+    code: Option<String>,
+}
+
+impl Failure {
+    fn new(error: &str, message: &str, code: Option<&str>) -> Self {
+        Self { error: storable(error), message: storable(message), code: code.map(storable) }
+    }
+}
+
+impl End {
+    /// From the text of an [`Outcome`].
+    pub fn of(outcome: &str) -> Self {
+        Self::Finished(match serde_json::from_str::<Outcome<&RawValue>>(outcome) {
+            Ok(Outcome::Result(result)) => match check_size("result", result.get().len() + "[]".len(), MAX_VALUE_BYTES)
+            {
+                Ok(()) => Ok(result.get().to_owned()),
+                Err(why) => return Self::invalid(&why),
+            },
+            Ok(Outcome::Rejected { code, message }) => Err(Failure::new("Rejected", &message, Some(&code))),
+            Ok(Outcome::Error { name, message }) => Err(Failure::new(&name, &message, None)),
+            Err(why) => return Self::invalid(&format!("outcome: {why}")),
+        })
+    }
+
+    /// Its outcome cannot be stored.
+    pub fn invalid(why: &str) -> Self {
+        Self::Finished(Err(Failure::new("InvalidResult", why, None)))
+    }
+
+    /// Whether the function has failed, and not on purpose.
+    pub const fn is_error(&self) -> bool {
+        matches!(self, Self::Finished(Err(Failure { code: None, .. })))
+    }
+
+    /// For the metrics.
+    pub const fn label(&self) -> &'static str {
+        match self {
+            Self::Finished(Ok(_)) => "succeeded",
+            Self::Finished(Err(_)) | Self::Stopped(StopReason::Timeout) | Self::NotBegun(_) => "failed",
+            Self::Stopped(StopReason::Replaced) => "replaced",
+            Self::Stopped(StopReason::GivenBack) => "given_back",
+            Self::Crashed(_) => "crashed",
+        }
+    }
+}
+
+/// An attempt that is recorded.
+pub(super) struct Recorded {
+    pub definition: TaskDefinition,
+    pub attempt: Attempt,
+    pub record: TaskRecord,
+}
+
+impl Recorded {
+    /// What to store after `end`, and the error if it is one. A replaced attempt stores nothing.
+    pub fn after(&self, end: &End, now: i64) -> Option<(TaskChange, Option<String>)> {
+        let Self { definition, record, .. } = self;
+        Some(match end {
+            End::Finished(Ok(result)) => {
+                (definition.then.as_ref().map_or(TaskChange::Remove, |then| finish(then, result, now)), None)
+            }
+            End::Finished(Err(failure)) => self.failed(failure, now),
+            End::Stopped(StopReason::Timeout) => {
+                let message =
+                    format!("the attempt has not ended within {:?}", Duration::from_millis(definition.timeout_ms));
+                self.failed(&Failure::new("Timeout", &message, None), now)
+            }
+            End::Stopped(StopReason::GivenBack) => (waits(record, now, None), None),
+            End::Stopped(StopReason::Replaced) => return None,
+            End::NotBegun(Error::Unreachable(_) | Error::Overloaded(_)) => {
+                (waits(record, later(now, retry_pause(0)), None), None)
+            }
+            End::NotBegun(error) => {
+                let why = error.to_string();
+                (waits(record, later(now, retry_pause(record.attempts - 1)), Some(&why)), Some(why))
+            }
+            End::Crashed(together) => (crashed(record, *together, now), None),
+        })
+    }
+
+    fn failed(&self, Failure { error, message, code }: &Failure, now: i64) -> (TaskChange, Option<String>) {
+        let Self { definition, attempt, record } = self;
+        let used_tries = if code.is_some() { definition.tries } else { record.used_tries.saturating_add(1) };
+        let (has_failed, why) = (used_tries >= definition.tries, format!("{error}: {message}"));
+        let record = TaskRecord { attempts: record.attempts, used_tries, has_failed, ..TaskRecord::default() };
+        let change = match &definition.on_failure {
+            _ if !has_failed => waits(&record, later(now, retry_pause(used_tries - 1)), Some(&why)),
+            None => waits(&record, NEVER, Some(&why)),
+            Some(method) => {
+                let (id, name) = (attempt.id.to_string(), &attempt.name);
+                let failure =
+                    serde_json::json!({"id": id, "name": name, "error": error, "message": message, "code": code});
+                finish(method, &failure.to_string(), now)
+            }
+        };
+        (change, Some(why))
+    }
+}
+
+/// The attempt of `record` was one of `together` whose process has ended or gone silent.
+pub(crate) fn crashed(record: &TaskRecord, together: u32, now: i64) -> TaskChange {
+    let crashes = record.crashes.saturating_add(1);
+    let lone_crashes = record.lone_crashes.saturating_add((record.suspect_slots == Some(1)).into());
+    let half = (record.suspect_slots.unwrap_or(u32::MAX).min(together) / 2).max(1);
+    let record = TaskRecord {
+        crashes,
+        lone_crashes,
+        suspect_slots: (crashes >= SUSPECT_CRASHES).then_some(half),
+        ..record.clone()
+    };
+    let Some(stops) = lone_crashes.checked_sub(LONE_CRASHES) else {
+        return waits(&record, later(now, retry_pause(crashes - 1).min(FIRST_STOP)), None);
+    };
+    let pause = doubled(FIRST_STOP, stops, LONGEST_STOP);
+    waits(&record, later(now, pause), Some(&format!("it keeps ending processes, and is stopped for {pause:?}")))
+}
+
+/// A task without a try left has come due. An operator's retry gives it all tries again. A late pause by an earlier owner
+/// does not.
+pub(super) fn due_after_failure(record: &TaskRecord, is_retried: bool, now: i64) -> TaskChange {
+    match is_retried {
+        true => waits(&TaskRecord { used_tries: 0, has_failed: false, ..record.clone() }, now, None),
+        false => waits(record, NEVER, None),
+    }
+}
+
+fn waits(record: &TaskRecord, time: i64, error: Option<&str>) -> TaskChange {
+    let failures = if error.is_some() || record.has_failed { record.attempts } else { 0 };
+    let record = TaskRecord { running: None, ..record.clone() }.text();
+    TaskChange::Record { record, time, failures, error: error.map(storable) }
+}
+
+fn finish(method: &Arc<str>, argument: &str, time: i64) -> TaskChange {
+    TaskChange::Finish { id: random_id(), method: method.clone(), args: format!("[{argument}]").into(), time }
+}
+
+fn later(now: i64, pause: Duration) -> i64 {
+    now.saturating_add_unsigned(pause.as_secs() * 1000)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn j5_each_crash_halves_the_suspects_and_lone_crashes_stop_a_task_for_a_doubling_pause() {
+        let mut record = TaskRecord { attempts: 1, ..TaskRecord::default() };
+        for expected in [
+            (None, 1, 0),
+            (Some(4), 2, 0),
+            (Some(2), 4, 0),
+            (Some(1), 8, 0),
+            (Some(1), 16, 0),
+            (Some(1), 60, 1),
+            (Some(1), 120, 1),
+        ] {
+            let TaskChange::Record { record: text, time, failures, .. } = crashed(&record, 8, 0) else {
+                panic!("it is gone")
+            };
+            record = TaskRecord::read(Some(&text));
+            assert_eq!((record.suspect_slots, time / 1000, failures), expected);
+        }
+        assert_eq!(record.used_tries, 0);
+    }
+
+    #[test]
+    fn j7_only_a_retry_revives_a_failed_task() {
+        let failed = TaskRecord { attempts: 2, used_tries: 2, has_failed: true, ..TaskRecord::default() };
+        assert_eq!(
+            [true, false].map(|is_retried| due_after_failure(&failed, is_retried, 7).time()),
+            [Some(7), Some(NEVER)]
+        );
+    }
+}

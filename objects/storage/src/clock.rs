@@ -1,0 +1,58 @@
+//! The time of alarms, timers and tasks. A testkit can stop and move it.
+
+use crate::{Storage, unix_ms};
+use std::sync::OnceLock;
+use std::sync::atomic::{AtomicI64, Ordering};
+use std::time::{Duration, SystemTime};
+use tokio::sync::Notify;
+use tokio::time::{Instant, timeout};
+
+pub(super) struct Clock {
+    started: Instant,
+    stopped: OnceLock<(SystemTime, Instant)>,
+    offset_ms: AtomicI64,
+    moved: Notify,
+}
+
+impl Clock {
+    pub fn start() -> Self {
+        Self { started: Instant::now(), stopped: OnceLock::new(), offset_ms: 0.into(), moved: Notify::new() }
+    }
+}
+
+impl Storage {
+    /// The time, in Unix milliseconds.
+    pub fn now_ms(&self) -> i64 {
+        let time = self.clock.stopped.get().map_or_else(SystemTime::now, |(time, _)| *time);
+        unix_ms(time).saturating_add(self.clock.offset_ms.load(Ordering::Acquire))
+    }
+
+    /// How long this storage has existed. It does not jump with the machine's clock.
+    pub fn uptime(&self) -> Duration {
+        let Clock { started, stopped, offset_ms, .. } = &self.clock;
+        let offset = Duration::from_millis(offset_ms.load(Ordering::Acquire).max(0).cast_unsigned());
+        stopped.get().map_or_else(Instant::now, |(_, instant)| *instant) - *started + offset
+    }
+
+    /// Waits until [`uptime`](Self::uptime) is `until`.
+    pub async fn sleep_until(&self, until: Duration) {
+        loop {
+            let (moved, left) = (self.clock.moved.notified(), until.saturating_sub(self.uptime()));
+            if left.is_zero() {
+                return;
+            }
+            timeout(left, moved).await.ok();
+        }
+    }
+
+    /// For a test: from now on, only [`advance_clock`](Self::advance_clock) moves the time.
+    pub fn stop_clock(&self) {
+        self.clock.stopped.get_or_init(|| (SystemTime::now(), Instant::now()));
+    }
+
+    /// For a test: moves the time forward.
+    pub fn advance_clock(&self, by_ms: i64) {
+        self.clock.offset_ms.fetch_add(by_ms, Ordering::AcqRel);
+        self.clock.moved.notify_waiters();
+    }
+}

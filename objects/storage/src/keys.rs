@@ -1,0 +1,37 @@
+//! Lists the keys of a kind (J11). That needs no shard.
+
+use crate::{Error, Storage, limits, shard};
+use leasehold_persistence::objects::Error as StoreError;
+use std::sync::Arc;
+use tokio::time::{Instant, sleep, timeout_at};
+
+impl Storage {
+    /// The first `limit` keys of `kind` after `after`, in byte order.
+    ///
+    /// # Errors
+    /// A field is wrong, or the database was away until the deadline.
+    pub async fn keys(
+        &self,
+        kind: &str,
+        after: Option<&str>,
+        limit: u32,
+        deadline: Instant,
+    ) -> Result<Vec<Arc<str>>, Error> {
+        limits::check_listing(kind, after, limit)?;
+        let (mut why, mut failures) = ("the database has not answered".to_owned(), 0);
+        let list = async {
+            let _alone = self.listing.lock().await;
+            loop {
+                match self.store.keys(&self.namespace, kind, after.unwrap_or_default(), limit).await {
+                    Ok(keys) => return Ok(keys),
+                    Err(StoreError::Invalid(why)) => return Err(Error::InvalidField(format!("after: {why}"))),
+                    Err(error) => why = error.to_string(),
+                }
+                sleep(shard::pause(failures)).await;
+                failures += 1;
+            }
+        };
+        let listed = timeout_at(deadline.min(self.deadline()), list).await;
+        listed.unwrap_or_else(|_| Err(Error::StoreUnavailable(format!("the keys of {kind} cannot be read: {why}"))))
+    }
+}
