@@ -202,12 +202,22 @@ demo-up: $(if $(BIN),,protoc) ## three units behind HAProxy: replaced, killed, h
 	$(if $(BIN),,$(BUILD))
 	target/python/bin/python -B tests/demos/demo_up.py --bin "$(BINARIES)" $(if $(JOBS),--jobs $(JOBS)) $(if $(SHORT),short,$(ROWS))
 
+.PHONY: demo-tasks
+# The last release without tasks. OLD_BIN names a folder with its binaries.
+BEFORE_TASKS = 23515d3
+TASK_ROWS = $(if $(SHORT),short,$(ROWS))
+demo-tasks: $(if $(BIN),,protoc) $(if $(SHORT),,browser) ## an agent service keeps its answers while units are replaced, killed, frozen and rolled back (root, 12 minutes); ROWS="NAME …" for some, SHORT=1 takes a minute
+	@scripts/install.sh $(POSTGRES) haproxy:/usr/sbin/haproxy iproute2:ip iptables:iptables && scripts/python-env.sh
+	$(if $(BIN),,$(BUILD))
+	old=$(if $(findstring old-release,$(or $(TASK_ROWS),old-release)),$(or $(OLD_BIN),$$(tests/upgrade/build-release.sh $(BEFORE_TASKS)))) && \
+	  target/python/bin/python -B tests/demos/demo_tasks.py --bin "$(BINARIES)" --old-bin "$$old" --old-commit $(BEFORE_TASKS) $(TASK_ROWS)
+
 .PHONY: test-sessions
 test-sessions: ## units on a role with few connections: under load, and replaced with a surge; part of `make test-up`
 	PYTEST_ADDOPTS="-k test_sessions" $(MAKE) --no-print-directory test-up WORKERS=0
 
 MINUTES ?= 20
-soak: $(if $(BIN),,protoc) ## those faults two at a time for MINUTES (20), between an upgrade and a rollback (root); SEED="1 2 3" runs three at once
+soak: $(if $(BIN),,protoc) ## the faults of demo-up, two at a time for MINUTES (20), between an upgrade and a rollback (root); SEED="1 2 3" runs three at once
 	@scripts/install.sh $(POSTGRES) haproxy:/usr/sbin/haproxy iproute2:ip iptables:iptables && scripts/python-env.sh && scripts/node-env.sh
 	$(if $(BIN),,$(BUILD))
 	old=$(or $(OLD_BIN),$$(tests/upgrade/build-release.sh $(LAST_RELEASE))) && \
@@ -349,7 +359,7 @@ sim-bugs: protoc ## plant known bugs in a copy of the tree, and see the simulati
 	@tests/bugs/run.sh $(SIMULATE) -- bugs --only "$(BUG)"
 
 .PHONY: test-calls calls-bugs
-test-calls: ## calls, messages and timers under random faults, judged by the rows; N seeds from SEED on
+test-calls: ## calls, messages, timers and tasks under random faults, judged by the rows; N seeds from SEED on
 	CALLS_SEED=$(SEED) CALLS_SEEDS=$(N) $(CARGO) test --locked --package leasehold-objects --lib hold_under_random_faults
 
 calls-bugs: ## plant known bugs in a copy of the tree, and see that test find each; BUG=NAME for some
@@ -470,10 +480,13 @@ npm: ## pack the TypeScript package with both binaries into target/dist
 test-npm: npm ## install that package outside the checkout, run the manual's service with one command, and kill one executor
 	$(NODE_TEST) clients/typescript/e2e/npm.test.mjs
 
-.PHONY: chat-tools
-chat-tools:
-	@scripts/install.sh chromium:chromium postgresql-15:/usr/lib/postgresql/15/bin/initdb
+.PHONY: browser chat-tools
+browser:
+	@scripts/install.sh chromium:chromium && scripts/node-env.sh
 	@[ -d target/page/node_modules ] || scripts/node-env.sh npm install --prefix target/page --ignore-scripts --no-audit --no-fund playwright-core@1.66.1
+
+chat-tools: browser
+	@scripts/install.sh $(POSTGRES)
 	$(if $(BIN),,$(MAKE) --no-print-directory protoc && $(BUILD))
 
 test-rooms: chat-tools ## two tabs in Chromium chat through the gateway while every copy is restarted or killed

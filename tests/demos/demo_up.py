@@ -36,18 +36,24 @@ def play(options: argparse.Namespace, row: str, folder: str, findings: list[Find
         trial.finish()
 
 
-def main() -> int:
-    parser = arguments(__doc__)
-    parser.epilog = "rows:\n" + "\n".join(f"  {row:22} {title}" for row, title in TITLES.items())
+def parse_rows(parser: argparse.ArgumentParser, titles: dict[str, str]) -> tuple[argparse.Namespace, dict[str, str]]:
+    """Returns the options, and the titles of the rows to play."""
+    parser.epilog = "rows:\n" + "\n".join(f"  {row:22} {title}" for row, title in titles.items())
     parser.add_argument("rows", nargs="*", help="by default all but `short`")
     parser.add_argument("--jobs", type=int, default=1, help="how many rows run at once")
-    parser.add_argument("--packages", metavar="COMMIT", help="the ledger uses the packages of an earlier release")
     options = parser.parse_args()
-    rows = " ".join(options.rows).replace(",", " ").split() or [row for row in ROWS if row != "short"]
-    if unknown := [row for row in rows if row not in ROWS]:
-        parser.error(f"there is no row {unknown[0]}; choose from {', '.join(ROWS)}")
+    rows = " ".join(options.rows).replace(",", " ").split() or [row for row in titles if row != "short"]
+    if unknown := [row for row in rows if row not in titles]:
+        parser.error(f"there is no row {unknown[0]}; choose from {', '.join(titles)}")
+    return options, {row: titles[row] for row in rows}
+
+
+def main() -> int:
+    parser = arguments(__doc__)
+    parser.add_argument("--packages", metavar="COMMIT", help="the ledger uses the packages of an earlier release")
+    options, titles = parse_rows(parser, TITLES)
     exit_on_signals()
-    return run_rows({row: TITLES[row] for row in rows}, partial(play, options), options.jobs)
+    return run_rows(titles, partial(play, options), options.jobs)
 
 
 if __name__ == "__main__":

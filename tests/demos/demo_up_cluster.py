@@ -48,10 +48,14 @@ listen shop
 """
 
 
+def run_path(program: Path) -> tuple[object, ...]:
+    """Started so, a program imports the packages in its working folder."""
+    return PYTHON, "-c", "import runpy, sys; runpy.run_path(sys.argv[1], run_name='__main__')", program
+
+
 def variant(name: str) -> tuple[object, ...]:
-    """A release of demo_up_shop.py. Started so, it finds the package `shop` in its working folder."""
-    runner = "import runpy, sys; runpy.run_path(sys.argv[1], run_name='__main__')"
-    return PYTHON, "-c", runner, Path(__file__).resolve().with_name("demo_up_shop.py"), name
+    """A release of demo_up_shop.py."""
+    return *run_path(Path(__file__).resolve().with_name("demo_up_shop.py")), name
 
 
 class Site(NetworkUnits):

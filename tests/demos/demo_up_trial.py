@@ -27,7 +27,7 @@ RECOVERY_S = 90
 
 
 class SiteTrial(Judge):
-    """What the rows of the shop and those of the ledger share."""
+    """What the rows of all services share."""
 
     def __init__(self, row: str, site: Site, callers: Callers, findings: list[Finding]) -> None:
         super().__init__(row, findings)
@@ -45,6 +45,18 @@ class SiteTrial(Judge):
 
     def measured(self, what: str, seconds: float) -> None:
         self.note(Finding(what, f"{seconds:.1f} s", "", True))
+
+    def stop(self, *units: Unit) -> None:
+        """As a platform does: SIGTERM, and later SIGKILL for all that is left."""
+        began, names = time.monotonic(), ", ".join(it.name + " (the leader)" * it.leads() for it in units)
+        for unit in units:
+            unit.signal(signal.SIGTERM)
+        ended = self.wait(KILLED_AFTER_S, lambda: all(it.has_ended() for it in units))
+        took = time.monotonic() - began
+        for unit in units:
+            self.site.kill(unit.name)
+        clean = ended and all(it.exit_code() == 0 for it in units)
+        self.expect_within(f"exit 0 of {names} after", took if clean else math.inf, KILLED_AFTER_S)
 
     def expect_no_move(self, before: list[dict[str, Any]]) -> None:
         changed = [new for old, new in zip(before, self.site.assignments(), strict=True) if old != new]
@@ -105,18 +117,6 @@ class Trial(SiteTrial):
         self.shop.await_rotation(unit := self.shop.start(machine))
         self.measured(f"{machine} is in rotation after", time.monotonic() - began)
         return unit
-
-    def stop(self, *units: Unit) -> None:
-        """As a platform does: SIGTERM, and later SIGKILL for all that is left."""
-        began, names = time.monotonic(), ", ".join(it.name + " (the leader)" * it.leads() for it in units)
-        for unit in units:
-            unit.signal(signal.SIGTERM)
-        ended = self.wait(KILLED_AFTER_S, lambda: all(it.has_ended() for it in units))
-        took = time.monotonic() - began
-        for unit in units:
-            self.shop.kill(unit.name)
-        clean = ended and all(it.exit_code() == 0 for it in units)
-        self.expect_within(f"exit 0 of {names} after", took if clean else math.inf, KILLED_AFTER_S)
 
     def spare_only_others(self, unit: Unit, since: float) -> None:
         """Calls that touch this unit or its keys may fail, unless they had ended before."""

@@ -1,0 +1,58 @@
+// Chromium for demo_tasks.py, which posts [account, argument] to /ACTION. Usage: PORT SERVICE_ADDRESS.
+
+import { once } from "node:events";
+import { createServer } from "node:http";
+import { connect, createServer as createRelay } from "node:net";
+import { json } from "node:stream/consumers";
+import { launch } from "../page/harness.mjs";
+
+const [port, service] = process.argv.slice(2);
+
+// This browser reaches only the loopback address.
+const relay = createRelay((near) => {
+  const [host, port] = service.split(":");
+  const far = connect(Number(port), host).on("error", () => near.destroy());
+  near.on("error", () => far.destroy());
+  near.pipe(far).pipe(near);
+}).listen(0, "127.0.0.1");
+await once(relay, "listening");
+
+const browser = await launch();
+const tabs = new Map();
+const errors = [];
+
+async function open(account) {
+  const tab = await browser.newPage();
+  tab.on("pageerror", (error) => errors.push(error));
+  tab.on("dialog", (dialog) => dialog.accept());
+  await tab.goto(`http://127.0.0.1:${relay.address().port}/?account=${account}`);
+  return tab;
+}
+
+const actions = {
+  read: (tab, selector) => tab.locator(selector).allTextContents(),
+  click: (tab, name) => tab.getByRole("button", { name }).click(),
+  async ask(tab, prompt) {
+    await tab.getByLabel("Prompt").fill(prompt);
+    await actions.click(tab, "Send");
+  },
+  async reload(tab) {
+    await tab.reload();
+  },
+};
+
+async function act(request) {
+  const [account, argument] = await json(request);
+  if (!tabs.has(account)) tabs.set(account, await open(account));
+  const result = await actions[request.url.slice(1)](tabs.get(account), argument);
+  if (errors.length > 0) throw errors[0];
+  return result ?? null;
+}
+
+createServer(async (request, response) => {
+  try {
+    response.end(JSON.stringify(request.method === "GET" ? "ready" : await act(request)));
+  } catch (error) {
+    response.writeHead(500).end(String(error));
+  }
+}).listen(Number(port), "127.0.0.1");
