@@ -2,6 +2,7 @@
 
 use super::config::{ConfigOptions, show_values};
 use super::{Exit, Failure, LogOptions, Signals, init_logging};
+use crate::log_queue;
 use crate::unit::{HungAfter, StopTimes};
 use crate::up::{Options, Plan, Unit};
 use leasehold_config::{ShownValue, Source, show_duration};
@@ -32,23 +33,31 @@ pub(super) async fn run(args: UpArgs, config: &ConfigOptions, log: &LogOptions) 
     }
     init_logging(log, plan.manager.config.log)?;
     warnings.into_iter().for_each(|warning| tracing::warn!("{warning}"));
-    let within = plan.times.end;
+    let (within, once) = (plan.times.end, plan.options.once);
     let unit = tokio::select! {
         unit = Unit::start(plan, folder) => unit?,
         signal = signals.recv() => {
             tracing::info!(%signal, "stopped before it had started");
-            return Ok(Exit::Fine);
+            return Ok(if once { Exit::TryAgain } else { Exit::Fine });
         }
     };
     tokio::select! {
         signal = signals.recv() => tracing::info!(%signal, ?within, "stopping; a later Ctrl-C stops at once"),
+        true = unit.has_run(), if once => {}
         failure = unit.ended() => {
             tracing::error!(%failure, ?within, "the unit cannot go on, and stops");
             signals.unless_forced(unit.stop(false)).await?;
             return Err(failure);
         }
     }
-    signals.unless_forced(unit.stop(true)).await.map(|()| Exit::Fine)
+    let statuses = unit.statuses();
+    signals.unless_forced(unit.stop(!once)).await?;
+    if once && statuses.exit_code() != 0 {
+        // `Exit` has only our own codes. The unit has stopped, and has removed its files.
+        log_queue::flush();
+        std::process::exit(statuses.exit_code());
+    }
+    Ok(Exit::Fine)
 }
 
 /// The manager's keys, the gateway's others, and what only a unit has.
@@ -57,8 +66,10 @@ fn shown(plan: &Plan) -> Vec<ShownValue> {
     let known = BTreeSet::from_iter(shown.iter().map(|it| it.key.clone()));
     shown.extend(plan.gateway.render_show().into_iter().filter(|it| !known.contains(&it.key)));
     let profile = Source::Profile("up").to_string();
-    for value in shown.iter_mut().filter(|it| it.source == profile) {
-        value.source = plan.origin(&value.key).unwrap_or(&profile).to_owned();
+    for value in &mut shown {
+        let origin =
+            if value.source == profile { plan.origin(&value.key) } else { plan.options.variable_of(&value.key) };
+        value.source = origin.unwrap_or(&value.source).to_owned();
     }
     let StopTimes { drain, grace, notice, kill, cut, .. } = plan.times;
     let time = |key, time, note| (key, show_duration(time), "a share of --stop-within", note);

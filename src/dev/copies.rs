@@ -53,6 +53,7 @@ pub(super) async fn start(
             times: StopTimes::within(StopTimes::DEFAULT),
             hung_after: None,
             signals_group: false,
+            runs_once: false,
             dialer: dialer.clone(),
             service: None,
         };

@@ -47,6 +47,8 @@ pub(crate) struct Launch {
     pub hung_after: Option<HungAfter>,
     /// Whether a stop signals its whole process group at once.
     pub signals_group: bool,
+    /// Whether it is left alone once it has ended.
+    pub runs_once: bool,
     /// Reaches its port.
     pub dialer: Dialer,
     pub service: Option<ServiceCheck>,
@@ -75,7 +77,7 @@ impl Application {
         let folder = tempfile::Builder::new().prefix("leasehold-").tempdir().map_err(failed)?;
         let (socket, (status, watched)) = (folder.path().join("unit.sock"), watch::channel(Status::default()));
         let variables = variables(&launch, folder.path(), &socket)?;
-        let Launch { command, times, hung_after, signals_group, dialer, service, port, .. } = launch;
+        let Launch { command, times, hung_after, signals_group, runs_once, dialer, service, port, .. } = launch;
         let announcements = Announcements::listen(&socket, status.clone())?;
         let clearance = port.as_ref().and(service.as_ref()).map(|it| it.clearance.clone());
         let link = port.map(|_| Link::listen(&socket, status.clone(), dialer, service)).transpose()?;
@@ -86,6 +88,7 @@ impl Application {
             times,
             hung_after,
             signals_group,
+            runs_once,
             children: children.clone(),
             status,
             orders: ordered,
@@ -116,7 +119,7 @@ impl Application {
         self.orders.send_replace(Order::Run);
     }
 
-    /// Resolves when it has stopped for good, with the cause unless that was [`Self::stop`].
+    /// Resolves when it has stopped for good, with the cause unless that was [`Self::stop`] or its only run.
     pub(crate) async fn ended(&self) -> Result<(), Failure> {
         self.ended.wait().await.clone()
     }
@@ -168,6 +171,7 @@ struct Supervisor {
     times: StopTimes,
     hung_after: Option<HungAfter>,
     signals_group: bool,
+    runs_once: bool,
     children: Children,
     status: watch::Sender<Status>,
     orders: watch::Receiver<Order>,
@@ -197,6 +201,9 @@ impl Supervisor {
     }
 
     async fn run(self) -> Result<(), Failure> {
+        if self.runs_once {
+            return self.run_once().await.map(drop);
+        }
         let mut failures = 0;
         while self.order(|order| order != Order::Kill).await == Order::Run {
             let began = Instant::now();
@@ -233,8 +240,14 @@ impl Supervisor {
                 never = self.kill_when_hung(&processes) => match never {},
             };
             self.status.send_modify(|status| (status.is_running, status.last_exit) = (false, exit));
-            exit.inspect(|exit| tracing::error!(pid, %exit, "the application has ended"));
+            exit.inspect(|exit| match self.runs_once && exit.success() {
+                true => tracing::info!(pid, "the application is done"),
+                false => tracing::error!(pid, %exit, "the application has ended"),
+            });
             self.end(&processes, order).await;
+            if self.runs_once {
+                self.status.send_modify(|status| status.last_exit = processes.child.exit_status());
+            }
             exit.is_some()
         };
         tokio::select! {

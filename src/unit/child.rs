@@ -99,6 +99,10 @@ impl Child {
         *self.exit.wait().await
     }
 
+    pub fn exit_status(&self) -> Option<ExitStatus> {
+        self.exit.get().copied()
+    }
+
     pub fn is_running(&self) -> bool {
         !self.exit.initialized()
     }

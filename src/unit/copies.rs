@@ -4,6 +4,8 @@ use super::{Application, Children, Launch, Status};
 use crate::cli::Failure;
 use futures::future::{join_all, try_join_all};
 use leasehold_model::message::Owner;
+use rustix::process::Signal;
+use std::os::unix::process::ExitStatusExt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use tokio::sync::watch;
@@ -47,6 +49,18 @@ impl Statuses {
             let why = status.not_ready().filter(|_| !(is_one_ready && status.was_ready))?;
             Some(if self.all.len() > 1 { format!("copy {number}: {why}") } else { why })
         })
+    }
+
+    /// Of copies that have run once and are stopped: the first exit code other than 0, as a shell gives it.
+    pub(crate) fn exit_code(&self) -> i32 {
+        const BY_SIGNAL: i32 = 128;
+        let code = |status: &watch::Receiver<Status>| {
+            let exit = status.borrow().last_exit;
+            // Without a status, it has outlasted the stop.
+            let signal = exit.and_then(|it| it.signal()).unwrap_or(Signal::KILL.as_raw());
+            exit.and_then(|it| it.code()).unwrap_or(BY_SIGNAL + signal)
+        };
+        self.all.iter().map(code).find(|code| *code != 0).unwrap_or(0)
     }
 
     pub(crate) fn any(&self, holds: impl Fn(&Status) -> bool) -> bool {

@@ -10,7 +10,7 @@ use std::process::ExitStatus;
 pub(crate) struct Status {
     /// Whether a child runs that was not told to end.
     pub is_running: bool,
-    /// How the last one ended by itself.
+    /// How the last one ended by itself. For one that runs once, also after a signal.
     pub last_exit: Option<ExitStatus>,
     /// Whether an executor is connected. One is from before it joins until it has left.
     pub is_connected: bool,

@@ -15,7 +15,7 @@ use crate::cli::{Exit, Failure};
 use crate::serve::gateway::{GatewayProcess, Public, service_dialer};
 use crate::serve::replica::{InUnit, ReplicaProcess};
 use crate::serve::{bind, load_security};
-use crate::unit::{Children, Copies, Launch, ServiceCheck, StopTimes, join_options};
+use crate::unit::{Children, Copies, Launch, ServiceCheck, Statuses, StopTimes, join_options};
 use contact::Contact;
 use futures::future::OptionFuture;
 use leasehold_model::security::SecuritySettings;
@@ -132,6 +132,15 @@ impl Unit {
         })
     }
 
+    pub(crate) fn statuses(&self) -> Arc<Statuses> {
+        self.copies.statuses()
+    }
+
+    /// With `--once`: waits until every copy has ended. `false` if one could not be started.
+    pub(crate) async fn has_run(&self) -> bool {
+        self.copies.ended().await.is_ok()
+    }
+
     /// Why the unit cannot go on, once that is so.
     pub(crate) async fn ended(&self) -> Failure {
         let manager = self.manager.as_ref().map(|manager| manager.ended(&self.plan.manager.config));
@@ -215,6 +224,7 @@ impl Plan {
             times: self.times,
             hung_after: (!options.worker).then(|| options.hung_after.unwrap_or_default()),
             signals_group: options.signal_group,
+            runs_once: options.once,
             dialer: dialer.clone(),
             service: Some(ServiceCheck {
                 values: Arc::clone(&values),

@@ -83,6 +83,9 @@ pub(crate) struct Options {
     /// The command is a worker: it calls objects, holds no shards and has no port
     #[arg(long, env = "LEASEHOLD_WORKER", value_parser = BoolishValueParser::new())]
     pub(super) worker: bool,
+    /// With --worker: run the command once, and end with its exit code
+    #[arg(long, env = "LEASEHOLD_ONCE", value_parser = BoolishValueParser::new())]
+    pub(crate) once: bool,
     /// Admit the application even if the name belongs to another service
     #[arg(long, env = "LEASEHOLD_ALLOW_SERVICE_CHANGE", value_parser = BoolishValueParser::new())]
     pub(super) allow_service_change: bool,
@@ -117,8 +120,19 @@ impl Options {
             .ok_or_else(|| refusal(&format!(", but it has another scheme; {}", database_url::ADVICE)))
     }
 
+    /// The variable that has set `key` in place of a flag.
+    pub(crate) fn variable_of(&self, key: &str) -> Option<&'static str> {
+        let (variable, given) = match key {
+            "cluster.name" => ("LEASEHOLD_NAME", self.name.clone()?),
+            "route.key" if !self.key.is_empty() => ("LEASEHOLD_KEY", self.key.join(",")),
+            _ => return None,
+        };
+        std::env::var(variable).is_ok_and(|value| value == given).then_some(variable)
+    }
+
     fn check_command(&self) -> Result<(), Failure> {
         match self.command.first() {
+            _ if self.once && !self.worker => Err(Failure::new(Exit::Usage, "--once needs --worker")),
             Some(_) if self.cluster_port.checked_add(SECOND_COPY + self.copies - 2).is_none() => {
                 Err(Failure::new(Exit::Usage, "--copies: their ports would go beyond 65535; lower --cluster-port"))
             }

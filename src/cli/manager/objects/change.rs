@@ -10,14 +10,14 @@ use leasehold_objects_storage::{Error, Settings, problems};
 use serde_json::json;
 
 /// The characters that are shown of what an owner says.
-const MAX_REASON: usize = 1000;
+pub(super) const MAX_REASON: usize = 1000;
 
 pub(super) async fn run(object: ObjectArgs, operation: Operation, options: &ConfigOptions) -> Result<Exit, Failure> {
     let (id, https) = (object.id()?, object.https);
     let (name, namespace) = (problems::name(&id), object.namespace.open(options).await?);
     let (owners, ask) = (reach_owners(&namespace, https).await?, &namespace.ask);
     let what = match operation {
-        Operation::Delete => name.to_string(),
+        Operation::Delete | Operation::Migrate => name.to_string(),
         Operation::DropAlarm => format!("the alarm of {name}"),
         Operation::DropMessage(id) => format!("message {id} of {name}"),
     };
@@ -28,6 +28,7 @@ pub(super) async fn run(object: ObjectArgs, operation: Operation, options: &Conf
         match (found, operation) {
             (true, _) => format!("{what} is {done}"),
             (false, Operation::Delete) => format!("{what} had no row; any stored results are deleted"),
+            (false, Operation::Migrate) => format!("{what} is unchanged"),
             (false, Operation::DropAlarm) => format!("{name} has no alarm"),
             (false, Operation::DropMessage(id)) => {
                 format!("{name} has no message {id}: it has run or is gone, or another object has sent it")
@@ -45,13 +46,18 @@ pub(super) async fn reach_owners(namespace: &Namespace, https: HttpsArgs) -> Res
     owners(ask, &status, SecretSource::Store(settings), https).await
 }
 
+/// Whether nothing has happened, and waiting may help.
+pub(super) const fn is_unserved(error: &Error) -> bool {
+    matches!(error, Error::Unreachable(_) | Error::StoreUnavailable(_) | Error::Overloaded(_))
+}
+
 /// Only exit code 75 leaves open whether something has changed.
 pub(super) fn failure(what: &str, done: &str, error: &Error) -> Failure {
     let why = line(&error.to_string(), MAX_REASON);
     if matches!(error, Error::OutcomeUnknown(_)) {
         return Failure::new(Exit::TryAgain, format!("{what} may have been {done}: {why}; run the command again"));
     }
-    let exit = if matches!(error, Error::Unreachable(_) | Error::StoreUnavailable(_) | Error::Overloaded(_)) {
+    let exit = if is_unserved(error) {
         Exit::NobodyAnswers
     } else if matches!(error, Error::BadSecret(_)) {
         Exit::BadConfiguration

@@ -1,7 +1,9 @@
 //! `shard-manager objects`. Reads come from the database, and changes go through the object's owner (U9).
 
 mod change;
+mod drop;
 mod list;
+mod migrate;
 mod namespace;
 mod retry;
 mod show;
@@ -31,10 +33,13 @@ pub(super) struct ObjectArgs {
 
 impl ObjectArgs {
     fn id(&self) -> Result<ObjectId, Failure> {
-        let id = ObjectId { kind: self.kind.as_str().into(), key: self.key.as_str().into() };
-        limits::check_name("kind", &id.kind).and(limits::check_keys(&id, None)).map_err(usage)?;
-        Ok(id)
+        object_id(&self.kind, &self.key)
     }
+}
+
+fn object_id(kind: &str, key: &str) -> Result<ObjectId, Failure> {
+    let id = ObjectId { kind: kind.into(), key: key.into() };
+    limits::check_keys(&id, None).map(|()| id).map_err(usage)
 }
 
 fn usage(error: Error) -> Failure {
@@ -45,39 +50,31 @@ fn usage(error: Error) -> Failure {
 pub(super) enum ObjectsCommand {
     /// List the objects of a kind; without one, the kinds with their counts
     List(list::ListArgs),
-    /// Show an object's state, alarm, entries, timers, messages, owner and running turn; exit code 1 if there is nothing
+    /// Show an object's state, alarm, entries, timers, messages, tasks, owner and running turn; exit code 1 if there is nothing
     Show {
         #[command(flatten)]
         object: ObjectArgs,
-        /// The most entries of each log and map, timers, and messages
+        /// The most entries of each log and map, timers, messages and tasks
         #[arg(long, default_value = "10", value_parser = number(1_u32, 1000))]
         limit: u32,
     },
-    /// Delete an object with its alarm, entries, timers and stored results. Messages that it has sent still arrive
+    /// Delete an object with its alarm, entries, timers, tasks and stored results. Messages that it has sent still arrive
     Delete(ObjectArgs),
-    /// Remove an object's alarm, or a message or timer that it has sent, without running it
-    #[command(group = clap::ArgGroup::new("dropped").required(true))]
-    Drop {
-        #[command(flatten)]
-        object: ObjectArgs,
-        /// The message or timer with this id, as `status` and `objects show` give it
-        #[arg(long, value_name = "ID", group = "dropped", value_parser = number(1_i64, i64::MAX))]
-        message: Option<i64>,
-        /// The alarm
-        #[arg(long, group = "dropped")]
-        alarm: bool,
-    },
-    /// Run stopped, held or failing work again now: an object's alarm, messages and timers, or all of a method
+    /// Remove an object's alarm, a message or timer that it has sent, or tasks, without running them
+    Drop(drop::DropArgs),
+    /// Run stopped, held or failing work again now: that of one object, or all of a method or a task
     Retry(retry::RetryArgs),
-    /// Print the SQL that adds to PostgreSQL the tables that are made at first use, for a service that may not create them
+    /// Store what the kind's `migrate` makes of each object's state; exit code 1 if that fails for any
+    Migrate(migrate::MigrateArgs),
+    /// Print the SQL that adds to PostgreSQL the tables and columns that are made at first use, for a service that may not create them
     Schema,
     /// Print the secret with which methods are called, for a worker's secret_file. It is made if there is none
     Secret {
         /// The database of the objects: postgres://USER@HOST/DATABASE or sqlite:FILE
-        #[arg(long, value_name = "URL")]
+        #[arg(long, value_name = "URL", env = "LEASEHOLD_STORE", hide_env_values = true)]
         store: String,
         /// The namespace of the objects, which is the cluster's name unless the service sets another
-        #[arg(long, default_value = "leasehold")]
+        #[arg(long, env = "LEASEHOLD_NAME", default_value = "leasehold")]
         namespace: String,
         /// Make a new one. Executors stop accepting the old one within 10 seconds
         #[arg(long)]
@@ -90,9 +87,8 @@ pub(super) async fn run(command: ObjectsCommand, options: &ConfigOptions) -> Res
         ObjectsCommand::List(list) => list::run(list, options).await?,
         ObjectsCommand::Show { object, limit } => return show::run(object, limit, options).await,
         ObjectsCommand::Delete(object) => return change::run(object, Operation::Delete, options).await,
-        ObjectsCommand::Drop { object, message, alarm: _ } => {
-            return change::run(object, message.map_or(Operation::DropAlarm, Operation::DropMessage), options).await;
-        }
+        ObjectsCommand::Drop(args) => return drop::run(args, options).await,
+        ObjectsCommand::Migrate(args) => return migrate::run(args, options).await,
         ObjectsCommand::Retry(retry) => return retry::run(retry, options).await,
         ObjectsCommand::Schema => say(&postgres_script())?,
         ObjectsCommand::Secret { store, namespace, replace } => {

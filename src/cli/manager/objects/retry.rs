@@ -1,19 +1,21 @@
 //! `shard-manager objects retry`.
 
 use super::namespace::{HttpsArgs, Namespace};
-use super::{change, usage};
+use super::{change, object_id, usage};
 use crate::cli::config::ConfigOptions;
 use crate::cli::manager::{Asked, Change};
 use crate::cli::{Exit, Failure, show};
 use leasehold_model::problem::ObjectName;
 use leasehold_model::status::Detail;
 use leasehold_objects_storage::{Error, Routine, limits};
+use leasehold_persistence::objects::tasks::METHOD_PREFIX;
 use leasehold_rpc::manager::Manager;
 use serde_json::json;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 const POLL: Duration = Duration::from_millis(50);
+const NOTHING_TO_RETRY: &str = "has nothing to retry; `shard-manager status` names what has";
 
 #[derive(Debug, clap::Args)]
 #[command(group = clap::ArgGroup::new("retried").required(true))]
@@ -26,6 +28,9 @@ pub(in crate::cli::manager) struct RetryArgs {
     /// All messages and timers for this method of the kind
     #[arg(long, value_name = "NAME", group = "retried")]
     method: Option<String>,
+    /// All held, failing and failed tasks of this definition
+    #[arg(long, value_name = "NAME", group = "retried")]
+    task: Option<String>,
     /// The held alarms of the kind
     #[arg(long, group = "retried")]
     alarms: bool,
@@ -39,23 +44,27 @@ pub(in crate::cli::manager) struct RetryArgs {
 }
 
 pub(super) async fn run(args: RetryArgs, options: &ConfigOptions) -> Result<Exit, Failure> {
-    let RetryArgs { kind, key, method, alarms: _, namespace, https, ask } = args;
+    let RetryArgs { kind, key, method, task, alarms: _, namespace, https, ask } = args;
     if let Some(key) = key {
+        object_id(&kind, &key)?;
         return retry_object(&ObjectName { kind, key }, &ask.find(options).await?).await.map(|()| Exit::Fine);
     }
     limits::check_name("kind", &kind).map_err(usage)?;
     method.iter().try_for_each(|method| limits::check_name("--method", method)).map_err(usage)?;
-    let routine = Routine { kind: kind.into(), method: method.map(Into::into) };
+    task.iter().try_for_each(|task| limits::check_name("--task", task)).map_err(usage)?;
+    let stored = task.as_ref().map(|task| format!("{METHOD_PREFIX}{task}")).or_else(|| method.clone());
+    let routine = Routine { kind: kind.as_str().into(), method: stored.map(Into::into) };
+    let what = task.as_ref().map_or_else(|| routine.to_string(), |task| format!("the task {kind}.{task}"));
     let namespace = Namespace::open(ask.find(options).await?, namespace).await?;
     let (owners, ask) = (change::reach_owners(&namespace, https).await?, &namespace.ask);
     let table = ask.answer(ask.manager().routing()).await?.table;
     let found = owners.retry(&table, &routine, ask.timeout).await.map_err(|error| {
         // Other executors may have done their part.
-        change::failure(&routine.to_string(), "retried in part", &Error::OutcomeUnknown(error.to_string()))
+        change::failure(&what, "retried in part", &Error::OutcomeUnknown(error.to_string()))
     })?;
-    show(&json!({ "kind": routine.kind, "method": routine.method, "found": found }), ask.json, || match found {
-        true => format!("{routine} is retried"),
-        false => format!("{routine} has nothing to retry; `shard-manager status` names what has"),
+    show(&json!({ "kind": kind, "method": method, "task": task, "found": found }), ask.json, || match found {
+        true => format!("{what} is retried"),
+        false => format!("{what} {NOTHING_TO_RETRY}"),
     })?;
     Ok(if found { Exit::Fine } else { Exit::Failed })
 }
@@ -66,7 +75,7 @@ async fn retry_object(object: &ObjectName, ask: &Asked) -> Result<(), Failure> {
     let leader = ask.answer(manager.status(Detail::Brief)).await?.manager;
     ask.answer(manager.retry_object(object.clone())).await.map_err(|mut failure| {
         if failure.exit == Exit::Usage {
-            failure.message += "; for a message or a timer, give its sender";
+            failure.message = format!("key: {object} {NOTHING_TO_RETRY}; for a message or a timer, give its sender");
         }
         failure
     })?;

@@ -1,6 +1,7 @@
 //! One object for programs. Stored JSON is passed on as it is, so that no number loses digits.
 
 use super::Shown;
+use super::task::Task;
 use leasehold_persistence::objects::inspect::{Collection, EntryStart, Sent};
 use serde::Serialize;
 use serde_json::value::RawValue;
@@ -33,6 +34,7 @@ struct Document<'a> {
     entries: Vec<Listed<'a>>,
     timers: Listed<'a>,
     messages: Listed<'a>,
+    tasks: Listed<'a>,
 }
 
 /// `text` is the start of a value of so many `bytes`.
@@ -56,7 +58,7 @@ fn collection(Collection { name, is_log, count, entries }: &Collection) -> Liste
 
 /// An id is text, because it has more digits than many programs keep of a number.
 fn message(
-    Sent { id, to_kind, to_key, method, args, bytes, due, name, failures, retry_at, error }: &Sent,
+    Sent { id, to_kind, to_key, method, args, bytes, due, name, failures, retry_at, error, .. }: &Sent,
 ) -> WithValue<'_> {
     let fields = json!({
         "id": id.to_string(), "kind": to_kind, "key": to_key, "method": method, "due_ms": due, "name": name,
@@ -65,8 +67,19 @@ fn message(
     with_value(fields, Some(args), *bytes)
 }
 
-fn sent((count, first): &(u64, Vec<Sent>)) -> Listed<'_> {
-    Listed { fields: json!({ "count": count }), items: first.iter().map(message).collect() }
+fn task(row: &Sent) -> WithValue<'_> {
+    let Task { task, state, record, next } = Task::of(row);
+    let running = record.running.as_ref();
+    let fields = json!({
+        "id": row.id.to_string(), "task": task, "name": row.name, "state": state, "next_ms": next,
+        "attempt": record.attempts, "used_tries": record.used_tries, "crashes": record.crashes,
+        "process": running.map(|it| &it.process), "since_ms": running.map(|it| it.since), "error": row.error,
+    });
+    with_value(fields, Some(&row.args), row.bytes)
+}
+
+fn sent((count, first): &(u64, Vec<Sent>), item: fn(&Sent) -> WithValue<'_>) -> Listed<'_> {
+    Listed { fields: json!({ "count": count }), items: first.iter().map(item).collect() }
 }
 
 pub(super) fn of<'a>(Shown { namespace, id, shard, stored, live }: &'a Shown<'_>) -> impl Serialize + 'a {
@@ -94,5 +107,6 @@ pub(super) fn of<'a>(Shown { namespace, id, shard, stored, live }: &'a Shown<'_>
         )
     });
     let entries = stored.collections.iter().map(collection).collect();
-    Document { fields, state, entries, timers: sent(&stored.timers), messages: sent(&stored.messages) }
+    let (timers, messages) = (sent(&stored.timers, message), sent(&stored.messages, message));
+    Document { fields, state, entries, timers, messages, tasks: sent(&stored.tasks, task) }
 }

@@ -2,6 +2,7 @@
 
 mod json;
 mod render;
+mod task;
 
 use super::ObjectArgs;
 use super::namespace::{HttpsArgs, Namespace, owners, unread};

@@ -1,5 +1,6 @@
 //! One object for people.
 
+use super::task::Task;
 use super::{Live, Shown};
 use crate::cli::manager::objects::text::{count, line, quoted};
 use crate::cli::status::when;
@@ -30,8 +31,9 @@ pub(super) fn text(Shown { namespace, id, shard, stored, live }: &Shown<'_>) -> 
     lines.extend(
         stored.has_more_collections.then(|| format!("\nit has more than these {MAX_COLLECTIONS} logs and maps")),
     );
-    lines.extend(sent("timers", "due", &stored.timers));
-    lines.extend(sent("messages", "sent", &stored.messages));
+    lines.extend(sent("timers", &stored.timers, |it| message(it, "due")));
+    lines.extend(sent("messages", &stored.messages, |it| message(it, "sent")));
+    lines.extend(sent("tasks", &stored.tasks, task));
     lines.join("\n")
 }
 
@@ -89,18 +91,33 @@ fn collection(Collection { name, is_log, count, entries }: &Collection) -> Vec<S
     lines
 }
 
-fn sent(title: &str, time: &str, (all, first): &(u64, Vec<Sent>)) -> Vec<String> {
+fn sent(title: &str, (all, first): &(u64, Vec<Sent>), describe: impl Fn(&Sent) -> String) -> Vec<String> {
     let mut lines = Vec::from_iter((*all > 0).then(|| heading(title, *all, "first", first.len())));
-    for Sent { id, to_kind, to_key, method, args, due, name, failures, retry_at, error, .. } in first {
-        let name = name.as_ref().map(|name| format!(", name {}", quoted(name))).unwrap_or_default();
-        let (method, to_kind, to_key) = (quoted(method), quoted(to_kind), quoted(to_key));
-        lines.push(format!(
-            "  id {id}: {method} of {to_kind} {to_key}, {time} {}{name}{}",
-            when(*due),
-            failed(*failures, *retry_at)
-        ));
-        lines.push(format!("    arguments: {}", line(args, MAX_VALUE)));
-        lines.extend(error.iter().map(|error| format!("    error: {}", line(error, MAX_ERROR))));
+    for row in first {
+        lines.push(format!("  id {}: {}", row.id, describe(row)));
+        lines.push(format!("    arguments: {}", line(&row.args, MAX_VALUE)));
+        lines.extend(row.error.iter().map(|error| format!("    error: {}", line(error, MAX_ERROR))));
     }
     lines
+}
+
+fn name(row: &Sent) -> String {
+    row.name.as_ref().map(|name| format!(", name {}", quoted(name))).unwrap_or_default()
+}
+
+fn message(row: &Sent, time: &str) -> String {
+    let [method, kind, key] = [&row.method, &row.to_kind, &row.to_key].map(|it| quoted(it));
+    format!("{method} of {kind} {key}, {time} {}{}{}", when(row.due), name(row), failed(row.failures, row.retry_at))
+}
+
+fn task(row: &Sent) -> String {
+    let Task { task, state, record, next } = Task::of(row);
+    let mut text = format!("{}{}, {state}", quoted(task), name(row));
+    text.extend(record.running.iter().map(|it| format!(" on {} since {}", quoted(&it.process), when(it.since))));
+    text.extend(next.map(|at| format!(", due {}", when(at))));
+    if record.attempts > 0 {
+        text +=
+            &format!("; attempt {}, used tries: {}, crashes: {}", record.attempts, record.used_tries, record.crashes);
+    }
+    text
 }

@@ -1,0 +1,180 @@
+//! `shard-manager objects migrate`. Each object's owner stores what `migrate` makes of its state, in a turn (J11).
+
+use super::change::{self, MAX_REASON};
+use super::namespace::{HttpsArgs, Namespace, NamespaceArgs, unread};
+use super::text::{count, line, quoted};
+use super::usage;
+use crate::cli::config::ConfigOptions;
+use crate::cli::{Exit, Failure, Signals, number, show};
+use futures::{StreamExt, stream};
+use leasehold_objects_calls::{Client, Operation};
+use leasehold_objects_storage::{Error, ObjectId, limits};
+use leasehold_persistence::objects::inspect::Selection;
+use serde::Serialize;
+use std::cell::RefCell;
+use std::convert::Infallible;
+use std::io::{self, Write};
+use std::time::Duration;
+use tokio::time::sleep;
+
+/// How many keys are read at a time.
+const PAGE: u32 = 256;
+/// The pauses before a busy or absent owner is asked again.
+const PAUSES: [Duration; 2] = [Duration::from_millis(500), Duration::from_secs(2)];
+/// After so many objects in a row without an answer, the cluster is taken to be away.
+const MAX_UNANSWERED: u32 = 16;
+/// The most failures in the report. Standard error has them all.
+const MAX_LISTED: usize = 1000;
+const PROGRESS_EVERY: Duration = Duration::from_secs(2);
+
+#[derive(Debug, clap::Args)]
+pub(in crate::cli::manager) struct MigrateArgs {
+    /// The kind
+    kind: String,
+    /// Go on after this key
+    #[arg(long, value_name = "KEY", allow_hyphen_values = true)]
+    after: Option<String>,
+    /// How many objects are migrated at a time
+    #[arg(long, value_name = "N", default_value = "8", value_parser = number(1_usize, PAGE as usize))]
+    concurrency: usize,
+    #[command(flatten)]
+    https: HttpsArgs,
+    #[command(flatten)]
+    namespace: NamespaceArgs,
+}
+
+/// What has been done, in the order of the keys.
+#[derive(Default, Serialize)]
+struct Report {
+    kind: String,
+    migrated: u64,
+    unchanged: u64,
+    failed: u64,
+    failures: Vec<FailedObject>,
+    /// Whether the last key was reached.
+    complete: bool,
+    /// The last key for which an owner has answered.
+    after: Option<String>,
+    #[serde(skip)]
+    unanswered: u32,
+}
+
+#[derive(Serialize)]
+struct FailedObject {
+    key: String,
+    error: String,
+}
+
+impl Report {
+    /// Fails if the next objects would fare no better.
+    fn note(&mut self, key: String, answer: Result<bool, Error>) -> Result<(), Failure> {
+        let what = format!("{} {}", self.kind, quoted(&key));
+        match answer {
+            Ok(true) => self.migrated += 1,
+            Ok(false) => self.unchanged += 1,
+            Err(Error::UnknownMethod(why)) => {
+                let (advice, why) = ("it must declare the kind, and be newer than 0.1.3", line(&why, MAX_REASON));
+                return Err(Failure::new(
+                    Exit::Failed,
+                    format!("the owner of {what} cannot migrate: {advice} ({why})"),
+                ));
+            }
+            Err(error @ Error::BadSecret(_)) => return Err(change::failure(&what, "migrated", &error)),
+            Err(error) => {
+                tell(&change::failure(&what, "migrated", &error).message);
+                self.failed += 1;
+                if self.failures.len() < MAX_LISTED {
+                    self.failures.push(FailedObject { key: key.clone(), error: line(&error.to_string(), MAX_REASON) });
+                }
+                if change::is_unserved(&error) || matches!(error, Error::OutcomeUnknown(_)) {
+                    self.unanswered += 1;
+                    let why = format!("no answer for {MAX_UNANSWERED} objects in a row; see `shard-manager status`");
+                    return (self.unanswered < MAX_UNANSWERED).then_some(()).ok_or(Failure::new(Exit::TryAgain, why));
+                }
+            }
+        }
+        (self.after, self.unanswered) = (Some(key), 0);
+        Ok(())
+    }
+
+    fn counts(&self) -> String {
+        format!("{}: {} migrated, {} unchanged, {} failed", self.kind, self.migrated, self.unchanged, self.failed)
+    }
+}
+
+/// A closed standard error must not end the migration.
+fn tell(text: &str) {
+    drop(writeln!(io::stderr(), "{text}"));
+}
+
+pub(super) async fn run(args: MigrateArgs, options: &ConfigOptions) -> Result<Exit, Failure> {
+    let MigrateArgs { kind, after, concurrency, https, namespace } = args;
+    limits::check_name("kind", &kind).map_err(usage)?;
+    let namespace = namespace.open(options).await?;
+    let start = after.clone().unwrap_or_default();
+    let total = namespace.inspector.count_keys(&namespace.name, &kind, &start).await.map_err(unread)?;
+    let owners = change::reach_owners(&namespace, https).await?;
+    let report = RefCell::new(Report { kind: kind.clone(), after, ..Report::default() });
+    let (migration, mut signals) = (Migration { namespace, owners, kind, concurrency }, Signals::listen()?);
+    let ended = tokio::select! {
+        ended = migration.visit_all(start, &report) => ended,
+        signal = signals.recv() => Err(Failure::new(Exit::TryAgain, format!("stopped by {signal}"))),
+        never = show_progress(&report, total) => match never {},
+    };
+    let report = Report { complete: ended.is_ok(), ..report.into_inner() };
+    let shown = show(&report, migration.namespace.ask.json, || report.counts());
+    ended.map_err(|mut failure| {
+        failure
+            .message
+            .extend(report.after.iter().map(|key| format!("; to go on, give --after the key {}", quoted(key))));
+        failure
+    })?;
+    if report.failed == 0 { shown.map(|()| Exit::Fine) } else { Ok(Exit::Failed) }
+}
+
+async fn show_progress(report: &RefCell<Report>, total: u64) -> Infallible {
+    loop {
+        sleep(PROGRESS_EVERY).await;
+        let report = report.borrow();
+        let last = report.after.as_ref().map(|key| format!("; done up to the key {}", quoted(key)));
+        tell(&format!("{}, of {}{}", report.counts(), count(total), last.unwrap_or_default()));
+    }
+}
+
+struct Migration {
+    namespace: Namespace,
+    owners: Client,
+    kind: String,
+    concurrency: usize,
+}
+
+impl Migration {
+    async fn visit_all(&self, mut after: String, report: &RefCell<Report>) -> Result<(), Failure> {
+        let Namespace { name, inspector, .. } = &self.namespace;
+        loop {
+            let selection = Selection { prefix: "", after: &after, limit: PAGE };
+            let page = inspector.bare_keys(name, &self.kind, selection).await.map_err(unread)?;
+            let next = page.get(PAGE as usize - 1).cloned();
+            let visits = stream::iter(page).map(|key| async move { (self.visit(&key).await, key) });
+            let mut visits = visits.buffered(self.concurrency);
+            while let Some((answer, key)) = visits.next().await {
+                report.borrow_mut().note(key, answer)?;
+            }
+            let Some(next) = next else { return Ok(()) };
+            after = next;
+        }
+    }
+
+    /// An unknown outcome is not repeated, since this state may be what has ended its owner.
+    async fn visit(&self, key: &str) -> Result<bool, Error> {
+        let object = ObjectId { kind: self.kind.as_str().into(), key: key.into() };
+        let ask = || self.owners.operate(object.clone(), Operation::Migrate, self.namespace.ask.timeout);
+        for pause in PAUSES {
+            match ask().await {
+                Err(error) if change::is_unserved(&error) => sleep(pause).await,
+                answer => return answer,
+            }
+        }
+        ask().await
+    }
+}
