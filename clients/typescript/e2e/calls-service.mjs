@@ -1,5 +1,6 @@
 // The kinds of calls.test.mjs. As a program it is an executor that has no route of its own: MANAGERS PORT STORE.
 import { createServer } from "node:http";
+import { setTimeout as sleep } from "node:timers/promises";
 import { fileURLToPath } from "node:url";
 import express from "express";
 import { join, Kind, Rejected, ShardMiddleware } from "leasehold";
@@ -21,9 +22,27 @@ const ring = rooms.method("ring", (room) => {
 });
 const award = users.method("award", (user) => ++user.state.points);
 
+export const jobs = new Kind("job", { initial: () => ({}) });
+export const note = jobs.method("note", { mustExist: true }, (job, value) => job.log("notes").append(value));
+export const release = jobs.method("release", (job) => Object.assign(job.state, { isReleased: true }));
+export const remove = jobs.method("remove", (job) => job.delete());
+export const begin = jobs.method("begin", (job, data) => {
+  job.cancel("work");
+  work.with({ name: "work" }).start(job, data);
+});
+const isReleased = jobs.method("isReleased", (job) => job.state.isReleased);
+const work = jobs.task("work", { tries: 1, then: note, onFailure: note }, async (task, data) => {
+  if (!data) throw new Rejected("no data", { code: "EMPTY" });
+  task.signal.addEventListener("abort", () => console.log(task.signal.reason.message));
+  await task.call(note, { pid: process.pid, attempt: task.attempt });
+  while (!(await task.call(isReleased))) await sleep(100);
+  return data.reverse();
+});
+export const owner = jobs.method("owner", () => process.pid);
+
 if (process.argv[1] === fileURLToPath(import.meta.url)) {
   const [managers, port, store] = process.argv.slice(2);
-  const shards = await join(managers, { address: `127.0.0.1:${port}`, store, kinds: [rooms, users] });
+  const shards = await join(managers, { address: `127.0.0.1:${port}`, store, kinds: [rooms, users, jobs] });
   const app = express().use(express.raw({ type: "*/*" }), (_, response) => response.send("a catch-all route"));
   const server = new ShardMiddleware(shards).attach(createServer(app)).listen(Number(port), "127.0.0.1");
   await say.call(`room of ${port}`, "from an executor");

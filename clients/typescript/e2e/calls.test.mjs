@@ -5,7 +5,7 @@ import { join } from "node:path";
 import { test } from "node:test";
 import { fileURLToPath } from "node:url";
 import { connect } from "leasehold";
-import { fail, rooms, say, trim, users } from "./calls-service.mjs";
+import { begin, fail, jobs, note, owner, release, remove, rooms, say, trim, users } from "./calls-service.mjs";
 import { BIN, freePort, Processes } from "./processes.mjs";
 
 const SERVICE = fileURLToPath(new URL("calls-service.mjs", import.meta.url));
@@ -15,9 +15,7 @@ async function find(states, isWanted) {
   for await (const state of states) if (isWanted(state)) return state;
 }
 
-test("M1, M7, M8: a worker calls and follows through a move, a kill and a new holder", {
-  timeout: 120_000,
-}, async (t) => {
+async function cluster(t) {
   const processes = new Processes(t, { LEASEHOLD_EXECUTOR: process.env.LEASEHOLD_EXECUTOR });
   const { managers } = await processes.dev(join(BIN, "shard-manager"), ["dev", "--bare", "--shards", 8]);
   const store = `sqlite:${processes.folder}/test.db`;
@@ -27,9 +25,19 @@ test("M1, M7, M8: a worker calls and follows through a move, a kill and a new ho
     return executor;
   };
   const executors = [await start(), await start()];
-  const client = await connect(managers, { kinds: [rooms, users], store, logger: { warn() {}, error: assert.fail } });
+  const client = await connect(managers, {
+    kinds: [rooms, users, jobs],
+    store,
+    logger: { warn() {}, error: assert.fail },
+  });
   t.after(() => client.close());
+  return { processes, start, executors, client };
+}
 
+test("M1, M7, M8: a worker calls and follows through a move, a kill and a new holder", {
+  timeout: 120_000,
+}, async (t) => {
+  const { processes, start, executors, client } = await cluster(t);
   const lobby = rooms.at("lobby");
   const followed = [];
   const following = (async () => {
@@ -67,4 +75,31 @@ test("M1, M7, M8: a worker calls and follows through a move, a kill and a new ho
   await assert.rejects(rooms.read("lobby"), /a worker holds no/);
   await client.close();
   await following;
+});
+
+test("J2-J5, J9-J11: a task ends in a process that is stopping, and a deletion stops one", {
+  timeout: 120_000,
+}, async (t) => {
+  const { processes, executors } = await cluster(t);
+  const noted = (key, number) =>
+    processes.until(`note ${number} of ${key}`, () => jobs.at(key).log("notes").get(number));
+  await Promise.all([begin.call("moved", Uint8Array.of(0, 255)), begin.call("rejected")]);
+  const { id: _, ...failure } = await noted("rejected", 1);
+  assert.deepEqual(failure, { name: "work", error: "Rejected", message: "no data", code: "EMPTY" });
+
+  const { pid } = await noted("moved", 1);
+  const [stopping, staying] = executors[0].pid === pid ? executors : executors.toReversed();
+  stopping.kill("SIGTERM");
+  await processes.until("the move", async () => (await owner.call("moved")) === staying.pid);
+  await release.call("moved");
+  assert.deepEqual(await noted("moved", 2), Uint8Array.of(255, 0), processes.logs());
+  await processes.until("the stop", () => stopping.closed);
+  assert.equal(stopping.exitCode, 0, stopping.log);
+
+  await begin.call("deleted", Uint8Array.of(1));
+  await noted("deleted", 1);
+  await remove.call("deleted");
+  await processes.until("the signal", () => staying.log.includes('"deleted" is over: it was cancelled'));
+  await assert.rejects(note.call("deleted", "late"), { name: "NotFound", status: 404 });
+  assert.deepEqual([await jobs.keys(), await jobs.keys({ after: "moved" })], [["moved", "rejected"], ["rejected"]]);
 });
