@@ -51,7 +51,7 @@ impl<T> Format<'_, T> {
         (self.decode)(&self.migrated(stored)?)
     }
 
-    fn migrated(&self, stored: &Encoded) -> Result<Encoded, CodecError> {
+    pub fn migrated(&self, stored: &Encoded) -> Result<Encoded, CodecError> {
         let changed = json(stored).map(|text| self.migration.apply(text)).transpose()?.flatten();
         Ok(changed.map_or_else(|| stored.clone(), |text| Encoded::Json(text.into())))
     }

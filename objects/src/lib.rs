@@ -26,12 +26,16 @@
 //! | keep a history, or many small values | [`Turn::log`], [`Turn::map`] |
 //! | read, watch or follow from any process | [`Client::at`] |
 //! | send a message, or set a timer | [`Turn::send`], [`Turn::schedule`] |
+//! | run slow work that outlives a deployment | [`TaskDefinition`], [`Methods::task`], [`Turn::start`] |
+//! | pass or keep bytes | [`Bytes`] |
+//! | list the objects of a kind | [`Client::keys`] |
 //! | store a type without serde | [`State`] |
 //! | rename a field, or store a new object unchanged | [`KindOptions`] |
 //! | test without a manager or a database | [`testkit`] |
 
 mod alarm;
 mod background;
+mod binary;
 mod cache;
 mod client;
 mod codec;
@@ -48,6 +52,7 @@ mod records;
 mod runs;
 mod state;
 mod store;
+mod tasks;
 pub mod testkit;
 mod trace;
 mod turn;
@@ -59,18 +64,20 @@ extern crate self as leasehold_objects;
 #[cfg(test)]
 mod tests;
 
+pub use binary::Bytes;
 pub use client::{Appended, Call, Client, Remote, RemoteLog, RemoteMap, Secret, Start};
 pub use database::{Database, Options, connect, connect_from_env};
 pub use kind_options::KindOptions;
 pub use layer::{CallLayer, CallService};
 #[doc(inline)]
 pub use leasehold_objects_storage::{Encoded, Error, error::CursorLoss};
-pub use methods::{Args, AsyncHandler, Handler, Kind, Method, MethodError, MethodResult, Methods};
+pub use methods::{Args, AsyncHandler, Handler, Kind, Method, MethodError, MethodResult, Methods, TaskHandler};
 pub use objects::Objects;
 pub use page::Page;
 pub use records::Outline;
 pub use state::{CodecError, State};
 pub use store::Store;
+pub use tasks::{Task, TaskDefinition, TaskFailure};
 pub use turn::{Log, Map, Timer, Turn};
 
 use leasehold_objects_storage::{error, limits, lock};

@@ -2,8 +2,9 @@
 
 use crate::cache::{Cache, InUse};
 use crate::codec::Codec;
+use crate::methods::{Returned, migration};
 use crate::metrics::TurnCounters;
-use crate::turn::{Current, while_served};
+use crate::turn::{Base, Current, while_served};
 use crate::{Encoded, Error, KindOptions, State, Turn, alarm, format, limits, watch};
 use futures::{FutureExt, Stream};
 use leasehold_objects_storage::{AnyShards, Due, ObjectId, system_time};
@@ -24,6 +25,7 @@ pub(crate) struct Declared {
     pub cache: Arc<Cache>,
     pub codec: Codec,
     pub turns: TurnCounters,
+    pub store_migration: fn(Base) -> Returned,
     has_callback: AtomicBool,
     callback_warning: Once,
     deletion_warning: Once,
@@ -38,6 +40,7 @@ impl Declared {
             name,
             codec,
             cache: Arc::clone(cache),
+            store_migration: migration::store::<T>,
             has_callback: false.into(),
             callback_warning: Once::new(),
             deletion_warning: Once::new(),

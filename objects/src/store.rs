@@ -1,22 +1,27 @@
 //! The objects of one process.
 
 use crate::cache::{Bounds, Cache};
+use crate::methods::Table;
 use crate::metrics::CacheMetrics;
 use crate::objects::Declared;
-use crate::runs::{OnFailure, Queues, Turns};
+use crate::runs::{OnFailure, Turns};
+use crate::tasks::Attempts;
 use crate::{CallLayer, Client, Error, Kind, KindOptions, Methods, Objects, State, limits, lock};
-use futures::{FutureExt, StreamExt};
+use futures::StreamExt;
 use leasehold_objects_calls::Calls;
 use leasehold_objects_storage::{AnyShards, Storage};
 use std::any::TypeId;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 use tokio::time::sleep;
 
 const EXPIRE_EVERY: Duration = Duration::from_secs(1);
+
+/// The kinds that are declared, by name.
+pub(crate) type Kinds = Arc<Mutex<BTreeMap<String, Arc<Declared>>>>;
 
 /// The objects of this process. Its kinds share one cache and the connections, and they outlive it.
 pub struct Store {
@@ -24,8 +29,10 @@ pub struct Store {
     pub(crate) cache: Arc<Cache>,
     pub(crate) on_failure: Option<OnFailure>,
     pub(crate) is_serving: AtomicBool,
+    pub(crate) kinds: Kinds,
+    /// For the testkit. The runner owns them.
+    pub(crate) attempts: Mutex<Weak<Attempts>>,
     client: Client,
-    kinds: Mutex<BTreeMap<String, Arc<Declared>>>,
 }
 
 impl Store {
@@ -58,28 +65,45 @@ impl Store {
                 () = expire => {}
             }
         });
-        cache.calls.set_runner(Some(Arc::new(Turns::new(&shards, &cache, None))));
-        // The two keep each other alive.
-        let calls = Arc::clone(&cache.calls);
-        tokio::spawn(shards.left().map(move |()| calls.set_runner(None)));
-        Self { shards, cache, on_failure: None, is_serving: false.into(), client, kinds: Mutex::default() }
+        let store = Self {
+            shards,
+            cache,
+            on_failure: None,
+            is_serving: false.into(),
+            client,
+            kinds: Kinds::default(),
+            attempts: Mutex::default(),
+        };
+        store.set_runner(Turns::new(&store, Table::new(), None));
+        store
+    }
+
+    fn set_runner(&self, runner: Turns) {
+        let (calls, left) = (Arc::clone(&self.cache.calls), self.shards.left());
+        calls.set_runner(Some(Arc::new(runner)));
+        // The two keep each other alive. The process may have left already.
+        tokio::spawn(async move {
+            left.await;
+            calls.tasks().stopped().await;
+            calls.set_runner(None);
+        });
     }
 
     /// Begins to run `methods` for callers and messages, which wait until then. Call it once, with all methods. Other
     /// processes reach them through [`layer`](Self::layer).
     ///
     /// # Errors
-    /// A name is invalid, a method has two handlers, a kind has two types of state, or this is the second call.
+    /// A name or a task's option is invalid, a method or a task has two handlers, a kind has two types of state, or this is
+    /// the second call.
     pub fn serve(&self, methods: Methods) -> Result<(), Error> {
-        let (table, calls) = (methods.into_table(self)?, Arc::clone(&self.cache.calls));
+        let (table, attempts) = methods.into_served(self)?;
         if self.is_serving.swap(true, Ordering::Relaxed) {
             return Err(Error::InvalidField("methods: they are served already; merge them into one list".to_owned()));
         }
-        let queues = Queues::new(self.shards.clone(), Arc::clone(&calls), table, self.on_failure.clone());
-        calls.set_runner(Some(Arc::new(Turns::new(&self.shards, &self.cache, Some(queues)))));
-        // The process may have left already.
-        tokio::spawn(self.shards.left().map(move |()| calls.set_runner(None)));
-        Ok(())
+        let attempts = Arc::new(attempts);
+        *lock(&self.attempts) = Arc::downgrade(&attempts);
+        self.set_runner(Turns::new(self, table, Some(Arc::clone(&attempts))));
+        attempts.definitions().try_for_each(|task| self.cache.calls.tasks().define(task))
     }
 
     /// Refuses a call whose idempotency key was used with other arguments, with [`Error::InvalidArgument`]. By default it gets

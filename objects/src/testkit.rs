@@ -27,28 +27,38 @@
 //! ```
 
 use crate::cache::Bounds;
-use crate::{Database, Store, lock};
+use crate::tasks::Attempts;
+use crate::{Database, Kind, Store, lock};
+use leasehold_persistence::objects::messages::{MessageId, Waiting};
+use leasehold_persistence::objects::tasks::task_of;
 use leasehold_persistence::objects::{Fault, MemoryObjectStore};
 use leasehold_shards::{Handler, Shards};
+use std::collections::HashSet;
 use std::fmt;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
-/// How long [`TestStore::advance`] waits for alarms and messages.
+/// How long [`TestStore::advance`] waits for what is due at one time.
 const PATIENCE: Duration = Duration::from_secs(60);
+/// Ageing passes over all results, so steps that are shorter than this share one pass.
+const AGEING_MS: i64 = 1000;
 
 /// A [`Store`] in memory, whose rows outlast moves, with a clock that the test moves.
 ///
-/// Calls, messages, timers and followers work within the process. A message or a timer that fails makes the test panic: in
-/// [`deliver`](Self::deliver), in [`advance`](Self::advance), or at the latest when this is dropped.
+/// Calls, messages, timers, tasks and followers work within the process. A message or a timer that fails makes the test
+/// panic: in [`deliver`](Self::deliver), in [`advance`](Self::advance), or at the latest when this is dropped. So does a
+/// task that cannot begin, or that fails for good and has no `on_failure`.
 pub struct TestStore {
     pub(crate) store: Store,
     pub(crate) rows: Arc<MemoryObjectStore>,
     /// The first message that has failed, until it is reported.
     failure: Arc<Mutex<Option<String>>>,
+    /// The rows that had failed at the last look, each with how often.
+    reported: Mutex<HashSet<(MessageId, u32)>>,
     has_failed_commits: AtomicBool,
+    is_exact: bool,
 }
 
 impl TestStore {
@@ -60,7 +70,15 @@ impl TestStore {
         let (mut store, failure) = (store.expect("an empty store takes any cluster"), Arc::new(Mutex::new(None)));
         let first = Arc::clone(&failure);
         store.on_failure = Some(Arc::new(move |why| _ = lock(&first).get_or_insert(why)));
-        Self { store, rows, failure, has_failed_commits: false.into() }
+        Self { store, rows, failure, reported: Mutex::default(), has_failed_commits: false.into(), is_exact: false }
+    }
+
+    /// The same with a clock that moves only in [`advance`](Self::advance), and stops at alarms too.
+    #[must_use]
+    pub fn exact_time(mut self) -> Self {
+        self.store.cache.storage.stop_clock();
+        self.is_exact = true;
+        self
     }
 
     /// What to give to the code under test.
@@ -69,26 +87,75 @@ impl TestStore {
         &self.store
     }
 
-    /// Moves [the clock](crate::Objects::now) forward, and waits until the due alarms, timers and messages have run. Results
-    /// expire by it too.
+    /// Moves [the clock](crate::Objects::now) forward. It stops at each timer, and at each delay, pause and timeout of a task.
+    /// There it waits until the due alarms, timers, messages and tasks have run. Results expire by it too.
+    ///
+    /// A stop takes some milliseconds. For thousands of them, use `#[tokio::test(start_paused = true)]`.
     ///
     /// # Panics
-    /// As [`deliver`](Self::deliver), or if alarms still run after a minute.
+    /// As [`deliver`](Self::deliver), or if alarms still run after a minute. The clock then stays where it has stopped.
     pub async fn advance(&self, by: Duration) {
-        let (cache, by_ms) = (&self.store.cache, i64::try_from(by.as_millis()).unwrap_or(i64::MAX));
-        cache.storage.advance_clock(by_ms);
-        self.rows.age_results(by_ms);
-        self.look_for_work().await;
-        self.settle(|| cache.storage.has_due_alarms()).await;
+        self.step_through(by, Attempts::has_running).await;
     }
 
-    /// Waits until every message and timer that is due has run, and those that they send. They also run without this.
+    /// Like [`advance`](Self::advance), but it waits only until the function of a task has begun. Use it while the test keeps
+    /// a task waiting, and to reach a timeout.
+    ///
+    /// # Panics
+    /// As [`advance`](Self::advance).
+    pub async fn advance_without_waiting_for_tasks(&self, by: Duration) {
+        self.step_through(by, Attempts::has_beginning_or_stopping).await;
+    }
+
+    /// Waits until every message, timer and task that is due has run, and those that they cause. They also run without this.
     ///
     /// # Panics
     /// If one has failed, or if they still run after a minute. One whose receiver's shard is not assigned fails after 30 s.
     pub async fn deliver(&self) {
-        self.look_for_work().await;
-        self.settle(|| false).await;
+        self.settle(|| self.attempts(Attempts::has_running)).await;
+    }
+
+    /// Gives the running attempts of an object back, as a stop does. Their functions are dropped, use no try, and begin again
+    /// at once. Returns how many there were.
+    ///
+    /// # Panics
+    /// If one still blocks its thread after a minute.
+    pub async fn interrupt_tasks<T>(&self, kind: Kind<T>, key: &str) -> usize {
+        let (object, attempts) = (kind.object(key), lock(&self.store.attempts).upgrade().unwrap_or_default());
+        let (running, count) = (attempts.numbers_of(&object), self.store.cache.calls.tasks().interrupt(&object));
+        until(|| attempts.numbers_of(&object).is_disjoint(&running)).await;
+        count
+    }
+
+    fn attempts(&self, ask: fn(&Attempts) -> bool) -> bool {
+        lock(&self.store.attempts).upgrade().is_some_and(|attempts| ask(&attempts))
+    }
+
+    async fn step_through(&self, by: Duration, must_wait: fn(&Attempts) -> bool) {
+        let (storage, mut left_ms, mut unaged_ms) =
+            (&self.store.cache.storage, i64::try_from(by.as_millis()).unwrap_or(i64::MAX), 0);
+        loop {
+            // A clock that runs may pass a timer meanwhile.
+            let settled = storage.now_ms();
+            self.settle(|| storage.has_due_alarms() || self.attempts(must_wait)).await;
+            if left_ms == 0 {
+                return;
+            }
+            let next = self.next_stop(settled.saturating_add(1));
+            let step_ms = next.map_or(left_ms, |time| (time - storage.now_ms()).clamp(1, left_ms));
+            (left_ms, unaged_ms) = (left_ms - step_ms, unaged_ms + step_ms);
+            if left_ms == 0 || unaged_ms >= AGEING_MS {
+                self.rows.age_results(std::mem::take(&mut unaged_ms));
+            }
+            storage.advance_clock(step_ms);
+        }
+    }
+
+    fn next_stop(&self, from: i64) -> Option<i64> {
+        let timer = self.rows.next_timer(from);
+        let (alarm, timeout) =
+            (self.rows.next_alarm(from).filter(|_| self.is_exact), self.store.cache.calls.tasks().next_timeout_ms());
+        [timer, alarm, timeout].into_iter().flatten().min()
     }
 
     async fn look_for_work(&self) {
@@ -100,26 +167,36 @@ impl TestStore {
     }
 
     async fn settle(&self, is_busy: impl Fn() -> bool) {
-        let (Store { cache, is_serving, .. }, waiting) = (&self.store, || self.rows.waiting_messages());
-        let is_due = || waiting().iter().any(|message| message.due <= cache.storage.now_ms());
+        self.look_for_work().await;
+        let Store { cache, is_serving, .. } = &self.store;
+        let is_due = || self.rows.waiting_messages().iter().any(|message| message.due <= cache.storage.now_ms());
         assert!(is_serving.load(Ordering::Relaxed) || !is_due(), "a message is due; call `Store::serve` first");
-        until(|| !is_busy() && !cache.calls.has_due_messages() && !is_busy()).await;
-        self.report_failure();
-        // Its method has not run. After a commit that the test has failed, it merely waits for its next attempt.
-        let failing = waiting().into_iter().find(|message| message.failures > 0);
-        if let Some(message) = failing.filter(|_| !self.has_failed_commits.load(Ordering::Relaxed)) {
-            panic!("a message or timer has failed: {}: {}", message.method, message.error.unwrap_or_default());
-        }
+        // Work passes from one to the other, and another thread may do that meanwhile.
+        until(|| (0..2).all(|_| !cache.calls.has_due_messages() && !is_busy())).await;
+        // After a commit that the test has failed, a message merely waits for its next attempt.
+        self.report_failure(!self.has_failed_commits.load(Ordering::Relaxed));
     }
 
-    fn report_failure(&self) {
-        let failure = lock(&self.failure).take();
+    /// Reports each failed attempt once. `with_undelivered` includes the messages whose method has not run.
+    fn report_failure(&self, with_undelivered: bool) {
+        let (failure, failed) = (lock(&self.failure).take(), self.rows.failed_messages());
+        let reported =
+            std::mem::replace(&mut *lock(&self.reported), failed.iter().map(|it| (it.id, it.failures)).collect());
         if let Some(why) = failure {
             panic!("a message or timer has failed: {why}");
+        }
+        for Waiting { pair, method, error, .. } in failed.iter().filter(|it| !reported.contains(&(it.id, it.failures)))
+        {
+            let why = error.as_deref().unwrap_or_default();
+            match task_of(method) {
+                Some(task) => panic!("the task {}.{task} of {:?} failed: {why}", pair.to.kind, pair.to.key),
+                None => assert!(!with_undelivered, "a message or timer has failed: {method}: {why}"),
+            }
         }
     }
 
     /// Makes the next commit end as [`OutcomeUnknown`](crate::Error::OutcomeUnknown). `stored` says whether it lands.
+    /// A further call does that to the commit after it.
     pub fn fail_next_commit(&self, stored: bool) {
         self.has_failed_commits.store(true, Ordering::Relaxed);
         self.rows.fail_next_write(if stored { Fault::AnswerLost } else { Fault::Delayed }, true);
@@ -129,7 +206,7 @@ impl TestStore {
 impl Drop for TestStore {
     fn drop(&mut self) {
         if !std::thread::panicking() {
-            self.report_failure();
+            self.report_failure(false);
         }
     }
 }
@@ -139,7 +216,7 @@ async fn until(is_done: impl Fn() -> bool) {
     while !is_done() {
         assert!(
             Instant::now() < deadline,
-            "alarms or messages still run after {PATIENCE:?}: one hangs, or keeps causing another"
+            "alarms, messages or tasks still run after {PATIENCE:?}: one hangs, or keeps causing another"
         );
         sleep(Duration::from_millis(1)).await;
     }

@@ -1,10 +1,13 @@
-//! What only Rust's API and its testkit have. `tests/objects` has the rules that all languages share.
+//! What only Rust's API and its testkit have. `tests/contract` and `tests/objects` have the rules that all languages share.
 
 mod calls;
+mod cluster;
+mod contract;
 mod crashes;
 mod faults;
 #[path = "../../tests/objects/manual.rs"]
 mod manual;
+mod tasks;
 mod values;
 
 use crate::testkit::TestStore;
@@ -22,6 +25,16 @@ use tokio::task::JoinHandle;
 use tower::ServiceExt;
 
 const HOUR: Duration = Duration::from_secs(3600);
+
+/// Writes each span of this thread to the file when it closes, until the guard is dropped.
+fn log_spans() -> (tempfile::NamedTempFile, impl Sized) {
+    // With only one subscriber in the process, a test on another thread that reaches a span first would turn it off.
+    let second = tracing::Dispatch::new(tracing_subscriber::registry());
+    let log = tempfile::NamedTempFile::new().unwrap();
+    let logging = tracing_subscriber::fmt().with_span_events(tracing_subscriber::fmt::format::FmtSpan::CLOSE).json();
+    let guard = tracing::subscriber::set_default(logging.with_writer(log.reopen().unwrap()).finish());
+    (log, (guard, second))
+}
 
 async fn start<T: State>() -> (TestShards<()>, TestStore, Objects<T>) {
     let cluster = TestShards::new((), 1);

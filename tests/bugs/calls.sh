@@ -1,9 +1,10 @@
 #!/usr/bin/env bash
-# Switches on each bug of calls, messages and timers whose name has $1 in it, and fails unless the property test names its rule.
+# Switches on each bug of calls, messages, timers and tasks whose name has $1 in it, and fails unless the property test names its rule.
 # It needs the patched tree of run.sh: `make calls-bugs`.
 set -euo pipefail
 
 BUGS=(RepeatKeepsNoError AnsweredBeforeDurable UnknownDeliveryIsDone SharedCommitDropsCancel CancelledTimerBegins)
+BUGS+=(StaleAttemptWrites SharedCommitHidesCancel CancelKeepsResult MoveCutsAttempt)
 read -ra test <<<"${CARGO:-cargo} test --locked --quiet --package leasehold-objects --lib hold_under_random_faults"
 export CALLS_SEEDS=${CALLS_SEEDS:-2000}
 

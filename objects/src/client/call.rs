@@ -60,12 +60,15 @@ impl<R: DeserializeOwned> Call<R> {
         let (args, kind, name) = (args?, to.kind.clone(), method.clone());
         let holds = client.shards.as_ref().is_some_and(|shards| shards.note_call() || alarm::is_running());
         let call = calls::Call { to, method, args, idempotency_key, timeout, holds, trace: trace::current() };
-        let outcome = client.calls.call(call).await?;
-        let unfit =
-            |why| Error::InvalidResult(format!("{kind}.{name} has run, and its result cannot be decoded: {why}"));
-        let result = serde_json::from_str::<Outcome<&RawValue>>(&outcome).map_err(unfit)?.into_result()?;
-        serde_json::from_str(result.get()).map_err(unfit)
+        result_of(&kind, &name, &client.calls.call(call).await?)
     }
+}
+
+/// What the caller of `kind.name` gets for this outcome.
+pub(crate) fn result_of<R: DeserializeOwned>(kind: &str, name: &str, outcome: &str) -> Result<R, Error> {
+    let unfit = |why| Error::InvalidResult(format!("{kind}.{name} has run, and its result cannot be decoded: {why}"));
+    let result = serde_json::from_str::<Outcome<&RawValue>>(outcome).map_err(unfit)?.into_result()?;
+    serde_json::from_str(result.get()).map_err(unfit)
 }
 
 impl<R: DeserializeOwned + 'static> IntoFuture for Call<R> {

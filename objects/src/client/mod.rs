@@ -7,6 +7,7 @@ mod remote;
 mod watch;
 
 pub use call::Call;
+pub(crate) use call::result_of;
 pub use follow::{Appended, Start};
 pub use remote::{Remote, RemoteLog, RemoteMap};
 
@@ -94,6 +95,16 @@ impl Client {
     /// One object, to read, watch or follow through its owner. That takes no turn, and holds no shard.
     pub fn at<T>(&self, kind: Kind<T>, key: &str) -> Remote<T> {
         Remote::new(self, kind, key)
+    }
+
+    /// Up to `limit` keys of the stored objects of `kind`, 1 to 1,000, in the order of their bytes. For the next page, give
+    /// the last key as `after`. A short page is the last.
+    ///
+    /// # Errors
+    /// [`Error::InvalidField`] for a bad name, key or limit, and [`Error::Unreachable`] if no executor answers within 30 s.
+    pub async fn keys<T>(&self, kind: Kind<T>, after: Option<&str>, limit: u32) -> Result<Vec<String>, Error> {
+        let keys = self.calls.keys(kind.name().into(), after.map(Arc::from), limit, DEFAULT_TIMEOUT).await?;
+        Ok(keys.iter().map(ToString::to_string).collect())
     }
 
     /// Waits until the executor has left the cluster.

@@ -1,8 +1,10 @@
 //! Names with types. They have no handler and no connection, so a worker can import them.
 
 use super::Args;
-use crate::{Error, KindOptions};
+use crate::{Error, KindOptions, TaskDefinition, format};
 use leasehold_objects_storage::ObjectId;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
 use std::fmt;
 use std::marker::PhantomData;
 use std::sync::Arc;
@@ -30,7 +32,12 @@ impl<T> Kind<T> {
     /// Defines a method. Its name has the same form as a kind's.
     #[must_use]
     pub const fn method<A, R>(self, name: &'static str) -> Method<T, A, R> {
-        Method { kind: self, name, signature: PhantomData }
+        Method { kind: self, name, must_exist: false, signature: PhantomData }
+    }
+
+    /// Defines a task. Its name has that form too, and may also be a method's.
+    pub const fn task<A, R>(self, name: &'static str) -> TaskDefinition<T, A, R> {
+        TaskDefinition::new(self.method(name))
     }
 
     /// Its name.
@@ -56,10 +63,18 @@ impl<T> Kind<T> {
 pub struct Method<T, A = (), R = ()> {
     kind: Kind<T>,
     name: &'static str,
+    pub(super) must_exist: bool,
     signature: PhantomData<fn(A) -> R>,
 }
 
 impl<T, A, R> Method<T, A, R> {
+    /// It runs only on an object that is stored. A call to another fails with [`Error::NotFound`], and a message is
+    /// consumed and logged. The definition that the owner serves decides.
+    #[must_use]
+    pub const fn must_exist(self) -> Self {
+        Self { must_exist: true, ..self }
+    }
+
     /// Its kind.
     #[must_use]
     pub const fn kind(&self) -> Kind<T> {
@@ -70,6 +85,20 @@ impl<T, A, R> Method<T, A, R> {
     #[must_use]
     pub const fn name(&self) -> &'static str {
         self.name
+    }
+
+    /// Two kinds may have one type of state, so the compiler cannot check this.
+    pub(crate) fn check_kind(&self, field: &str, object: &ObjectId) -> Result<(), Error> {
+        if self.kind.name == &*object.kind {
+            return Ok(());
+        }
+        Err(Error::InvalidField(format!("{field}: {self} is not of this object's kind, {}", object.kind)))
+    }
+}
+
+impl<T, A, R: Serialize + DeserializeOwned> Method<T, A, R> {
+    pub(crate) fn encode_result(&self, result: &R) -> Result<Arc<str>, Error> {
+        format::encode(result).map_err(|why| Error::InvalidState(format!("{self}: result: {why}")))
     }
 }
 

@@ -1,8 +1,8 @@
-//! The functions that can handle a method.
+//! The functions that can handle a method or a task.
 
 use super::MethodResult;
 use super::args::for_each_arity;
-use crate::Turn;
+use crate::{Task, Turn};
 use futures::future::BoxFuture;
 
 /// A function or closure that takes a turn and then each of the arguments `A`. See [`Methods::method`](crate::Methods::method).
@@ -27,6 +27,16 @@ pub trait Handler<T, A, R>: Send + Sync + 'static {
 pub trait AsyncHandler<'a, T, C, A, R>: Send + Sync + 'static {
     /// Runs it.
     fn call(&self, turn: &'a mut Turn<T>, context: C, args: A) -> BoxFuture<'a, MethodResult<R>>;
+}
+
+/// An `async fn` that takes a [`Task`] and then each of the arguments `A`. See [`Methods::task`](crate::Methods::task).
+#[diagnostic::on_unimplemented(
+    message = "this handler does not fit the task's definition",
+    note = "expected `async fn(Task<{T}>, ...) -> MethodResult<{R}>` with the arguments `{A}`"
+)]
+pub trait TaskHandler<T, A, R>: Send + Sync + 'static {
+    /// Runs it.
+    fn call(&self, task: Task<T>, args: A) -> BoxFuture<'static, MethodResult<R>>;
 }
 
 macro_rules! implement_handlers {
@@ -57,6 +67,16 @@ macro_rules! implement_handlers {
         {
             fn call(&self, turn: &'a mut Turn<T>, context: (C,), _args: ($($arg,)*)) -> BoxFuture<'a, MethodResult<R>> {
                 Box::pin(self(turn, context.0, $(_args.$index),*))
+            }
+        }
+
+        impl<F, Running, T, R, $($arg),*> TaskHandler<T, ($($arg,)*), R> for F
+        where
+            F: Fn(Task<T>, $($arg),*) -> Running + Send + Sync + 'static,
+            Running: Future<Output = MethodResult<R>> + Send + 'static,
+        {
+            fn call(&self, task: Task<T>, _args: ($($arg,)*)) -> BoxFuture<'static, MethodResult<R>> {
+                Box::pin(self(task, $(_args.$index),*))
             }
         }
     };

@@ -4,15 +4,18 @@ mod args;
 mod definition;
 mod error;
 mod handler;
+pub(crate) mod migration;
+pub(crate) mod outcome;
 
 pub use args::Args;
 pub use definition::{Kind, Method};
 pub use error::{MethodError, MethodResult};
-pub use handler::{AsyncHandler, Handler};
+pub use handler::{AsyncHandler, Handler, TaskHandler};
 
 use crate::objects::Declared;
+use crate::tasks::{Attempts, ServedTask};
 use crate::turn::{Base, Changes, IN_TURN};
-use crate::{Error, State, Store, Turn, format, limits};
+use crate::{Error, State, Store, TaskDefinition, Turn, limits};
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use serde::Serialize;
@@ -23,28 +26,40 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
 /// The result of a method as JSON text, with what it has changed.
-pub(crate) type Attempt = MethodResult<(Arc<str>, Changes)>;
+pub(crate) type Returned = MethodResult<(Arc<str>, Changes)>;
 
 /// A handler with its arguments.
 pub(crate) enum Bound {
-    Plain(Box<dyn FnOnce(Base) -> Attempt + Send>),
-    Async(Box<dyn FnOnce(Base) -> BoxFuture<'static, Attempt> + Send>),
+    Plain(Box<dyn FnOnce(Base) -> Returned + Send>),
+    Async(Box<dyn FnOnce(Base) -> BoxFuture<'static, Returned> + Send>),
+}
+
+impl Bound {
+    /// A panic becomes its error.
+    fn plain(method: impl FnOnce(Base) -> Returned + Send + 'static) -> Self {
+        Self::Plain(Box::new(|base| {
+            catch_unwind(AssertUnwindSafe(|| method(base))).unwrap_or_else(|why| Err(MethodError::panic(&*why)))
+        }))
+    }
 }
 
 /// Decodes the arguments of one run.
 type Bind = Box<dyn Fn(&str) -> Result<Bound, Error> + Send + Sync>;
-type Declare = Box<dyn FnOnce(&Store) -> Result<Arc<Declared>, Error> + Send>;
+/// Each declares its kind in the store.
+type ServeMethod = Box<dyn FnOnce(&Store) -> Result<Served, Error> + Send>;
+type ServeTask = Box<dyn FnOnce(&Store, &Table) -> Result<ServedTask, Error> + Send>;
 
 /// A method that is served.
 pub(crate) struct Served {
     pub kind: Arc<Declared>,
+    pub must_exist: bool,
     pub bind: Bind,
 }
 
 /// By kind, and then by name.
 pub(crate) type Table = BTreeMap<&'static str, BTreeMap<&'static str, Arc<Served>>>;
 
-/// The handlers of a service's methods, for [`Store::serve`]. Every executor must serve the same ones.
+/// The handlers of a service's methods and tasks, for [`Store::serve`]. Every executor must serve the same ones.
 ///
 /// ```
 /// use leasehold_objects::{Kind, Method, MethodResult, Methods, Page, Turn};
@@ -65,7 +80,10 @@ pub(crate) type Table = BTreeMap<&'static str, BTreeMap<&'static str, Arc<Served
 /// ```
 #[derive(Default)]
 #[must_use]
-pub struct Methods(Vec<((&'static str, &'static str), Declare, Bind)>);
+pub struct Methods {
+    methods: Vec<((&'static str, &'static str), ServeMethod)>,
+    tasks: Vec<ServeTask>,
+}
 
 impl Methods {
     /// None yet.
@@ -83,14 +101,11 @@ impl Methods {
         let handler = Arc::new(handler);
         self.add(method, move |args| {
             let handler = Arc::clone(&handler);
-            let attempt = move |base| {
+            Bound::plain(move |base| {
                 let (mut turn, before) = Turn::begin(base)?;
                 let result = IN_TURN.sync_scope((), || handler.call(&mut turn, args))?;
                 returned(method, &result, turn.end(&before)?)
-            };
-            Bound::Plain(Box::new(|base| {
-                catch_unwind(AssertUnwindSafe(|| attempt(base))).unwrap_or_else(|why| Err(MethodError::panic(&*why)))
-            }))
+            })
         })
     }
 
@@ -115,9 +130,30 @@ impl Methods {
         self.add_async(method, (context,), handler)
     }
 
-    /// Adds the methods of another module.
+    /// Adds the function of a task: `async fn(Task<T>, arguments...) -> MethodResult<R>`. A closure can give it more, as in
+    /// `move |task, prompt| think(task, model.clone(), prompt)`.
+    ///
+    /// It runs outside a turn, and goes on when its shard moves. It is dropped when its attempt is cancelled, replaced, timed
+    /// out or given back. An error or a panic uses a try.
+    pub fn task<T: State, A: Args, R>(
+        mut self,
+        task: TaskDefinition<T, A, R>,
+        handler: impl TaskHandler<T, A, R>,
+    ) -> Self
+    where
+        R: Serialize + DeserializeOwned + 'static,
+    {
+        self.tasks.push(Box::new(move |store, methods| {
+            store.declared(task.kind())?;
+            ServedTask::new(task, handler, methods)
+        }));
+        self
+    }
+
+    /// Adds the methods and tasks of another module.
     pub fn merge(mut self, other: Self) -> Self {
-        self.0.extend(other.0);
+        self.methods.extend(other.methods);
+        self.tasks.extend(other.tasks);
         self
     }
 
@@ -147,33 +183,35 @@ impl Methods {
         method: Method<T, A, R>,
         bind: impl Fn(A) -> Bound + Send + Sync + 'static,
     ) -> Self {
-        let declare = Box::new(move |store: &Store| store.declared(method.kind()));
-        let bind = Box::new(move |args: &str| method.decode_args(args).map(&bind));
-        self.0.push(((method.kind().name(), method.name()), declare, bind));
+        let bind: Bind = Box::new(move |args: &str| method.decode_args(args).map(&bind));
+        let serve = move |store: &Store| {
+            Ok(Served { kind: store.declared(method.kind())?, must_exist: method.must_exist, bind })
+        };
+        self.methods.push(((method.kind().name(), method.name()), Box::new(serve)));
         self
     }
 
     /// Declares their kinds in `store`.
-    pub(crate) fn into_table(self, store: &Store) -> Result<Table, Error> {
-        let mut table = Table::new();
-        for ((kind, name), declare, bind) in self.0 {
+    pub(crate) fn into_served(self, store: &Store) -> Result<(Table, Attempts), Error> {
+        let (mut table, mut attempts) = (Table::new(), Attempts::default());
+        for ((kind, name), serve) in self.methods {
             limits::check_name("method", name)?;
-            let served = Arc::new(Served { kind: declare(store)?, bind });
+            let served = Arc::new(serve(store)?);
             if table.entry(kind).or_default().insert(name, served).is_some() {
                 return Err(Error::InvalidField(format!("method: {kind}.{name} has two handlers")));
             }
         }
-        Ok(table)
+        self.tasks.into_iter().try_for_each(|serve| attempts.add(serve(store, &table)?))?;
+        Ok((table, attempts))
     }
 }
 
-fn returned<T, A, R: Serialize + DeserializeOwned>(method: Method<T, A, R>, result: &R, changes: Changes) -> Attempt {
-    let text = format::encode(result).map_err(|why| Error::InvalidState(format!("{method}: result: {why}")))?;
-    Ok((text, changes))
+fn returned<T, A, R: Serialize + DeserializeOwned>(method: Method<T, A, R>, result: &R, changes: Changes) -> Returned {
+    Ok((method.encode_result(result)?, changes))
 }
 
 impl fmt::Debug for Methods {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_list().entries(self.0.iter().map(|((kind, name), ..)| format!("{kind}.{name}"))).finish()
+        f.debug_list().entries(self.methods.iter().map(|((kind, name), ..)| format!("{kind}.{name}"))).finish()
     }
 }

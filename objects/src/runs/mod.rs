@@ -9,10 +9,11 @@ pub(crate) use turns::Turns;
 
 use crate::background::Pass;
 use crate::cache::Cache;
-use crate::methods::Table;
-use crate::{Error, lock};
+use crate::methods::{Served, Table, migration};
+use crate::store::Kinds;
+use crate::{Error, Store, lock};
 use futures::FutureExt;
-use leasehold_objects_calls::{Calls, Run};
+use leasehold_objects_calls::{Calls, MIGRATE_METHOD, Run};
 use leasehold_objects_storage::{AnyShards, Routine, error};
 use pending::{Ended, Pending};
 use std::collections::HashMap;
@@ -29,6 +30,7 @@ struct Shared {
     shards: AnyShards,
     calls: Arc<Calls>,
     methods: Table,
+    kinds: Kinds,
     /// The messages that wait for a [`Pass`].
     unadmitted: Mutex<HashMap<u64, Run>>,
     /// The batch of each run that has no answer yet.
@@ -37,22 +39,21 @@ struct Shared {
 }
 
 impl Queues {
-    pub fn new(shards: AnyShards, calls: Arc<Calls>, methods: Table, on_failure: Option<OnFailure>) -> Self {
+    pub fn new(store: &Store, methods: Table) -> Self {
         Self(Arc::new(Shared {
-            shards,
-            calls,
+            shards: store.shards.clone(),
+            calls: Arc::clone(&store.cache.calls),
             methods,
+            kinds: Arc::clone(&store.kinds),
             unadmitted: Mutex::default(),
             open: Mutex::default(),
-            on_failure,
+            on_failure: store.on_failure.clone(),
         }))
     }
 
     fn enqueue(&self, run: &Run, pass: Option<Pass>) -> Result<(), Error> {
         let (Run { object: id, method, lease, .. }, shared) = (run, &self.0);
-        let Some(served) = shared.methods.get(&*id.kind).and_then(|methods| methods.get(&**method)) else {
-            return Err(Error::UnknownMethod(format!("the owner's release lacks the method {}.{method}", id.kind)));
-        };
+        let served = &shared.served(&id.kind, method)?;
         let enqueue = || {
             let bound = (served.bind)(&run.args)?;
             let is_leaving = tokio::task::unconstrained(lease.ending()).now_or_never().is_some();
@@ -110,6 +111,15 @@ impl Queues {
 }
 
 impl Shared {
+    fn served(&self, kind: &str, method: &str) -> Result<Arc<Served>, Error> {
+        let lacks = |what: String| Error::UnknownMethod(format!("the owner's release lacks the {what}"));
+        if method == MIGRATE_METHOD {
+            return lock(&self.kinds).get(kind).map(migration::served).ok_or_else(|| lacks(format!("kind {kind}")));
+        }
+        let served = self.methods.get(kind).and_then(|methods| methods.get(method));
+        served.cloned().ok_or_else(|| lacks(format!("method {kind}.{method}")))
+    }
+
     /// Ends a run that has not begun.
     fn refuse(&self, pending: Pending, error: Error) {
         pending.served.kind.turns.refused.inc();

@@ -1,12 +1,12 @@
 //! One call or message, from its place in the queue to its answer.
 
-use crate::Error;
 use crate::background::Pass;
-use crate::methods::{Attempt, Bound, Served, Table};
+use crate::methods::{Bound, Returned, Served, Table, outcome};
 use crate::object::{Object, Waiting};
 use crate::trace::RunTrace;
 use crate::turn::{Base, Changes};
-use leasehold_objects_calls::{Outcome, Run, Successor};
+use crate::{Error, MethodError};
+use leasehold_objects_calls::{NOT_FOUND_CODE, Run, Successor};
 use leasehold_objects_storage::Row;
 use std::sync::Arc;
 use tracing::Instrument;
@@ -27,7 +27,7 @@ pub(super) struct Pending {
 
 /// How a run ends, once its commit is durable.
 pub(super) struct Ended {
-    /// The text of its [`Outcome`], or why it has none.
+    /// The text of its outcome, or why it has none.
     pub outcome: Result<Arc<str>, Error>,
     /// The method's error, or that refusal.
     pub failure: Option<Error>,
@@ -86,6 +86,10 @@ impl Pending {
         self.waiting = None;
         object.note_method(&self.run.method);
         let attempt = match self.bound.take().map_or_else(|| (self.served.bind)(&self.run.args), Ok) {
+            Ok(_) if self.served.must_exist && base.row.version == 0 => Err(MethodError::rejected(
+                NOT_FOUND_CODE,
+                format!("{} {:?} does not exist", object.id.kind, object.id.key),
+            )),
             Ok(Bound::Plain(method)) => span.in_scope(|| method(base)),
             Ok(Bound::Async(method)) => method(base).instrument(span).await,
             Err(error) => return (Ended::refused(error), None),
@@ -93,23 +97,19 @@ impl Pending {
         self.ended(attempt)
     }
 
-    fn ended(&self, attempt: Attempt) -> (Ended, Option<Changes>) {
-        let text = |outcome: Outcome<()>| Ok(serde_json::to_string(&outcome).expect("it has only strings").into());
+    fn ended(&self, attempt: Returned) -> (Ended, Option<Changes>) {
         let error = match attempt {
             Ok((result, changes)) => {
-                return (
-                    Ended { outcome: Ok(format!(r#"{{"result":{result}}}"#).into()), failure: None },
-                    Some(changes),
-                );
+                return (Ended { outcome: Ok(outcome::text(Ok(&result))), failure: None }, Some(changes));
             }
             Err(error) => error.into_error(),
         };
-        let ended = if let Error::Rejected { code, message } = error {
-            Ended { outcome: text(Outcome::Rejected { code, message }), failure: None }
-        } else if let Error::MethodError { name, message } = error.clone() {
+        let ended = if let Error::Rejected { .. } = error {
+            Ended { outcome: Ok(outcome::text(Err(&error))), failure: None }
+        } else if let Error::MethodError { name, message } = &error {
             let (kind, key, method) = (&*self.run.object.kind, &*self.run.object.key, &*self.run.method);
             tracing::error!(kind, key, method, error = name, why = message, "a method failed");
-            Ended { outcome: text(Outcome::Error { name, message }), failure: Some(error) }
+            Ended { outcome: Ok(outcome::text(Err(&error))), failure: Some(error) }
         } else {
             Ended::refused(error)
         };

@@ -1,9 +1,11 @@
-//! Finds the turns for an operator's commands (U9), and passes runs on to the methods.
+//! Finds the turns for an operator's commands (U9), and passes runs and attempts on to their functions.
 
 use super::{Queues, not_here};
 use crate::cache::{Cache, InUse};
-use crate::{Error, lock};
-use leasehold_objects_calls::{Run, Runner};
+use crate::methods::Table;
+use crate::tasks::Attempts;
+use crate::{Error, Store, lock};
+use leasehold_objects_calls::{Attempt, Run, Runner, StopReason};
 use leasehold_objects_storage::{AnyShards, ObjectId};
 use leasehold_shards::Lease;
 use std::collections::HashMap;
@@ -16,20 +18,27 @@ type Withdrawals = Arc<Mutex<HashMap<u64, oneshot::Sender<()>>>>;
 pub(crate) struct Turns {
     shards: AnyShards,
     cache: Arc<Cache>,
-    /// `None` until the service serves its methods.
-    queues: Option<Queues>,
+    queues: Queues,
+    /// `None` until the service serves its methods and tasks.
+    attempts: Option<Arc<Attempts>>,
     withdrawals: Withdrawals,
 }
 
 impl Turns {
-    pub fn new(shards: &AnyShards, cache: &Arc<Cache>, queues: Option<Queues>) -> Self {
-        Self { shards: shards.clone(), cache: Arc::clone(cache), queues, withdrawals: Arc::default() }
+    pub fn new(store: &Store, methods: Table, attempts: Option<Arc<Attempts>>) -> Self {
+        Self {
+            shards: store.shards.clone(),
+            cache: Arc::clone(&store.cache),
+            queues: Queues::new(store, methods),
+            attempts,
+            withdrawals: Arc::default(),
+        }
     }
 }
 
 impl Runner for Turns {
     fn takes_runs(&self) -> bool {
-        self.queues.is_some()
+        self.attempts.is_some()
     }
 
     fn operate(&self, number: u64, lease: &Lease, id: &ObjectId) -> Result<(), Error> {
@@ -46,7 +55,7 @@ impl Runner for Turns {
     }
 
     fn run(&self, run: Run) -> Result<(), Error> {
-        self.queues.as_ref().ok_or_else(not_here)?.run(&self.cache, run)
+        self.queues.run(&self.cache, run)
     }
 
     fn peek(&self, number: u64, lease: &Lease, id: &ObjectId) -> Result<(), Error> {
@@ -63,7 +72,15 @@ impl Runner for Turns {
 
     fn withdraw(&self, number: u64) {
         lock(&self.withdrawals).remove(&number);
-        self.queues.iter().for_each(|queues| queues.withdraw(number));
+        self.queues.withdraw(number);
+    }
+
+    fn attempt(&self, attempt: Attempt) -> Result<(), Error> {
+        self.attempts.as_ref().ok_or_else(not_here)?.begin(&self.cache, attempt)
+    }
+
+    fn stop_attempt(&self, number: u64, _: StopReason) {
+        self.attempts.iter().for_each(|attempts| attempts.stop(number));
     }
 }
 

@@ -2,9 +2,7 @@
 
 use super::HOUR;
 use crate::testkit::TestStore;
-use crate::{
-    Client, CursorLoss, Error, Kind, KindOptions, Method, MethodError, MethodResult, Methods, Page, Start, Timer, Turn,
-};
+use crate::{Client, CursorLoss, Error, Kind, KindOptions, Method, MethodResult, Methods, Page, Start, Timer, Turn};
 use axum::body::Body;
 use futures::future::join_all;
 use futures::{FutureExt, StreamExt, TryStreamExt};
@@ -23,7 +21,6 @@ const FAIL: Method<u32, (String,)> = COUNTS.method("fail");
 const SAY: Method<u32, (String, Option<u32>), u64> = COUNTS.method("say");
 const PASS: Method<u32, (String, u32)> = COUNTS.method("pass");
 const TICK: Method<u32> = COUNTS.method("tick");
-const STOP: Method<u32> = COUNTS.method("stop");
 const DELETE: Method<u32> = COUNTS.method("delete");
 const TRIM: Method<u32, (u64,), usize> = COUNTS.method("trim");
 const NEST: Method<u32, (), String> = COUNTS.method("nest");
@@ -39,7 +36,6 @@ fn fail(count: &mut Turn<u32>, how: String) -> MethodResult {
     count.state += 1000;
     count.send(ADD, "other", (1,))?;
     match &*how {
-        "reject" => Err(MethodError::rejected("NO", "not today")),
         "panic" => panic!("a user's bug"),
         _ => Ok(how.parse::<u8>().map(drop)?),
     }
@@ -53,12 +49,6 @@ fn say(count: &mut Turn<u32>, text: String, times: Option<u32>) -> MethodResult<
 
 fn pass(count: &mut Turn<u32>, to: String, messages: u32) -> MethodResult {
     Ok((0..messages).try_for_each(|number| count.send(SAY, &to, (number.to_string(), None)))?)
-}
-
-fn tick(count: &mut Turn<u32>) -> MethodResult {
-    count.state += u32::from(count.due().is_some());
-    let next = count.due().unwrap_or(count.now()) + HOUR;
-    Ok(count.schedule(Timer::at(next).name("tick"), TICK, &count.key(), ())?)
 }
 
 fn delete(count: &mut Turn<u32>) -> MethodResult {
@@ -78,8 +68,7 @@ async fn nest(_: &mut Turn<u32>, client: Client) -> MethodResult<String> {
 
 fn methods(client: Client) -> Methods {
     let plain = Methods::new().method(ADD, add).method(FAIL, fail).method(SAY, say).method(PASS, pass);
-    let timers = Methods::new().method(TICK, tick).method(STOP, |count: &mut Turn<u32>| Ok(count.cancel("tick")?));
-    plain.merge(timers).method(DELETE, delete).async_method(TRIM, trim).async_method_with(NEST, client, nest)
+    plain.method(DELETE, delete).async_method(TRIM, trim).async_method_with(NEST, client, nest)
 }
 
 async fn start() -> (TestShards<()>, TestStore, Client) {
@@ -149,32 +138,14 @@ async fn m1_a_bad_call_is_refused_by_name_and_a_caller_waits_until_the_methods_a
 }
 
 #[tokio::test(start_paused = true)]
-async fn m2_case_92_an_error_stores_nothing_and_an_idempotency_key_keeps_it() {
-    let (_cluster, test, client) = start().await;
-    let failed = |name: &str, message: &str| Err(Error::MethodError { name: name.into(), message: message.into() });
-    for (how, expected) in [
-        ("reject", Err(Error::Rejected { code: "NO".into(), message: "not today".into() })),
-        ("panic", failed("panic", "a user's bug")),
-        ("x", failed("ParseIntError", "invalid digit found in string")),
-    ] {
-        assert_eq!(client.call(FAIL, "a", (how.into(),)).idempotency_key(how).await, expected);
-        assert_eq!(client.call(FAIL, "a", ("1".into(),)).idempotency_key(how).await, expected);
+async fn m2_case_92_the_caller_gets_a_panic_or_the_type_of_an_error() {
+    let (_cluster, _test, client) = start().await;
+    for (how, name, message) in
+        [("panic", "panic", "a user's bug"), ("x", "ParseIntError", "invalid digit found in string")]
+    {
+        let expected = Error::MethodError { name: name.into(), message: message.into() };
+        assert_eq!(client.call(FAIL, "a", (how.into(),)).await, Err(expected));
     }
-    test.deliver().await;
-    assert_eq!((client.at(COUNTS, "a").read().await, client.at(COUNTS, "other").read().await), (Ok(0), Ok(0)));
-}
-
-#[tokio::test(start_paused = true)]
-async fn m2_a_lost_commit_has_one_effect_and_a_call_that_waits_too_long_has_none() {
-    let (_cluster, test, client) = start().await;
-    for (stored, count) in [(true, 1), (false, 2)] {
-        test.fail_next_commit(stored);
-        assert_eq!(client.call(ADD, "a", (1,)).await, Ok(count));
-    }
-    let gate = hold(&test, |_| ()).await;
-    assert_eq!(client.call(ADD, "a", (10,)).timeout(Duration::from_secs(1)).await.unwrap_err().code(), "UNREACHABLE");
-    drop(gate);
-    assert_eq!(client.call(ADD, "a", (0,)).await, Ok(2));
 }
 
 #[tokio::test(start_paused = true)]
@@ -265,34 +236,6 @@ async fn m5_m9_a_shared_commit_that_is_refused_fails_only_the_method_that_caused
     assert_eq!(results, [Ok(json!(1)), Err("BACKLOG_FULL"), Ok(json!(3))]);
 }
 
-#[tokio::test]
-async fn m6_a_turn_reads_its_own_changes_and_too_much_is_refused_at_the_statement() {
-    let (_cluster, test, client) = start().await;
-    let counts = test.store().kind(COUNTS).unwrap();
-    let first = counts.open("a", async |it| ["a", "b", "c"].iter().try_for_each(|key| it.map("m").put(key, &1)));
-    first.await.unwrap();
-    let second = counts.open("a", async |it| {
-        let mut map = it.map::<u8>("m");
-        map.put("d", &4)?;
-        map.delete("b")?;
-        assert_eq!((map.get("a").await?, map.get("b").await?, map.get("d").await?), (Some(1), None, Some(4)));
-        assert_eq!(map.page(Page::last(2)).await?, [("d".into(), 4), ("c".into(), 1)]);
-        assert_eq!(map.delete_range(Page::first(9).after("a").before("d")).await?, 1);
-        assert_eq!(it.log("l").put(1, &0).unwrap_err().code(), "INVALID_FIELD");
-        assert_eq!(it.log("a b").append(&0).unwrap_err().code(), "INVALID_FIELD");
-        assert_eq!(it.log("l").append(&f64::NAN).unwrap_err().code(), "INVALID_STATE");
-        let logs = (0..101).try_for_each(|name| it.log(&format!("l{name}")).append(&0).map(drop));
-        assert!(logs.unwrap_err().to_string().contains("l100[1]: an object may have 100 logs"));
-        Ok::<_, Error>(())
-    });
-    second.await.unwrap();
-    let object = client.at(COUNTS, "a");
-    assert_eq!(object.map("m").page(Page::first(9)).await, Ok(vec![("a".into(), 1), ("d".into(), 4)]));
-    let refused = client.call(SAY, "b", ("x".into(), Some(10_001))).await.unwrap_err();
-    assert!(refused.code() == "INVALID_STATE" && refused.to_string().contains("10000 entries"), "{refused:?}");
-    assert_eq!(client.at(COUNTS, "b").log::<String>("chat").get(1).await, Ok(None));
-}
-
 #[tokio::test(start_paused = true)]
 async fn m7_followers_share_a_request_outlive_a_move_and_are_told_of_a_trim() {
     let (cluster, _test, client) = start().await;
@@ -350,33 +293,6 @@ async fn m7_a_watcher_outlives_a_move_uses_the_kinds_migration_and_ends_when_the
     assert_eq!(states.next().await, None);
 }
 
-#[tokio::test]
-async fn m8_case_95_messages_take_effect_in_order_also_from_open_and_from_a_sender_that_began_afresh() {
-    let (_cluster, test, client) = start().await;
-    client.call(PASS, "a", ("b".into(), 3)).await.unwrap();
-    client.call(DELETE, "a", ()).await.unwrap();
-    let counts = test.store().kind(COUNTS).unwrap();
-    counts.open("a", async |it| it.send(SAY, "b", ("3".into(), None))).await.unwrap();
-    test.deliver().await;
-    let lines = client.at(COUNTS, "b").log::<String>("chat").page(Page::first(9)).await.unwrap();
-    assert_eq!(Vec::from_iter(lines.into_iter().map(|(_, text)| text)), ["0", "1", "2", "3"]);
-}
-
-#[tokio::test]
-async fn m10_case_98_a_timer_repeats_by_its_due_time_until_it_is_cancelled_or_its_object_deleted() {
-    for end in [STOP, DELETE] {
-        let (_cluster, test, client) = start().await;
-        for _ in 0..2 {
-            client.call(TICK, "a", ()).await.unwrap();
-        }
-        test.advance(3 * HOUR + HOUR / 2).await;
-        assert_eq!(client.at(COUNTS, "a").read().await, Ok(3));
-        client.call(end, "a", ()).await.unwrap();
-        test.deliver().await;
-        assert_eq!(test.rows.waiting_messages().len(), 0);
-    }
-}
-
 #[tokio::test(start_paused = true)]
 async fn m10_a_timer_that_waits_in_the_queue_does_not_begin_once_it_is_cancelled() {
     let ((_cluster, test, _), (began, mut has_begun)) = (super::start::<u32>().await, tokio::sync::mpsc::channel(1));
@@ -402,21 +318,21 @@ async fn m13_a_message_that_fails_fails_the_test() {
 }
 
 #[tokio::test]
-async fn m9_a_message_that_is_rejected_is_consumed() {
-    let (_cluster, test, _) = start().await;
-    let counts = test.store().kind(COUNTS).unwrap();
-    counts.open("a", async |it| it.send(FAIL, "b", ("reject".into(),))).await.unwrap();
-    test.deliver().await;
-    assert_eq!((test.rows.waiting_messages().len(), counts.read("b").await), (0, Ok(0)));
+async fn m13_a_running_clock_also_stops_at_each_timer() {
+    let (_cluster, test, counts) = super::start::<u32>().await;
+    let hourly = |count: &mut Turn<u32>| {
+        count.state += 1;
+        Ok(count.schedule(Timer::after(HOUR), TICK, "a", ())?)
+    };
+    test.store().serve(Methods::new().method(TICK, hourly)).unwrap();
+    test.store().client().call(TICK, "a", ()).await.unwrap();
+    test.advance(24 * HOUR + HOUR / 2).await;
+    assert_eq!(counts.read("a").await, Ok(25));
 }
 
 #[tokio::test]
 async fn m12_a_run_has_a_span_for_each_step() {
-    // With only one subscriber in the process, a test on another thread that reaches a span first would turn it off.
-    let _second = tracing::Dispatch::new(tracing_subscriber::registry());
-    let log = tempfile::NamedTempFile::new().unwrap();
-    let logging = tracing_subscriber::fmt().with_span_events(tracing_subscriber::fmt::format::FmtSpan::CLOSE).json();
-    let _logging = tracing::subscriber::set_default(logging.with_writer(log.reopen().unwrap()).finish());
+    let (log, _logging) = super::log_spans();
     let (_cluster, _test, client) = start().await;
     client.call(ADD, "a", (1,)).await.unwrap();
     let (text, name) =

@@ -3,9 +3,10 @@
 use super::HOUR;
 use crate::testkit::TestStore;
 use crate::{
-    Client, Error, Kind, KindOptions, Method, MethodError, Methods, Objects, Page, Start, Timer, Turn, format,
+    Bytes, Client, Error, Kind, KindOptions, Method, MethodError, Methods, Objects, Page, Start, Timer, Turn, format,
 };
 use futures::StreamExt;
+use leasehold_objects_calls::Operation;
 use leasehold_shards::QuotaError;
 use leasehold_shards::testkit::TestShards;
 use serde::{Deserialize, Serialize};
@@ -239,4 +240,28 @@ async fn m2_an_idempotency_key_keeps_no_passing_error_of_ours() {
         let (first, retry) = (call().await, call().await);
         assert_eq!(retry.is_ok(), passes, "{number}: {first:?}, then {retry:?}");
     }
+}
+
+#[test]
+fn j9_bytes_have_the_form_of_the_other_languages_and_nothing_else_is_read_as_bytes() {
+    let text = format::encode(&(Some(Bytes(vec![0xfb, 0xff])), vec![1_u8])).unwrap();
+    assert_eq!(&*text, r#"[{"$leasehold:bytes":"+/8="},[1]]"#);
+    for other in [r#""+/8=""#, r#"{"$leasehold:bytes":"+/8"}"#, r#"{"$leasehold:bytes":"","more":1}"#] {
+        assert!(serde_json::from_str::<Bytes>(other).unwrap_err().to_string().contains("bytes"), "{other}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn j11_a_service_without_methods_stores_a_migration_once_and_creates_no_object() {
+    let (_cluster, test, _) = super::start::<()>().await;
+    let (store, kind) = (test.store(), Kind::<Vec<u32>>::new("list"));
+    let lists = store.kind(kind.options(|| KindOptions::default().migrate(|it| it[0] = json!(2)))).unwrap();
+    lists.open("a", async |it| Ok::<_, Error>(std::mem::replace(&mut it.state, vec![1, 7]))).await.unwrap();
+    let migrate = |object| store.cache.calls.client().operate(object, Operation::Migrate, HOUR);
+    for (key, is_changed) in [("a", true), ("a", false), ("b", false)] {
+        assert_eq!(migrate(kind.object(key)).await, Ok(is_changed));
+    }
+    assert_eq!(store.client().at(kind, "a").read().await.unwrap(), [2, 7]);
+    assert_eq!(store.client().keys(kind, None, 9).await.unwrap(), ["a"]);
+    assert_eq!(migrate(Kind::<()>::new("other").object("a")).await.unwrap_err().code(), "UNKNOWN_METHOD");
 }

@@ -1,4 +1,4 @@
-//! The spans of calls and runs (M12). `otel.name`, `otel.kind` and the status are fields of `tracing-opentelemetry`.
+//! The spans of calls, runs and attempts (M12). `otel.name`, `otel.kind` and the status are fields of `tracing-opentelemetry`.
 
 #[cfg(feature = "opentelemetry")]
 mod w3c;
@@ -13,7 +13,7 @@ mod w3c {
 }
 
 use crate::Error;
-use leasehold_objects_calls::Run;
+use leasehold_objects_calls::{Attempt, Run};
 use leasehold_objects_storage::ObjectId;
 use std::sync::Arc;
 use tracing::{Span, field, info_span};
@@ -33,6 +33,25 @@ pub(crate) fn call(ObjectId { kind, key }: &ObjectId, method: &str) -> Span {
         leasehold.key = &**key,
         leasehold.method = method,
     )
+}
+
+/// It continues the trace of the turn that has started the task.
+pub(crate) fn attempt(Attempt { object: ObjectId { kind, key }, task, count, trace, .. }: &Attempt) -> Span {
+    let span = info_span!(
+        parent: None,
+        "task",
+        otel.name = format!("task {kind}.{task}"),
+        otel.kind = "consumer",
+        otel.status_description = field::Empty,
+        leasehold.kind = &**kind,
+        leasehold.key = &**key,
+        leasehold.task = &**task,
+        leasehold.attempt = count,
+    );
+    if let Some(traceparent) = trace {
+        w3c::set_parent(&span, traceparent);
+    }
+    span
 }
 
 pub(crate) fn fail(span: &Span, error: &Error) {

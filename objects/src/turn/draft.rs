@@ -3,7 +3,7 @@
 use crate::limits::{MAX_DRAFT_BYTES, MAX_ENTRY_CHANGES, MAX_SENDS};
 use leasehold_objects_storage::entries::{Collection, EntryChanges, Place};
 use leasehold_objects_storage::{self as storage, Outgoing};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 /// The limit that a change would pass. The draft is as it was.
@@ -24,6 +24,8 @@ pub(crate) struct Draft {
     sends: Vec<Outgoing>,
     /// The other timers, and `None` for each that is cancelled.
     timers: BTreeMap<Arc<str>, Option<Outgoing>>,
+    /// Also those that were set again, since only a cancel stops the `then` of an earlier task.
+    cancelled: BTreeSet<Arc<str>>,
     changes: usize,
     bytes: usize,
 }
@@ -71,6 +73,7 @@ impl Draft {
         let size = |timer: &Option<Outgoing>| timer.as_ref().map_or(0, |it| it.args.len());
         let earlier = self.timers.get(&name).map(size);
         self.make_room(0, earlier.is_none().into(), self.bytes - earlier.unwrap_or(0) + size(&timer))?;
+        self.cancelled.extend(timer.is_none().then(|| name.clone()));
         self.timers.insert(name, timer);
         Ok(())
     }
@@ -85,6 +88,7 @@ impl Draft {
         }
         self.sends.extend(later.sends);
         self.timers.extend(later.timers);
+        self.cancelled.extend(later.cancelled);
         Ok(())
     }
 
@@ -95,10 +99,8 @@ impl Draft {
     }
 
     pub fn into_stored(self) -> storage::Draft {
-        let (mut sends, mut cancels) = (self.sends, Vec::new());
-        for (name, timer) in self.timers {
-            timer.map_or_else(|| cancels.push(name), |timer| sends.push(timer));
-        }
+        let (mut sends, cancels) = (self.sends, self.cancelled.into_iter().collect());
+        sends.extend(self.timers.into_values().flatten());
         storage::Draft { entries: self.entries.into_values().collect(), sends, cancels }
     }
 

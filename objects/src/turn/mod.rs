@@ -15,7 +15,7 @@ pub use timer::Timer;
 use crate::format::Encoding;
 use crate::object::Object;
 use crate::objects::Declared;
-use crate::{Args, Error, Method, State, limits, trace};
+use crate::{Args, Error, Method, State, TaskDefinition, limits, trace};
 use draft::Draft;
 use leasehold_objects_storage::{Change, Outgoing, Row, system_time, unix_ms};
 use origins::Origins;
@@ -95,8 +95,9 @@ impl<T> Turn<T> {
         }
     }
 
-    /// Removes the row with its alarm, entries and timers, whatever else the turn changes. Stored results stay, and
-    /// messages are still sent. After it, a new entry or timer is refused, and a new alarm gets one warning for the kind.
+    /// Removes the row with its alarm, entries, timers and tasks, whatever else the turn changes. Stored results stay, and
+    /// messages are still sent. After it, a new entry, timer or task is refused, and a new alarm gets one warning
+    /// for the kind.
     pub const fn delete(&mut self) {
         self.is_deleted = true;
     }
@@ -131,14 +132,32 @@ impl<T> Turn<T> {
         key: &str,
         args: A,
     ) -> Result<(), Error> {
-        if self.is_deleted {
-            return Err(self.base.object.invalid("timer", DELETED));
-        }
-        let at = Some(timer.unix_ms(self.base.object.storage.now_ms()));
-        self.add(Outgoing { at, name: timer.name, ..self.outgoing(method, key, &args)? })
+        self.add_timed(timer, self.outgoing(method, key, &args)?)
     }
 
-    /// Cancels the timer of this object that has this name, if there is one.
+    /// Starts `task` on this object, if and only if this turn commits. Deleting the object cancels it.
+    ///
+    /// # Errors
+    /// As [`schedule`](Self::schedule), or the task is of another kind.
+    pub fn start<A: Args, R>(&mut self, task: TaskDefinition<T, A, R>, args: A) -> Result<(), Error> {
+        self.start_with(Timer::now(), task, args)
+    }
+
+    /// Like [`start`](Self::start), at the time and under the name of `timer`.
+    ///
+    /// # Errors
+    /// As [`start`](Self::start).
+    pub fn start_with<A: Args, R>(
+        &mut self,
+        timer: Timer,
+        task: TaskDefinition<T, A, R>,
+        args: A,
+    ) -> Result<(), Error> {
+        task.signature.check_kind("task", &self.base.object.id)?;
+        self.add_timed(timer, Outgoing { task: true, ..self.outgoing(task.signature, &self.key(), &args)? })
+    }
+
+    /// Cancels the timer or task of this object that has this name, if there is one. That also stops a task's `then`.
     ///
     /// # Errors
     /// The name is invalid, or the turn has 1,000 sends and cancels already.
@@ -157,7 +176,16 @@ impl<T> Turn<T> {
             name: None,
             trace: trace::current(),
             spare: self.base.is_message,
+            task: false,
         })
+    }
+
+    fn add_timed(&mut self, timer: Timer, send: Outgoing) -> Result<(), Error> {
+        if self.is_deleted {
+            return Err(self.base.object.invalid(if send.task { "task" } else { "timer" }, DELETED));
+        }
+        let at = Some(timer.unix_ms(self.base.object.storage.now_ms()));
+        self.add(Outgoing { at, name: timer.name, ..send })
     }
 
     fn add(&mut self, send: Outgoing) -> Result<(), Error> {

@@ -1,10 +1,10 @@
-//! When a message is to run (M10).
+//! When a message or a task is to run (M10).
 
 use leasehold_objects_storage::unix_ms;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-/// The time for [`Turn::schedule`](crate::Turn::schedule), to the millisecond.
+/// The time for [`Turn::schedule`](crate::Turn::schedule) or [`Turn::start_with`](crate::Turn::start_with), to the millisecond.
 #[derive(Debug, Clone)]
 #[must_use]
 pub struct Timer {
@@ -19,6 +19,11 @@ enum Time {
 }
 
 impl Timer {
+    /// At once.
+    pub const fn now() -> Self {
+        Self::after(Duration::ZERO)
+    }
+
     /// At `time`, in the years 1970 to 9999. One that has passed is due at once.
     pub const fn at(time: SystemTime) -> Self {
         Self { time: Time::At(time), name: None }
@@ -29,8 +34,8 @@ impl Timer {
         Self { time: Time::After(delay), name: None }
     }
 
-    /// It replaces the object's timer of that name, and [`Turn::cancel`](crate::Turn::cancel) can remove it. A name has 1 to
-    /// 256 bytes and no NUL character.
+    /// It replaces the object's timer or task of that name, and [`Turn::cancel`](crate::Turn::cancel) can remove it. A name
+    /// has 1 to 256 bytes and no NUL character.
     pub fn name(self, name: impl AsRef<str>) -> Self {
         Self { name: Some(name.as_ref().into()), ..self }
     }

@@ -1,5 +1,6 @@
 //! The application. Each object writes what has taken effect on it into its log, in the same commit.
 
+use super::tasks::{AttemptId, Begun, Plan, WORK};
 use crate::{Kind, Method, MethodError, MethodResult, Methods, Page, Timer, Turn, lock};
 use leasehold_objects_storage::unix_ms;
 use serde::{Deserialize, Serialize};
@@ -46,6 +47,11 @@ pub enum Order {
         name: String,
         after_ms: u64,
     },
+    Start {
+        name: String,
+        after_ms: u64,
+        plan: Plan,
+    },
     Cancel {
         name: String,
     },
@@ -70,6 +76,9 @@ pub enum Event {
     Set { name: String, by: CallId, due: i64 },
     Cancelled { name: String },
     Fired { name: String, by: CallId, due: Option<i64>, now: i64 },
+    Started { name: String, by: CallId },
+    Progressed { attempt: AttemptId, nth: u8 },
+    Ended { attempt: AttemptId, has_failed: bool },
 }
 
 /// What the methods remember outside their objects.
@@ -78,15 +87,16 @@ pub struct Notes {
     have_failed: Mutex<BTreeSet<(CallId, Option<u8>)>>,
     /// Timers that began after their end. No row shows that, since their commit is refused.
     pub begun_too_late: Mutex<Vec<CallId>>,
+    pub attempts: Mutex<Vec<Begun>>,
 }
 
 impl Notes {
-    fn fail_once(&self, call: CallId, message: Option<u8>) -> MethodResult {
+    pub fn fail_once(&self, call: CallId, message: Option<u8>) -> MethodResult {
         if lock(&self.have_failed).insert((call, message)) { Err(MethodError::new("Planned", "once")) } else { Ok(()) }
     }
 }
 
-fn record(cell: &mut Turn<Cell>, event: &Event) -> MethodResult<u64> {
+pub fn record(cell: &mut Turn<Cell>, event: &Event) -> MethodResult<u64> {
     cell.state.events += 1;
     Ok(cell.log(JOURNAL).append(event)?)
 }
@@ -106,6 +116,10 @@ fn plain(cell: &mut Turn<Cell>, notes: &Notes, id: CallId, order: Order) -> Meth
             cell.schedule(Timer::at(due).name(&name), FIRE, &key, (name.clone(), id))?;
             cell.state.timers.insert(name.clone(), id);
             record(cell, &Event::Set { name, by: id, due: unix_ms(due) })?;
+        }
+        Order::Start { name, after_ms, plan } => {
+            cell.start_with(Timer::after(Duration::from_millis(after_ms)).name(&name), WORK, (id, plan))?;
+            record(cell, &Event::Started { name, by: id })?;
         }
         Order::Cancel { name } => {
             cell.cancel(&name)?;

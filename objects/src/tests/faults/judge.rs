@@ -1,7 +1,9 @@
-//! Compares the rows with what the callers were told. It knows nothing of the faults.
+//! Compares the rows with what the callers were told. Of the faults, it knows only which processes have ended.
 
 use super::cell::{CallId, Event, MessageId};
+use super::tasks::{Begun, TRIES};
 use crate::Error;
+use crate::tests::cluster::ProcessId;
 use leasehold_persistence::objects::messages::Waiting;
 use std::collections::BTreeMap;
 
@@ -16,28 +18,41 @@ pub struct Record {
     /// By id, the key of each call and what its caller has got.
     pub calls: Vec<(&'static str, Result<u64, Error>)>,
     pub histories: Vec<(&'static str, History)>,
-    /// The messages and timers that are still stored.
+    /// The messages, timers and tasks that are still stored.
     pub left: Vec<Waiting>,
     pub begun_too_late: Vec<CallId>,
+    /// In the order in which they began.
+    pub attempts: Vec<Begun>,
+    pub ended_processes: Vec<ProcessId>,
 }
 
 /// Each begins with its rule.
 pub fn broken_rules(record: &Record) -> Vec<String> {
-    let mut broken = [calls(record), messages(record)].concat();
+    let mut broken = [calls(record), messages(record), attempts(record)].concat();
     for (key, History { lives, counted }) in &record.histories {
         let stored = lives.last().map_or(0, Vec::len);
         broken.extend(
             (stored != *counted).then(|| format!("M5: {key} has counted {counted} events, and stored {stored}")),
         );
         for (life, journal) in lives.iter().enumerate() {
+            broken.extend(tasks(journal, life + 1 == lives.len()));
             broken
                 .extend(timers(journal, life + 1 == lives.len()).into_iter().map(|what| format!("M10: {key}: {what}")));
         }
     }
     broken.extend(record.begun_too_late.iter().map(|by| format!("M10: the timer of call {by} began after its end")));
-    broken.extend(
-        record.left.iter().map(|it| format!("{}: this is left: {it:?}", if it.is_timer { "M10" } else { "M8" })),
-    );
+    broken.extend(record.left.iter().map(|it| {
+        format!(
+            "{}: this is left: {it:?}",
+            if it.is_task() {
+                "J1"
+            } else if it.is_timer {
+                "M10"
+            } else {
+                "M8"
+            }
+        )
+    }));
     broken
 }
 
@@ -94,8 +109,70 @@ fn timers(journal: &[Event], is_alive: bool) -> Vec<String> {
                 }
             }
             Event::Called(_) | Event::Sent { .. } | Event::Received { .. } => {}
+            Event::Started { .. } | Event::Progressed { .. } | Event::Ended { .. } => {}
         }
     }
     broken.extend((is_alive && !set.is_empty()).then(|| format!("these never fired: {set:?}")));
+    broken
+}
+
+/// A task that a new one has replaced may still end, since its result may have been stored before.
+fn tasks(journal: &[Event], is_alive: bool) -> Vec<String> {
+    let (mut current, mut may_end, mut last_calls, mut broken) =
+        (BTreeMap::new(), BTreeMap::new(), BTreeMap::new(), Vec::new());
+    for event in journal {
+        match event {
+            Event::Started { name, by } => {
+                current.insert(name, *by);
+                may_end.insert(*by, name);
+            }
+            Event::Cancelled { name } => {
+                current.remove(name);
+                may_end.retain(|_, own| *own != name);
+            }
+            Event::Progressed { attempt: (by, count), nth } => {
+                let last = last_calls.insert(by, (count, nth));
+                if !current.values().any(|it| it == by) || last >= Some((count, nth)) {
+                    broken.push(format!("J2: {event:?} after {last:?}, and the tasks were {current:?}"));
+                }
+            }
+            Event::Ended { attempt: (by, _), .. } => {
+                current.retain(|_, it| it != by);
+                broken
+                    .extend(may_end.remove(by).is_none().then(|| format!("J3: {event:?} after its end or its cancel")));
+            }
+            Event::Called(_)
+            | Event::Sent { .. }
+            | Event::Received { .. }
+            | Event::Set { .. }
+            | Event::Fired { .. } => {}
+        }
+    }
+    broken.extend((is_alive && !current.is_empty()).then(|| format!("J1: these tasks never ended: {current:?}")));
+    broken
+}
+
+fn attempts(record: &Record) -> Vec<String> {
+    let (mut tasks, mut broken) = (BTreeMap::<CallId, Vec<&Begun>>::new(), Vec::new());
+    record.attempts.iter().for_each(|begun| tasks.entry(begun.attempt.0).or_default().push(begun));
+    for (by, all) in &tasks {
+        if !events(record).any(|(.., event)| matches!(event, Event::Started { by: started, .. } if started == by)) {
+            broken.push(format!("J1: no commit has started {all:?}"));
+        }
+        if !all.is_sorted_by(|earlier, later| earlier.attempt < later.attempt) {
+            broken.push(format!("J2: an attempt was not recorded: {all:?}"));
+        }
+        if !all.iter().rev().skip(1).all(|it| it.has_failed || record.ended_processes.contains(&it.process)) {
+            broken.push(format!("J4: an attempt was replaced while its process lived: {all:?}"));
+        }
+    }
+    for (.., event) in events(record) {
+        let Event::Ended { attempt, has_failed } = event else { continue };
+        let all = &tasks[&attempt.0];
+        let has_tries_left = all.iter().filter(|it| it.has_failed).count() < TRIES as usize;
+        if all.iter().any(|it| it.attempt > *attempt) || (*has_failed && has_tries_left) {
+            broken.push(format!("J3: {event:?}, and its attempts were {all:?}"));
+        }
+    }
     broken
 }

@@ -1,14 +1,15 @@
-//! Calls, messages and timers under random faults: two executors share one store, and its rows show that M2, M5, M8 and M10
-//! hold. `make test-calls` runs more seeds, and `make calls-bugs` plants a bug for each rule.
+//! Calls, messages, timers and tasks under random faults: two executors share one store, and its rows show that M2, M5, M8,
+//! M10 and J1 to J4 hold. `make test-calls` runs more seeds, and `make calls-bugs` plants bugs for it to find.
 //!
 //! A seed gives the steps. Ids and the pauses between attempts stay random, so a failure may need several runs to show again.
 
 mod cell;
 mod judge;
-mod network;
 mod steps;
+mod tasks;
 mod world;
 
+use super::cluster::paused_runtime;
 use quickcheck::{Gen, QuickCheck, TestResult};
 use steps::Step;
 use world::World;
@@ -18,8 +19,7 @@ const STEPS: usize = 120;
 const SEEDS_IN_THE_GATE: u64 = 30;
 
 fn holds(steps: Vec<Step>) -> TestResult {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build().unwrap();
-    let broken = runtime.block_on(async {
+    let broken = paused_runtime().block_on(async {
         let mut world = World::start().await;
         for step in steps {
             world.take(step).await;
@@ -30,7 +30,7 @@ fn holds(steps: Vec<Step>) -> TestResult {
 }
 
 #[test]
-fn m2_m5_m8_m10_hold_under_random_faults() {
+fn m2_m5_m8_m10_j1_to_j4_hold_under_random_faults() {
     let number = |name, default| std::env::var(name).map_or(default, |it| it.parse().unwrap());
     let (first, count) = (number("CALLS_SEED", 0), number("CALLS_SEEDS", SEEDS_IN_THE_GATE));
     for seed in first..first + count {

@@ -1,12 +1,13 @@
 //! What callers and faults do, at random.
 
 use super::cell::{Order, TIMERS};
-use super::network::Mishap;
+use super::tasks::{NAMES, Plan};
+use crate::tests::cluster::network::Mishap;
+use crate::tests::cluster::{Departure, SHARDS};
 use leasehold_persistence::objects::Fault;
 use quickcheck::{Arbitrary, Gen};
 
 pub const KEYS: [&str; 4] = ["a", "b", "c", "d"];
-pub const SHARDS: u32 = 2;
 
 #[derive(Debug, Clone)]
 pub enum Step {
@@ -34,6 +35,10 @@ pub enum Step {
     CrashRunner {
         executor: usize,
     },
+    /// The executor is replaced in order.
+    Stop {
+        executor: usize,
+    },
     FailCommit {
         fault: Fault,
         hides_outcome: bool,
@@ -43,20 +48,18 @@ pub enum Step {
     LandLateRequests,
 }
 
-#[derive(Debug, Clone, Copy)]
-pub enum Departure {
-    HandedOver,
-    Lost,
-    /// The old owner is not told, and goes on until the store refuses it.
-    Unnoticed,
-}
-
 fn one_of<T: Clone>(g: &mut Gen, all: &[T]) -> T {
     g.choose(all).unwrap().clone()
 }
 
+/// The longest pause outlasts a lease.
+fn plan(g: &mut Gen) -> Plan {
+    let (calls, pause_ms) = one_of(g, &[(0, 0), (0, 0), (1, 0), (3, 1), (8, 20), (8, 300), (8, 300), (1, 70_000)]);
+    Plan { calls, pause_ms, failures: one_of(g, &[0, 0, 0, 1, 2]), then_fails_once: bool::arbitrary(g) }
+}
+
 fn order(g: &mut Gen) -> Order {
-    match u8::arbitrary(g) % 16 {
+    match u8::arbitrary(g) % 23 {
         0..=1 => Order::Note,
         2..=4 => Order::FailOnce,
         5..=7 => Order::Send {
@@ -67,6 +70,8 @@ fn order(g: &mut Gen) -> Order {
         8..=10 => Order::Set { name: one_of(g, &TIMERS).into(), after_ms: one_of(g, &[0, 100, 300, 2000]) },
         11..=12 => Order::Cancel { name: one_of(g, &TIMERS).into() },
         13..=14 => Order::Linger { ms: one_of(g, &[5, 400, 1500]) },
+        15..=19 => Order::Start { name: one_of(g, &NAMES).into(), after_ms: one_of(g, &[0, 0, 0, 300]), plan: plan(g) },
+        20..=21 => Order::Cancel { name: one_of(g, &NAMES).into() },
         _ => Order::Delete,
     }
 }
@@ -86,7 +91,7 @@ impl Arbitrary for Step {
             18..=19 => {
                 Self::Move { shard, how: one_of(g, &[Departure::HandedOver, Departure::Lost, Departure::Unnoticed]) }
             }
-            20 => one_of(g, &[Self::Crash { executor }, Self::CrashRunner { executor }]),
+            20 => one_of(g, &[Self::Crash { executor }, Self::CrashRunner { executor }, Self::Stop { executor }]),
             21..=23 => Self::FailCommit {
                 fault: one_of(g, &[Fault::AnswerLost, Fault::Delayed]),
                 hides_outcome: bool::arbitrary(g),

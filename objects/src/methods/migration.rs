@@ -1,0 +1,28 @@
+//! The method that every kind has for `shard-manager objects migrate` (J11).
+
+use super::{Bound, Returned, Served};
+use crate::State;
+use crate::objects::Declared;
+use crate::turn::{Base, Changes};
+use leasehold_objects_storage::Change;
+use std::sync::Arc;
+
+pub(crate) fn served(kind: &Arc<Declared>) -> Arc<Served> {
+    let method = kind.store_migration;
+    Arc::new(Served { kind: Arc::clone(kind), must_exist: false, bind: Box::new(move |_| Ok(Bound::plain(method))) })
+}
+
+/// Its result says whether the state has changed. Fields that `T` does not know stay, since no `T` is encoded.
+pub(crate) fn store<T: State>(Base { object, kind, row, .. }: Base) -> Returned {
+    let (format, unchanged) = (kind.codec.format::<T>(), Ok(("false".into(), Changes::none())));
+    let Some(stored) = &row.state else { return unchanged };
+    let migrated = format.migrated(stored).and_then(|migrated| format.decode(&migrated).map(|_| migrated));
+    let migrated = migrated.map_err(|why| {
+        object.drop_row();
+        object.invalid("state: it cannot be decoded after migrate, and is left as it is", why)
+    })?;
+    if migrated == *stored {
+        return unchanged;
+    }
+    Ok(("true".into(), Changes { change: Change::Save { state: Some(migrated), alarm: None }, ..Changes::none() }))
+}

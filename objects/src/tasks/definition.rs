@@ -1,0 +1,170 @@
+//! A task's name, types and options.
+
+use crate::methods::Table;
+use crate::{Error, Kind, Method};
+use leasehold_objects_calls as calls;
+use serde::{Deserialize, Serialize};
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+const DEFAULT_TRIES: u32 = 5;
+const DEFAULT_TIMEOUT: Duration = Duration::from_secs(300);
+const DEFAULT_LIMIT: u32 = 256;
+
+/// The names of a kind and of its method.
+type MethodName = (&'static str, &'static str);
+
+/// A task of a [`Kind`] whose state is `T`. It takes the tuple `A`, and returns `R`. Make it a constant.
+///
+/// [`Store::serve`](crate::Store::serve) checks its options.
+///
+/// ```
+/// use leasehold_objects::{Kind, Method, MethodResult, Methods, Task, TaskDefinition, Timer, Turn};
+///
+/// const CHATS: Kind<String> = Kind::new("chat");
+/// const ASK: Method<String, (String,)> = CHATS.method("ask");
+/// const APPEND: Method<String, (String,)> = CHATS.method("append");
+/// const THINK: TaskDefinition<String, (String,), String> = CHATS.task("think").tries(3).then(APPEND);
+///
+/// fn ask(chat: &mut Turn<String>, prompt: String) -> MethodResult {
+///     Ok(chat.start_with(Timer::now().name("answer"), THINK, (prompt,))?)
+/// }
+///
+/// async fn think(task: Task<String>, prompt: String) -> MethodResult<String> {
+///     task.call(APPEND, (format!("You asked: {prompt}\n"),)).await?;
+///     Ok("Done.".to_owned())
+/// }
+///
+/// fn append(chat: &mut Turn<String>, text: String) -> MethodResult {
+///     chat.state.push_str(&text);
+///     Ok(())
+/// }
+///
+/// let methods = Methods::new().method(ASK, ask).method(APPEND, append).task(THINK, think);
+/// ```
+#[must_use]
+pub struct TaskDefinition<T, A = (), R = ()> {
+    /// It is named and typed as a method is.
+    pub(crate) signature: Method<T, A, R>,
+    tries: u32,
+    timeout: Duration,
+    limit: u32,
+    then: Option<MethodName>,
+    on_failure: Option<MethodName>,
+}
+
+/// Why a task has failed for good. See [`TaskDefinition::on_failure`].
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct TaskFailure {
+    /// As [`Task::id`](crate::Task::id).
+    pub id: String,
+    /// The name under which it was started.
+    pub name: Option<String>,
+    /// The type of its last error, or `Timeout`, or `Rejected`.
+    pub error: String,
+    /// That error's text.
+    pub message: String,
+    /// The code of a rejection.
+    pub code: Option<String>,
+}
+
+impl<T, A, R> TaskDefinition<T, A, R> {
+    pub(crate) const fn new(signature: Method<T, A, R>) -> Self {
+        Self {
+            signature,
+            tries: DEFAULT_TRIES,
+            timeout: DEFAULT_TIMEOUT,
+            limit: DEFAULT_LIMIT,
+            then: None,
+            on_failure: None,
+        }
+    }
+
+    /// After so many errors or timeouts it has failed for good, 1 to 1,000,000. Default: 5.
+    ///
+    /// A rejection uses all tries. A stop or a crash uses none, so one try does not mean at most once.
+    pub const fn tries(self, tries: u32) -> Self {
+        Self { tries, ..self }
+    }
+
+    /// How long one attempt may run, 1 ms to 7 days. Default: 5 minutes.
+    pub const fn timeout(self, timeout: Duration) -> Self {
+        Self { timeout, ..self }
+    }
+
+    /// How many of its attempts run at a time in one process, 1 to 10,000. The rest wait in the database. Default: 256.
+    pub const fn limit(self, limit: u32) -> Self {
+        Self { limit, ..self }
+    }
+
+    /// This method of the same object gets the result, once.
+    pub const fn then<U>(self, method: Method<T, (R,), U>) -> Self {
+        Self { then: Some((method.kind().name(), method.name())), ..self }
+    }
+
+    /// This method of the same object gets the last error, once. Without it, a failed task stays, and `status` names it.
+    pub const fn on_failure<U>(self, method: Method<T, (TaskFailure,), U>) -> Self {
+        Self { on_failure: Some((method.kind().name(), method.name())), ..self }
+    }
+
+    /// Its kind.
+    #[must_use]
+    pub const fn kind(&self) -> Kind<T> {
+        self.signature.kind()
+    }
+
+    /// Its name among the tasks of that kind.
+    #[must_use]
+    pub const fn name(&self) -> &'static str {
+        self.signature.name()
+    }
+
+    /// Its options, if they are in range and name only `methods` of its kind.
+    pub(crate) fn checked(&self, methods: &Table) -> Result<calls::TaskDefinition, Error> {
+        let own = self.kind().name();
+        let served = |field: &str, (kind, name): MethodName| {
+            let why = if kind != own {
+                "is of another kind"
+            } else if methods.get(kind).is_none_or(|all| !all.contains_key(name)) {
+                "has no handler"
+            } else {
+                return Ok(Arc::from(name));
+            };
+            Err(Error::InvalidField(format!("task {self}: {field}: {kind}.{name} {why}")))
+        };
+        let definition = calls::TaskDefinition {
+            kind: own.into(),
+            task: self.name().into(),
+            tries: self.tries,
+            timeout_ms: self.timeout.as_millis().try_into().unwrap_or(u64::MAX),
+            limit: self.limit,
+            then: self.then.map(|method| served("then", method)).transpose()?,
+            on_failure: self.on_failure.map(|method| served("on_failure", method)).transpose()?,
+        };
+        definition.check().map_err(|why| Error::InvalidField(format!("task {self}: {why}")))?;
+        Ok(definition)
+    }
+}
+
+impl<T, A, R> Clone for TaskDefinition<T, A, R> {
+    fn clone(&self) -> Self {
+        *self
+    }
+}
+
+impl<T, A, R> Copy for TaskDefinition<T, A, R> {}
+
+impl<T, A, R> fmt::Debug for TaskDefinition<T, A, R> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "TaskDefinition({self})")
+    }
+}
+
+/// `KIND.TASK`.
+impl<T, A, R> fmt::Display for TaskDefinition<T, A, R> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Display::fmt(&self.signature, f)
+    }
+}

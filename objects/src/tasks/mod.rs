@@ -1,0 +1,9 @@
+//! Tasks: slow work outside a turn. `leasehold-objects-calls` has their rules; here their functions are defined and run.
+
+mod attempts;
+mod definition;
+mod task;
+
+pub(crate) use attempts::{Attempts, ServedTask};
+pub use definition::{TaskDefinition, TaskFailure};
+pub use task::Task;

@@ -1,0 +1,174 @@
+//! Takes the steps of a scenario, and compares what each gives with what it expects.
+
+use super::kind::{self, BOXES, RUN};
+use super::scripts::{Scripts, collection, limit, list, millis, name, number, page, text};
+use crate::testkit::TestStore;
+use crate::tests::{HOUR, start};
+use crate::{Bytes, Error, MethodError, Page, lock};
+use futures::FutureExt;
+use leasehold_shards::testkit::TestShards;
+use serde_json::{Value, json};
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::panic::AssertUnwindSafe;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::task::{JoinHandle, spawn_local};
+use tokio::time::{sleep, timeout};
+
+/// The fields of a step beside the one that says what it does.
+const OPTIONS: &str =
+    "method do idempotency_key timeout parts of range wait_for_tasks sorted as gives count fails saying";
+
+type Ended = Result<Value, Error>;
+
+pub struct Player {
+    test: TestStore,
+    cluster: TestShards<()>,
+    scripts: Arc<Scripts>,
+    background: RefCell<BTreeMap<String, JoinHandle<Ended>>>,
+}
+
+impl Player {
+    pub async fn start(on_alarm: Option<Value>) -> Rc<Self> {
+        let (cluster, test, _) = start::<()>().await;
+        let test = test.exact_time();
+        let scripts = Arc::new(Scripts::new(test.store()));
+        test.store().serve(kind::methods(&scripts)).unwrap();
+        let (own, script) = (Arc::clone(&scripts), on_alarm.unwrap_or(json!([])));
+        let callback = move |_, key: String| {
+            let (own, script) = (Arc::clone(&own), script.clone());
+            async move { own.play_block(&key, &script).await.map(drop) }
+        };
+        scripts.boxes.on_alarm(256, callback).unwrap();
+        Rc::new(Self { test, cluster, scripts, background: RefCell::default() })
+    }
+
+    pub async fn play(self: &Rc<Self>, step: &Value) -> Result<(), String> {
+        let Some(name) = step.get("as") else {
+            return judge(step, timeout(HOUR, self.take(step)).await.map_err(|_| "it does not end")?);
+        };
+        let (own, step) = (Rc::clone(self), step.clone());
+        self.background.borrow_mut().insert(text(name).to_owned(), spawn_local(async move { own.take(&step).await }));
+        // Time is paused, so this ends once the step has to wait.
+        sleep(Duration::from_millis(1)).await;
+        Ok(())
+    }
+
+    pub fn finish(&self) -> Result<(), String> {
+        match (lock(&self.scripts.unknown_actions).first(), self.background.borrow().keys().next()) {
+            (Some(action), _) => Err(format!("this action is unknown there: {action}")),
+            (None, Some(name)) => Err(format!("no step awaits {name}")),
+            (None, None) => Ok(()),
+        }
+    }
+
+    async fn take(&self, step: &Value) -> Ended {
+        let fields = step.as_object().unwrap().iter().filter(|(field, _)| !OPTIONS.split(' ').any(|it| it == *field));
+        let [(verb, value)] = Vec::from_iter(fields)[..] else { panic!("this step is unknown: {step}") };
+        let (Self { test, cluster, scripts, .. }, client) = (self, &self.scripts.client);
+        match (verb.as_str(), value.as_str()) {
+            ("late_call", _) => {
+                let attempt = lock(&scripts.attempts)[number(value) as usize - 1].clone();
+                let method = step.get("method").map_or(RUN, |it| BOXES.method(name(it)));
+                return Ok(json!(attempt.call(method, (step["do"].clone(),)).await?));
+            }
+            ("await", Some(name)) => {
+                let running = self.background.borrow_mut().remove(name).unwrap();
+                return running.await.unwrap();
+            }
+            ("keys", _) => return Ok(json!(client.keys(BOXES, value["after"].as_str(), limit(value)).await?)),
+            ("clock", _) => return Ok(scripts.now()),
+            ("marks", _) => return Ok(self.take_marks(number(value) as usize, step["sorted"] == true).await),
+            ("advance", _) if step["wait_for_tasks"] == false => {
+                reported(test.advance_without_waiting_for_tasks(millis(value))).await?
+            }
+            ("advance", _) => reported(test.advance(millis(value))).await?,
+            ("shard", Some("revoke")) => _ = cluster.revoke(0).await,
+            ("shard", Some("lose")) => cluster.lose(0).await,
+            ("shard", Some("assign")) => _ = cluster.assign(0).await.unwrap(),
+            ("lose_commits", _) => list(value).iter().for_each(|stored| test.fail_next_commit(stored == true)),
+            ("set", Some(flag)) => scripts.flags.send_modify(|flags| _ = flags.insert(flag.to_owned())),
+            (verb, key) => return self.ask(verb, key.unwrap_or_default(), step).await,
+        }
+        Ok(Value::Null)
+    }
+
+    /// Takes a step that is about one object.
+    async fn ask(&self, verb: &str, key: &str, step: &Value) -> Ended {
+        let (client, script, range) = (&self.scripts.client, &step["do"], &step["range"]);
+        let object = client.at(BOXES, key).timeout(step.get("timeout").map_or(Duration::from_secs(30), millis));
+        Ok(match (verb, collection(&step["of"])) {
+            ("call", _) => {
+                let call = object.call(step.get("method").map_or("run", text), std::slice::from_ref(script));
+                call.idempotency_key(step["idempotency_key"].as_str()).await?
+            }
+            ("bytes", _) => {
+                let (method, parts) = (BOXES.method::<_, Vec<Bytes>>(name(&step["method"])), list(&step["parts"]));
+                client.call(method, key, (Vec::from_iter(parts.iter().map(from_hex)),)).await?.iter().map(hex).collect()
+            }
+            ("open", _) => json!(self.scripts.play_block(key, script).await?),
+            ("read", _) => json!(object.read().await?),
+            ("blobs", _) => {
+                object.log::<Bytes>("blobs").page(Page::first(1000)).await?.iter().map(|it| hex(&it.1)).collect()
+            }
+            ("page", ("log", log)) => json!(object.log::<Value>(log).page(page(range, Value::as_u64)).await?),
+            ("page", ("map", map)) => json!(object.map::<Value>(map).page(page(range, Value::as_str)).await?),
+            ("interrupt", _) => json!(self.test.interrupt_tasks(BOXES, key).await),
+            _ => panic!("this step is unknown: {step}"),
+        })
+    }
+
+    async fn take_marks(&self, least: usize, is_sorted: bool) -> Value {
+        self.scripts.marks.subscribe().wait_for(|marks| marks.len() >= least).await.unwrap();
+        let mut marks = self.scripts.marks.send_replace(Vec::new());
+        if is_sorted {
+            marks.sort_by(|a, b| text(a).cmp(text(b)));
+        }
+        marks.into()
+    }
+}
+
+/// The testkit reports a failure by a panic.
+async fn reported(work: impl Future<Output = ()>) -> Result<(), Error> {
+    let caught = AssertUnwindSafe(work).catch_unwind().await;
+    caught.map_err(|why| Error::Rejected { code: "FAILED".into(), message: MethodError::panic(&*why).to_string() })
+}
+
+fn hex(bytes: &Bytes) -> String {
+    Vec::from_iter(bytes.iter().map(|byte| format!("{byte:02x}"))).concat()
+}
+
+fn from_hex(hex: &Value) -> Bytes {
+    let hex = text(hex);
+    Bytes((0..hex.len()).step_by(2).map(|at| u8::from_str_radix(&hex[at..at + 2], 16).unwrap()).collect())
+}
+
+fn judge(step: &Value, ended: Ended) -> Result<(), String> {
+    match ended {
+        Ok(given) => {
+            let is_expected = step.get("fails").is_none()
+                && step.get("gives").is_none_or(|expected| fits(&given, expected))
+                && step.get("count").is_none_or(|count| *count == list(&given).len());
+            is_expected.then_some(()).ok_or_else(|| format!("it gives {given}"))
+        }
+        Err(error) => {
+            let code = if let Error::Rejected { code, .. } = &error { code.as_str() } else { error.code() };
+            let is_expected = step["fails"] == code && error.to_string().contains(step.get("saying").map_or("", text));
+            is_expected.then_some(()).ok_or_else(|| format!("it fails with {code}: {error}"))
+        }
+    }
+}
+
+fn fits(given: &Value, expected: &Value) -> bool {
+    match (given, expected) {
+        (Value::Array(given), Value::Array(expected)) => {
+            given.len() == expected.len() && given.iter().zip(expected).all(|(given, expected)| fits(given, expected))
+        }
+        (Value::Object(given), Value::Object(expected)) => {
+            expected.iter().all(|(field, expected)| given.get(field).is_some_and(|given| fits(given, expected)))
+        }
+        _ => given == expected,
+    }
+}

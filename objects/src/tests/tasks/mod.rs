@@ -1,0 +1,4 @@
+//! Tasks, beyond what the contract can say: Rust's own API, and several processes.
+
+mod api;
+mod processes;
