@@ -111,7 +111,11 @@ test("a Python option without an explanation fails the build", (t) => {
 });
 
 test("a TypeScript option without an explanation fails the build", (t) => {
-  const edit = ["clients/typescript/src/objects/definitions/api.ts", "export interface OpenOptions {", "colour?: string;"];
+  const edit = [
+    "clients/typescript/src/objects/definitions/api.ts",
+    "export interface OpenOptions {",
+    "colour?: string;",
+  ];
   assertRefused(t, [edit], ["OpenOptions.colour"]);
 });
 
