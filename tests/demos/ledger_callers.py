@@ -27,6 +27,8 @@ REPEATS = 50
 class LedgerCallers(Callers):
     def __init__(self, address: str) -> None:
         super().__init__(address)
+        # What the steady posts send, and after how many seconds.
+        self.sequels = [("receive", None), ("receive", TIMER_S), ("arm", None)]
         self.posts: dict[str, Post] = {}
         self.followed: dict[str, list[list[Entry]]] = {key: [[]] for key in FOLLOWED}
         self.to_repeat: collections.deque[tuple[Post, str]] = collections.deque(maxlen=REPEATS)
@@ -52,9 +54,8 @@ class LedgerCallers(Callers):
 
     def keep_posting(self) -> None:
         """Each account takes each route with each sequel in turn. It waits for no answer, so the pace is steady."""
-        sequels = (("receive", None), ("receive", TIMER_S), ("arm", None))
         pairs = zip(ACCOUNTS, ACCOUNTS[1:] + ACCOUNTS[:1], strict=True)
-        ways = itertools.product(("calls", "blocks"), sequels)
+        ways = itertools.product(("calls", "blocks"), self.sequels)
         for (key, to), (route, (method, after_s)) in zip(itertools.cycle(pairs), itertools.cycle(ways)):
             if self.stopped.wait(PAUSE_S):
                 return

@@ -130,6 +130,9 @@ class Ledger(Site):
         self.terminate(unit)
         self.free_machines.append(unit.name)
 
+    def is_rolled_back(self) -> bool:
+        return any(it.release != self.release for it in self.slots)
+
     def leading_slot(self) -> Slot:
         """The first, if none leads."""
         return next((it for it in self.slots if it.unit.leads()), self.slots[0])

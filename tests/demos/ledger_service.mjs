@@ -10,6 +10,7 @@ import { setTimeout as sleep } from "node:timers/promises";
 const { CursorLost, join, Kind, NotRun, ShardMiddleware } = await import(process.argv[2]);
 const [BLOCK_MS, WAIT_MS, HANG_MS, KEEPALIVE_MS] = [30, 15_000, 3_600_000, 2000];
 const [ALARM_MS, JOB_ALARM_MS] = [1000, 10_000];
+const ATTEMPT_S = [0, 0, 0, 0, 0, 0, 0, 0, 1, 1, 1, 1, 5, 5, 5, 20];
 
 const print = (line) => writeSync(1, `${line}\n`);
 const blockFor = (ms) => Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, ms);
@@ -43,7 +44,27 @@ async function ring(kind, key, cause) {
 const accounts = new Kind("account", { initial, onAlarm: (key) => ring(accounts, key, "arm") });
 const jobs = new Kind("job", { initial, onAlarm: (key) => ring(jobs, key, "arm_crash") });
 
+function byTask(kind, cause) {
+  function end(turn, id) {
+    book(turn, id, cause);
+  }
+  const [step, then] = [kind.method("step", book), kind.method("end", end)];
+  if (!kind.task) return kind.method(cause, end);
+  const run = kind.task(cause, { tries: 100, then }, async (task, id) => {
+    crashIfDefective(cause);
+    await task.call(step, id, `attempt ${task.attempt} began`);
+    if (id.endsWith("0") && !task.mayHaveBegun) throw new Error("this task needs a second try");
+    // It ignores its signal, so that a replaced attempt tries to write.
+    await sleep(1000 * ATTEMPT_S[Number.parseInt(id.at(-1), 16)], null, { ref: false });
+    await task.call(step, id, `attempt ${task.attempt} ended`);
+    return id;
+  });
+  return kind.method(cause, (turn, id) => run.start(turn, id));
+}
+
 const methods = {
+  task: byTask(accounts, "task"),
+  task_crash: byTask(jobs, "task_crash"),
   arm: accounts.method("arm", setAlarm),
   arm_crash: jobs.method("arm_crash", setAlarm),
   receive: accounts.method("receive", (turn, id) => {

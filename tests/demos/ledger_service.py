@@ -28,6 +28,8 @@ from starlette.routing import Route
 BLOCK_S, WAIT_S, HANG_S, KEEPALIVE_S = 0.03, 15, 3600, 2
 # All alarms of jobs are set before the first is due. One that is set after a crash is new work, which is not held.
 ALARM_S, JOB_ALARM_S = 1, 10
+# How long an attempt takes, by the last digit of its post's id. The longest outlasts a stop.
+ATTEMPT_S = (0, 0, 0, 0, 0, 0, 0, 0, 1, 1, 1, 1, 5, 5, 5, 20)
 TASK = ("sh", "-c", "echo the task has begun; exec sleep 4")
 
 
@@ -107,8 +109,36 @@ def crash(turn: Turn[dict], id: str) -> None:
     book(turn, id, "crash")
 
 
+def by_task(kind: leasehold.Kind, cause: str) -> leasehold.Method:
+    """A method that has its effect at the end of a task. On a package without tasks, it has it at once."""
+
+    def end(turn: Turn[dict], id: str) -> None:
+        book(turn, id, cause)
+
+    step, then = kind.method(name="step")(book), kind.method(name="end")(end)
+    if not hasattr(kind, "task"):
+        return kind.method(name=cause)(end)
+
+    @kind.task(name=cause, tries=100, then=then)
+    async def run(task: leasehold.Task, id: str) -> str:
+        crash_if_defective(cause)
+        await task.call(step, id, f"attempt {task.attempt} began")
+        if id.endswith("0") and not task.may_have_begun:
+            raise RuntimeError("this task needs a second try")
+        await asyncio.sleep(ATTEMPT_S[int(id[-1], 16)])
+        await task.call(step, id, f"attempt {task.attempt} ended")
+        return id
+
+    @kind.method(name=cause)
+    def start(turn: Turn[dict], id: str) -> None:
+        run.start(turn, id)
+
+    return start
+
+
 METHODS = {"receive": receive, "block": block, "wait": wait, "hang": hang, "crash": crash}
 METHODS |= {name: kind.method(name=name)(set_alarm) for name, kind in (("arm", accounts), ("arm_crash", jobs))}
+METHODS |= {name: by_task(kind, name) for name, kind in (("task", accounts), ("task_crash", jobs))}
 
 
 async def post_by_call(request: Request) -> Response:

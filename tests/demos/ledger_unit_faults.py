@@ -26,6 +26,13 @@ FOR_EVER_S = 3600
 # Beside another fault, an application may be unable to take a request. The fault then goes on without that.
 TAKES_EFFECT_S = 20
 SENDS_PER_TURN = 1000
+# For `objects retry`, by the defects that can get work stopped.
+RETRY_FLAGS = {
+    "hang": ("--method", "hang"),
+    "crash": ("--method", "crash"),
+    "arm_crash": ("--alarms",),
+    "task_crash": ("--task", "task_crash"),
+}
 
 
 @contextmanager
@@ -168,10 +175,11 @@ def bad_jobs(trial: LedgerTrial, method: str, count: int, after_s: float | None 
     trial.insist([trial.callers.draft(sender, method, to, after_s) for sender, to in parts.items()])
     yield
     defect.unlink()
-    if method in ("hang", "crash", "arm_crash"):
-        trial.retries.append(("--alarms",) if method == "arm_crash" else ("--method", method))
+    if method in RETRY_FLAGS:
+        trial.retries.append(RETRY_FLAGS[method])
 
 
 # The arguments of `bad_jobs`.
 TIMER_BURST, SLOW_RECEIVERS, ENDLESS_MESSAGE = ("block", 2000, 5), ("wait", 1000), ("hang", 1)
 CRASHING_MESSAGES, CRASHING_TIMERS, CRASHING_ALARMS = ("crash", 30), ("crash", 30, 3), ("arm_crash", 30)
+CRASHING_TASKS = ("task_crash", 30)

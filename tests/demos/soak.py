@@ -1,8 +1,9 @@
 #!/usr/bin/env python3
 """Run the ledger on three units, through the faults of `make demo-up`, two at a time.
 
-It begins with an upgrade from the last release, and ends with a rollback. After each round of faults, service must
-return in time, the books must be exact, and memory and sessions flat. Several seeds run at once. Exit code 0: all held.
+It begins with an upgrade from the last release. It ends with a rollback, and with another upgrade for the tasks that
+have waited. After each round of faults, service must return in time, the books must be exact, and memory and sessions
+flat. Several seeds run at once. Exit code 0: all held.
 A failure prints its seed and its faults, and keeps the logs. It needs what demo_up.py needs.
 """
 
@@ -25,13 +26,14 @@ from testbed.checks import say
 from testbed.rows import ROW_S, Finding, run_rows
 from testbed.script import arguments, exit_on_signals
 from testbed.waiting import allow, poll
+from testbed.workloads.ledger_judge import step_of
 
 # By the manual, a manager keeps four and an executor up to five. The unit itself has one.
 SESSIONS_PER_UNIT = 8
 # Above the first round, for the largest process of each role. A flood fills caches, and allocators keep freed memory.
 GROWTH_MIB = {"unit": 24, "holder": 48, "python": 48, "node": 96}
-# What is left of the run for the rollback.
-ROLLBACK_S = 60
+# What is left of the run for the rollback and the upgrade after it.
+ROLLBACK_S = 120
 
 
 class Soak:
@@ -51,7 +53,8 @@ class Soak:
         trial.expect_service(RETURN_S, f"{' + '.join(it.name for it in draws)}: service returns after")
         trial.expect_work_done(time.time())
         trial.expect_exact_books(at_rest=False)
-        self.measure()
+        if not trial.site.is_rolled_back():  # The last release keeps more sessions.
+            self.measure()
 
     def measure(self) -> None:
         site, largest = self.trial.site, collections.Counter[str]()
@@ -65,6 +68,16 @@ class Soak:
         poll(lambda: site.database.sessions() <= SESSIONS_PER_UNIT * len(site.slots), 1, RETURN_S / 2)
         self.sessions.append(site.database.sessions())
         self.trial.say(f"{self.sessions[-1]} sessions; MiB: {', '.join(f'{it} {largest[it]}' for it in GROWTH_MIB)}")
+
+    def finish_tasks(self) -> None:
+        trial = self.trial
+        if trial.site.is_rolled_back():
+            waiting = "SELECT count(*) FROM leasehold_objects.messages WHERE starts_with(method, 'task:')"
+            trial.note(Finding("tasks that wait after the rollback", trial.database.primary.sql(waiting), "", True))
+            self.play((Draw.parse(UPGRADE),))
+        begun = [step[0] for it in trial.evidence().entries if (step := step_of(it)) and step[1] == "began"]
+        what = f"attempts of tasks ({sum(it > 1 for it in begun)} were not the first)"
+        trial.note(Finding(what, str(len(begun)), "some", bool(begun)))
 
     def expect_flat(self) -> None:
         trial = self.trial
@@ -91,12 +104,14 @@ def play(options: argparse.Namespace, row: str, folder: str, findings: list[Find
     starts_old = not options.rounds or options.rounds[0][0].name == UPGRADE
     try:
         with ledger_trial(row, folder, release(options.bin), findings) as trial:
+            trial.callers.sequels.append(("task", None))
             trial.start(peers=plan.peers, release=old if starts_old else None)
             soak = Soak(trial, old)
             for draws in options.rounds or drawn_rounds(plan, options.minutes):
                 played.append("+".join(map(str, draws)))
                 trial.say(f"round {len(played)}: {played[-1]}")
                 soak.play(draws)
+            soak.finish_tasks()
             soak.expect_flat()
         has_held = all(it.passed for it in findings)
     finally:

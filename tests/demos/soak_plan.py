@@ -87,6 +87,7 @@ FAULTS = MILD | {
     "crashing-messages": Fault(of_cluster(units.bad_jobs, *units.CRASHING_MESSAGES), (CRASH,), extra_s=30),
     "crashing-timers": Fault(of_cluster(units.bad_jobs, *units.CRASHING_TIMERS), (CRASH,), extra_s=30),
     "crashing-alarms": Fault(of_cluster(units.bad_jobs, *units.CRASHING_ALARMS), extra_s=30),
+    "crashing-tasks": Fault(of_cluster(units.bad_jobs, *units.CRASHING_TASKS), (CRASH,), extra_s=30),
     "copies": Fault(lambda trial, slot: with_settings(trial, slot, THREE_COPIES), (ROLLOUT,)),
     "forking-server": Fault(of_cluster(units.forking_server)),
     "stop-during-request": Fault(units.stop_during_request),

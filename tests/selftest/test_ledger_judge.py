@@ -63,6 +63,24 @@ def test_a_misled_follower_is_found(lists: list[list[Entry]]) -> None:
     assert found(at_rest=False, followed={"ann": lists}) == {"misled followers"}
 
 
+@pytest.mark.parametrize(
+    ("story", "checks"),
+    [
+        ("1 began, 1 ended, 2 began, 10 began, 10 ended, task", set()),
+        ("1 began, 2 began, 1 ended, 2 ended, task", {"attempts out of turn"}),
+        ("1 began, 1 ended, 2 began, task", {"attempts out of turn"}),
+        ("1 began, 1 ended, task, 2 began", {"attempts out of turn"}),
+        ("1 began, 1 began, 1 ended, task", {"doubled effects"}),
+        ("1 began, 1 ended", {"missing effects"}),
+    ],
+)
+def test_only_the_current_attempt_may_write_and_a_task_ends_once(story: str, checks: set[str]) -> None:
+    causes = [it if it == "task" else f"attempt {it}" for it in story.split(", ")]
+    entries = log("ann", "a") + [Entry("bob", number, "a", it, 100) for number, it in enumerate(causes, 1)]
+    posts = {"a": POSTS["a"]._replace(method="task")}
+    assert found("a", "a" * len(causes), posts=posts, acknowledged=[], entries=entries) == checks
+
+
 def test_work_under_way_is_no_fault() -> None:
     assert found(bob="a", at_rest=False, followed={"ann": [[]]}) == set()
 

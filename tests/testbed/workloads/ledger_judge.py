@@ -1,7 +1,8 @@
 """The judge of the ledger, the service of `make soak`. It compares what callers saw with rows that SQL has read.
 
 Each effect appends an entry to its object's log, and folds the entry's id into the object's state. A caller's *post* is
-one effect. Its turn sends a message or a timer to some keys, and each of those must lead to one further effect.
+one effect. Its turn sends a message or a timer to some keys, and each of those must lead to one further effect. If
+a task leads to it, each attempt first appends two *steps*, such as "attempt 1 began" and "attempt 1 ended".
 """
 
 import collections
@@ -18,7 +19,7 @@ class Entry(NamedTuple):
     key: str
     number: int
     id: str
-    # `POST`, or the method that the post has sent.
+    # `POST`, a step, or the method that the post has sent.
     cause: str
     at_ms: int
 
@@ -30,6 +31,12 @@ class Post(NamedTuple):
     to: tuple[str, ...]
     # With a time, the turn sets timers.
     due_ms: int | None = None
+
+
+def step_of(entry: Entry) -> tuple[int, str] | None:
+    """Steps sort in the order in which they may happen."""
+    words = entry.cause.split()
+    return (int(words[1]), words[2]) if words[0] == "attempt" else None
 
 
 def checksum(ids: list[str]) -> int:
@@ -79,7 +86,11 @@ def doubled_effects(seen: Evidence) -> Iterator[object]:
 
 
 def effects_without_a_post(seen: Evidence) -> Iterator[object]:
-    yield from sorted(seen.effects().keys() - seen.expected())
+    expected = seen.expected()
+    for entry in seen.entries:
+        cause = seen.posts[entry.id].method if step_of(entry) and entry.id in seen.posts else entry.cause
+        if (entry.key, entry.id, cause) not in expected:
+            yield entry
 
 
 def states_that_differ_from_their_logs(seen: Evidence) -> Iterator[object]:
@@ -96,6 +107,21 @@ def messages_out_of_order(seen: Evidence) -> Iterator[object]:
             if last.get((post.key, entry.key), 0) > post.number:
                 yield entry
             last[post.key, entry.key] = post.number
+
+
+def attempts_out_of_turn(seen: Evidence) -> Iterator[object]:
+    """No attempt writes after a later one, or after the task's effect. That effect follows the last attempt's end."""
+    last, finished = {}, set()
+    for entry in sorted(it for it in seen.entries if it.cause != POST):
+        task = entry.key, entry.id
+        if step := step_of(entry):
+            if task in finished or step < last.get(task, step):
+                yield entry
+            last[task] = step
+        else:
+            if task in last and last[task][1] != "ended":
+                yield entry
+            finished.add(task)
 
 
 def early_timers(seen: Evidence) -> Iterator[object]:
@@ -135,6 +161,7 @@ ALWAYS = (
     effects_without_a_post,
     states_that_differ_from_their_logs,
     messages_out_of_order,
+    attempts_out_of_turn,
     early_timers,
     misled_followers,
 )
