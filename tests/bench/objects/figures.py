@@ -17,6 +17,7 @@ import growth
 import hot_keys
 import lateness
 import remote_calls
+import tasks
 import turns
 from bench import LANGUAGES, Bench, Figure, ratio, set_up
 
@@ -60,6 +61,8 @@ FIGURES = {
     "call_vs_http": Plan(remote_calls.against_http, LOWEST_RATIO),
     "message_late_ms": Plan(lateness.of_messages, max, settings=lateness.SETTINGS),
     "follow_late_ms": Plan(lateness.of_followers, max, settings=lateness.SETTINGS),
+    "task_vs_message": Plan(tasks.against_messages, LOWEST_RATIO),
+    "task_late_ms": Plan(tasks.lateness, max, settings=lateness.SETTINGS),
 }
 
 

@@ -1,0 +1,55 @@
+"""What a task costs, and how soon it begins."""
+
+import time
+from concurrent.futures import ThreadPoolExecutor
+
+from bench import CONNECTIONS, KEYS, Bench, Figure
+from lateness import COMMITS
+from rounds import Side, compare
+
+from testbed.waiting import wait_for
+
+RUNNING, TASKS_PER_S, TASKS_FOR_S = 2000, 50, 30
+ROWS = "SELECT count(*) FROM messages"
+
+
+def against_messages(bench: Bench) -> Figure:
+    """Empty tasks a second, against empty messages. Each has its own turn, and counts once its row is gone."""
+    [executor] = bench.start_executors("task_runner")
+
+    def side(work: str) -> Side:
+        def load(seconds: int) -> tuple[int, float]:
+            began, count = time.monotonic(), 0
+            # One for each key at a time, since messages that queue up would share their commits.
+            while time.monotonic() < began + seconds:
+                executor.ask(f"POST /start/{work}/0/{KEYS}")
+                wait_for(f"each {work} to end", lambda: bench.value(ROWS) == 0, 0.01)
+                count += KEYS
+            return count, time.monotonic() - began
+
+        return Side(work, load)
+
+    sides = side("task"), side("message")
+    figure = compare(bench, *sides)
+    assert executor.ask("GET /runs") == {it.name: sum(it.calls) for it in sides}, "not each has run once"
+    return figure
+
+
+def lateness(bench: Bench) -> Figure:
+    """Milliseconds from a turn's commit until its task begins, while many others run: p99 and median."""
+    [executor], count = bench.start_executors("task_runner"), bench.scaled(TASKS_PER_S * TASKS_FOR_S)
+    executor.ask(f"POST /start/endless/0/{RUNNING}")
+    wait_for("the endless tasks", lambda: executor.ask("GET /runs") == {"endless": RUNNING}, 0.1)
+    began = time.monotonic()
+
+    def start(number: int) -> None:
+        time.sleep(max(0, began + number / TASKS_PER_S - time.monotonic()))
+        executor.ask(f"POST /start/timed/{number}/{number + 1}")
+
+    with ThreadPoolExecutor(CONNECTIONS) as threads:
+        list(threads.map(start, range(count)))
+    assert time.monotonic() - began < count / TASKS_PER_S + 1, "the starts fell behind"
+    wait_for("the timed tasks", lambda: bench.value(ROWS) == RUNNING, 0.1)
+    assert executor.ask("GET /runs") == {"endless": RUNNING, "timed": count}, "not each has begun once"
+    begun = executor.ask("GET /begun")
+    return bench.percentiles("tasks", (begun[key] - at for key, _, at in bench.database.sql(COMMITS, "started")))
