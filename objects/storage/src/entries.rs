@@ -169,6 +169,9 @@ impl Storage {
         let (mut span, mut request) = (range.checked()?, Request::new(self, lease, id, 0, deadline)?);
         crate::lock(&self.shard(lease).kinds_with_entries).insert(id.kind.clone());
         let wanted = span.limit as usize;
+        // Entries that the turn has deleted must not shorten the page.
+        let deleted = changes.range(span.places.clone()).filter(|(_, value)| value.is_none());
+        span.limit += deleted.take(MAX_PAGE_ENTRIES as usize).count() as u32;
         // Each further round has passed an entry that the turn has deleted.
         loop {
             let (page, has_more) = request.page(&span, !range.keys_only).await?;

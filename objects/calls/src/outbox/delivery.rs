@@ -7,6 +7,7 @@ use leasehold_gateway::retry::Retrier;
 use leasehold_model::backoff::{doubled, jittered};
 use leasehold_objects_storage::{Error, error};
 use leasehold_persistence::objects::messages::{Note, Pair, Waiting};
+use leasehold_persistence::objects::tasks::task_of;
 use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 use tokio::time::sleep;
@@ -185,17 +186,21 @@ impl Outbox {
             false => {
                 let (pause, why) = (self.pause_after_failure(message).await, error::storable(&error.to_string()));
                 let (kind, key, to_kind, to_key, method) = (&*from.kind, &*from.key, &*to.kind, &*to.key, &**method);
-                tracing::warn!(
-                    kind,
-                    key,
-                    to_kind,
-                    to_key,
-                    method,
-                    id,
-                    why,
-                    ?pause,
-                    "a message failed, and is sent again after a pause"
-                );
+                if let Some(task) = task_of(method) {
+                    tracing::warn!(kind, key, task, id, why, ?pause, "a task cannot begin, and waits");
+                } else {
+                    tracing::warn!(
+                        kind,
+                        key,
+                        to_kind,
+                        to_key,
+                        method,
+                        id,
+                        why,
+                        ?pause,
+                        "a message failed, and is sent again after a pause"
+                    );
+                }
                 ("failed", pause, Some(why))
             }
         };
