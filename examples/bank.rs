@@ -1,8 +1,8 @@
 //! Accounts that send each other money by messages. The Python and TypeScript banks can join the same cluster.
 //!
-//! Usage: `bank MANAGERS ADDRESS STORE`. Then ask any executor: `POST /accounts/alice/transfers` with
-//! `{"to":"bob","amount":5}` and an `Idempotency-Key`, `GET /accounts/bob`, or `GET /accounts/bob/ledger` for server-sent
-//! events. It checks nobody's identity.
+//! Run it with `shard-manager dev -- bank`, with `up`, or as `bank MANAGERS ADDRESS STORE`. Then
+//! ask any executor: `POST /accounts/alice/transfers` with `{"to":"bob","amount":5}` and an `Idempotency-Key`,
+//! `GET /accounts/bob`, or `GET /accounts/bob/ledger` for server-sent events. It checks nobody's identity.
 
 use axum::extract::{Path, State};
 use axum::http::{HeaderMap, StatusCode};
@@ -10,10 +10,15 @@ use axum::response::sse::{Event, Sse};
 use axum::response::{IntoResponse, Result};
 use axum::{Json, Router, routing::get, routing::post};
 use futures::StreamExt;
-use leasehold_objects::{Client, Error, Kind, Method, MethodError, MethodResult, Methods, Start, Turn};
+use leasehold_objects::{
+    Client, Error, Kind, Method, MethodError, MethodResult, Methods, Start, Turn, connect, connect_from_env,
+};
+use leasehold_shards::{join, join_from_env};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
+use std::env::{args, var};
 use std::num::NonZeroU32;
+use tokio::net::TcpListener;
 use tokio::signal::{ctrl_c, unix::SignalKind, unix::signal};
 
 #[derive(Serialize, Deserialize)]
@@ -107,15 +112,21 @@ async fn follow(
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    let [_, managers, address, store] = &std::env::args().collect::<Vec<_>>()[..] else {
-        return Err("usage: bank MANAGERS ADDRESS STORE".into());
-    };
     tracing_subscriber::fmt().with_max_level(tracing::Level::WARN).with_writer(std::io::stderr).init();
-    let listener = tokio::net::TcpListener::bind(address).await?;
-    let database = leasehold_objects::connect(store).await?;
-    let identity = std::env::temp_dir().join(format!("bank-{address}.identity"));
-    let shards =
-        leasehold_shards::join(managers).address(address).service("bank").identity_file(identity).start(()).await?;
+    let (cluster, database, listener) = match &args().skip(1).collect::<Vec<_>>()[..] {
+        [] => (
+            join_from_env(),
+            connect_from_env().await?,
+            TcpListener::bind((var("HOST")?, var("PORT")?.parse()?)).await?,
+        ),
+        [managers, address, store] => {
+            let identity = std::env::temp_dir().join(format!("bank-{address}.identity"));
+            let cluster = join(managers).address(address).identity_file(identity);
+            (cluster, connect(store).await?, TcpListener::bind(address).await?)
+        }
+        _ => return Err("usage: bank [MANAGERS ADDRESS STORE]".into()),
+    };
+    let shards = cluster.service("bank").start(()).await?;
     let store = database.start(&shards).await?;
     store.serve(Methods::new().method(TRANSFER, transfer).method(DEPOSIT, deposit))?;
     let routes = Router::new()

@@ -1,7 +1,12 @@
-//! Counts the visits of each name, and keeps the counts through a crash. Usage: `counter MANAGERS ADDRESS sqlite:visits.db`.
+//! Counts the visits of each name, and keeps the counts through a crash.
+//!
+//! Run it with `shard-manager dev --key 'path:/{key}' -- counter`, with `up`, or as `counter MANAGERS ADDRESS sqlite:visits.db`.
 
 use axum::extract::{Path, State};
-use leasehold_objects::{Error, Objects};
+use leasehold_objects::{Error, Objects, connect, connect_from_env};
+use leasehold_shards::{join, join_from_env};
+use std::env::{args, var};
+use tokio::net::TcpListener;
 use tokio::signal::{ctrl_c, unix::SignalKind, unix::signal};
 
 async fn visit(State(counters): State<Objects<u64>>, Path(name): Path<String>) -> Result<String, Error> {
@@ -14,13 +19,18 @@ async fn visit(State(counters): State<Objects<u64>>, Path(name): Path<String>) -
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    let arguments: Vec<String> = std::env::args().collect();
-    let [_, managers, address, store] = &arguments[..] else {
-        return Err("usage: counter MANAGERS ADDRESS STORE".into());
+    let (cluster, database, listener) = match &args().skip(1).collect::<Vec<_>>()[..] {
+        [] => (
+            join_from_env(),
+            connect_from_env().await?,
+            TcpListener::bind((var("HOST")?, var("PORT")?.parse()?)).await?,
+        ),
+        [managers, address, store] => {
+            (join(managers).address(address), connect(store).await?, TcpListener::bind(address).await?)
+        }
+        _ => return Err("usage: counter [MANAGERS ADDRESS STORE]".into()),
     };
-    let listener = tokio::net::TcpListener::bind(address).await?;
-    let database = leasehold_objects::connect(store).await?;
-    let shards = leasehold_shards::join(managers).address(address).start(()).await?;
+    let shards = cluster.start(()).await?;
     let counters = database.start(&shards).await?.objects("visits")?;
     let routes = axum::Router::new().route("/{name}", axum::routing::get(visit));
     tokio::spawn(axum::serve(listener, routes.layer(shards.layer()).with_state(counters)).into_future());
