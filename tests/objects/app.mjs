@@ -8,8 +8,9 @@ import { connect, join, ObjectError, ShardMiddleware } from "../../clients/types
 import { log, PlannedFailure, released } from "./events.mjs";
 import { profileRoute } from "./profiles.mjs";
 import { roomRoutes, roomsOfRelease } from "./rooms.mjs";
+import { defineTasks } from "./tasks.mjs";
 
-const DURATIONS = ["grace", "stall_timeout", "store_timeout", "cache_idle"];
+const DURATIONS = ["grace", "stop_drain", "stall_timeout", "store_timeout", "cache_idle"];
 
 function decode(state) {
   if (!Number.isInteger(state.n)) throw new TypeError("n is no integer");
@@ -99,6 +100,7 @@ await once(server.listen(0, "127.0.0.1"), "listening");
 const address = `127.0.0.1:${server.address().port}`;
 const given = Object.fromEntries(Object.entries(JSON.parse(process.argv[2])).map(translate));
 const { managers, maxAlarms, release = 1, worker, advertise = address, ...rest } = given;
+defineTasks();
 const options = { kinds: [roomsOfRelease(release)], ...rest };
 let shards, counters, blobs;
 if (worker) {
@@ -120,4 +122,5 @@ if (worker) {
 }
 Object.assign(routes, roomRoutes(shards));
 log("joined", address);
-await shards?.runUntilSignal(server);
+// A task that ignores its signal would keep the process alive.
+await shards?.runUntilSignal(server).then(() => process.exit());

@@ -3,12 +3,12 @@
 Its one argument is JSON. Times are seconds, perhaps with a fraction.
   always    managers, name, store, grace
   optional  namespace, store_timeout, cache_objects, cache_bytes, cache_idle, max_alarms, stall_timeout (not in Rust),
-            strict_idempotency, via (as in `join`), advertise (the address with which it joins, instead of its own)
+            strict_idempotency, stop_drain, via (as in `join`), advertise (the address that it gives as its own)
   a worker  managers, `worker: true`, and store or secret_file; optional: namespace, via. It uses `connect` instead of
-            `join`, and serves only /call, /ask and /follow.
+            `join`, and serves only /call, /ask, /bytes, /keys and /follow.
 
 It listens on a free port of 127.0.0.1, and joins with that address as the service `objects`, without a handler. If it
-cannot, it prints the error and exits with 1. Its middleware has no key. The tests end it with SIGKILL.
+cannot, it prints the error and exits with 1. Its middleware has no key. On SIGTERM it leaves, and ends.
 
 It prints each event as one line, such as `event begun a`:
   joined ADDRESS   it has joined or connected, and serves there
@@ -49,6 +49,8 @@ Its `on_alarm` calls `run` of its own key with `[["append", "log", "alarm"]]`.
   run(steps)         Not async. It takes a list of steps in order, and returns the list of their values.
   run_async(steps)   The same, and async.
   newer(steps)       As `run`. Only a process with `release` 2 or higher serves it, but each can send to it.
+  existing(steps)    As `run`, and its object must exist.
+  reverse(bytes)     Appends them to the log `bytes`, and returns them reversed.
 
 A step is a list. Its value is null unless it has `->`. It passes every error on. FORM is "log" or "map", AT is a number
 or a key, and RANGE is an object with any of `after`, `before`, `limit` and, for a page, `reverse`.
@@ -58,9 +60,10 @@ MS is Unix milliseconds.
   ["last", NAME] -> the log's last number
   ["put", FORM, NAME, AT, VALUE]
   ["remove", FORM, NAME, AT]
-  ["send", METHOD, KEY, STEPS]          METHOD is run, run_async or newer
+  ["send", METHOD, KEY, STEPS]          METHOD is run, run_async, newer or existing
   ["timer", METHOD, KEY, STEPS, WHEN]   WHEN has `at` (MS) or `after` (milliseconds), and perhaps `name`. `after` counts
                                         from the turn's `due` if it has one, and is otherwise the package's own delay.
+  ["start", TASK, TAG]                  see tasks.py
   ["cancel", NAME]
   ["due"] -> MS or null
   ["alarm", MS]
@@ -87,6 +90,8 @@ Only in run_async and /open:
                  With `next: KEY`, it enters that key's shard after the call, and passes a refusal on.
   POST /open     Takes `steps` in a turn of `open`, and answers their values. No test has it fail or reject.
   POST /ask      Reads through the owner. It answers the value of `step`, a `get` or a `page`; without one, the state.
+  POST /bytes    Calls `reverse` with `bytes`, a list of numbers. It answers the result and the first entry as such lists.
+  POST /keys     A page of the rooms' keys, by `limit` and the optional `after`.
   POST /follow   Follows `log` through the owner, with the optional `after` and `last`. It sends the head at once, and a
                  line of JSON for each entry: `[CURSOR, NUMBER, VALUE]`. Without `log` it watches, and each line is a
                  state. After each line it waits while `hold-TAG` exists, if it has a `tag`. An error, also at the start,
@@ -105,6 +110,7 @@ from typing import Any
 
 import leasehold
 import rooms
+import tasks
 import uvicorn
 from events import PlannedFailure, log, released
 from leasehold.asgi import ShardMiddleware
@@ -219,6 +225,7 @@ managers, release = options.pop("managers"), options.pop("release", 1)
 listener = socket.create_server(("127.0.0.1", 0))
 listener.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, True)
 address = f"127.0.0.1:{listener.getsockname()[1]}"
+tasks.define()
 kinds = [rooms.of_release(release)]
 if options.pop("worker", False):
     app = Starlette(routes=rooms.ROUTES, exception_handlers={leasehold.ObjectError: pass_on})

@@ -2,6 +2,7 @@
 
 mod profiles;
 mod rooms;
+mod tasks;
 
 use axum::extract::{DefaultBodyLimit, State};
 use axum::routing::{get, post};
@@ -15,6 +16,7 @@ use serde_json::{Value, json};
 use std::path::Path;
 use std::time::{Duration, UNIX_EPOCH};
 use tokio::net::TcpListener;
+use tokio::signal::unix::{SignalKind, signal};
 
 #[derive(Default, Deserialize)]
 #[serde(default)]
@@ -23,6 +25,7 @@ struct Given {
     name: String,
     store: String,
     grace: f64,
+    stop_drain: Option<f64>,
     namespace: Option<String>,
     store_timeout: Option<f64>,
     cache_objects: Option<usize>,
@@ -180,6 +183,7 @@ fn database(given: &Given) -> Options {
 async fn executor(given: Given, member: Builder, address: String) -> Result<Router, CodecError> {
     let (database, release) = (database(&given).await?, given.release.unwrap_or(1));
     let member = member.name(given.name).address(given.advertise.unwrap_or(address)).service("objects");
+    let member = given.stop_drain.map(Duration::from_secs_f64).into_iter().fold(member, Builder::stop_drain);
     let shards = member.grace(Duration::from_secs_f64(given.grace)).start(()).await?;
     let store = database.start(&shards).await?;
     store.strict_idempotency(given.strict_idempotency == Some(true));
@@ -195,6 +199,11 @@ async fn executor(given: Given, member: Builder, address: String) -> Result<Rout
         .route("/metrics", get(metrics).with_state(shards.clone()))
         .with_state(counters)
         .merge(rooms::serve(&store, &shards, release)?);
+    let (mut stop, leaving) = (signal(SignalKind::terminate())?, shards.clone());
+    tokio::spawn(async move {
+        stop.recv().await;
+        std::process::exit(leaving.leave().await.inspect_err(|error| eprintln!("{error}")).map_or(1, |()| 0))
+    });
     Ok(routes.layer(store.layer()).layer(shards.layer()))
 }
 

@@ -15,6 +15,7 @@ import xxhash
 
 from testbed.calls import Answer, answer, call, send
 from testbed.clusters.local import LONG, LocalCluster
+from testbed.commands import run
 from testbed.paths import BIN, NODE
 from testbed.processes import Child
 from testbed.stores.postgres import PostgresServer, postgres_url
@@ -57,6 +58,10 @@ def tell(key: str, *steps: Step, method: str = "run") -> Step:
 
 def timer(key: str, *steps: Step, method: str = "run", **when: object) -> Step:
     return ["timer", method, key, steps, when]
+
+
+def start(task: str, tag: str) -> Step:
+    return ["start", task, tag]
 
 
 class Row(NamedTuple):
@@ -141,6 +146,11 @@ class App(Child):
         """A call of a room that must succeed. Returns the values of its steps."""
         is_async = any(step[0] in ASYNC_STEPS for step in steps)
         return self.call(key, "run_async" if is_async else "run", steps, **options).value
+
+    def begin_task(self, key: str, task: str = "single", tag: str | None = None) -> None:
+        """Returns once the task has made its first call in this process. Its tag is the key by default."""
+        self.run(key, start(task, tag or key))
+        self.logs("attempt", key)
 
     def open(self, key: str, *steps: Step) -> Answer:
         return answer(self.send("open", key, steps=steps))
@@ -256,6 +266,20 @@ class Cluster(LocalCluster):
         self.spare = self.app()
         return self.finish_move()
 
+    def use_limited_login(self) -> None:
+        """Later processes may read and write the tables that exist, and own none."""
+        login = f"limited{self.sql('SELECT pg_backend_pid()')[0][0]}"
+        self.sql(f"CREATE ROLE {login} LOGIN")
+        self.sql(f"GRANT USAGE ON SCHEMA leasehold_objects TO {login}")
+        self.sql(f"GRANT SELECT, INSERT, UPDATE, DELETE ON ALL TABLES IN SCHEMA leasehold_objects TO {login}")
+        self.store = self.store.replace("test@", f"{login}@")
+
+    def apply_schema(self) -> None:
+        """Runs the SQL of `objects schema` twice, which must do no harm."""
+        script = run(BIN / "shard-manager", "objects", "schema")
+        for _ in range(2):
+            self.database.run(self.database.connection.execute(script))
+
     def key(self, shard: int = 0) -> str:
         """A new key of that shard."""
         return next(key for number in self.numbers if shard_of(key := f"key-{number}") == shard)
@@ -284,6 +308,11 @@ class Cluster(LocalCluster):
     def delivers(self, *senders: str) -> None:
         wait_for(f"the messages of {senders} to go", lambda: not any(map(self.waiting, senders)))
 
+    def final_notes(self, key: str) -> list[Any]:
+        """The notes of a room once its tasks, timers and messages have gone."""
+        self.delivers(key)
+        return self.notes(key)
+
     def fails(self, sender: str, count: int = 1) -> None:
         wait_for(f"{count} messages of {sender} to fail", lambda: self.waiting(sender, "failures > 0") == count)
 
@@ -300,11 +329,10 @@ class Cluster(LocalCluster):
     def shows(self, *problems: tuple[str, str]) -> None:
         wait_for(f"status to show {problems}", lambda: self.problems() == sorted(problems), 0.1)
 
-    def insert(self, key: str, state: str) -> None:
+    def insert(self, key: str, state: str, kind: str = "counter") -> None:
         columns = "namespace, kind, key, shard, version, state"
-        self.sql(
-            f"INSERT INTO objects ({columns}) VALUES ('leasehold', 'counter', $1, $2, 1, $3)", key, shard_of(key), state
-        )
+        statement = f"INSERT INTO objects ({columns}) VALUES ('leasehold', $1, $2, $3, 1, $4)"
+        self.sql(statement, kind, key, shard_of(key), state)
 
     def alarm_ends(self, key: str) -> int:
         """Waits until the row has no alarm, and returns its `n`."""

@@ -9,6 +9,6 @@ export class PlannedFailure extends Error {}
 
 export const log = (event, value) => writeSync(1, `event ${event} ${value}\n`);
 
-export async function released(name) {
-  while (existsSync(`hold-${name}`)) await sleep(POLL_MS);
+export async function released(name, signal) {
+  while (existsSync(`hold-${name}`)) await sleep(POLL_MS, null, { signal });
 }

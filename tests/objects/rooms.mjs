@@ -13,13 +13,13 @@ const integer = {
   },
 };
 
-const rooms = new Kind("room", {
+export const rooms = new Kind("room", {
   initial: () => ({ n: 0 }),
   onAlarm: (key) => methods.run.call(key, [["append", "log", "alarm"]]),
 });
 
 const add = rooms.method("add", { args: [integer], result: integer }, (room, by) => STEPS.add(room, by));
-const take = (room, [name, ...args]) => STEPS[name](room, ...args) ?? null;
+export const take = (room, [name, ...args]) => STEPS[name](room, ...args) ?? null;
 const run = (room, steps) => steps.map((step) => take(room, step));
 
 async function runAsync(room, steps) {
@@ -28,9 +28,16 @@ async function runAsync(room, steps) {
   return values;
 }
 
-const methods = {
+const reverse = rooms.method("reverse", (room, data) => {
+  room.log("bytes").append(data);
+  return data.toReversed();
+});
+
+export const tasks = {};
+export const methods = {
   run: rooms.method("run", run),
   run_async: rooms.method("run_async", runAsync),
+  existing: rooms.method("existing", { mustExist: true }, run),
   // No process is given this second definition of the kind. It only lets each release send to `newer`.
   newer: new Kind("room", { initial: () => ({}) }).method("newer", run),
 };
@@ -63,6 +70,7 @@ const STEPS = {
   send: (room, method, key, steps) => room.send(methods[method], key, steps),
   timer: (room, method, key, steps, when) =>
     room.schedule({ name: when.name, ...timeOf(room, when) }, methods[method], key, steps),
+  start: (room, task, tag) => tasks[task].with({ name: tag }).start(room, tag),
   cancel: (room, name) => room.cancel(name),
   due: (room) => room.due?.getTime(),
   alarm(room, ms) {
@@ -132,5 +140,10 @@ export const roomRoutes = (shards) => ({
   }),
   open: route(({ key, steps }) => rooms.open(key, (room) => runAsync(room, steps))),
   ask: route(({ key, step }) => (step ? take(rooms.at(key), step) : rooms.at(key).read())),
+  bytes: route(async ({ key, bytes }) => {
+    const result = await reverse.call(key, Uint8Array.from(bytes));
+    return [[...result], [...(await rooms.at(key).log("bytes").get(1))]];
+  }),
+  keys: route(({ after, limit }) => rooms.keys({ after, limit })),
   follow,
 });

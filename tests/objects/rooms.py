@@ -10,7 +10,7 @@ from datetime import UTC, datetime, timedelta
 from typing import Any
 
 from events import PlannedFailure, log, released
-from leasehold import Kind, ObjectError, Rejected, Turn
+from leasehold import Kind, ObjectError, Rejected, TaskDefinition, Turn
 from starlette.requests import Request
 from starlette.responses import JSONResponse, Response, StreamingResponse
 from starlette.routing import Route
@@ -44,8 +44,16 @@ async def run_async(room: Room, steps: list[Any]) -> list[Any]:
     return [await take_async(room, step) for step in steps]
 
 
+@rooms.method
+def reverse(room: Room, data: bytes) -> bytes:
+    room.log("bytes").append(data)
+    return data[::-1]
+
+
 # No process is given this second definition of the kind. It only lets each release send to `newer`.
 METHODS = {"run": run, "run_async": run_async, "newer": Kind("room", initial=dict).method(name="newer")(run.function)}
+METHODS["existing"] = rooms.method(name="existing", must_exist=True)(run.function)
+TASKS: dict[str, TaskDefinition[str]] = {}
 
 
 def of_release(release: int) -> Kind[Any]:
@@ -77,6 +85,8 @@ def take(room: Room, step: list[Any]) -> Any:
             room.send(METHODS[method], key, steps)
         case ["timer", method, key, steps, when]:
             room.send(METHODS[method], key, steps, name=when.get("name"), **time_of(room, when))
+        case ["start", task, tag]:
+            TASKS[task].start(room, tag, name=tag)
         case ["cancel", name]:
             room.cancel(name)
         case ["due"]:
@@ -161,6 +171,11 @@ async def ask(body: Body, _: Request) -> Any:
     return await (take_async(room, body["step"]) if "step" in body else room.read())
 
 
+async def pass_bytes(body: Body, _: Request) -> Any:
+    result = await reverse.call(body["key"], bytes(body["bytes"]))
+    return [list(result), list(await rooms.at(body["key"]).log("bytes").get(1))]
+
+
 async def followed(body: Body) -> AsyncIterator[Any]:
     room = rooms.at(body["key"])
     if "log" not in body:
@@ -201,5 +216,7 @@ ROUTES = [
     route("/call", call),
     route("/open", open_turn),
     route("/ask", ask),
+    route("/bytes", pass_bytes),
+    route("/keys", lambda body, _: rooms.keys(after=body.get("after"), limit=body["limit"])),
     Route("/follow", follow, methods=["POST"]),
 ]

@@ -1,12 +1,12 @@
 //! The kind `room` and its routes, which app.py describes.
 
-use crate::released;
+use crate::{released, tasks};
 use axum::extract::State;
 use axum::{Json, Router, body::Body, routing::post};
 use futures::stream::{self, BoxStream};
 use futures::{StreamExt, TryStreamExt};
 use leasehold_objects::{
-    Client, Error, Kind, Method, MethodResult, Methods, Objects, Page, Remote, Start, Store, Timer, Turn,
+    Bytes, Client, Error, Kind, Method, MethodResult, Methods, Objects, Page, Remote, Start, Store, Timer, Turn,
 };
 use leasehold_shards::Shards;
 use serde::de::DeserializeOwned;
@@ -17,20 +17,26 @@ use std::path::Path;
 use std::time::{Duration, UNIX_EPOCH};
 
 #[derive(Default, Serialize, Deserialize)]
-struct Room {
+pub struct Room {
     n: i64,
 }
 
 type Step = Vec<Value>;
 type Run = Method<Room, (Vec<Step>,), Vec<Value>>;
 
-const ROOMS: Kind<Room> = Kind::new("room");
+pub const ROOMS: Kind<Room> = Kind::new("room");
 const ADD: Method<Room, (i64,), i64> = ROOMS.method("add");
-const RUN: Run = ROOMS.method("run");
+pub const RUN: Run = ROOMS.method("run");
 const RUN_ASYNC: Run = ROOMS.method("run_async");
 const NEWER: Run = ROOMS.method("newer");
+const EXISTING: Run = ROOMS.method("existing").must_exist();
+const REVERSE: Method<Room, (Bytes,), Bytes> = ROOMS.method("reverse");
 
-fn failure(message: impl ToString) -> Error {
+pub fn is_planned(what: &str, tag: &str) -> bool {
+    Path::new(&format!("{what}-{tag}")).exists()
+}
+
+pub fn failure(message: impl ToString) -> Error {
     Error::MethodError { name: "PlannedFailure".to_owned(), message: message.to_string() }
 }
 
@@ -44,7 +50,8 @@ fn text(step: &[Value], at: usize) -> Result<&str, Error> {
 }
 
 fn method(name: &str) -> Result<Run, Error> {
-    [RUN, RUN_ASYNC, NEWER].into_iter().find(|it| it.name() == name).ok_or_else(|| failure(format!("no method {name}")))
+    let methods = [RUN, RUN_ASYNC, NEWER, EXISTING];
+    methods.into_iter().find(|it| it.name() == name).ok_or_else(|| failure(format!("no method {name}")))
 }
 
 fn page<'a, P: Deserialize<'a>>(range: &'a Value, default_limit: u32) -> Result<Page<P>, Error> {
@@ -72,7 +79,6 @@ fn add(room: &mut Turn<Room>, by: i64) -> i64 {
 
 fn take(room: &mut Turn<Room>, step: &[Value]) -> Result<Value, Error> {
     let (text, is_log) = (|at| text(step, at), step.get(1).is_some_and(|form| form == "log"));
-    let is_planned = |what: &str| text(1).map(|tag| Path::new(&format!("{what}-{tag}")).exists());
     Ok(match (text(0)?, &step[1..]) {
         ("add", [by]) => json!(add(room, typed(by)?)),
         ("append", [_, value]) => json!(room.log(text(1)?).append(value)?),
@@ -85,6 +91,7 @@ fn take(room: &mut Turn<Room>, step: &[Value]) -> Result<Value, Error> {
         ("timer", [_, _, steps, when]) => {
             json!(room.schedule(timer(room, when)?, method(text(1)?)?, text(2)?, (typed(steps)?,))?)
         }
+        ("start", [_, _]) => json!(tasks::start(room, text(1)?, text(2)?)?),
         ("cancel", [_]) => json!(room.cancel(text(1)?)?),
         ("due", []) => json!(room.due().and_then(|due| due.duration_since(UNIX_EPOCH).ok()).map(|it| it.as_millis())),
         ("alarm", [ms]) => json!(room.set_alarm(UNIX_EPOCH + Duration::from_millis(typed(ms)?))),
@@ -96,8 +103,8 @@ fn take(room: &mut Turn<Room>, step: &[Value]) -> Result<Value, Error> {
         ("say", [_]) => json!(println!("event ran {}", text(1)?)),
         ("block", [ms]) => json!(std::thread::sleep(std::time::Duration::from_millis(typed(ms)?))),
         ("reject", [_]) => return Err(Error::Rejected { code: text(1)?.to_owned(), message: "no".to_owned() }),
-        ("fail", [_]) if is_planned("fail")? => return Err(failure("planned failure")),
-        ("crash", [_]) if is_planned("crash")? => std::process::exit(3),
+        ("fail", [_]) if is_planned("fail", text(1)?) => return Err(failure("planned failure")),
+        ("crash", [_]) if is_planned("crash", text(1)?) => std::process::exit(3),
         ("fail" | "crash", [_]) => Value::Null,
         _ => return Err(failure(format!("there is no step {step:?}"))),
     })
@@ -136,6 +143,12 @@ fn run(room: &mut Turn<Room>, steps: Vec<Step>) -> MethodResult<Vec<Value>> {
     steps.iter().map(|step| Ok(take(room, step)?)).collect()
 }
 
+fn reverse(room: &mut Turn<Room>, mut data: Bytes) -> MethodResult<Bytes> {
+    room.log("bytes").append(&data)?;
+    data.0.reverse();
+    Ok(data)
+}
+
 async fn run_async(room: &mut Turn<Room>, client: Client, steps: Vec<Step>) -> MethodResult<Vec<Value>> {
     Ok(take_all(room, &client, &steps).await?)
 }
@@ -156,6 +169,8 @@ struct Asked {
     log: Option<String>,
     after: Option<String>,
     last: Option<u32>,
+    limit: u32,
+    bytes: Vec<u8>,
 }
 
 /// A worker has no shards.
@@ -210,6 +225,16 @@ async fn ask(State((client, _)): Process, Json(asked): Json<Asked>) -> Result<Js
     noted(read(client.at(ROOMS, &asked.key), asked.step).await)
 }
 
+async fn bytes(State((client, _)): Process, Json(asked): Json<Asked>) -> Result<Json<Value>, Error> {
+    let result = client.call(REVERSE, &asked.key, (Bytes(asked.bytes),)).await?;
+    let entry = client.at(ROOMS, &asked.key).log::<Bytes>("bytes").get(1).await?;
+    Ok(Json(json!([result.0, entry.map(|it| it.0)])))
+}
+
+async fn keys(State((client, _)): Process, Json(asked): Json<Asked>) -> Result<Json<Vec<String>>, Error> {
+    noted(client.keys(ROOMS, asked.after.as_deref(), asked.limit).await)
+}
+
 async fn followed(room: Remote<Room>, asked: Asked) -> Result<BoxStream<'static, Result<Value, Error>>, Error> {
     let Some(log) = asked.log else { return Ok(room.watch().await?.map_ok(|state| json!(state)).boxed()) };
     let start = asked.after.map(|cursor| Start::After(cursor.into())).or(asked.last.map(Start::Last));
@@ -234,6 +259,8 @@ pub fn routes(client: Client, shards: Option<Shards<()>>) -> Router {
     Router::new()
         .route("/call", post(call))
         .route("/ask", post(ask))
+        .route("/bytes", post(bytes))
+        .route("/keys", post(keys))
         .route("/follow", post(follow))
         .with_state((client, shards))
 }
@@ -243,6 +270,7 @@ pub fn serve(store: &Store, shards: &Shards<()>, release: u8) -> Result<Router, 
     let (client, rooms) = (store.client(), store.kind(ROOMS)?);
     let methods = Methods::new().method(ADD, |room: &mut Turn<Room>, by| Ok(add(room, by))).method(RUN, run);
     let methods = methods.async_method_with(RUN_ASYNC, client.clone(), run_async);
+    let methods = tasks::define(methods.method(EXISTING, run).method(REVERSE, reverse));
     store.serve(if release >= 2 { methods.method(NEWER, run) } else { methods })?;
     let caller = client.clone();
     rooms.on_alarm(256, move |_, key| {

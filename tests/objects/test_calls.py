@@ -269,3 +269,21 @@ def test_m2_an_idempotency_key_with_other_arguments_is_logged_or_refused(fresh: 
     assert other.error[1] == "INVALID_ARGUMENT" if is_strict else other.value == 5
     wait_for("the reason", lambda: "other arguments" in app.log.read_text())
     assert fresh.room("a").n == 5
+
+
+def test_j9_bytes_are_an_argument_a_result_and_an_entry_between_languages(shared: Cluster, store: str) -> None:
+    others = [it for it in LANGUAGES if it != shared.language]
+    with shared.worker(others[store == "sqlite"]) as worker:
+        for data in ([], [251, 255], list(range(256))):
+            assert answer(worker.send("bytes", shared.key(), bytes=data)).value == [data[::-1], data]
+
+
+@pytest.mark.short
+def test_j10_a_method_that_requires_its_object_makes_none_by_a_call_or_a_message(shared: Cluster) -> None:
+    app, key, sender = shared.owner, shared.key(), shared.key()
+    assert {it.call(key, "existing", [["add", 1]]).error for it in (app, shared.spare)} == {(404, "NOT_FOUND")}
+    app.run(sender, tell(key, ["add", 1], method="existing"))
+    shared.delivers(sender)
+    assert shared.room(key) is None
+    app.run(key, ["add", 5])
+    assert shared.spare.call(key, "existing", [["add", 1]]).value == [6]

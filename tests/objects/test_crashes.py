@@ -123,22 +123,13 @@ def test_k7_without_a_crash_no_alarm_is_marked(fresh: Cluster) -> None:
 @pytest.mark.only("rust", "postgres")
 def test_k7_a_login_that_may_not_create_the_tables_of_marks_runs_alarms_and_is_told_the_sql(fresh: Cluster) -> None:
     fresh.boot(lease=T).kill()
-    login = f"limited{fresh.database.sql('SELECT pg_backend_pid()')[0][0]}"
-    for statement in (
-        "DROP TABLE IF EXISTS begun_work, crash_marks, crash_marks_versions",
-        f"CREATE ROLE {login} LOGIN",
-        f"GRANT USAGE ON SCHEMA leasehold_objects TO {login}",
-        f"GRANT SELECT, INSERT, UPDATE, DELETE ON ALL TABLES IN SCHEMA leasehold_objects TO {login}",
-    ):
-        fresh.sql(statement)
-    fresh.store = fresh.store.replace("test@", f"{login}@")
+    fresh.sql("DROP TABLE IF EXISTS begun_work, crash_marks, crash_marks_versions")
+    fresh.use_limited_login()
     app = fresh.replace_owner()
     fresh.alarms_pass()
     assert app.log.read_text().count("`shard-manager objects schema`") == 1
 
-    script = subprocess.check_output([BIN / "shard-manager", "objects", "schema"], text=True)
-    for _ in range(2):
-        fresh.database.run(fresh.database.connection.execute(script))
+    fresh.apply_schema()
     fresh.add_spare()
     app, key = fresh.move(), fresh.key()
     with fresh.holding(key):
@@ -153,3 +144,4 @@ def test_k7_a_retry_of_what_is_not_stopped_is_refused_by_name(shared: Cluster) -
     for kind, key, named in (("counter", "alice", "alice"), ("counter", "", "key"), ("", "alice", "kind")):
         refused = shared.run("objects", "retry", kind, key)
         assert (refused.returncode, named in refused.stderr) == (64, True), refused
+        assert '\\"' not in refused.stderr

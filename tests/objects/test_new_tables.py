@@ -1,13 +1,10 @@
 """The tables of entries, messages and calls are made at first use, or by an administrator (M11)."""
 
-import subprocess
-
 import pytest
-from cluster import Cluster, note, tell
+from cluster import Cluster, note, start, tell
 from front import proved
 from test_restores import back_up
 
-from testbed.paths import BIN
 from testbed.waiting import wait_for
 
 TABLES = {"lives", "ended_lives", "stored_entries", "messages", "outcomes", "secrets"}
@@ -38,14 +35,7 @@ def test_m11_a_service_that_uses_none_of_it_gets_no_new_table_and_the_first_use_
 @pytest.mark.only("postgres")
 def test_m11_a_login_that_may_not_create_tables_is_told_the_sql_and_works_once_that_has_run(fresh: Cluster) -> None:
     fresh.boot()
-    login = f"limited{fresh.sql('SELECT pg_backend_pid()')[0][0]}"
-    for statement in (
-        f"CREATE ROLE {login} LOGIN",
-        f"GRANT USAGE ON SCHEMA leasehold_objects TO {login}",
-        f"GRANT SELECT, INSERT, UPDATE, DELETE ON ALL TABLES IN SCHEMA leasehold_objects TO {login}",
-    ):
-        fresh.sql(statement)
-    fresh.store = fresh.store.replace("test@", f"{login}@")
+    fresh.use_limited_login()
     fresh.add_spare()
     app = fresh.move()
     assert app.change("a", add=1) == 1
@@ -53,13 +43,27 @@ def test_m11_a_login_that_may_not_create_tables_is_told_the_sql_and_works_once_t
     assert "shard-manager objects schema" in app.last_error()
     assert (fresh.room("a"), tables(fresh, "postgres")) == (None, set())
 
-    script = subprocess.check_output([BIN / "shard-manager", "objects", "schema"], text=True)
-    for _ in range(2):
-        fresh.database.run(fresh.database.connection.execute(script))
+    fresh.apply_schema()
     with fresh.worker() as worker:
         assert worker.run("a", note("a"), tell("b", note("b"), tell("a", ["delete"])), once="a")[0] == 1
     wait_for("both messages", lambda: fresh.room("a") is None)
     assert (fresh.notes("a"), fresh.notes("b")) == ([], ["b"])
+
+
+@pytest.mark.only("postgres")
+def test_j7_a_login_that_may_not_add_the_column_of_tasks_is_told_the_sql_and_all_else_works(fresh: Cluster) -> None:
+    fresh.boot().run("a", note("a"))
+    fresh.sql("ALTER TABLE messages DROP COLUMN IF EXISTS task")
+    fresh.use_limited_login()
+    fresh.add_spare()
+    app = fresh.move()
+    assert app.open("b", ["add", 1], start("single", "b")).error == (500, "INVALID_STATE")
+    assert ("shard-manager objects schema" in app.last_error(), fresh.room("b")) == (True, None)
+    fresh.timers_pass()
+
+    fresh.apply_schema()
+    app.begin_task("b")
+    assert fresh.final_notes("b") == ["begun 1", "ended 1", "result 1"]
 
 
 def test_m11_after_a_restore_from_before_the_new_tables_they_work_and_hold_nothing_of_lost_objects(

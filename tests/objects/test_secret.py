@@ -8,6 +8,7 @@ from cluster import MIB, SHARDS, Cluster, note, tell
 from front import CALL_PATH, Front, Request, proved
 
 from testbed.calls import answer
+from testbed.commands import run
 from testbed.paths import BIN
 from testbed.ports import free_port
 from testbed.waiting import PATIENCE, wait_for
@@ -48,6 +49,13 @@ def test_m4_the_first_caller_makes_the_secret_and_nobody_sends_or_logs_it(fresh:
     assert secret != secret_of(fresh, "--namespace", "other")
     assert front.seen and secret not in repr(front.seen)
     assert not any(secret in log.read_text() for log in fresh.folder.glob("*.log"))
+
+
+@pytest.mark.only("rust", "sqlite")
+def test_m4_the_command_takes_the_variables_of_a_unit(shared: Cluster) -> None:
+    variables = (f"LEASEHOLD_STORE={shared.store}", "LEASEHOLD_NAME=shop")
+    secret = run("env", *variables, BIN / "shard-manager", "objects", "secret").strip()
+    assert secret == secret_of(shared, "--namespace", "shop") != secret_of(shared)
 
 
 def test_m4_a_worker_with_a_file_needs_the_secret_and_a_replaced_one_stops_working(shared: Cluster) -> None:

@@ -4,12 +4,14 @@
     GET /slow?ms=N                answers after so long
     GET /hang/HOW                 blocks the process: `now`, or in a `message` or an `alarm` of the object `poison`
     GET /subprocess               answers with the exit code of one that takes three seconds
+    GET /task?who=NAME            starts a task with one try, whose first attempt ignores its signal and never ends
     GET any other path            describes the process and the request
 
 With the argument `worker` it only calls the object `from-worker`.
 """
 
 import asyncio
+import contextlib
 import os
 import signal
 import sys
@@ -43,6 +45,15 @@ def add(count: leasehold.Turn[int]) -> int:
 @visits.method
 async def hang(_count: leasehold.Turn[int]) -> None:
     await block()
+
+
+@visits.task(tries=1)
+async def linger(task: leasehold.Task) -> None:
+    print(f"attempt {task.attempt} has counted {await task.call(add)}", flush=True)
+    while task.attempt == 1:
+        with contextlib.suppress(asyncio.CancelledError):
+            await asyncio.Event().wait()
+        print("the attempt is signalled", flush=True)
 
 
 class Handler(leasehold.Handler):
@@ -85,6 +96,12 @@ async def begin_to_hang(request: Request) -> JSONResponse:
     return JSONResponse("done")
 
 
+async def start_task(request: Request) -> JSONResponse:
+    async with visits.open(request.query_params["who"]) as turn:
+        linger.start(turn)
+    return JSONResponse("done")
+
+
 async def run_subprocess(_request: Request) -> JSONResponse:
     process = await asyncio.create_subprocess_exec("sleep", "3")
     print("a subprocess has begun", flush=True)
@@ -107,6 +124,7 @@ def build() -> ShardMiddleware:
         Route("/visits/{name}", visit),
         Route("/slow", slow),
         Route("/hang/{how}", begin_to_hang),
+        Route("/task", start_task),
         Route("/subprocess", run_subprocess),
         Route("/{path:path}", describe, methods=["GET", "POST"]),
     ]

@@ -7,6 +7,7 @@ import json
 import re
 import runpy
 import time
+from pathlib import Path
 from typing import Any
 
 import leasehold
@@ -67,8 +68,8 @@ class Released(LocalUnits):
         text = self.sql(f"SET search_path = leasehold_objects; WITH it AS ({statement}) SELECT json_agg(it) FROM it")
         return [list(row.values()) for row in json.loads(text.strip() or "[]")]
 
-    def start(self) -> None:
-        words = ("--key", "path:/rooms/{key}", "--", PYTHON, RELEASE / "rooms.py", self.cluster["service"])
+    def start(self, service: Path = RELEASE / "rooms.py") -> None:
+        words = ("--key", "path:/rooms/{key}", "--", PYTHON, service, self.cluster["service"])
         if self.is_up:
             unit = self.up("unit", *words).await_ready()
             self.manager_grpc, self.public = unit.address("manager_grpc"), unit.public

@@ -5,6 +5,7 @@ import json
 import shutil
 import time
 from collections.abc import Iterator
+from pathlib import Path
 from typing import Any
 
 import leasehold
@@ -152,6 +153,23 @@ def test_released_entries_outcomes_cursors_messages_and_timers_hold(old: Release
     old.start()
     assert call(old.public, "GET /rooms/lobby").text == "lobby"
     asyncio.run(check())
+
+
+@pytest.mark.parametrize("old", ["postgres-1", "sqlite-1"], indirect=True)
+def test_j7_a_task_runs_on_a_released_store_and_replaces_the_released_timer_of_its_name(old: Released) -> None:
+    async def check() -> None:
+        async with old.worker():
+            assert await old.edit("clock", ["send", "take", "of a task", 7], method="edit_later") == ["return", None]
+            await asyncio.wait_for(check_inboxes(old, {"of a task": [7]}), PATIENCE)
+
+    def names() -> set[str]:
+        return {it["name"] for it in shown(old, "clock")["timers"]["items"]} & {"far", "moved"}
+
+    assert names() == {"far", "moved"}
+    old.start(Path(__file__).resolve().with_name("released_with_task.py"))
+    asyncio.run(check())
+    wait_for("the task to end", lambda: shown(old, "clock")["tasks"]["count"] == 0, 0.2)
+    assert names() == {"moved"}
 
 
 @pytest.mark.parametrize("old", ON_POSTGRES, indirect=True)

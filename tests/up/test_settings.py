@@ -71,8 +71,9 @@ def test_u1_a_flag_beats_its_variable_and_leasehold_store_beats_database_url(off
     assert "other" not in shown(offline, DATABASE_URL=other)["store.url"][0]
     url = shown(offline, DATABASE_URL=other, LEASEHOLD_STORE=None)["store.url"][0]
     assert "other" in url and "hunter2" not in url
-    assert shown(offline, LEASEHOLD_NAME="x")["cluster.name"][0] == "x"
-    assert shown(offline, "--name", "y", LEASEHOLD_NAME="x")["cluster.name"][0] == "y"
+    assert shown(offline, LEASEHOLD_NAME="x")["cluster.name"] == ("x", "LEASEHOLD_NAME")
+    assert shown(offline, "--name", "y", LEASEHOLD_NAME="x")["cluster.name"] == ("y", "flag")
+    assert shown(offline, LEASEHOLD_KEY="query:a,query:b")["route.key"][1] == "LEASEHOLD_KEY"
 
 
 @pytest.mark.short
@@ -124,6 +125,7 @@ def test_u1_what_is_set_takes_effect_in_a_running_unit(units):
         ((), {"LEASEHOLD_STORE": None, "DATABASE_URL": "mysql:///shop"}, "another scheme"),
         (("--stop-within", "1s"), {}, "--stop-within"),
         (("--peers", "127.0.0.1:1,127.0.0.1:2"), {}, "--peers"),
+        (("--once",), {}, "--worker"),
         (("--health-path", "up"), {}, "--health-path"),
         (("--key", "somewhere"), {}, "key"),
         (("--set", "route.nothing=1"), {}, "route.nothing"),

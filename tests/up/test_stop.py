@@ -5,7 +5,8 @@ import time
 
 from programs import APP, KEY, key_of, visit
 
-from testbed.calls import answer, send
+from testbed.calls import answer, call, send
+from testbed.clusters.units import LocalUnits
 from testbed.waiting import wait_for
 
 
@@ -33,6 +34,21 @@ def test_u5_the_gateway_finishes_its_requests_after_its_application_has_ended(un
     wait_for("the public port to close", lambda: not a.health())
     assert application.has_ended() and not a.has_ended()
     assert (answer(under_way).value, a.exit_code()) == ("done", 0)
+
+
+def test_j5_an_attempt_runs_for_most_of_the_stop_and_is_then_given_back(units: LocalUnits) -> None:
+    # With this lease, no attempt begins because another was silent.
+    words = ("--stop-within", "15s", "--set=lease.duration=600s", "--key", "query:who", *APP)
+    a, b = (units.up(name, *words) for name in "ab")
+    units.await_start(a, b)
+    assert call(a.public, f"GET /task?who={key_of(units, a)}").value == "done"
+    a.await_output("attempt 1 has counted 1")
+    began = time.monotonic()
+    a.signal(signal.SIGTERM)
+    a.await_output("the attempt is signalled")
+    assert time.monotonic() - began >= 10
+    b.await_output("attempt 2 has counted 2")
+    assert a.exit_code() == 0
 
 
 def test_u5_an_application_that_ignores_sigterm_is_killed_within_the_time(units):
