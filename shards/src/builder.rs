@@ -400,12 +400,18 @@ impl Builder {
         let keeper = FenceKeeper::new();
         let mut member = Member::new(identity, keeper.fence(), clock, life);
         (member.reach, member.awaits_admission) = (Some(reach), unit.is_some().into());
-        // With the times that a unit sets, this is 70 % of its stop.
-        member.last_work_time = self.grace.saturating_add(self.stop_drain * 3 / 2);
+        member.last_work_time = self.last_work_time();
         let host = Host::new(handler, member, self.grace, self.preparing);
         let security = dialer.security().clone();
         expiry::register_metric(&mut crate::lock(&host.member.metrics), move || security.expiries());
         Ok(LeaseThread { host, keeper, settings, dialer, managers, identity_file, presence, unit })
+    }
+
+    /// How long a stop lets the tasks of objects run.
+    fn last_work_time(&self) -> Duration {
+        let time = self.grace.saturating_add(self.stop_drain * 3 / 2);
+        // A unit drains for 20 % of its stop, and allows 70 %. The packages prolong its grace, so that is no measure.
+        if self.unit.is_some() { time.min((self.stop_drain * 7 / 2).max(self.grace)) } else { time }
     }
 
     /// The file name by which the program was started, with `_` for each character that a service's name cannot have.
