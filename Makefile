@@ -206,7 +206,7 @@ demo-up: $(if $(BIN),,protoc) ## three units behind HAProxy: replaced, killed, h
 # The last release without tasks. OLD_BIN names a folder with its binaries.
 BEFORE_TASKS = 23515d3
 TASK_ROWS = $(if $(SHORT),short,$(ROWS))
-demo-tasks: $(if $(BIN),,protoc) $(if $(SHORT),,browser) ## an agent service keeps its answers while units are replaced, killed, frozen and rolled back (root, 12 minutes); ROWS="NAME …" for some, SHORT=1 takes a minute
+demo-tasks: $(if $(BIN),,protoc) $(if $(SHORT),,browser) ## an agent service keeps its answers while units are replaced, killed, frozen and rolled back (root, about 15 minutes); ROWS="NAME …" for some, SHORT=1 takes a minute
 	@scripts/install.sh $(POSTGRES) haproxy:/usr/sbin/haproxy iproute2:ip iptables:iptables && scripts/python-env.sh
 	$(if $(BIN),,$(BUILD))
 	old=$(if $(findstring old-release,$(or $(TASK_ROWS),old-release)),$(or $(OLD_BIN),$$(tests/upgrade/build-release.sh $(BEFORE_TASKS)))) && \
