@@ -8,6 +8,7 @@ from test_operators import FAILED, USAGE, objects, report
 from test_tasks import LIMIT, ended_by
 
 from testbed.commands import output
+from testbed.waiting import wait_for
 
 
 def tasks(cluster: Cluster, key: str) -> list[dict[str, Any]]:
@@ -103,3 +104,13 @@ def test_j8_a_wrong_command_is_refused_and_its_flag_is_named(shared: Cluster) ->
     ):
         refused = objects(shared, *words.split())
         assert (refused.returncode, named in refused.stderr) == (USAGE, True), refused
+
+
+@pytest.mark.only("python")
+def test_j8_dropping_all_tasks_begins_none_that_waits(shared: Cluster) -> None:
+    app, key = shared.owner, shared.key()
+    with shared.holding(*(names := [f"dropped-{it}" for it in range(500)])):
+        app.run(key, *(start("narrow", it) for it in names))
+        wait_for("the first attempts", lambda: app.events("attempt").count(key) == LIMIT)
+        assert report(shared, "drop", "room", "--task", "narrow", "--all")["dropped"] == 500
+    assert shared.final_notes(key) == ["begun 1"] * LIMIT

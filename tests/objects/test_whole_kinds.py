@@ -68,5 +68,6 @@ def test_j11_migrate_waits_for_turns_shows_progress_can_be_resumed_and_creates_n
 @pytest.mark.only("postgres")
 def test_j11_migrate_stops_at_an_owner_that_does_not_declare_the_kind(shared: Cluster) -> None:
     shared.insert("a", "{}", "undeclared")
-    refused = objects(shared, "migrate", "undeclared")
-    assert (refused.returncode, "must declare the kind" in refused.stderr) == (FAILED, True), refused
+    for kind in ("undeclared", "misspelt"):
+        refused = objects(shared, "migrate", kind)
+        assert (refused.returncode, "must declare the kind" in refused.stderr) == (FAILED, True), refused

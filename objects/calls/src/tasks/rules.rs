@@ -106,8 +106,7 @@ impl Recorded {
             }
             End::Finished(Err(failure)) => self.failed(failure, now),
             End::Stopped(StopReason::Timeout) => {
-                let message =
-                    format!("the attempt has not ended within {:?}", Duration::from_millis(definition.timeout_ms));
+                let message = format!("it has not ended within {} ms", definition.timeout_ms);
                 self.failed(&Failure::new("Timeout", &message, None), now)
             }
             End::Stopped(StopReason::GivenBack) => (waits(record, now, None), None),

@@ -29,7 +29,8 @@ impl Tasks {
         let running = Vec::from_iter(self.state().attempts.values().cloned());
         let Some(first) = running.first() else { return };
         let all_settled = || futures::future::join_all(running.iter().map(|it| it.settled.wait()));
-        tracing::info!(tasks = running.len(), ?allowed, "the stop waits for running tasks");
+        // A warning, because a holder logs nothing lower by default.
+        tracing::warn!(tasks = running.len(), ?allowed, "the stop waits for running tasks");
         tokio::select! {
             biased;
             _ = all_settled() => return,

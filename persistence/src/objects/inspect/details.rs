@@ -182,7 +182,7 @@ impl Inspector {
     async fn sent(&self, which: &str, order: &str, object: &[&str], limit: u32) -> Result<(u64, Vec<Sent>), Error> {
         let (millis, from) = (self.dialect.millis, format!("FROM messages WHERE {which}"));
         // The column is added when the first task is used.
-        let task = if self.holds(self.dialect.has_column, &["messages", "task"]).await? { "task" } else { "NULL" };
+        let task = self.task_record().await?;
         let fields = format!(
             "'id', id, 'to_kind', to_kind, 'to_key', to_key, 'method', method, \
              'args', substr(CAST(args AS TEXT), 1, {MAX_VALUE_CHARS}), 'bytes', octet_length(CAST(args AS TEXT)), \

@@ -3,7 +3,7 @@
 use super::Inspector;
 use crate::objects::Error;
 use crate::objects::messages::MessageId;
-use crate::objects::tasks::{METHOD_PREFIX, NEVER};
+use crate::objects::tasks::{METHOD_PREFIX, NEVER, TaskRecord};
 use serde::Deserialize;
 
 /// Which tasks to list.
@@ -26,9 +26,23 @@ pub struct FoundTask {
     pub id: MessageId,
     /// The key of its object.
     pub key: String,
+    record: Option<String>,
+}
+
+impl FoundTask {
+    /// Whether it has an attempt.
+    #[must_use]
+    pub fn is_running(&self) -> bool {
+        TaskRecord::read(self.record.as_deref()).running.is_some()
+    }
 }
 
 impl Inspector {
+    /// The SQL for a task's record. The first task adds that column.
+    pub(super) async fn task_record(&self) -> Result<&'static str, Error> {
+        Ok(if self.holds(self.dialect.has_column, &["messages", "task"]).await? { "task" } else { "NULL" })
+    }
+
     /// Up to `limit` tasks with an id above `after`, in the order of their ids.
     pub async fn tasks(
         &self,
@@ -49,6 +63,7 @@ impl Inspector {
         }
         let method = format!("{METHOD_PREFIX}{task}");
         let parameters = Vec::from_iter([namespace, kind, &method].into_iter().chain(key));
-        self.rows("'id', id, 'key', key", &format!("{from} ORDER BY id LIMIT {limit}"), &parameters).await
+        let fields = format!("'id', id, 'key', key, 'record', {}", self.task_record().await?);
+        self.rows(&fields, &format!("{from} ORDER BY id LIMIT {limit}"), &parameters).await
     }
 }

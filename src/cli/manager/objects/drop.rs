@@ -51,7 +51,12 @@ pub(super) async fn run(args: DropArgs, options: &ConfigOptions) -> Result<Exit,
     let owners = change::reach_owners(&namespace, https).await?;
     let selection = TaskSelection { kind: &kind, task: &task, key: key.as_deref(), only_failed: key.is_none() && !all };
     let mut dropped = 0;
-    match drop_tasks(&namespace, &owners, selection, &mut dropped).await {
+    // Those that run go last, or waiting ones would begin in their slots.
+    let drop_all = async {
+        drop_tasks(&namespace, &owners, (selection, |it| !it.is_running()), &mut dropped).await?;
+        drop_tasks(&namespace, &owners, (selection, |_| true), &mut dropped).await
+    };
+    match drop_all.await {
         Err(failure) if dropped > 0 => {
             return Err(Failure::new(Exit::TryAgain, format!("stopped after {dropped} tasks: {failure}")));
         }
@@ -69,23 +74,25 @@ pub(super) async fn run(args: DropArgs, options: &ConfigOptions) -> Result<Exit,
 async fn drop_tasks(
     Namespace { name, inspector, ask, .. }: &Namespace,
     owners: &Client,
-    selection: TaskSelection<'_>,
+    (selection, is_meant): (TaskSelection<'_>, fn(&FoundTask) -> bool),
     dropped: &mut u64,
 ) -> Result<(), Failure> {
-    let drop_one = |FoundTask { id, key }: &FoundTask| {
+    let drop_one = |FoundTask { id, key, .. }: &FoundTask| {
         let object = ObjectId { kind: selection.kind.into(), key: key.as_str().into() };
         owners.operate(object, Operation::DropMessage(*id), ask.timeout)
     };
     let mut after = 0;
     loop {
-        let page = inspector.tasks(name, selection, after, PAGE).await.map_err(unread)?;
+        let mut page = inspector.tasks(name, selection, after, PAGE).await.map_err(unread)?;
+        let next = page.get(PAGE as usize - 1).map(|last| last.id);
+        page.retain(is_meant);
         let answers = join_all(page.iter().map(drop_one)).await;
         *dropped += answers.iter().filter(|it| matches!(it, Ok(true))).count() as u64;
         let errors = page.iter().zip(answers).filter_map(|(task, answer)| Some((task.id, answer.err()?)));
         if let Some((id, error)) = errors.max_by_key(|(_, error)| matches!(error, Error::OutcomeUnknown(_))) {
             return Err(change::failure(&format!("task {id}"), "dropped", &error));
         }
-        let Some(last) = page.get(PAGE as usize - 1) else { return Ok(()) };
-        after = last.id;
+        let Some(next) = next else { return Ok(()) };
+        after = next;
     }
 }

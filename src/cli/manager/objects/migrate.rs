@@ -154,6 +154,13 @@ impl Migration {
         loop {
             let selection = Selection { prefix: "", after: &after, limit: PAGE };
             let page = inspector.bare_keys(name, &self.kind, selection).await.map_err(unread)?;
+            // A kind without objects may be misspelt. Asking for any key tells, and creates nothing.
+            if page.is_empty()
+                && after.is_empty()
+                && let unknown @ Err(Error::UnknownMethod(_)) = self.visit("any").await
+            {
+                return report.borrow_mut().note("any".to_owned(), unknown);
+            }
             let next = page.get(PAGE as usize - 1).cloned();
             let visits = stream::iter(page).map(|key| async move { (self.visit(&key).await, key) });
             let mut visits = visits.buffered(self.concurrency);
