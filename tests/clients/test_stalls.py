@@ -13,11 +13,11 @@ from testbed.waiting import wait_for
 KEPT = "it keeps its shards while no leader grants"
 
 
-def stalled_in_an_outage(world: World, lease: float, awaited: str) -> tuple[App, dict[int, int], Relay]:
+def stalled_in_an_outage(world: World, lease: float, awaited: str, probe: bool = True) -> tuple[App, dict[int, int], Relay]:
     """Returns once the holder of the frozen application has logged `awaited`."""
     world.cluster(2, lease=lease)
     relay, managers = world.relay_to_manager()
-    h1 = world.start("h1", managers=managers, stall_timeout=T)
+    h1 = world.start("h1", {"probe": probe}, managers=managers, stall_timeout=T)
     held = h1.holds(2)
     relay.cut = True
     wait_for("the outage", lambda: "a call to the manager failed" in h1.log.read_text())
@@ -28,7 +28,8 @@ def stalled_in_an_outage(world: World, lease: float, awaited: str) -> tuple[App,
 
 @pytest.mark.short
 def test_w13_a_stall_during_an_outage_costs_no_epoch(world: World) -> None:
-    h1, held, relay = stalled_in_an_outage(world, LONG, KEPT)
+    # A call that is frozen half-way would check its lease on waking, and that costs the shard.
+    h1, held, relay = stalled_in_an_outage(world, LONG, KEPT, probe=False)
     call = h1.send("enter", shard=0)
     h1.thaw()
     assert h1.reply(call) == {"epoch": held[0]}
