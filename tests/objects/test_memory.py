@@ -93,6 +93,8 @@ def test_metrics_count_each_outcome_and_are_those_of_the_manual(fresh: Cluster) 
         wait_for("a failed alarm", lambda: app.metric("alarm_failures_total"))
     app.run("a", ["send", "run", "b", []])
     wait_for("a delivery", lambda: app.metric("messages_total"))
+    app.begin_task("a")
+    wait_for("the end of a task", lambda: app.metric("task_attempts_total", outcome="succeeded") == 1)
     text = app.metrics()
     documented = re.findall(r"`(leasehold_objects_\w+?)(?:_total)?`", (ROOT / "docs/reference/metrics.md").read_text())
     # It has series only while a callback is slow; test_alarms.py waits for one.
