@@ -22,8 +22,6 @@ WATCH_S = 15
 SLOWEST_S = 3
 # One message may end five processes, and any number of one method's eight in two minutes.
 ENDED_BY_ONE, ENDED_BY_MANY, CRASHES_S = 5, 8, 120
-# Alarms may end each of the three units once more.
-ENDED_BY_ALARMS = ENDED_BY_MANY + 3
 
 
 def use_copy(trial: LedgerTrial, fault: AbstractContextManager[database.Staging]) -> None:
@@ -201,12 +199,12 @@ def slow_receivers(trial: LedgerTrial) -> None:
     flood(trial, *faults.SLOW_RECEIVERS)
 
 
-def crash(trial: LedgerTrial, method: str, *jobs: int, most: int = ENDED_BY_MANY) -> None:
+def crash(trial: LedgerTrial, method: str, *jobs: int) -> None:
     trial.start()
     with faults.bad_jobs(trial, method, *jobs):
         trial.until("the first crash", lambda: trial.site.printed("the ledger crashes"))
         trial.wait(CRASHES_S)
-        trial.expect_count("processes ended in two minutes", trial.site.printed("the ledger crashes"), most)
+        trial.expect_count("processes ended in two minutes", trial.site.printed("the ledger crashes"), ENDED_BY_MANY)
         trial.expect_service(HANG_S - HUNG_AFTER_S, "before the fix, all shards serve within")
     trial.expect_service(HANG_S - HUNG_AFTER_S)
 
@@ -223,7 +221,7 @@ def crashing_timers(trial: LedgerTrial) -> None:
 
 def crashing_alarms(trial: LedgerTrial) -> None:
     """The same with thirty alarms."""
-    crash(trial, *faults.CRASHING_ALARMS, most=ENDED_BY_ALARMS)
+    crash(trial, *faults.CRASHING_ALARMS)
 
 
 def copies(trial: LedgerTrial) -> None:
