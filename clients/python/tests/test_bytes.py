@@ -6,11 +6,13 @@ from typing import Annotated, Any, TypedDict
 
 import pytest
 from leasehold import Kind, ObjectError
+from leasehold._objects.values.typed import bounded_json, values_of
 from pydantic import BaseModel, Field
 from rooms import opened, raises, rooms, run
 from test_values import VALUES, carried
 
 RAW, TAGGED = b"\0\xff", {"$leasehold:bytes": "AP8="}
+ESCAPED = r'{"\u0024leasehold:bytes":"AP8="}'
 every_way = pytest.mark.parametrize("way", VALUES)
 
 
@@ -49,8 +51,6 @@ async def j9_another_buffer_arrives_as_bytes(hint, form):
         (str, RAW, "expected str, not bytes"),
         (Annotated[bytes, Field(max_length=1)], RAW, "at most 1"),
         (Any, [RAW, {1}], r"it\[1\]: JSON has no set"),
-        (Any, [TAGGED], r"it\[0\]: this dict would be read back as bytes"),
-        (list[Any], [TAGGED], "would be read back as bytes"),
         pytest.param(bytes, bytes(800_000), "the limit is 1048576", id="large"),
     ],
 )
@@ -63,6 +63,7 @@ async def j9_a_bad_value_is_refused_with_its_path(hint, value, text):
     ("hint", "value"),
     [
         (dict[str, str], TAGGED),
+        (Any, ESCAPED),
         (Any, TAGGED | {"more": 1}),
         (Any, [{"$leasehold:bytes": it} for it in ("AP8", "AP9=", "é", " AP8=", 7)]),
         (Any, '{"$leasehold:bytes":"AP8="}'),
@@ -70,6 +71,34 @@ async def j9_a_bad_value_is_refused_with_its_path(hint, value, text):
 )
 async def j9_what_only_looks_like_bytes_stays_as_it_is(hint, value):
     assert await carried("entry", hint, value) == value
+
+
+@every_way
+@pytest.mark.parametrize("hint", [Any, list[Any], list[bytes | dict[str, str]]])
+@pytest.mark.parametrize("value", [[TAGGED], [TAGGED, RAW]])
+async def j9_a_dict_with_the_form_of_bytes_stays_a_dict(way, hint, value):
+    assert await carried(way, hint, value) == value
+
+
+def j9_such_a_dict_is_the_same_json_in_another_spelling():
+    assert bounded_json(TAGGED) == ESCAPED
+    assert values_of(dict[str, str]).decode('{"$leasehold:bytes":"AP8="}') == TAGGED
+
+
+async def j9_an_entry_with_unknown_fields_keeps_such_dicts():
+    @dataclass
+    class Note:
+        known: Any
+
+    async def edit(room):
+        note = await room.map("m", Note).get("a")
+        note.known.append(RAW)
+        room.map("m", Note).put("a", note)
+
+    async with opened():
+        await run(lambda room: room.map("m").put("a", {"known": [TAGGED], "unknown": [TAGGED, RAW]}))
+        await run(edit)
+        assert await rooms.at("a").map("m").get("a") == {"known": [TAGGED, RAW], "unknown": [TAGGED, RAW]}
 
 
 async def j9_bytes_have_the_form_of_the_protocol_and_a_model_keeps_its_text():

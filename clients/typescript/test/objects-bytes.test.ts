@@ -7,6 +7,8 @@ import { result, scripted } from "./scripted-runs.js";
 
 const TAG = "$leasehold:bytes";
 const BYTES = Uint8Array.of(0, 255, 254, 1);
+const PLAIN = { [TAG]: "AA==" };
+const ESCAPED = '{"\\u0024leasehold:bytes":"AA=="}';
 const Bytes = z.instanceof(Uint8Array);
 
 async function files(parts: EntryOptions = {}) {
@@ -26,12 +28,19 @@ test("J9: bytes cross the wire as tagged Base64, and a Buffer or a view sends on
   assert.deepEqual([await calling, ((await calling) as Uint8Array).buffer.byteLength], [BYTES, 4]);
 });
 
-test("J9: what only resembles a tag stays as it is, and an object that would arrive as bytes is refused", async () => {
+test("J9: what only resembles a tag stays as it is", async () => {
   const echo = (await files()).method("echo", (_, value: unknown) => value);
   const alike = [TAG, `{"${TAG}":"AA=="}`, { [TAG]: 1 }, { [TAG]: "AA" }, { [TAG]: "a b!" }, { [TAG]: "AA==", b: 1 }];
   const value = [...alike, JSON.parse('{"__proto__":{"a":1}}'), null, BYTES];
   assert.deepEqual(await echo.call("a", value), value);
-  await assert.rejects(echo.call("a", [{ [TAG]: "AA==", b: undefined }]), /argument 1\[0\] is the reserved form/);
+  assert.deepEqual(await echo.call("a", [{ ...PLAIN, b: undefined }, BYTES, ESCAPED]), [PLAIN, BYTES, ESCAPED]);
+});
+
+test("J9: an object with the form of bytes crosses the wire as the same JSON in another spelling", async (t) => {
+  const { kind, expect } = await scripted(t);
+  const calling = kind.at("a").call("echo", PLAIN);
+  const { args } = await expect("call", { type: "outcome", outcome: `{"result":${ESCAPED}}` });
+  assert.deepEqual([args, await calling], [`[${ESCAPED}]`, PLAIN]);
 });
 
 test("J9: schemas get bytes, and so does each caller of a block with an idempotency key", async () => {
@@ -53,10 +62,11 @@ test("J9: a state has no bytes and no tags, other arrays are refused, and limits
 });
 
 test("M14: an entry with bytes that is put back keeps its unknown fields, also those with bytes", async () => {
-  const Old = z.object({ data: Bytes, items: z.array(z.object({ hash: Bytes })) });
+  const Old = z.object({ data: Bytes, known: z.unknown(), items: z.array(z.object({ hash: Bytes })) });
   let schema: z.ZodType = z.unknown();
   const kind = await files({ parse: (stored) => schema.parse(stored) });
-  const stored = { data: BYTES, items: [{ hash: BYTES, salt: Uint8Array.of(7) }], preview: Buffer.from(BYTES) };
+  const items = [{ hash: BYTES, salt: Uint8Array.of(7) }];
+  const stored = { data: BYTES, known: PLAIN, unknown: PLAIN, items, preview: Buffer.from(BYTES) };
   await kind.open("a", (turn) => turn.log("parts").append(stored));
   schema = Old;
   await kind.open("a", async (turn) => {
@@ -65,4 +75,15 @@ test("M14: an entry with bytes that is put back keeps its unknown fields, also t
   });
   schema = z.unknown();
   assert.deepEqual(await kind.at("a").log("parts").get(1), { ...stored, data: Uint8Array.of(1), preview: BYTES });
+});
+
+test("J9: a task hands bytes, and an object of their form, to its then", async () => {
+  const kind = new Kind("job", { initial: () => 0 });
+  const keep = kind.method("keep", (turn, value: unknown) => turn.map("results").put("a", value));
+  const work = kind.task("work", { then: keep }, async () => [PLAIN, BYTES]);
+  const shards = new TestShards(undefined, 1, { kinds: [kind] });
+  await shards.assignAll();
+  await kind.open("a", (turn) => work.start(turn));
+  await shards.advance(0);
+  assert.deepEqual(await kind.at("a").map("results").get("a"), [PLAIN, BYTES]);
 });

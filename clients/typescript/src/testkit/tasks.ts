@@ -1,6 +1,7 @@
 /** The testkit's tasks (J1-J6). It begins their attempts, counts their tries, and sends their ends as timers. */
 
 import { randomInt } from "node:crypto";
+import { escapesToMarks, marksToEscapes } from "../objects/values/bytes.js";
 import type { AttemptCall, Commit, Outcome, Send, StopAttempt, TaskLine, Verdict } from "../objects/wire.js";
 import { ATTEMPT_ENDED, type CallingAttempt, type Calls } from "./calls.js";
 import { idOf, type Name, type Retry } from "./database.js";
@@ -153,7 +154,7 @@ export class Tasks {
       this.#setup.fail(`${describe(task)} cannot begin: ${verdict.code}: ${verdict.message}`);
       this.#backOff(task);
     } else {
-      const outcome: Outcome = JSON.parse(verdict.outcome);
+      const outcome: Outcome = JSON.parse(escapesToMarks(verdict.outcome));
       if ("result" in outcome) this.#finish(task, definition.then, outcome.result);
       else if ("error" in outcome) this.#useTry(attempt, outcome.error.name, outcome.error.message);
       else this.#giveUp(attempt, "Rejected", outcome.rejected.message, outcome.rejected.code);
@@ -178,7 +179,8 @@ export class Tasks {
   #finish(task: StoredTask, method: string | undefined, argument: unknown): void {
     const at = this.#setup.database.now;
     this.#names.remove(task);
-    if (method) this.#outbox.add(task.sender, { ...task.send, method, args: JSON.stringify([argument]), at });
+    const args = marksToEscapes(JSON.stringify([argument]));
+    if (method) this.#outbox.add(task.sender, { ...task.send, method, args, at });
   }
 
   #stop(attempt: Attempt, why: StopAttempt["why"]): void {

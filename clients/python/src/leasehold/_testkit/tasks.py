@@ -11,6 +11,7 @@ from collections.abc import Hashable
 from dataclasses import dataclass, field
 
 from .._core.channel import Message, failure
+from .._objects.values.binary import escapes_to_marks, marks_to_escapes
 from .calls import ATTEMPT_ENDED, Calls, PretendCall
 from .names import Names
 from .outbox import Outbox
@@ -152,7 +153,7 @@ class Tasks:
         if "outcome" not in done:
             self._tables.note_failure(f"{task} cannot begin: {done['code']}: {done['message']}")
             self._back_off(task)
-        elif "result" in (outcome := json.loads(done["outcome"])):
+        elif "result" in (outcome := json.loads(escapes_to_marks(done["outcome"]))):
             self._finish(task, self._definitions[task.routine].get("then"), outcome["result"])
         elif rejected := outcome.get("rejected"):
             self._give_up(task, "Rejected", rejected["message"], rejected["code"])
@@ -180,7 +181,7 @@ class Tasks:
     def _finish(self, task: StoredTask, method: str | None, argument: object) -> None:
         self._names.remove(task)
         if method is not None:
-            args = json.dumps([argument], ensure_ascii=False, separators=(",", ":"))
+            args = marks_to_escapes(json.dumps([argument], ensure_ascii=False, separators=(",", ":")))
             self._outbox.add(
                 name_in(task.send), task.send | {"method": method, "args": args, "at": self._tables.unix_ms}
             )

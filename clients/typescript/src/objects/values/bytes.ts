@@ -1,8 +1,25 @@
-/** Bytes inside JSON: an object with one reserved key, whose value is Base64 (J9). */
+/**
+ * Bytes inside JSON: an object with one key, the tag, whose value is Base64 (J9).
+ *
+ * A user's object may have that form. Its key is then spelled with a JSON escape, so it stays the same JSON.
+ */
 
+import { randomUUID } from "node:crypto";
 import { types } from "node:util";
 
-export const TAG = "$leasehold:bytes";
+const TAG = "$leasehold:bytes";
+const ESCAPED = '"\\u0024leasehold:bytes":"';
+/** Parsers and encoders drop spellings, so a prefix of the value stands for the escape. It never leaves the process. */
+const MARK = `!${randomUUID()}`;
+const MARKED = `"${TAG}":"${MARK}`;
+
+export function escapesToMarks(text: string): string {
+  return text.replaceAll(`{${ESCAPED}`, () => `{${MARKED}`);
+}
+
+export function marksToEscapes(text: string): string {
+  return text.replaceAll(MARKED, ESCAPED);
+}
 
 export function toBase64(bytes: Uint8Array): string {
   return Buffer.from(bytes.buffer, bytes.byteOffset, bytes.length).toString("base64");
@@ -13,18 +30,25 @@ export function fromBase64(text: string): Uint8Array {
   return new Uint8Array(Buffer.from(text, "base64"));
 }
 
-/** A copy that has tags for bytes. A replacer would come too late: a `Buffer` first turns itself into numbers. */
+/** A copy with tags and marks. A replacer would come too late: a `Buffer` first turns itself into numbers. */
 export function tagBytes(value: unknown): unknown {
   if (typeof value !== "object" || value === null) return value;
   if (types.isUint8Array(value)) return { [TAG]: toBase64(value) };
   if (Array.isArray(value)) return value.map(tagBytes);
   if (typeof (value as { toJSON?: unknown }).toJSON === "function") return value;
+  if (bytesIn(value)) return { [TAG]: MARK + (value as { [TAG]: string })[TAG] };
   return Object.fromEntries(Object.entries(value).map(([name, field]) => [name, tagBytes(field)]));
 }
 
 /** Like `JSON.parse`, with bytes for tags. */
 export function parseWithBytes(text: string): unknown {
-  return text.includes(TAG) ? JSON.parse(text, (_, value) => bytesIn(value) ?? value) : JSON.parse(text);
+  return text.includes(TAG) ? JSON.parse(escapesToMarks(text), (_, value) => untag(value)) : JSON.parse(text);
+}
+
+function untag(value: { [TAG]?: unknown } | null): unknown {
+  const text = value?.[TAG];
+  if (typeof text === "string" && text.startsWith(MARK)) return { ...value, [TAG]: text.slice(MARK.length) };
+  return bytesIn(value) ?? value;
 }
 
 /** The bytes for which `value` stands, if `tagBytes` could have written it. */

@@ -5,7 +5,7 @@ import { describe } from "../../core/errors.js";
 import type { Codec, KindOptions } from "../definitions/api.js";
 import { ObjectError } from "../errors.js";
 import type { WireState } from "../wire.js";
-import { fromBase64, tagBytes, toBase64 } from "./bytes.js";
+import { escapesToMarks, fromBase64, marksToEscapes, tagBytes, toBase64 } from "./bytes.js";
 import { Carry, type Field, markOrigins } from "./carry.js";
 import { fromJson, fromJsonWithBytes, toJson, toJsonWithBytes } from "./json.js";
 import { canonical, findUnknown, type Node, outline, walk } from "./outline.js";
@@ -117,8 +117,8 @@ export class ValueEncoding<T = unknown> {
     this.#checkReadable(known);
     const after = before && this.#outline(state, known);
     if (!before || !after) return known;
-    const carry = new Carry(before, after, (text) => this.#read(text));
-    const row = encoded("json", carry.encode());
+    const carry = new Carry(before, after, (text) => this.#read(marksToEscapes(text)));
+    const row = encoded("json", marksToEscapes(carry.encode()));
     this.#checkSize(row);
     if (carry.lost.length > 0) this.#reportLoss(key, carry.lost);
     return row;
@@ -164,7 +164,7 @@ export class ValueEncoding<T = unknown> {
   }
 
   #outline(state: unknown, known: Encoded): Node | undefined {
-    return outline(state, JSON.parse(known.text), this.example(), this.#root, this.#root);
+    return outline(state, JSON.parse(escapesToMarks(known.text)), this.example(), this.#root, this.#root);
   }
 
   #reportLoss(key: string, lost: Field[]): void {

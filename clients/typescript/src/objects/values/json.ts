@@ -2,7 +2,7 @@
 
 import { types } from "node:util";
 import { replaceLongIntegers } from "../../core/long-integers.js";
-import { bytesIn, parseWithBytes, TAG, tagBytes } from "./bytes.js";
+import { bytesIn, marksToEscapes, parseWithBytes, tagBytes } from "./bytes.js";
 
 const MAX_DEPTH = 1000;
 const MAX_PATH_LENGTH = 100;
@@ -20,10 +20,10 @@ export function toJson(name: string, value: unknown): string {
 export function toJsonWithBytes(name: string, value: unknown): string {
   const bytes = { found: false };
   check(name, value, bytes);
-  return JSON.stringify(bytes.found ? tagBytes(value) : value);
+  return bytes.found ? marksToEscapes(JSON.stringify(tagBytes(value))) : JSON.stringify(value);
 }
 
-/** Bytes are refused unless there is `bytes` to note them. */
+/** Bytes are refused unless there is `bytes` to note them. It also notes objects of their form. */
 function check(name: string, value: unknown, bytes?: { found: boolean }): void {
   const fault = findFault(value, 0, bytes);
   if (fault) throw new TypeError(`${name}${fault.path.slice(0, MAX_PATH_LENGTH)} is ${fault.what}, which is not JSON`);
@@ -70,7 +70,7 @@ function findFault(
   if (Object.getOwnPropertySymbols(value).some((symbol) => symbol !== ORIGIN)) {
     return { path: "", what: "an object with a symbol as a key" };
   }
-  if (bytes && bytesIn(value)) return { path: "", what: `the reserved form of bytes, { "${TAG}": … }` };
+  if (bytes && bytesIn(value)) bytes.found = true;
   for (const name of Object.keys(value)) {
     const field = (value as Record<string, unknown>)[name];
     const fault = field === undefined ? undefined : findFault(field, depth + 1, bytes);

@@ -1,6 +1,10 @@
-"""J9: bytes within the JSON of an argument, a result or an entry."""
+"""J9: bytes within the JSON of an argument, a result or an entry.
+
+A user's dict may have the form of bytes. Its key is then spelled with a JSON escape, so it stays the same JSON.
+"""
 
 import json
+import os
 from base64 import b64decode, b64encode
 from typing import Any
 
@@ -8,26 +12,46 @@ from .json import BadValue, from_json, to_json
 
 TAG = "$leasehold:bytes"
 BYTES = (bytes, bytearray, memoryview)
+ESCAPED = r'"\u0024leasehold:bytes":"'
+# Parsers and encoders drop spellings, so a prefix of the value stands for the escape. It never leaves the process.
+MARK = f"!{os.urandom(16).hex()}"
+MARKED = f'"{TAG}":"{MARK}'
 
 
-def tagged(value: object) -> Any:
-    """A copy of `value` in which all bytes have their JSON form."""
+def escapes_to_marks(text: str) -> str:
+    return text.replace("{" + ESCAPED, "{" + MARKED)
+
+
+def marks_to_escapes(text: str) -> str:
+    return text.replace(MARKED, ESCAPED)
+
+
+def tagged(value: object, mark: str = MARK) -> Any:
+    """A copy of `value` in which all bytes have their JSON form, and each dict of that form has `mark`."""
     if isinstance(value, BYTES):
         return {TAG: b64encode(bytes(value)).decode()}
     if isinstance(value, dict):
-        return {key: tagged(part) for key, part in value.items()}
-    return [tagged(part) for part in value] if isinstance(value, list) else value
+        if _bytes_in(value) is not None:
+            return {TAG: mark + value[TAG]}
+        return {key: tagged(part, mark) for key, part in value.items()}
+    return [tagged(part, mark) for part in value] if isinstance(value, list) else value
 
 
-def _untagged(found: dict[str, Any]) -> object:
+def _bytes_in(found: dict[str, Any]) -> bytes | None:
     """Only what `tagged` could have written counts as bytes."""
     if len(found) != 1 or not isinstance(text := found.get(TAG), str):
-        return found
+        return None
     try:
         data = b64decode(text)
     except ValueError:
-        return found
-    return data if b64encode(data).decode() == text else found
+        return None
+    return data if b64encode(data).decode() == text else None
+
+
+def _untagged(found: dict[str, Any]) -> object:
+    if isinstance(text := found.get(TAG), str) and text.startswith(MARK):
+        return found | {TAG: text.removeprefix(MARK)}
+    return found if (data := _bytes_in(found)) is None else data
 
 
 _decode = json.JSONDecoder(object_hook=_untagged).decode
@@ -36,10 +60,12 @@ _decode = json.JSONDecoder(object_hook=_untagged).decode
 def to_json_with_bytes(value: object) -> str:
     """A value without bytes costs no walk through it."""
     try:
-        return to_json(value)
+        if TAG not in (text := to_json(value)):
+            return text
     except BadValue:
-        return to_json(tagged(value))
+        pass  # Unless bytes are the cause, it is raised again below.
+    return marks_to_escapes(to_json(tagged(value)))
 
 
 def from_json_with_bytes(text: str) -> Any:
-    return _decode(text) if TAG in text else from_json(text)
+    return _decode(escapes_to_marks(text)) if TAG in text else from_json(text)

@@ -9,6 +9,7 @@ from typing import Any
 
 from ..._core.errors import InvalidOption
 from ..errors import ObjectError
+from .binary import escapes_to_marks, marks_to_escapes
 from .carry import Carry
 from .codec import RecordCodec
 from .json import BadValue, from_json
@@ -56,13 +57,13 @@ class Rules:
 
         def reads_the_same(row: str) -> bool:
             try:
-                ReadBack().check(value, decode(row))
+                ReadBack().check(value, decode(marks_to_escapes(row)))
             except (BadValue, ObjectError):
                 return False
             return True
 
-        carry = Carry(before, outline(value, from_json(text), before.path, before.pattern))
-        row = carry.encode(reads_the_same)
+        carry = Carry(before, outline(value, from_json(escapes_to_marks(text)), before.path, before.pattern))
+        row = marks_to_escapes(carry.encode(reads_the_same))
         if carry.lost:
             self._report_loss(key, carry.lost)
         return row

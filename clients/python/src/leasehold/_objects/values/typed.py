@@ -6,7 +6,7 @@ from contextlib import suppress
 from functools import lru_cache
 from typing import Any, TypeVar
 
-from .binary import TAG, from_json_with_bytes, tagged, to_json_with_bytes
+from .binary import escapes_to_marks, from_json_with_bytes, tagged, to_json_with_bytes
 from .codec import codec_for
 from .constraints import with_field
 from .hints import has_extras, resolved
@@ -33,7 +33,7 @@ class Values:
         rest = with_field(resolved(hint, extras=not pydantic), default)
         self._codec = codec_for(rest, takes_bytes=True)
         self.has_records = self._codec.has_records
-        # For these, `to_json` has checked all that a reader would, unless something looks like bytes.
+        # For these, `to_json` has checked all that a reader would.
         self._is_plain = not pydantic and rest in (Any, *SCALARS)
 
     def from_plain(self, plain: object) -> Any:
@@ -45,7 +45,7 @@ class Values:
         except BadValue:
             # Where the type asks for a dict, one that only looks like bytes stays a dict.
             with suppress(BadValue):
-                if (as_written := converted(tagged, plain)) != plain:
+                if (as_written := converted(tagged, plain, "")) != plain:
                     return converted(self._codec.decode, as_written)
             raise
 
@@ -60,10 +60,7 @@ class Values:
             converted(rules.check_read_back, key, value, read)
             self.check_constraints(read, rules, key, what)
             self._constrained(read)
-            return text
-        if TAG in text:
-            converted(rules.check_read_back, key, value, self.decode(text))
-        if parse is not from_json_with_bytes:
+        elif parse is not from_json_with_bytes:
             self.decode(text, parse)
         return text
 
@@ -77,7 +74,9 @@ class Values:
             known = converted(to_json_with_bytes, converted(self._codec.encode, value))
         except BadValue:
             return None  # It can still be read. To put it back raises this error.
-        return None if known == text else converted(unknown_fields, value, from_json(known), tagged(parse(text)), what)
+        if known == text:
+            return None
+        return converted(unknown_fields, value, from_json(escapes_to_marks(known)), tagged(parse(text)), what)
 
     def _constrained(self, value: object) -> Any:
         return value if self._constraints is None else converted(self._constraints.validate_python, value)
