@@ -28,8 +28,9 @@ from testbed.script import arguments, exit_on_signals
 from testbed.waiting import allow, poll
 from testbed.workloads.ledger_judge import step_of
 
-# By the manual, a manager keeps four and an executor up to five. The unit itself has one.
-SESSIONS_PER_UNIT = 8
+THIS_RELEASE, LAST_RELEASE = "this release", "the last release"
+# For a manager, an executor and the unit itself.
+SESSIONS_PER_UNIT = {THIS_RELEASE: 8, LAST_RELEASE: 10}
 # Above the first round, for the largest process of each role. A flood fills caches, and allocators keep freed memory.
 GROWTH_MIB = {"unit": 24, "holder": 48, "python": 48, "node": 96}
 # What is left of the run for the rollback and the upgrade after it.
@@ -41,9 +42,9 @@ class Soak:
         self.trial = trial
         rollouts = {UPGRADE: trial.site.release, ROLLBACK: old}
         self.faults = FAULTS | {name: Fault(of_cluster(roll, release=it)) for name, it in rollouts.items()}
-        # After each round.
+        # After each round: memory by role, and sessions by the release that serves.
         self.memory: dict[str, list[int]] = collections.defaultdict(list)
-        self.sessions: list[int] = []
+        self.sessions: dict[str, list[int]] = collections.defaultdict(list)
 
     def play(self, draws: Round) -> None:
         trial = self.trial
@@ -53,8 +54,7 @@ class Soak:
         trial.expect_service(RETURN_S, f"{' + '.join(it.name for it in draws)}: service returns after")
         trial.expect_work_done(time.time())
         trial.expect_exact_books(at_rest=False)
-        if not trial.site.is_rolled_back():  # The last release keeps more sessions.
-            self.measure()
+        self.measure()
 
     def measure(self) -> None:
         site, largest = self.trial.site, collections.Counter[str]()
@@ -64,10 +64,11 @@ class Soak:
                     largest[role] = max(largest[role], int(proc_status(pid)["RssAnon"].split()[0]) // 1024)
         for role in GROWTH_MIB.keys() & largest.keys():
             self.memory[role].append(largest[role])
+        serving = LAST_RELEASE if site.is_rolled_back() else THIS_RELEASE
         # The server needs a while to notice a vanished client.
-        poll(lambda: site.database.sessions() <= SESSIONS_PER_UNIT * len(site.slots), 1, RETURN_S / 2)
-        self.sessions.append(site.database.sessions())
-        self.trial.say(f"{self.sessions[-1]} sessions; MiB: {', '.join(f'{it} {largest[it]}' for it in GROWTH_MIB)}")
+        poll(lambda: site.database.sessions() <= SESSIONS_PER_UNIT[serving] * len(site.slots), 1, RETURN_S / 2)
+        self.sessions[serving].append(sessions := site.database.sessions())
+        self.trial.say(f"{sessions} sessions; MiB: {', '.join(f'{it} {largest[it]}' for it in GROWTH_MIB)}")
 
     def finish_tasks(self) -> None:
         trial = self.trial
@@ -84,8 +85,9 @@ class Soak:
         for role, growth in GROWTH_MIB.items():
             sizes = self.memory[role]
             trial.expect_count(f"most MiB, {role} (first {sizes[0]}, last {sizes[-1]})", max(sizes), sizes[0] + growth)
-        what = f"most sessions (first {self.sessions[0]}, last {self.sessions[-1]})"
-        trial.expect_count(what, max(self.sessions), SESSIONS_PER_UNIT * len(trial.site.slots))
+        for serving, counts in self.sessions.items():
+            what = f"most sessions, {serving} (first {counts[0]}, last {counts[-1]})"
+            trial.expect_count(what, max(counts), SESSIONS_PER_UNIT[serving] * len(trial.site.slots))
 
 
 def drawn_rounds(plan: Plan, minutes: float) -> Iterator[Round]:
