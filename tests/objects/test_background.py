@@ -96,3 +96,16 @@ def test_m15_alarms_that_end_processes_under_many_keys_are_held_too(fresh: Clust
         fresh.alarms_pass()
     assert objects(fresh, "retry", "counter", "--alarms").returncode == 0
     assert {fresh.alarm_ends(key) for key in keys} == {1}
+
+
+@pytest.mark.only("postgres")
+def test_m15_an_overdue_alarm_is_recorded_by_the_breaker_also_in_a_shard_that_has_run_none(fresh: Cluster) -> None:
+    app = fresh.boot(lease=2 * T)
+    app.change("bad", alarm=now_ms() + 3_600_000)
+    app.kill()
+    fresh.sql("UPDATE objects SET alarm_at = now() - interval '1 minute'")
+    with fresh.holding("bad"):
+        fresh.owner = fresh.app()
+        fresh.owner.logs("alarm", "bad")
+        assert fresh.sql("SELECT kind FROM breakers") == [("counter",)]
+    assert fresh.alarm_ends("bad") == 1

@@ -65,8 +65,9 @@ impl Run {
             let history = history.borrow();
             (history.entry_before(&self.key), history.marks(&self.key))
         };
-        let (routine, marks) = (Routine { kind: kind.clone(), method: None }, entry.as_ref().map(|_| crashes));
-        let admission = Admission::new(storage, self.marks.lease(), (routine, &self.key), due, marks);
+        // Its shard may show no crash, because an alarm of another shard has ended the process first.
+        let routine = Routine { kind: kind.clone(), method: None };
+        let admission = Admission::new(storage, self.marks.lease(), (routine, &self.key), due, Some(crashes));
         self.trial = admission.wait(storage.deadline()).await?;
         if let Some(entry) = entry {
             self.is_marked = true;
