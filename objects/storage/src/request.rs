@@ -132,7 +132,7 @@ impl<'a> Request<'a> {
                 Err(StoreError::Invalid(why)) => {
                     return Err(Error::InvalidState(self.about(format!("state: the database refuses it: {why}"))));
                 }
-                Err(StoreError::Unavailable(why)) => self.pause(why).await?,
+                Err(StoreError::Unavailable(why)) => self.pause_commit(why).await?,
                 Err(StoreError::Unknown(why)) => {
                     self.shard.retire(&fence);
                     match self.was_applied(commit, checked).await {
@@ -235,6 +235,16 @@ impl<'a> Request<'a> {
         self.failures += 1;
         sleep_until(until.min(self.deadline)).await;
         if until < self.deadline { Ok(()) } else { Err(self.unavailable(why)) }
+    }
+
+    /// The same, but no attempt begins just before the deadline. That would turn a certain refusal into an unknown outcome.
+    async fn pause_commit(&mut self, why: String) -> Result<(), Error> {
+        self.pause(&why).await?;
+        if Instant::now() + self.storage.timeout / 10 < self.deadline {
+            return Ok(());
+        }
+        sleep_until(self.deadline).await;
+        Err(self.unavailable(why))
     }
 
     fn backlog_full(&self, commit: &Commit, at: usize) -> Error {
