@@ -15,8 +15,9 @@ use sqlx::query::Query;
 use sqlx::{Connection, Postgres, Row, query, query_scalar};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::AbortHandle;
+use tokio::time::Instant;
 
 /// Callers that wait for one query; further ones wait to ask.
 const MAX_ASKING: usize = 1024;
@@ -136,13 +137,15 @@ type Asking = (Option<Heartbeat>, oneshot::Sender<Result<(), Error>>);
 pub(crate) struct LockHandle {
     asking: mpsc::Sender<Asking>,
     lost: Arc<OnceLock<String>>,
+    confirmed: watch::Receiver<Instant>,
     task: Option<AbortHandle>,
 }
 
 impl LockHandle {
     /// A handle of no lock.
     pub fn released() -> Self {
-        Self { asking: mpsc::channel(1).0, lost: Arc::new(RELEASED.to_owned().into()), task: None }
+        let (lost, confirmed) = (Arc::new(RELEASED.to_owned().into()), watch::channel(Instant::now()).1);
+        Self { asking: mpsc::channel(1).0, lost, confirmed, task: None }
     }
 
     /// Whether the lock is held, by a query that begins from now on.
@@ -159,6 +162,11 @@ impl LockHandle {
     /// As [`Self::confirm`].
     pub async fn beat(&self, heartbeat: Heartbeat) -> Result<(), Error> {
         self.ask(Some(heartbeat)).await
+    }
+
+    /// When the lock was taken, or last confirmed.
+    pub fn confirmed_at(&self) -> Instant {
+        *self.confirmed.borrow()
     }
 
     /// Whether it is known to be lost. It asks nobody.
@@ -200,6 +208,7 @@ struct Holder {
     server: Arc<Server>,
     silence: Duration,
     lost: Arc<OnceLock<String>>,
+    confirmations: watch::Sender<Instant>,
 }
 
 impl Holder {
@@ -208,7 +217,9 @@ impl Holder {
              AND pid = pg_backend_pid() AND ((classid::bigint << 32) | objid::bigint) = $1";
         let otherwise = "the session does not hold the lock any more, although it lives; a pooler, or somebody by hand, has \
              released it";
-        self.expect_row(query(HELD).bind(self.key), otherwise).await
+        self.expect_row(query(HELD).bind(self.key), otherwise).await?;
+        self.confirmations.send_replace(Instant::now());
+        Ok(())
     }
 
     /// Only reads the cluster's row, so that it does not wait for a long write.
@@ -277,7 +288,9 @@ pub(crate) fn spawn(
     let (asking, asked) = mpsc::channel(MAX_ASKING);
     let lost = Arc::<OnceLock<String>>::default();
     let place = server.place.clone();
-    let holder = Holder { connection, key, server: Arc::clone(server), silence, lost: Arc::clone(&lost) };
+    let (confirmations, confirmed) = watch::channel(Instant::now());
+    let holder =
+        Holder { connection, key, server: Arc::clone(server), silence, lost: Arc::clone(&lost), confirmations };
     let (primary, reason) = (server.primary.clone(), Arc::clone(&lost));
     let replaced = async move {
         let why = format!("{place}: {}", primary.wait_until_replaced(timeline).await);
@@ -291,5 +304,5 @@ pub(crate) fn spawn(
             () = holder.run(asked) => {}
         }
     });
-    LockHandle { asking, lost, task: Some(task.abort_handle()) }
+    LockHandle { asking, lost, confirmed, task: Some(task.abort_handle()) }
 }

@@ -43,7 +43,7 @@ use uuid::Uuid;
 const POLL: Duration = Duration::from_millis(100);
 /// The same while nothing points to a takeover: the leader is heard, and its heartbeats are on time.
 const CALM_POLL: Duration = Duration::from_millis(500);
-/// How often a leader asks whether it has the lock, beside its heartbeats and grants.
+/// A leader asks whether it has the lock when no heartbeat or grant has done so for this long.
 const LEADER_POLL: Duration = Duration::from_secs(1);
 /// The pause after the reserved session could not be opened.
 const RESERVE_RETRY: Duration = Duration::from_secs(1);
@@ -82,6 +82,8 @@ pub struct PostgresElections {
     _promotions: JoinSet<()>,
     hears_leader: watch::Receiver<bool>,
     watch: Mutex<Watch>,
+    /// When the last look that succeeded was answered.
+    looked: Mutex<Option<Instant>>,
     lone_leader: Mutex<LoneLeader>,
     proof: Mutex<LeaderProof>,
     candidacy: Mutex<Option<Arc<Candidacy>>>,
@@ -152,7 +154,7 @@ impl PostgresElections {
     ) -> Result<Self, Error> {
         let database = Arc::new(Database::new(options, cluster)?);
         let link = Link::new(Arc::clone(&database));
-        let (reserve, watch, lone_leader, proof, candidacy) = Default::default();
+        let (reserve, watch, looked, lone_leader, proof, candidacy) = Default::default();
         let promotions = promotions::watch_unless(&database.server, &storing, promotions::MANAGER, &hears_leader);
         Ok(Self {
             database,
@@ -161,6 +163,7 @@ impl PostgresElections {
             _promotions: promotions,
             hears_leader,
             watch,
+            looked,
             lone_leader,
             proof,
             candidacy,
@@ -201,7 +204,13 @@ impl PostgresElections {
             // Another host may be the primary by now.
             self.link.replace(None).await;
         }
+        *locked(&self.looked) = judged.is_ok().then(Instant::now);
         judged
+    }
+
+    /// A standby's keepalive only shows that it reaches the database. While it hears the leader, its last look does too.
+    fn has_just_looked(&self) -> bool {
+        *self.hears_leader.borrow() && locked(&self.looked).is_some_and(|at| at.elapsed() < CALM_POLL + POLL)
     }
 
     /// The leadership of this process with its lock, unless that is known to be lost.
@@ -215,7 +224,7 @@ impl PostgresElections {
     async fn pause(&self) {
         let (began, ttl) = (Instant::now(), self.database.ttl.as_duration());
         let is_calm = || match self.own_leadership() {
-            Some(_) => began.elapsed() < LEADER_POLL,
+            Some((_, lock)) => lock.confirmed_at().max(began).elapsed() < LEADER_POLL,
             None => {
                 began.elapsed() < CALM_POLL
                     && *self.hears_leader.borrow()
@@ -336,6 +345,7 @@ impl Elections for PostgresElections {
                 }
                 store.lock().beat(*heartbeat).await
             }
+            None if self.has_just_looked() => Ok(()),
             None => self.look().await.map(drop),
         };
         if let Err(Error::NotOwner(_)) = kept {
