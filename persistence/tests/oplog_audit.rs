@@ -16,6 +16,8 @@ on_every_backend! {
     /// F1, F3, F4.
     each_broken_promise_is_found_with_agent_index_and_writer;
     a_store_at_work_is_proven_while_it_changes;
+    a_store_at_work_is_proven_while_each_owner_deletes;
+    a_store_at_work_is_proven_while_every_other_owner_deletes;
     /// R40's last resort.
     cleared_epochs_let_a_low_owner_in_keep_the_entries_and_are_allowed_for_once_told;
     a_cluster_without_oplogs_is_refused_and_nothing_is_made;
@@ -155,8 +157,20 @@ async fn each_broken_promise_is_found_with_agent_index_and_writer(backend: &dyn 
     }
 }
 
-/// What an appender, a deletion and a change of owners do under the reader is never taken for damage.
 async fn a_store_at_work_is_proven_while_it_changes(backend: &dyn Backend) {
+    check_at_work(backend, 3).await;
+}
+
+async fn a_store_at_work_is_proven_while_each_owner_deletes(backend: &dyn Backend) {
+    check_at_work(backend, 1).await;
+}
+
+async fn a_store_at_work_is_proven_while_every_other_owner_deletes(backend: &dyn Backend) {
+    check_at_work(backend, 2).await;
+}
+
+/// What an appender, a deletion and a change of owners do under the reader is never taken for damage.
+async fn check_at_work(backend: &dyn Backend, owners_per_deletion: u64) {
     let (store, stop) = (backend.store().await, Arc::new(AtomicBool::new(false)));
     two_owners(&*store).await;
     let at_work: Vec<_> = (0..4)
@@ -172,14 +186,14 @@ async fn a_store_at_work_is_proven_while_it_changes(backend: &dyn Backend) {
                         let append = Append { agent: busy.clone(), writer: writer(epoch), expected: next, entries };
                         next = store.append(append).await.unwrap();
                     }
-                    if epoch % 3 == who % 3 {
+                    if epoch % owners_per_deletion == who % owners_per_deletion {
                         store.delete(&busy, writer(epoch), next).await.unwrap();
                     }
                 }
             })
         })
         .collect();
-    for round in 0..8 {
+    for round in 0..3 {
         let report = checked(backend, &Options::default()).await;
         assert!(report.found == 0, "round {round}: {report:#?}");
     }

@@ -204,9 +204,13 @@ def test_m9_a_full_backlog_refuses_callers_and_lets_messages_and_timers_go_tenfo
     app, full = fresh.boot(), (429, "BACKLOG_FULL")
     fresh.add_spare()
     with fresh.files("fail-b"):
-        app.run("a", tell("b", ["fail", "b"]), ["times", MAX_BACKLOG - 2, tell("b")])
-        with fresh.busy("a"):
-            calls = [fresh.enqueue("a", ["add", 1], tell(to)) for to in "bbc"]
+        # A retry of the first message would count as a waiting turn, so it fails only after the calls have queued up.
+        with fresh.holding("b"):
+            app.run("a", tell("b", ["hold", "b"], ["fail", "b"], method="run_async"))
+            app.logs("begun", "b")
+            app.run("a", ["times", MAX_BACKLOG - 2, tell("b")])
+            with fresh.busy("a"):
+                calls = [fresh.enqueue("a", ["add", 1], tell(to)) for to in "bbc"]
         assert answer(calls.pop(1)).error == full
         assert [answer(it).value[0] for it in calls] == [1, 2]
         assert app.open("a", ["add", 1], tell("b")).error == full
@@ -218,8 +222,11 @@ def test_m9_a_full_backlog_refuses_callers_and_lets_messages_and_timers_go_tenfo
         wait_for("the tenfold bound", lambda: fresh.waiting("a", "to_key = 'b'") == 10 * MAX_BACKLOG)
         wait_for("the last turn to be refused", lambda: fresh.waiting("d", "retry_at IS NOT NULL"))
         assert (fresh.waiting("a", "to_key = 'b'"), fresh.room("a").n) == (10 * MAX_BACKLOG, 2)
-        fresh.sql("DELETE FROM messages WHERE key = 'd' OR number > 5")
-    retry(fresh, "a")
+        first = "SELECT min(number) FROM messages WHERE to_key = 'b'"
+        fresh.sql(f"DELETE FROM messages WHERE key = 'd' OR number >= ({first}) + 5")
+        assert fresh.waiting("a", "to_key = 'b'") == 5
+    # Its pause may end before the command comes.
+    wait_for("the retry", lambda: not fresh.waiting("a") or fresh.run("objects", "retry", "room", "a").returncode == 0, 0.1)
     fresh.delivers("a")
     fresh.shows()
     assert app.run("a", ["add", 1], tell("b"))[0] == 3
