@@ -32,12 +32,25 @@ impl Cores {
     /// # Errors
     /// The system gives no thread.
     pub fn shared() -> io::Result<Arc<Self>> {
+        Self::shared_of(Handle::current().metrics().num_workers())
+    }
+
+    /// The same with half as many. The application needs more time for a request than the gateway, and a thread that finds
+    /// several requests when it wakes spends less on each.
+    ///
+    /// # Errors
+    /// The system gives no thread.
+    pub fn shared_beside_application() -> io::Result<Arc<Self>> {
+        Self::shared_of(Handle::current().metrics().num_workers().div_ceil(2))
+    }
+
+    fn shared_of(count: usize) -> io::Result<Arc<Self>> {
         static SHARED: Mutex<Option<Arc<Cores>>> = Mutex::new(None);
         let mut shared = SHARED.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(cores) = &*shared {
             return Ok(Arc::clone(cores));
         }
-        let runtimes = (0..Handle::current().metrics().num_workers()).map(start).collect::<io::Result<_>>()?;
+        let runtimes = (0..count).map(start).collect::<io::Result<_>>()?;
         Ok(Arc::clone(shared.insert(Arc::new(Self { runtimes, turn: AtomicUsize::new(0) }))))
     }
 

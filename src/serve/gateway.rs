@@ -94,8 +94,8 @@ impl GatewayProcess {
         certificate::check_gateway(security, tunnels)?;
         let services = service_dialer(loaded, security)?;
         check_buffer_folder(loaded)?;
-        let cores =
-            Cores::shared().map_err(|error| Failure::new(Exit::Failed, format!("cannot start threads: {error}")))?;
+        let cores = if public.is_some() { Cores::shared_beside_application() } else { Cores::shared() };
+        let cores = cores.map_err(|error| Failure::new(Exit::Failed, format!("cannot start threads: {error}")))?;
         let (grpc_listener, grpc) = bind("listen.grpc", config.listen.grpc).await?;
         let (http_listener, http) = bind("listen.http", config.listen.http).await?;
         let api = if let Keyless::Any { api } = loaded.forwarding.keyless { Some(api) } else { None };
