@@ -116,7 +116,7 @@ export class Admission<S, L> implements Membership<S, L> {
       const key = prefix + counter;
       const shard = this.shardOf(key);
       if (!this.#table.assignments.get(shard)?.admits) continue;
-      currentScope()?.newKeyShards.add(shard);
+      currentScope()?.noteNewKey(shard);
       return key;
     }
     throw this.#noted(noShard(`executor ${name} serves no shard now`, name));

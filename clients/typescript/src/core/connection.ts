@@ -41,17 +41,19 @@ export class Connection<Line = Incoming> {
   }
 
   #read(chunk: Buffer): void {
-    for (let start = 0; start < chunk.length && !this.socket.destroyed; ) {
-      const end = chunk.indexOf(NEWLINE, start);
-      const part = chunk.subarray(start, end < 0 ? undefined : end);
-      this.#partial.push(part);
-      this.#partialBytes += part.length;
-      if (this.#partialBytes > this.#maxLineBytes)
-        throw new LeaseholdError("BAD_LINE", "the holder's line is too long");
-      if (end < 0) return;
-      const line = (this.#partial.length === 1 ? part : Buffer.concat(this.#partial)).toString();
-      [this.#partial, this.#partialBytes, start] = [[], 0, end + 1];
-      this.#receive(decode(line));
+    const end = chunk.lastIndexOf(NEWLINE);
+    // A socket's chunk is far shorter than the limit, so only its first line can be too long.
+    if (this.#partialBytes + (end < 0 ? chunk.length : chunk.indexOf(NEWLINE)) > this.#maxLineBytes)
+      throw new LeaseholdError("BAD_LINE", "the holder's line is too long");
+    if (end >= 0) {
+      const whole = this.#partialBytes > 0 ? Buffer.concat([...this.#partial, chunk]) : chunk;
+      const lines = whole.toString("utf8", 0, this.#partialBytes + end).split("\n");
+      this.#partial = [];
+      this.#partialBytes = 0;
+      for (const line of lines) if (!this.socket.destroyed) this.#receive(decode(line));
     }
+    if (end + 1 === chunk.length) return;
+    this.#partial.push(chunk.subarray(end + 1));
+    this.#partialBytes += chunk.length - end - 1;
   }
 }

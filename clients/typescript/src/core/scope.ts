@@ -41,9 +41,9 @@ export class Scope {
   /** The last `ObjectError` of each code that was thrown at the request. */
   failures: Map<unknown, ErrorWithResponse> | undefined;
   /** The shards of the keys that `newKey` made for the request. */
-  readonly newKeyShards = new Set<number>();
+  newKeyShards: Set<number> | undefined;
   /** The number of open entries, by assignment. */
-  readonly #entries = new Map<object, number>();
+  #entries: Map<object, number> | undefined;
   readonly #context: Context = { scope: this };
   #barredUntil: number | undefined;
   #began = Number.POSITIVE_INFINITY;
@@ -73,20 +73,27 @@ export class Scope {
     return currentScope() === this ? work() : this.run(work);
   }
 
+  noteNewKey(shard: number): void {
+    this.newKeyShards ??= new Set();
+    this.newKeyShards.add(shard);
+  }
+
   holds(assignment: object): boolean {
-    return this.#entries.has(assignment);
+    return this.#entries?.has(assignment) ?? false;
   }
 
   get holdsAny(): boolean {
-    return this.#entries.size > 0;
+    return Boolean(this.#entries?.size);
   }
 
   add(assignment: object): void {
     this.entered = true;
+    this.#entries ??= new Map();
     this.#entries.set(assignment, (this.#entries.get(assignment) ?? 0) + 1);
   }
 
   remove(assignment: object): void {
+    if (!this.#entries) return;
     const count = this.#entries.get(assignment) ?? 0;
     if (count > 1) this.#entries.set(assignment, count - 1);
     else this.#entries.delete(assignment);

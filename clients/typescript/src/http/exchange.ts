@@ -215,7 +215,7 @@ export abstract class Exchange<S, L> implements Watcher, Guarded {
       return FAILED;
     }
     this.scope.bar();
-    if (newKeyShards.has(Number(shard))) return notMine(noShard(`shard ${shard} of a new key has moved`));
+    if (newKeyShards?.has(Number(shard))) return notMine(noShard(`shard ${shard} of a new key has moved`));
     // Express and Fastify send the status and headers of an error, but with a body of their own.
     return refusal?.status === status && refusal.headers[SHARD_HEADER] === String(shard) ? refusal : undefined;
   }
