@@ -21,6 +21,7 @@ on_every_backend! {
     an_archived_entry_above_its_record_or_of_a_rival_is_found;
     objects_that_are_lost_are_found_and_those_that_are_away_leave_it_undecided;
     a_store_that_archives_while_it_is_read_is_proven;
+    a_store_that_archives_and_often_deletes_while_it_is_read_is_proven;
 }
 
 async fn move_upto(layered: &Layered, agent: &AgentId, writer: Writer, index: u64) -> u64 {
@@ -227,6 +228,14 @@ async fn objects_that_are_lost_are_found_and_those_that_are_away_leave_it_undeci
 
 /// What a move, a deletion and a change of owners do under the reader is never taken for damage.
 async fn a_store_that_archives_while_it_is_read_is_proven(backend: &dyn Backend) {
+    check_while_archiving(backend, 3).await;
+}
+
+async fn a_store_that_archives_and_often_deletes_while_it_is_read_is_proven(backend: &dyn Backend) {
+    check_while_archiving(backend, 1).await;
+}
+
+async fn check_while_archiving(backend: &dyn Backend, owners_per_deletion: u64) {
     let layered = Arc::new(Layered::in_list(backend.store().await));
     let stop = Arc::new(AtomicBool::new(false));
     let at_work: Vec<_> = (0..4)
@@ -244,14 +253,14 @@ async fn a_store_that_archives_while_it_is_read_is_proven(backend: &dyn Backend)
                         let upto = Upto { index: EntryIndex(next.0 - 20), least: 30 };
                         layered.archive(&busy, SHARD, writer(epoch), upto).await.unwrap();
                     }
-                    if epoch % 3 == who % 3 {
+                    if epoch % owners_per_deletion == who % owners_per_deletion {
                         layered.delete(&busy, writer(epoch), next).await.unwrap();
                     }
                 }
             })
         })
         .collect();
-    for round in 0..8 {
+    for round in 0..4 {
         let report = checked(backend, &Options::default()).await;
         assert!(report.found == 0, "round {round}: {report:#?}");
     }

@@ -1,6 +1,7 @@
 //! What a manager on etcd refuses: tests/bad-input.md's rows for distributed mode. Each a clear message and its exit code; nothing is
 //! written.
 
+use crate::parts::{Part, in_parts};
 use crate::processes::{Place, Process, wait_for};
 use crate::replicas::{LONG, REDIRECT, Replicas, list};
 use std::fs;
@@ -31,16 +32,14 @@ fn a_standby_with_another_shard_count_ends_with_78_and_names_both() {
 }
 
 /// A state that cannot be read is left to people: whoever is elected says which key it is, and writes nothing.
-#[test]
-fn a_state_that_cannot_be_read_ends_who_takes_over_and_names_the_key() {
+fn a_state_that_cannot_be_read_ends_who_takes_over_and_names_the_key(cases: Part) {
     let cluster = Replicas::new();
     let newer = r#"{"schema":99}"#;
     for (part, value, code) in
-        [("shards/", "no JSON", 1), ("executors/", "{}", 1), ("head", "no JSON", 1), ("head", newer, 78)]
+        cases.of([("shards/", "no JSON", 1), ("executors/", "{}", 1), ("head", "no JSON", 1), ("head", newer, 78)])
     {
         let mut managers = cluster.managers(2, &[REDIRECT, LONG].concat());
         let mut executor = cluster.executor(&list(&managers), "executor-1");
-        // Until this executor has registered, the status shows the previous round's.
         executor.wait_for_log("lease live");
         cluster.place.served(&list(&managers), 1);
         // So that nobody renews: the leader would look at the head.
@@ -59,6 +58,7 @@ fn a_state_that_cannot_be_read_ends_who_takes_over_and_names_the_key() {
         cluster.store.ctl(&["put", key, kept.trim_end()]);
     }
 }
+in_parts!(a_state_that_cannot_be_read_ends_who_takes_over_and_names_the_key: a b c d);
 
 /// `store.user` and `store.password_file`: refused ones end the process, also when etcd comes later, and good ones live through a
 /// restart of etcd, which forgets whom it has let in.

@@ -93,12 +93,24 @@ fn end(mut server: Process) {
 /// A fresh cluster's data, made once per machine and kept: a copy takes a tenth of the time of `initdb`, and every test
 /// may be a process of its own.
 fn template() -> PathBuf {
-    let place = std::env::temp_dir().join(format!("leasehold-postgres-15-template-{}", geteuid().as_raw()));
+    let place = std::env::temp_dir().join(format!("leasehold-postgres-15-database-{}", geteuid().as_raw()));
     if !place.exists() {
         let folder = own_folder();
         let mut initdb = unprivileged(&bin("initdb"));
         initdb.args(["--auth=trust", "--encoding=UTF8", "--locale=C", "--no-sync", "-U", ROLE, "-D"]);
         checked("initdb", initdb.arg(folder.path().join("data")).output());
+        // Each database is 300 files to copy and to remove.
+        let script = folder.path().join("databases.sql");
+        let sql = format!(
+            "ALTER DATABASE postgres RENAME TO {DATABASE}\nALTER DATABASE template0 IS_TEMPLATE false\nDROP DATABASE template0\n"
+        );
+        fs::write(&script, sql).expect("a file");
+        let mut single = unprivileged(&bin("postgres"));
+        single.args(["--single", "-F", "-c", "exit_on_error=on", "-D"]).arg(folder.path().join("data"));
+        checked(
+            "postgres --single",
+            single.arg("template1").stdin(fs::File::open(script).expect("that file")).output(),
+        );
         // Whole or not at all; another process may have been faster, whose template is as good.
         if fs::rename(folder.path(), &place).is_ok() {
             drop(folder.keep());
@@ -214,7 +226,6 @@ impl Postgres {
 
     fn begin(mut self) -> Self {
         self.start_again();
-        self.sql_in("postgres", &format!("CREATE DATABASE {DATABASE}"));
         self
     }
 
@@ -276,13 +287,13 @@ impl Postgres {
         let log = fs::File::options().create(true).append(true).open(self.log_path()).expect("a log file");
         command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log);
         self.server = Some(Process::start("postgres", &mut command));
-        // The line of the file that says so; `postmaster.pid` of a killed server is overwritten first.
         wait_until("PostgreSQL is ready", PATIENCE, || {
             let ended = self.server.as_mut().and_then(|server| server.ended().ok().flatten());
             assert!(ended.is_none(), "PostgreSQL ended: {}", self.log());
             let mut ready = Command::new(bin("pg_isready"));
             ready.args(["-q", "-h", "127.0.0.1", "-p", &self.port.to_string()]);
-            ready.status().is_ok_and(|status| status.success())
+            let is_listening = std::net::TcpStream::connect(("127.0.0.1", self.port)).is_ok();
+            is_listening && ready.status().is_ok_and(|status| status.success())
         });
     }
 
@@ -325,7 +336,7 @@ impl Postgres {
     /// When the server refuses.
     pub fn set(&self, key: &str, value: &str) {
         let alter = format!("ALTER SYSTEM SET {key} = '{value}'");
-        let mut psql = self.psql(DATABASE);
+        let mut psql = self.psql();
         // Each by itself: `ALTER SYSTEM` does not run inside a transaction.
         psql.args(["-c", "SET default_transaction_read_only = off", "-c", &alter, "-c", "SELECT pg_reload_conf()"]);
         checked(&alter, psql.output());
@@ -366,11 +377,7 @@ impl Postgres {
     /// # Panics
     /// When the server refuses it.
     pub fn sql(&self, sql: &str) -> String {
-        self.sql_in(DATABASE, sql)
-    }
-
-    fn sql_in(&self, database: &str, sql: &str) -> String {
-        let output = checked(sql, self.psql(database).args(["-c", sql]).output());
+        let output = checked(sql, self.psql().args(["-c", sql]).output());
         String::from_utf8_lossy(&output.stdout).trim().to_owned()
     }
 
@@ -381,15 +388,15 @@ impl Postgres {
     #[must_use]
     pub fn session(&self, sql: &str) -> Process {
         // Begun inside one transaction, so that its locks are kept.
-        let mut psql = self.psql(DATABASE);
+        let mut psql = self.psql();
         psql.args(["-c", &format!("BEGIN; {sql}; SELECT pg_sleep(600)")]);
         psql.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
         Process::start("psql", &mut psql)
     }
 
-    fn psql(&self, database: &str) -> Command {
+    fn psql(&self) -> Command {
         let mut command = Command::new(bin("psql"));
-        command.args(["-X", "-A", "-t", "-q", "-v", "ON_ERROR_STOP=1", "-h", "127.0.0.1", "-U", ROLE, "-d", database]);
+        command.args(["-X", "-A", "-t", "-q", "-v", "ON_ERROR_STOP=1", "-h", "127.0.0.1", "-U", ROLE, "-d", DATABASE]);
         command.args(["-p", &self.port.to_string()]);
         command
     }
