@@ -9,7 +9,7 @@ mkdir -p "$(dirname "$venv")"
 exec 9>"$venv.lock"
 if command -v flock >/dev/null; then flock --wait 600 9; fi
 
-wanted=$(pwd && python3 -V && cat "$requirements")
+wanted=$(pwd && python3 -V && cat "$requirements" scripts/python-env.sh)
 [[ -x $venv/bin/python && -e $venv/installed && $(<"$venv/installed") == "$wanted" ]] && exit
 [[ -z ${NO_INSTALL:-} ]] || exit 69
 
@@ -21,4 +21,6 @@ if [[ $("$venv/bin/python" -V 2>/dev/null) != "$(python3 -V)" ]]; then python3 -
 "$venv/bin/python" -m pip install --quiet --disable-pip-version-check --no-compile --no-deps --requirement "$requirements"
 packages=$("$venv/bin/python" -c 'import sysconfig; print(sysconfig.get_path("purelib"))')
 echo "$PWD/clients/python/src" >"$packages/leasehold.pth"
+# Tests start hundreds of processes, and each would compile its imports. This keeps the bytecode out of the sources.
+echo 'import os, sys; sys.pycache_prefix, sys.dont_write_bytecode = os.path.join(sys.prefix, "cache"), False' >"$packages/cache.pth"
 echo "$wanted" >"$venv/installed"

@@ -57,9 +57,8 @@ class OutageCluster(NetworkCluster):
         self.forwarding_gateway(GATEWAY, "route.check_hosts=true")
 
     def start_host(self, name: str, *flags: str) -> None:
-        cache = {"PYTHONPYCACHEPREFIX": f"{sys.prefix}/cache"}  # Compiling the imports would slow down each restart.
         program = (*self.host_program, name, self.host(name), self.manager_grpc)
-        Child(self, name, [*program, f"--load={LOAD_S}", *flags], cache)
+        Child(self, name, [*program, f"--load={LOAD_S}", *flags])
 
     def has_settled(self, name: str) -> bool:
         """Whether the host's present process has. Fails if it has ended."""

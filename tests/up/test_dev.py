@@ -12,7 +12,6 @@ from programs import APP, KEY, VISITS, key_in, visit
 from testbed import commands
 from testbed.calls import answer, call, send
 from testbed.clusters.base import Cluster
-from testbed.clusters.units import BYTECODE
 from testbed.ports import free_port
 from testbed.processes import Child
 from testbed.waiting import poll, wait_for
@@ -24,7 +23,7 @@ BREAKPOINT_S = 12
 class Dev(Cluster):
     def environment(self):
         # In another XDG_RUNTIME_DIR, `dev kill` would also find the `dev` of somebody else.
-        return {"XDG_RUNTIME_DIR": str(self.folder), "TMPDIR": str(self.folder)} | BYTECODE
+        return {"XDG_RUNTIME_DIR": str(self.folder), "TMPDIR": str(self.folder)}
 
     def launch(self, *words, **variables):
         self.address = f"127.0.0.1:{(port := free_port())}"

@@ -15,7 +15,7 @@ from testbed import calls, commands
 from testbed.checks import Failed
 from testbed.clusters.base import Cluster
 from testbed.network import CONTROL, Network, inside
-from testbed.paths import BIN, PYTHON
+from testbed.paths import BIN
 from testbed.ports import free_port
 from testbed.processes import Child, Process, signal_each
 from testbed.stores.postgres import PROGRAMS, psql
@@ -26,8 +26,6 @@ PUBLIC_PORT, CLUSTER_PORT, SHARDS = 8080, 7470, 1024
 # The ports from --cluster-port on.
 PARTS = ("manager_grpc", "manager_http", "application", "gateway_http")
 POLL_S = 0.1
-# Compiling its imports would slow down each start of a Python application.
-BYTECODE = {"PYTHONPYCACHEPREFIX": str(PYTHON.parents[1] / "cache"), "PYTHONDONTWRITEBYTECODE": ""}
 
 # A value of `None` leaves a default of the harness out.
 Variables = dict[str, object]
@@ -113,7 +111,7 @@ class Units(Cluster):
         self.units: dict[str, Unit] = {}
 
     def environment(self) -> dict[str, str]:
-        return {"TMPDIR": str(self.folder)} | BYTECODE
+        return {"TMPDIR": str(self.folder)}
 
     def defaults(self, name: str) -> Variables:
         """The variables of a unit, unless the test gives others."""
