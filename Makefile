@@ -298,8 +298,15 @@ bench: tools ## one JSON line per figure, each against a baseline of the same ru
 	@scripts/install.sh wrk:wrk
 	@scripts/python-env.sh && scripts/node-env.sh
 	@scripts/python-env.sh target/python-bench tests/bench/objects/requirements.txt
+	@TOOLS=$(CURDIR)/target/node-bench scripts/conda-tool.sh nodejs=26:$(or $(BENCH_NODE),$(CURDIR)/target/node-bench/bin/node)
 	$(BUILD_BENCH)
 	$(BENCH) $(ONLY)
+
+.PHONY: bench-builds
+bench-builds: tools ## time `make example`, `pip install` and a second `make test` against the last release (3 hours); ONLY="example install test" for some
+	@scripts/install.sh wrk:wrk
+	@scripts/python-env.sh && scripts/python-env.sh target/python-bench tests/bench/objects/requirements.txt
+	python3 -B tests/bench/builds.py $(LAST_RELEASE) $(ONLY)
 
 .PHONY: test-crowd
 test-crowd: tools ## start 600 `visits` processes at once; they must settle, and none may give up

@@ -15,7 +15,7 @@ from rounds import Side, check_stored, compare, wrk_each
 
 from testbed.calls import call, connect
 from testbed.clusters.units import LocalUnits
-from testbed.paths import BIN, NODE, ROOT
+from testbed.paths import BIN, ROOT
 from testbed.ports import free_port
 from testbed.processes import descendants
 from testbed.stores.postgres import PostgresServer
@@ -23,8 +23,10 @@ from testbed.stores.sql import Postgres
 from testbed.waiting import wait_for
 
 UNITS, CONNECTIONS_EACH = 3, 21
-# Node.js needs so long to compile its hot paths.
-WARM_UP_S = 8
+# Node.js goes on compiling its hot paths for over half a minute.
+WARM_UP_S = {"python": 4, "node": 40, "rust": 4}
+# `make bench` installs it. Before 24, Node.js calls a hook for each promise of a request.
+NODE = Path(os.environ.get("BENCH_NODE", ROOT / "target/node-bench/bin/node"))
 # Extra sessions are closed within the first of these.
 SETTLE_S, IDLE_S = 15, 30
 SESSIONS = "SELECT count(*) FROM pg_stat_activity WHERE backend_type = 'client backend' AND pid <> pg_backend_pid()"
@@ -83,7 +85,7 @@ class Measured(Side):
         super().__init__(name, self.round)
         self.bench, self.requests = bench, wrk_each(addresses, each, f"POST {path}", keys)
         self.costs: list[dict[str, float]] = []
-        self.calls.append(self.round(bench.scaled(WARM_UP_S))[0])
+        self.calls.append(self.round(bench.scaled(WARM_UP_S[bench.language]))[0])
 
     def round(self, seconds: int) -> tuple[int, float]:
         before, (calls, took) = cpu_seconds(), self.requests(seconds)
@@ -122,6 +124,12 @@ def against_sql(bench: Bench, way: str, work: str, *, database_cpu: bool = False
         check_stored(total(bench, "k") - KEYS, ours)
         check_stored(bench.value("SELECT sum(n) FROM public.plain") - KEYS, plain)
     return Figure(ours.cpu_us("postgres"), plain.cpu_us("postgres")) if database_cpu else figure
+
+
+def lone_caller(bench: Bench) -> Figure:
+    """Requests a second on one connection. ../builds.py compares it with a release."""
+    addresses = {"objects": bench.world.running()[0].public, "SQL": start_stateless(bench)[0]}
+    return compare_costs(bench, *(Measured(bench, name, [it], "/any/k{}/add", KEYS, 1) for name, it in addresses.items()))
 
 
 def pair_against_hot_key(bench: Bench) -> Figure:
