@@ -41,8 +41,8 @@ help: ## list the everyday targets
 
 .PHONY: example check setup test-root site test-site
 example: $(if $(BIN),,protoc) ## run the README's service in two processes, and print what to try
-	scripts/python-env.sh & $(if $(BIN),true,$(BUILD)); built=$$?; wait $$! && exit $$built
-	@exec target/python/bin/python -B scripts/example.py "$(BINARIES)" target/example
+	scripts/python-env.sh & $(if $(BIN),true,$(CARGO) build --locked --profile quick --bins); built=$$?; wait $$! && exit $$built
+	@exec target/python/bin/python -B scripts/example.py "$(or $(BIN),$(or $(CARGO_TARGET_DIR),target)/quick)" target/example
 
 dev: protoc ## build both binaries and run a whole cluster in this terminal, until Ctrl-C
 	$(BUILD)
