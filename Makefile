@@ -16,8 +16,10 @@ STORE ?= etcd
 # Whether the managers of `make faults` and `make demo-outage` are witnesses: on or off. Empty: the target's default.
 WITNESSES ?=
 $(if $(filter-out on off,$(WITNESSES)),$(error WITNESSES must be on or off, not $(WITNESSES)))
+# Huge pages make the compiler about a tenth faster.
+COMPILE = MALLOC_CONF=thp:always,metadata_thp:always $(CARGO)
 # With this feature, the binaries and the tests share one build.
-BUILD = $(CARGO) build --locked --features development --bins
+BUILD = $(COMPILE) build --locked --features development --bins
 # BIN names a folder of binaries to use instead of building them.
 BINARIES = $(or $(BIN),$(or $(CARGO_TARGET_DIR),target)/debug)
 # These suites mostly wait, so several processes share their files. WORKERS=0 runs them in one.
@@ -41,7 +43,7 @@ help: ## list the everyday targets
 
 .PHONY: example check setup test-root site test-site
 example: $(if $(BIN),,protoc) ## run the README's service in two processes, and print what to try
-	scripts/python-env.sh & $(if $(BIN),true,$(CARGO) build --locked --profile quick --bins); built=$$?; wait $$! && exit $$built
+	nice -n 15 scripts/python-env.sh & $(if $(BIN),true,$(COMPILE) build --locked --profile quick --bins); built=$$?; wait $$! && exit $$built
 	@exec target/python/bin/python -B scripts/example.py "$(or $(BIN),$(or $(CARGO_TARGET_DIR),target)/quick)" target/example
 
 dev: protoc ## build both binaries and run a whole cluster in this terminal, until Ctrl-C
@@ -258,7 +260,7 @@ test-upgrade-objects: $(if $(BIN),,protoc) ## executors of 0.1.2 serve objects b
 	  target/python/bin/python -B -m pytest -q tests/objects/beside_old_release.py
 
 build-tests: protoc
-	$(CARGO) test --locked --workspace --tests --no-run
+	$(COMPILE) test --locked --workspace --tests --no-run
 
 lint: lint-node lint-rust ## formatting, clippy, ruff and mypy
 	scripts/lint-python.sh
@@ -267,12 +269,12 @@ lint-rust: protoc
 	$(CARGO) fmt --all --check
 	@missing=$$(grep -vxFf model/clippy.toml clippy.toml); [ -z "$$missing" ] || \
 	  { echo "model/clippy.toml must repeat the root's: $$missing" >&2; exit 1; }
-	$(CARGO) clippy --locked --workspace --all-targets -- -D warnings
+	$(COMPILE) clippy --locked --workspace --all-targets -- -D warnings
 
 # The other checks all have the feature `development`.
 .PHONY: check-shipped
 check-shipped: protoc ## see that the binaries compile without warnings with the features of a release
-	$(CARGO) clippy --locked --bins -- -D warnings
+	$(COMPILE) clippy --locked --bins -- -D warnings
 
 licenses: ## check the licences and sources of all dependencies, and their notices; installs cargo-deny and cargo-about
 	@$(CARGO) deny --version >/dev/null 2>&1 || $(CARGO) install cargo-deny --locked
@@ -292,7 +294,7 @@ fix: ## format, apply clippy's suggestions, rewrite samples and the configuratio
 
 # What `make release` ships. PROFILE=release measures an install from source, and builds sooner.
 PROFILE = shipped
-BUILD_BENCH = $(CARGO) build --locked --profile $(PROFILE) --features unfenced --example bench --example bench-counters --example visits --bins
+BUILD_BENCH = $(COMPILE) build --locked --profile $(PROFILE) --features unfenced --example bench --example bench-counters --example visits --bins
 BENCH = $${CARGO_TARGET_DIR:-target}/$(PROFILE)/examples/bench
 bench: tools ## one JSON line per figure, each against a baseline of the same run; ONLY="NAME …" runs some
 	@scripts/install.sh wrk:wrk

@@ -60,7 +60,9 @@ def build(checkout: Path) -> Path:
         sys.exit(f"leasehold: {protoc} was not found. On Debian: apt-get install protobuf-compiler libprotobuf-dev")
     target = checkout / (os.environ.get("CARGO_TARGET_DIR") or "target")
     command = [cargo, "build", "--locked", "--release", "--bins", "--target-dir", str(target)]
-    if code := subprocess.run(command, cwd=checkout, check=False).returncode:
+    # Huge pages make the compiler about a tenth faster.
+    environment = {"MALLOC_CONF": "thp:always,metadata_thp:always", **os.environ}
+    if code := subprocess.run(command, cwd=checkout, env=environment, check=False).returncode:
         sys.exit(f"leasehold: `{' '.join(command)}` ended with {code}")
     return target / os.environ.get("CARGO_BUILD_TARGET", "") / "release"
 

@@ -4,23 +4,29 @@ Crates are fetched before the clock starts. The exit code is 1 if a figure misse
 """
 
 import argparse
+import contextlib
 import json
 import os
 import signal
 import subprocess
 import sys
 import time
+from collections.abc import Iterator
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
 ROOT = Path(__file__).resolve().parents[2]
-LONGEST_S = 3 * 3600
+PYTHON = ROOT / "target/python/bin/python"
+LONGEST_S, TURN_S = 3 * 3600, 6
 # Of this commit against the release.
 AT_MOST = {"example_s": 0.75, "install_s": 0.5, "second_test_s": 0.7}
 AT_LEAST = {"installed_speed": 0.85, "lone_caller_speed": 1.0}
 # A newcomer has no settings of make or of Cargo's builds, and no binaries.
-UNSET = ("MAKE", "MFLAGS", "ONLY", "BIN", "LEASEHOLD_", "CARGO_PROFILE_", "CARGO_TARGET_DIR", "CARGO_INCREMENTAL")
+UNSET = ("MAKE", "MFLAGS", "ONLY", "BIN", "LEASEHOLD_", "CARGO_PROFILE_", "CARGO_TARGET_DIR", "CARGO_INCREMENTAL", "MALLOC_")
 ENVIRONMENT = {name: value for name, value in os.environ.items() if not name.startswith(UNSET)}
+
+# Each name with its values, that of this commit first.
+Figures = Iterator[tuple[str, list[float]]]
 
 
 def run(folder: Path, *command: object) -> float:
@@ -30,64 +36,102 @@ def run(folder: Path, *command: object) -> float:
     return time.monotonic() - began
 
 
-def example(clone: Path) -> dict[str, float]:
-    """Until `dev` prints the request to try."""
-    began, command = time.monotonic(), ["timeout", str(LONGEST_S), "make", "example"]
-    with subprocess.Popen(
-        command, cwd=clone, env=ENVIRONMENT, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, start_new_session=True
-    ) as make:
-        try:
-            for line in make.stdout:
-                print(line, end="", file=sys.stderr)
-                if "curl " in line:
-                    return {"example_s": time.monotonic() - began}
-        finally:
-            os.killpg(make.pid, signal.SIGTERM)
-            make.communicate(timeout=60)
-    sys.exit("make example has ended before it served")
+class Build:
+    """A command that runs only in its turns. It is done once it prints `success`."""
+
+    def __init__(self, clone: Path, success: str, *command: object) -> None:
+        self.log, self.success, self.seconds = clone.with_suffix(".log"), success, 0.0
+        with self.log.open("w") as log:
+            words = list(map(str, command))
+            self.process = subprocess.Popen(words, cwd=clone, env=ENVIRONMENT, stdout=log, stderr=log, start_new_session=True)
+        self.signal(signal.SIGSTOP)
+
+    def signal(self, number: signal.Signals) -> None:
+        with contextlib.suppress(ProcessLookupError):
+            os.killpg(self.process.pid, number)
+
+    def is_done(self) -> bool:
+        has_ended, output = self.process.poll() is not None, self.log.read_text(errors="replace")
+        if self.success not in output and (has_ended or self.seconds > LONGEST_S):
+            sys.exit(f"{output}\n{self.process.args} has failed")
+        return self.success in output
+
+    def take_turn(self, seconds: float) -> None:
+        began = time.monotonic()
+        self.signal(signal.SIGCONT)
+        while not self.is_done() and time.monotonic() < began + seconds:
+            time.sleep(0.1)
+        self.signal(signal.SIGSTOP)
+        self.seconds += time.monotonic() - began
+        if self.is_done():
+            self.close()
+
+    def close(self) -> None:
+        self.signal(signal.SIGTERM)
+        self.signal(signal.SIGCONT)
+        self.process.wait(60)
 
 
-def install(clone: Path) -> dict[str, float]:
-    """The speeds are those of the installed package and binaries on three units, against plain SQL."""
-    python, packages = ROOT / "target/python/bin/python", clone.with_name("packages")
-    url = f"git+{clone.as_uri()}#subdirectory=clients/python"
-    seconds = run(clone.parent, python, "-m", "pip", "install", "--no-cache-dir", "--target", packages, url)
-    executor = max(packages.rglob("shard-executor"), key=lambda it: it.stat().st_size)
-    installed = {"BIN": str(executor.parent), "LEASEHOLD_EXECUTOR": str(executor), "PYTHONPATH": str(packages)}
-
-    def speed(name: str) -> float:
-        command = [python, ROOT / "tests/bench/objects/figures.py", name, "--language", "python"]
-        figure = json.loads(subprocess.check_output(command, env=ENVIRONMENT | installed, timeout=LONGEST_S))
-        return figure["value"] / figure["baseline"]
-
-    return {
-        "install_s": seconds,
-        "installed_speed": speed("deployed_write_vs_sql"),
-        "lone_caller_speed": speed("deployed_lone_write_vs_sql"),
-    }
+def alternate(name: str, ours: Build, released: Build) -> tuple[str, list[float]]:
+    """A machine's speed drifts over minutes, so the builds take turns. At the bound they end together."""
+    turns = {ours: TURN_S * AT_MOST[name], released: TURN_S}
+    with contextlib.closing(ours), contextlib.closing(released):
+        while waiting := [it for it in turns if not it.is_done()]:
+            for build in waiting:
+                build.take_turn(turns[build])
+            print(f"{name}: {ours.seconds:.0f} and {released.seconds:.0f} so far", file=sys.stderr)
+    return name, [ours.seconds, released.seconds]
 
 
-def second_test(clone: Path) -> dict[str, float]:
+def example(clones: list[Path]) -> Figures:
+    yield alternate("example_s", *(Build(it, "curl ", "make", "example") for it in clones))
+
+
+def installed_speed(clone: Path, name: str) -> float:
+    """Of the installed package and binaries on three units, against plain SQL."""
+    packages = clone.with_suffix(".packages")
+    installed = {"BIN": f"{packages}/bin", "LEASEHOLD_EXECUTOR": f"{packages}/bin/shard-executor", "PYTHONPATH": str(packages)}
+    command = [PYTHON, ROOT / "tests/bench/objects/figures.py", name, "--language", "python"]
+    figure = json.loads(subprocess.check_output(command, env=ENVIRONMENT | installed, timeout=LONGEST_S))
+    return figure["value"] / figure["baseline"]
+
+
+def install(clones: list[Path]) -> Figures:
+    def pip(clone: Path) -> Build:
+        words = ("--no-cache-dir", "--target", clone.with_suffix(".packages"), f"git+{clone.as_uri()}#subdirectory=clients/python")
+        # pip moves the files to the target after its own last line.
+        return Build(clone, "pip has ended", "sh", "-c", '"$@" && echo pip has ended', "sh", PYTHON, "-m", "pip", "install", *words)
+
+    yield alternate("install_s", *map(pip, clones))
+    yield "installed_speed", [installed_speed(it, "deployed_write_vs_sql") for it in clones]
+    yield "lone_caller_speed", [installed_speed(it, "deployed_lone_write_vs_sql") for it in clones]
+
+
+def second_test(clones: list[Path]) -> Figures:
     """All that a first run would build is built before. A failed test does not cut the run short."""
-    run(clone, "make", "tools", "lint", "build-tests")
-    run(clone, "cargo", "build", "--locked", "--features=development", "--bins", "--example=objects-app", "--example=likes")
-    return {"second_test_s": run(clone, "make", "--ignore-errors", "test")}
+    for clone in clones:
+        run(clone, "make", "tools", "lint", "build-tests")
+        run(clone, "cargo", "build", "--locked", "--features=development", "--bins", "--example=objects-app", "--example=likes")
+    yield "second_test_s", [run(it, "make", "--ignore-errors", "test") for it in clones]
 
 
 STEPS = {"example": example, "install": install, "test": second_test}
 
 
-def measure(commit: str, steps: list[str]) -> dict[str, float]:
-    with TemporaryDirectory(prefix="leasehold-") as folder:
-        clone, figures = Path(folder, "clone"), {}
-        clone.parent.chmod(0o755)
-        run(ROOT, "git", "clone", "--quiet", ROOT, clone)
-        run(clone, "git", "checkout", "--quiet", "-B", "measured", commit)
-        run(clone, "cargo", "fetch", "--locked")
-        for step in steps:
-            figures |= STEPS[step](clone)
-            print(f"{commit}: {figures}", file=sys.stderr)
-        return figures
+def fresh_clone(folder: Path, commit: str) -> Path:
+    run(ROOT, "git", "clone", "--quiet", ROOT, folder)
+    run(folder, "git", "checkout", "--quiet", "-B", "measured", commit)
+    run(folder, "cargo", "fetch", "--locked")
+    return folder
+
+
+def report(name: str, value: float, baseline: float) -> bool:
+    """Returns whether the figure keeps its bound."""
+    ratio = value / baseline
+    holds = ratio <= AT_MOST[name] if name in AT_MOST else ratio >= AT_LEAST[name]
+    numbers = {"value": value, "baseline": baseline, "ratio": ratio, "bound": (AT_MOST | AT_LEAST)[name]}
+    print(json.dumps({"name": name, **{key: round(it, 2) for key, it in numbers.items()}, "holds": holds}), flush=True)
+    return holds
 
 
 def main() -> int:
@@ -97,15 +141,12 @@ def main() -> int:
     options = parser.parse_args()
     if unknown := set(options.steps) - set(STEPS):
         parser.error(f"steps: {', '.join(unknown)}; expected some of {', '.join(STEPS)}")
-    steps = [it for it in STEPS if it in (options.steps or STEPS)]
-    ours, released, misses = measure("HEAD", steps), measure(options.release, steps), 0
-    for name, value in ours.items():
-        ratio = value / released[name]
-        holds = ratio <= AT_MOST[name] if name in AT_MOST else ratio >= AT_LEAST[name]
-        misses += not holds
-        numbers = {"value": value, "baseline": released[name], "ratio": ratio, "bound": (AT_MOST | AT_LEAST)[name]}
-        print(json.dumps({"name": name, **{key: round(it, 2) for key, it in numbers.items()}, "holds": holds}))
-    return int(misses > 0)
+    steps = [step for name, step in STEPS.items() if name in (options.steps or STEPS)]
+    with TemporaryDirectory(prefix="leasehold-") as folder:
+        Path(folder).chmod(0o755)
+        clones = [fresh_clone(Path(folder, "ours"), "HEAD"), fresh_clone(Path(folder, "released"), options.release)]
+        verdicts = [report(name, *values) for step in steps for name, values in step(clones)]
+    return int(not all(verdicts))
 
 
 if __name__ == "__main__":
