@@ -59,6 +59,25 @@ def test_j3_a_failed_task_stays_and_status_names_it_also_after_a_move_until_it_i
     shared.shows()
 
 
+@pytest.mark.only("python")
+def test_j8_a_retried_task_that_waits_for_a_slot_is_no_problem(shared: Cluster) -> None:
+    app, key, other, names = shared.owner, shared.key(), shared.key(), [f"ahead-{it}" for it in range(LIMIT)]
+    with shared.files("fail-failed"):
+        app.run(key, start("narrow", "failed"))
+        shared.shows(("task failed", key))
+    with shared.holding(*names):
+        app.run(other, *(start("narrow", it) for it in names))
+        app.logs("attempt", other, LIMIT)
+        shared.admin("objects", "retry", "room", key)
+        # Its report shows that the owner has looked again.
+        fail(shared, later := shared.key())
+        shared.shows(("task failed", later))
+    shared.admin("objects", "retry", "room", later)
+    assert shared.final_notes(key) == shared.final_notes(later) == ended_by(2)
+    shared.delivers(other)
+    shared.shows()
+
+
 @pytest.mark.only("node")
 def test_j8_status_names_a_failing_task_until_its_object_is_deleted(shared: Cluster) -> None:
     key = shared.key()

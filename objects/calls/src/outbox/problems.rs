@@ -1,6 +1,7 @@
 //! Has `status` show the messages that fail, and the pairs whose backlog is full (M9).
 
 use super::Outbox;
+use futures::FutureExt;
 use leasehold_actors::extension::{LeaseExt, OpenProblem};
 use leasehold_model::problem::Problem;
 use leasehold_objects_storage::limits::MAX_BACKLOG;
@@ -52,13 +53,16 @@ fn advice(Waiting { id, pair: Pair { to, .. }, method, failures, error, .. }: &W
 impl Outbox {
     /// The database says which ones fail, so a new owner shows them at once.
     pub(super) async fn report_failing(self: &Arc<Self>) {
-        let mut shown = HashMap::new();
+        let mut shown = HashMap::<(_, _, bool, _), Shown>::new();
+        let is_retried_task = |it: &Waiting| it.is_task() && it.retry_at == Some(it.due);
         loop {
             self.problems.changed.notified().await;
+            // A failed task that was retried may fail again with the same count.
+            shown.retain(|(_, _, has_failed, _), problem| !has_failed || problem.now_or_never().is_none());
             match self.read_failing().await {
                 Ok(failing) => {
                     let mut earlier = std::mem::take(&mut shown);
-                    for message in failing.into_iter().filter(|it| !it.is_cancelled) {
+                    for message in failing.into_iter().filter(|it| !it.is_cancelled && !is_retried_task(it)) {
                         let Some(lease) = self.storage.served(message.pair.shard) else { continue };
                         let which = (message.id, message.failures, message.time() >= NEVER, lease.epoch());
                         shown
