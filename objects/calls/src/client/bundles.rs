@@ -21,7 +21,7 @@ use tokio::time::timeout;
 const MAX_PART_BYTES: usize = 4096;
 const MIN_WITHIN_MS: u64 = 1000;
 /// The next bundle gathers requests until the one before is answered, but no longer than this.
-const PACE: Duration = Duration::from_millis(2);
+const PACE: Duration = Duration::from_millis(10);
 const MAX_OWNERS: usize = 4096;
 
 #[derive(Clone, PartialEq, Eq, Hash)]

@@ -14,7 +14,7 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout, timeout_at};
 
 /// How long the first response of a bundle waits for the others.
-const LINGER: Duration = Duration::from_millis(10);
+const LINGER: Duration = Duration::from_millis(20);
 const MAX_BUNDLE_BYTES: usize = 1 << 20;
 /// Responses that wait for their callers, and for how long. A caller comes at once, unless an application stalls.
 const MAX_UNCOLLECTED: usize = 16_384;
