@@ -1,6 +1,7 @@
 """Requests for one owner share an HTTP request, and none waits for another (M1, M2)."""
 
 import json
+import time
 
 import pytest
 from cluster import MIB, Cluster
@@ -67,6 +68,22 @@ def test_m2_each_call_of_a_bundle_has_one_effect(fresh: Cluster, front: Front, f
 
     front.usual, wanted = treat, b'[{"id"' if "lost" in fault else b'"collect"'
     wait_for("a bundle", lambda: call_together(fresh) or any(wanted in it.body for it in front.seen))
+
+
+@pytest.mark.only("postgres", "python")
+def test_m2_after_a_break_in_collecting_the_one_repeat_waits_for_another_owner(fresh: Cluster, front: Front) -> None:
+    broke_at, pauses = {}, []
+
+    def treat(request):
+        if b'"collect"' in request.body:
+            broke_at[json.loads(request.body)["id"]] = time.monotonic()
+            return None
+        pauses.extend(time.monotonic() - at for call, at in broke_at.copy().items() if call.encode() in request.body)
+        return front.forward(request)
+
+    front.usual = treat
+    wait_for("a repeat", lambda: call_together(fresh) or pauses)
+    assert min(pauses) >= 1
 
 
 def test_m11_an_owner_that_does_not_offer_bundles_gets_none(fresh: Cluster, front: Front) -> None:

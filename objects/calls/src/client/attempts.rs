@@ -130,9 +130,13 @@ impl<'a> Attempts<'a> {
             };
             let Some(number) = response.later else { return Ok(response) };
             let collect = Part::of(&Request { wants: Wants::Collect(number), ..request.clone() });
-            let collected = client.post(&to, &key, true, &[&collect]).await.remove(0);
             // The request has arrived, so a refusal of this one proves nothing. The bundle's response says "unknown".
-            Ok(collected.ok().filter(|it| it.answers.is_some()).unwrap_or(response))
+            match client.post(&to, &key, true, &[&collect]).await.remove(0) {
+                Ok(collected) if collected.answers.is_some() => Ok(collected),
+                Ok(_) => Ok(response),
+                // The owner may be dying, so the repeat must wait as after any other break.
+                Err(lost) => Err(Outcome::Unknown(lost.words().unwrap_or_else(|| "no answer came".to_owned()))),
+            }
         };
         let Response { with, answers, .. } = match (&to, &mut self.course) {
             (Destination::Executor(chosen), Some(course)) => {
