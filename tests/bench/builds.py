@@ -15,7 +15,9 @@ from collections.abc import Iterator
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
-ROOT = Path(__file__).resolve().parents[2]
+from testbed.paths import ROOT
+from testbed.processes import Child, Group
+
 PYTHON = ROOT / "target/python/bin/python"
 LONGEST_S, TURN_S = 3 * 3600, 6
 # Of this commit against the release.
@@ -23,7 +25,6 @@ AT_MOST = {"example_s": 0.75, "install_s": 0.5, "second_test_s": 0.7}
 AT_LEAST = {"installed_speed": 0.85, "lone_caller_speed": 1.0}
 # A newcomer has no settings of make or of Cargo's builds, and no binaries.
 UNSET = ("MAKE", "MFLAGS", "ONLY", "BIN", "LEASEHOLD_", "CARGO_PROFILE_", "CARGO_TARGET_DIR", "CARGO_INCREMENTAL", "MALLOC_")
-ENVIRONMENT = {name: value for name, value in os.environ.items() if not name.startswith(UNSET)}
 
 # Each name with its values, that of this commit first.
 Figures = Iterator[tuple[str, list[float]]]
@@ -32,18 +33,15 @@ Figures = Iterator[tuple[str, list[float]]]
 def run(folder: Path, *command: object) -> float:
     """Returns its seconds."""
     began = time.monotonic()
-    subprocess.run(list(map(str, command)), cwd=folder, env=ENVIRONMENT, stdout=sys.stderr, check=True, timeout=LONGEST_S)
+    subprocess.run(list(map(str, command)), cwd=folder, stdout=sys.stderr, check=True, timeout=LONGEST_S)
     return time.monotonic() - began
 
 
 class Build:
     """A command that runs only in its turns. It is done once it prints `success`."""
 
-    def __init__(self, clone: Path, success: str, *command: object) -> None:
-        self.log, self.success, self.seconds = clone.with_suffix(".log"), success, 0.0
-        with self.log.open("w") as log:
-            words = list(map(str, command))
-            self.process = subprocess.Popen(words, cwd=clone, env=ENVIRONMENT, stdout=log, stderr=log, start_new_session=True)
+    def __init__(self, clone: Path, name: str, success: str, *command: object) -> None:
+        self.process, self.success, self.seconds = Child(Group(clone), name, command), success, 0.0
         self.signal(signal.SIGSTOP)
 
     def signal(self, number: signal.Signals) -> None:
@@ -51,9 +49,9 @@ class Build:
             os.killpg(self.process.pid, number)
 
     def is_done(self) -> bool:
-        has_ended, output = self.process.poll() is not None, self.log.read_text(errors="replace")
+        has_ended, output = self.process.has_ended(), self.process.log.read_text(errors="replace")
         if self.success not in output and (has_ended or self.seconds > LONGEST_S):
-            sys.exit(f"{output}\n{self.process.args} has failed")
+            sys.exit(f"{output}\n{self.process.name} has failed in {self.process.group.folder}")
         return self.success in output
 
     def take_turn(self, seconds: float) -> None:
@@ -69,7 +67,7 @@ class Build:
     def close(self) -> None:
         self.signal(signal.SIGTERM)
         self.signal(signal.SIGCONT)
-        self.process.wait(60)
+        self.process.exit_code()
 
 
 def alternate(name: str, ours: Build, released: Build) -> tuple[str, list[float]]:
@@ -84,23 +82,24 @@ def alternate(name: str, ours: Build, released: Build) -> tuple[str, list[float]
 
 
 def example(clones: list[Path]) -> Figures:
-    yield alternate("example_s", *(Build(it, "curl ", "make", "example") for it in clones))
+    yield alternate("example_s", *(Build(it, "example", "curl ", "make", "example") for it in clones))
 
 
 def installed_speed(clone: Path, name: str) -> float:
     """Of the installed package and binaries on three units, against plain SQL."""
-    packages = clone.with_suffix(".packages")
-    installed = {"BIN": f"{packages}/bin", "LEASEHOLD_EXECUTOR": f"{packages}/bin/shard-executor", "PYTHONPATH": str(packages)}
+    folder = clone.with_suffix(".venv") / "bin"
+    installed = {"BIN": str(folder), "LEASEHOLD_EXECUTOR": f"{folder}/shard-executor", "BENCH_PYTHON": f"{folder}/python"}
     command = [PYTHON, ROOT / "tests/bench/objects/figures.py", name, "--language", "python"]
-    figure = json.loads(subprocess.check_output(command, env=ENVIRONMENT | installed, timeout=LONGEST_S))
+    figure = json.loads(subprocess.check_output(command, env=os.environ | installed, timeout=LONGEST_S))
     return figure["value"] / figure["baseline"]
 
 
 def install(clones: list[Path]) -> Figures:
     def pip(clone: Path) -> Build:
-        words = ("--no-cache-dir", "--target", clone.with_suffix(".packages"), f"git+{clone.as_uri()}#subdirectory=clients/python")
-        # pip moves the files to the target after its own last line.
-        return Build(clone, "pip has ended", "sh", "-c", '"$@" && echo pip has ended', "sh", PYTHON, "-m", "pip", "install", *words)
+        run(clone, sys.executable, "-m", "venv", venv := clone.with_suffix(".venv"))
+        command = (venv / "bin/pip", "install", "--no-cache-dir")
+        run(clone, *command, "--quiet", "--no-deps", "--requirement", ROOT / "tests/bench/objects/requirements.txt")
+        return Build(clone, "pip", "Successfully installed", *command, f"git+{clone.as_uri()}#subdirectory=clients/python")
 
     yield alternate("install_s", *map(pip, clones))
     yield "installed_speed", [installed_speed(it, "deployed_write_vs_sql") for it in clones]
@@ -142,6 +141,8 @@ def main() -> int:
     if unknown := set(options.steps) - set(STEPS):
         parser.error(f"steps: {', '.join(unknown)}; expected some of {', '.join(STEPS)}")
     steps = [step for name, step in STEPS.items() if name in (options.steps or STEPS)]
+    for name in [it for it in os.environ if it.startswith(UNSET)]:
+        del os.environ[name]
     with TemporaryDirectory(prefix="leasehold-") as folder:
         Path(folder).chmod(0o755)
         clones = [fresh_clone(Path(folder, "ours"), "HEAD"), fresh_clone(Path(folder, "released"), options.release)]

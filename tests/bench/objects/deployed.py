@@ -27,6 +27,7 @@ UNITS, CONNECTIONS_EACH = 3, 21
 WARM_UP_S = {"python": 4, "node": 40, "rust": 4}
 # `make bench` installs it. Before 24, Node.js calls a hook for each promise of a request.
 NODE = Path(os.environ.get("BENCH_NODE", ROOT / "target/node-bench/bin/node"))
+PYTHON = Path(os.environ.get("BENCH_PYTHON", ROOT / "target/python-bench/bin/python"))
 # Extra sessions are closed within the first of these.
 SETTLE_S, IDLE_S = 15, 30
 SESSIONS = "SELECT count(*) FROM pg_stat_activity WHERE backend_type = 'client backend' AND pid <> pg_backend_pid()"
@@ -34,7 +35,7 @@ SESSIONS = "SELECT count(*) FROM pg_stat_activity WHERE backend_type = 'client b
 
 def command(language: str, program: str) -> list[object]:
     return {
-        "python": [ROOT / "target/python-bench/bin/python", HERE / f"programs/{program}.py"],
+        "python": [PYTHON, HERE / f"programs/{program}.py"],
         "node": [NODE, HERE / f"programs/{program}.mjs"],
         "rust": [BIN / "examples/bench-counters"],
     }[language]
