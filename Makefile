@@ -300,7 +300,7 @@ bench: tools ## one JSON line per figure, each against a baseline of the same ru
 	@scripts/install.sh wrk:wrk
 	@scripts/python-env.sh && scripts/node-env.sh
 	@scripts/python-env.sh target/python-bench tests/bench/objects/requirements.txt
-	@TOOLS=$(CURDIR)/target/node-bench scripts/conda-tool.sh nodejs=26:$(or $(BENCH_NODE),$(CURDIR)/target/node-bench/bin/node)
+	@! command -v micromamba >/dev/null || TOOLS=$(CURDIR)/target/node-bench scripts/conda-tool.sh nodejs=26:$(or $(BENCH_NODE),$(CURDIR)/target/node-bench/bin/node)
 	$(BUILD_BENCH)
 	$(BENCH) $(ONLY)
 

@@ -15,7 +15,7 @@ from rounds import Side, check_stored, compare, wrk_each
 
 from testbed.calls import call, connect
 from testbed.clusters.units import LocalUnits
-from testbed.paths import BIN, ROOT
+from testbed.paths import BIN, NODE, ROOT
 from testbed.ports import free_port
 from testbed.processes import descendants
 from testbed.stores.postgres import PostgresServer
@@ -25,8 +25,9 @@ from testbed.waiting import wait_for
 UNITS, CONNECTIONS_EACH = 3, 21
 # Node.js goes on compiling its hot paths for over half a minute.
 WARM_UP_S = {"python": 4, "node": 40, "rust": 4}
-# `make bench` installs it. Before 24, Node.js calls a hook for each promise of a request.
-NODE = Path(os.environ.get("BENCH_NODE", ROOT / "target/node-bench/bin/node"))
+# `make bench` installs it if there is micromamba. Before 24, Node.js calls a hook for each promise of a request.
+NODE_26 = ROOT / "target/node-bench/bin/node"
+BENCH_NODE = Path(os.environ.get("BENCH_NODE", NODE_26 if NODE_26.exists() else NODE))
 PYTHON = Path(os.environ.get("BENCH_PYTHON", ROOT / "target/python-bench/bin/python"))
 # Extra sessions are closed within the first of these.
 SETTLE_S, IDLE_S = 15, 30
@@ -36,7 +37,7 @@ SESSIONS = "SELECT count(*) FROM pg_stat_activity WHERE backend_type = 'client b
 def command(language: str, program: str) -> list[object]:
     return {
         "python": [PYTHON, HERE / f"programs/{program}.py"],
-        "node": [NODE, HERE / f"programs/{program}.mjs"],
+        "node": [BENCH_NODE, HERE / f"programs/{program}.mjs"],
         "rust": [BIN / "examples/bench-counters"],
     }[language]
 
