@@ -107,11 +107,12 @@ def install(clones: list[Path]) -> Figures:
 
 
 def second_test(clones: list[Path]) -> Figures:
-    """All that a first run would build is built before. A failed test does not cut the run short."""
+    """All that a first run would build is built before. Only the release may have tests that fail."""
     for clone in clones:
         run(clone, "make", "tools", "lint", "build-tests")
         run(clone, "cargo", "build", "--locked", "--features=development", "--bins", "--example=objects-app", "--example=likes")
-    yield "second_test_s", [run(it, "make", "--ignore-errors", "test") for it in clones]
+    ours, released = clones
+    yield "second_test_s", [run(ours, "make", "test"), run(released, "make", "--ignore-errors", "test")]
 
 
 STEPS = {"example": example, "install": install, "test": second_test}
