@@ -5,6 +5,7 @@
 
 import { type IncomingMessage, ServerResponse } from "node:http";
 import type { Scope } from "../core/scope.js";
+import { Attachment } from "./attachment.js";
 import type { Method } from "./intercept.js";
 
 /** A request behind the middleware. */
@@ -23,18 +24,14 @@ interface ExpressApp {
   router?: { stack?: object[] };
 }
 
-const GUARD = Symbol("leasehold.guard");
+const guards = new Attachment<Guarded>();
 /** What Express 5 and 4 call for each middleware and each handler of a route. */
 const LAYER_METHODS = ["handleRequest", "handle_request"];
 const seenApps = new WeakSet<object>();
 const guardedLayers = new WeakSet<object>();
 
 export function guard(request: IncomingMessage, guarded: Guarded): void {
-  Object.defineProperty(request, GUARD, { value: guarded, configurable: true });
-}
-
-function guardOf(request: unknown): Guarded | undefined {
-  return (request as { [GUARD]?: Guarded } | undefined)?.[GUARD];
+  guards.set(request, guarded);
 }
 
 /** Guards the copy of Express that has taken `request`, if one has. Requests without the middleware pass unchanged. */
@@ -55,7 +52,7 @@ export function guardExpress(request: IncomingMessage): void {
 
 function guardedStep(handle: Method): Method {
   return function (this: unknown, ...args) {
-    const guarded = guardOf(args[0]);
+    const guarded = guards.get(args[0]);
     if (!guarded) return handle.apply(this, args);
     // The callback of a shared connection may have called `next`, in another context.
     let result: unknown;
@@ -74,7 +71,7 @@ export function hasEnded(response: ServerResponse): boolean {
 const CHECKED_END: PropertyDescriptor = {
   configurable: true,
   get(this: ServerResponse): boolean {
-    return hasEnded(this) || guardOf(this.req)?.mayGoOn() === false;
+    return hasEnded(this) || guards.get(this.req)?.mayGoOn() === false;
   },
 };
 

@@ -5,6 +5,7 @@ import type { IncomingMessage } from "node:http";
 export const MEMBER_HEADER = "leasehold-member";
 /** With the value `added`, the request's `Expect` is the gateway's own. */
 const EXPECT_HEADER = "leasehold-expect";
+const OWN_HEADERS = [MEMBER_HEADER, EXPECT_HEADER];
 
 export interface GatewayHeaders {
   /** The member that the request is meant for. A direct caller names none. */
@@ -21,13 +22,14 @@ export function takeGatewayHeaders(request: IncomingMessage): GatewayHeaders {
   const isExpectAdded = headers[EXPECT_HEADER] === "added";
   const taken = { member: headers[MEMBER_HEADER], expects: "expect" in headers, isExpectAdded };
   if (taken.member === undefined && !(EXPECT_HEADER in headers)) return taken;
-  const hidden = [MEMBER_HEADER, EXPECT_HEADER, ...(isExpectAdded ? ["expect"] : [])];
+  const hidden = isExpectAdded ? [...OWN_HEADERS, "expect"] : OWN_HEADERS;
   for (const name of hidden) if (name in headers) delete headers[name];
   const { rawHeaders } = request;
   request.rawHeaders = [];
   for (let at = 0; at < rawHeaders.length; at += 2) {
-    const [name = "", value = ""] = [rawHeaders[at], rawHeaders[at + 1]];
-    if (!hidden.includes(name.toLowerCase())) request.rawHeaders.push(name, value);
+    const name = rawHeaders[at] ?? "";
+    const isHidden = hidden.some((it) => it.length === name.length && it === name.toLowerCase());
+    if (!isHidden) request.rawHeaders.push(name, rawHeaders[at + 1] ?? "");
   }
   Object.defineProperty(request, "headersDistinct", DISTINCT);
   return taken;

@@ -10,6 +10,7 @@ import { type Membership, NOT_JOINED } from "../core/interface.js";
 import { noShard } from "../core/refusal.js";
 import { notMine } from "../responses/not-mine.js";
 import { type Problem, problem } from "../responses/problem.js";
+import { Attachment } from "./attachment.js";
 import { answerCall, type CallServer, isCall } from "./calls.js";
 import type { Exchange, KeyedEntry, Receiver } from "./exchange.js";
 import { type GatewayHeaders, takeGatewayHeaders } from "./gateway-headers.js";
@@ -49,8 +50,7 @@ export interface Served<S, L> {
 /** @internal The work of `ShardMiddleware`, which describes its methods. */
 export class Middleware<S, L> {
   readonly #options: MiddlewareOptions;
-  /** The property of a request that holds its exchange. A `WeakMap` would cost more for each request. */
-  readonly #property = Symbol("leasehold");
+  readonly #exchanges = new Attachment<Exchange<S, L>>();
   #membership: Membership<S, L> | undefined;
   /** Set if the executor has a store. */
   #calls: CallServer | undefined;
@@ -74,7 +74,7 @@ export class Middleware<S, L> {
     attached.add(server);
     const open = new Set<Exchange<S, L>>();
     const passOn = (request: IncomingMessage, response: ServerResponse): void => {
-      if (this.#exchangeOf(request)?.scope.entered) response.writeContinue();
+      if (this.#exchanges.get(request)?.scope.entered) response.writeContinue();
       else deferContinue(request, response);
       server.emit("request", request, response);
     };
@@ -83,7 +83,7 @@ export class Middleware<S, L> {
       const isRequest = event === "request" || event === "checkContinue" || event === "upgrade";
       if (!isRequest || !(request instanceof IncomingMessage)) return emit(...args);
       observeListeners(server, event, this.#observe);
-      if (this.#exchangeOf(request)) return emit(...args);
+      if (this.#exchanges.get(request)) return emit(...args);
       const exchange = this.#open(request, output);
       keepUntilClosed(open, exchange, output);
       const gateway = takeGatewayHeaders(request);
@@ -113,18 +113,14 @@ export class Middleware<S, L> {
   }
 
   entry(request: IncomingMessage | { raw: IncomingMessage }): KeyedEntry<S, L> {
-    const exchange = this.#exchangeOf(request instanceof IncomingMessage ? request : request?.raw);
+    const exchange = this.#exchanges.get(request instanceof IncomingMessage ? request : request?.raw);
     if (!exchange) throw new TypeError("request: it did not come through a server that was given to attach");
     const entry = exchange.entry();
     if (!entry) throw new InvalidKey("key: the request has none");
     return entry;
   }
 
-  readonly #observe: Method = (result, request) => this.#exchangeOf(request)?.waitFor(result);
-
-  #exchangeOf(request: unknown): Exchange<S, L> | undefined {
-    return (request as Record<symbol, Exchange<S, L>> | undefined)?.[this.#property];
-  }
+  readonly #observe: Method = (result, request) => this.#exchanges.get(request)?.waitFor(result);
 
   #open(request: IncomingMessage, output: ServerResponse | Duplex): Exchange<S, L> {
     const membership = this.#membership;
@@ -135,7 +131,7 @@ export class Middleware<S, L> {
       output instanceof ServerResponse
         ? new PlainExchange<S, L>(request, output, receiver)
         : new UpgradeExchange<S, L>(request, output, receiver);
-    Object.defineProperty(request, this.#property, { value: exchange });
+    this.#exchanges.set(request, exchange);
     return exchange;
   }
 
