@@ -31,6 +31,7 @@ mod reachability;
 pub mod reservations;
 pub mod retry;
 pub mod router;
+pub mod scheduling;
 #[cfg(test)]
 mod tests;
 #[cfg(feature = "server")]
