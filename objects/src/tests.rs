@@ -5,6 +5,7 @@ mod cluster;
 mod contract;
 mod crashes;
 mod faults;
+mod inbox;
 #[path = "../../tests/objects/manual.rs"]
 mod manual;
 mod tasks;

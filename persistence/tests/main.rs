@@ -37,6 +37,7 @@ mod oplog_redis;
 mod oplog_sqlite;
 mod oplog_sqlite_layers;
 mod oplogs;
+mod partitions;
 #[cfg(all(feature = "etcd", feature = "postgres"))]
 mod postgres_failover;
 #[cfg(all(feature = "etcd", feature = "postgres"))]

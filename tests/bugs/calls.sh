@@ -5,7 +5,8 @@ set -euo pipefail
 
 BUGS=(RepeatKeepsNoError AnsweredBeforeDurable UnknownDeliveryIsDone SharedCommitDropsCancel CancelledTimerBegins)
 BUGS+=(StaleAttemptWrites SharedCommitHidesCancel CancelKeepsResult MoveCutsAttempt)
-read -ra test <<<"${CARGO:-cargo} test --locked --quiet --package leasehold-objects --lib hold_under_random_faults"
+BUGS+=(InboxGetsNoId InboxDeletesRowFirst InboxLeavesRow InboxForgetsBeforeDeletion InboxForgetsDuringDelivery)
+read -ra test <<<"${CARGO:-cargo} test --locked --quiet --package leasehold-objects --lib -- hold_under_random_faults d3_"
 export CALLS_SEEDS=${CALLS_SEEDS:-2000}
 
 CALLS_SEEDS=30 "${test[@]}" >/dev/null || { echo "the test fails without a bug" >&2 && exit 1; }
@@ -16,7 +17,7 @@ for bug in "${BUGS[@]}"; do
   if output=$(LEASEHOLD_BUG=$bug "${test[@]}" 2>&1) || [[ $output != *"$rule: "* ]]; then
     printf '%s\n%s was not found as %s\n' "$output" "$bug" "$rule" >&2 && exit 1
   fi
-  echo "$bug: found as $rule, $(grep -o 'SEED=[0-9]*' <<<"$output")"
+  echo "$bug: found as $rule, $(grep -o 'SEED=[0-9]*' <<<"$output" | head -n 1)"
   found=$((found + 1))
 done
 ((found > 0)) || { echo "no bug has ${1:-} in its name" >&2 && exit 64; }

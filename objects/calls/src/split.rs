@@ -13,7 +13,7 @@ use leasehold_actors::extension::Reach;
 use leasehold_model::message::RoutingTable;
 use leasehold_model::routing::shard_of_key;
 use leasehold_model::{ExecutorId, ShardCount, ShardId};
-use leasehold_objects_storage::{AnyShards, Database, Error, ObjectId, Storage};
+use leasehold_objects_storage::{AnyShards, Database, Error, ObjectId, Storage, recorded_epochs};
 use leasehold_rpc::manager::Manager;
 use leasehold_rpc::managers::Managers;
 use std::collections::BTreeMap;
@@ -63,7 +63,7 @@ async fn owner_elsewhere(
     let mut others = key_of_each_owner(&table);
     others.retain(|executor, _| Some(*executor) != own);
     let none_is_recorded = || async {
-        let found = unrecorded(&table, &store.epochs(namespace).await.ok()?.into_iter().collect());
+        let found = unrecorded(&table, &recorded_epochs(store, namespace).await.ok()?.into_iter().collect());
         others.keys().all(|executor| found.contains_key(executor)).then_some(())
     };
     others.first_key_value()?;
@@ -101,7 +101,7 @@ pub(crate) async fn look(storage: Arc<Storage>, shards: AnyShards) {
         sleep(pause).await;
         // The table is read first, so that the records are not older. Other log lines tell of a manager or a database that is away.
         let Ok(routing) = Managers::dial(dialer.clone(), &addresses).routing().await else { continue };
-        let Ok(epochs) = store.epochs(namespace).await else { continue };
+        let Ok(epochs) = recorded_epochs(store, namespace).await else { continue };
         let mut found = unrecorded(&routing.table, &epochs.into_iter().collect());
         found.remove(&shards.executor());
         let lasting = routing

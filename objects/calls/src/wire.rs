@@ -37,6 +37,9 @@ pub(crate) struct Request {
     /// How many of the pair's next messages a delivery may consume too. Owners before 0.1.4 take none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub successors: Option<u32>,
+    /// The shard that has the row of a delivery. Senders before 0.1.4 do not say it, and know no partitions.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub sender_shard: Option<u32>,
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -254,7 +257,16 @@ impl Request {
     /// The first attempt of a request that has `timeout`.
     pub fn new(ObjectId { kind, key }: ObjectId, wants: Wants, timeout: Duration) -> Self {
         let (id, expires) = (format!("{:032x}", rand::random::<u128>()), SystemTime::now() + timeout + CLOCK_MARGIN);
-        Self { id: id.into(), expires: unix_ms(expires), within_ms: 0, kind, key, wants, successors: None }
+        Self {
+            id: id.into(),
+            expires: unix_ms(expires),
+            within_ms: 0,
+            kind,
+            key,
+            wants,
+            successors: None,
+            sender_shard: None,
+        }
     }
 
     pub fn read(body: &[u8]) -> Result<Self, Error> {

@@ -82,6 +82,14 @@ pub(super) struct Slot {
     permit: Option<OwnedSemaphorePermit>,
 }
 
+impl Slot {
+    /// Lets another alarm begin. This one does not come again yet.
+    pub fn make_room(&mut self) {
+        self.permit = None;
+        self.schedule.changed.notify_one();
+    }
+}
+
 impl Drop for Slot {
     fn drop(&mut self) {
         let mut times = lock(&self.schedule.times);
@@ -146,6 +154,7 @@ impl Schedule {
         {
             taken.extend(storage.served(shard).map(|lease| (lease, since)));
         }
+        taken.sort_by_key(|(lease, _)| storage.partition_of(lease.shard()));
         taken.into_iter().unzip()
     }
 
@@ -165,7 +174,8 @@ impl Schedule {
         let readings = self.readings(storage, &leases).await.inspect_err(put_back)?;
         // One more row says when to read the shard next.
         let limits = Vec::from_iter(readings.iter().map(|it| it.limit(share + 1)));
-        let alarms = storage.store.alarms(&storage.namespace, &self.kind, &limits).await.inspect_err(put_back)?;
+        let alarms = storage.read_partitions(&limits, |it| it.0, |store, name, it| store.alarms(name, &self.kind, it));
+        let alarms = alarms.await.inspect_err(put_back)?;
         self.note_failing(storage, &leases, &alarms);
         let (mut rest, mut due, now) = (&alarms[..], Vec::new(), storage.now_ms());
         for reading in &readings {
@@ -195,14 +205,17 @@ impl Schedule {
     /// Gives the free slots to the alarms that fell due last, in any shard. The shards keep their times.
     async fn read_latest(self: &Arc<Self>, storage: &Arc<Storage>) -> Result<Vec<Due>, StoreError> {
         let (free, now) = (self.slots.available_permits(), storage.now_ms());
-        let behind = Vec::from_iter(lock(&self.times).reads.due(now));
+        let mut behind = Vec::from_iter(lock(&self.times).reads.due(now));
+        behind.sort_by_key(|shard| storage.partition_of(*shard));
         let leases = Vec::from_iter(behind.into_iter().filter_map(|shard| storage.served(shard)));
         let Some(share) = free.checked_div(leases.len()).map(|it| it.clamp(1, MAX_SHARE)) else {
             return Ok(Vec::new());
         };
         let readings = self.readings(storage, &leases).await?;
         let limits = Vec::from_iter(readings.iter().map(|it| it.limit(share)));
-        let alarms = storage.store.latest_alarms(&storage.namespace, &self.kind, &limits, now).await?;
+        let alarms = storage
+            .read_partitions(&limits, |it| it.0, |store, name, it| store.latest_alarms(name, &self.kind, it, now))
+            .await?;
         let (mut rest, mut waiting) = (&alarms[..], Vec::new());
         for reading in &readings {
             waiting.extend(reading.waiting(&mut rest).map(|alarm| (&reading.marks, alarm)));
@@ -251,6 +264,9 @@ impl Storage {
 
     /// The lease of `shard`, if its alarms may run.
     pub fn served(&self, shard: u32) -> Option<Lease> {
+        if self.partition(shard).is_away() {
+            return None;
+        }
         let shards = lock(&self.shards);
         let (_, shard) = shards.range((shard, 0)..=(shard, u64::MAX)).next_back()?;
         let is_ending = tokio::task::unconstrained(shard.lease.ending()).now_or_never().is_some();
@@ -259,6 +275,7 @@ impl Storage {
 
     /// Has the alarms, messages and timers of `shard` read now.
     pub fn look_for_work(&self, shard: u32) {
+        self.inbox.sweep_soon(shard);
         self.observer.get().inspect(|observer| observer(shard));
         self.schedules().iter().for_each(|schedule| schedule.note(shard, self.now_ms()));
     }

@@ -1,5 +1,6 @@
-//! Gathers calls of one sort into batches, and gives them to the store one after the other.
+//! Gathers calls of one sort into batches, and gives them to each partition one after the other.
 
+use crate::partitions;
 use futures::future::BoxFuture;
 use leasehold_persistence::objects::{Acquired, Error, Fence, Found, ObjectStore, Read, Wanted, Write, Written};
 use leasehold_persistence::queue::{self, BatchLimits, KeyHash, Queue, Queued, Submitter};
@@ -109,21 +110,31 @@ impl<C: Call> Queued for Job<C> {
     }
 }
 
-/// The callers' side. Dropping it ends the task.
-pub(super) struct Batches<C: Call>(Submitter<Job<C>>);
+/// The callers' side. Dropping it ends the tasks.
+pub(super) struct Batches<C: Call>(Vec<Submitter<Job<C>>>);
 
 impl<C: Call> Batches<C> {
     pub fn start(store: &Arc<dyn ObjectStore>, namespace: &Arc<str>) -> Self {
-        let (jobs, queue) = queue::channel(namespace, BATCH);
-        tokio::spawn(run(Arc::clone(store), Arc::clone(namespace), queue));
-        Self(jobs)
+        let start = |store| {
+            let (jobs, queue) = queue::channel(namespace, BATCH);
+            tokio::spawn(run(Arc::clone(store), Arc::clone(namespace), queue));
+            jobs
+        };
+        Self(partitions::stores(store).iter().map(start).collect())
     }
 
-    /// A call is not sent after its deadline, or after the end of `lease`.
-    pub async fn call(&self, call: C, lease: Option<&Lease>, deadline: Instant) -> Result<C::Answer, Error> {
+    /// The call goes to the partition of `shard`. It is not sent after its deadline, or after the end of `lease`.
+    pub async fn call(
+        &self,
+        shard: u32,
+        call: C,
+        lease: Option<&Lease>,
+        deadline: Instant,
+    ) -> Result<C::Answer, Error> {
         let (is_sent, (reply, answer)) = (Arc::new(OnceLock::new()), oneshot::channel());
         let job = Job { call, lease: lease.cloned(), is_sent: Arc::clone(&is_sent), reply };
-        let answer = async { if self.0.send(job).await { answer.await.ok() } else { None } };
+        let jobs = partitions::of_shard(&self.0, shard);
+        let answer = async { if jobs.send(job).await { answer.await.ok() } else { None } };
         match timeout_at(deadline, answer).await {
             Ok(Some(answer)) => answer,
             _ if *is_sent.get_or_init(|| false) => Err(Error::Unknown("the database has not answered".to_owned())),

@@ -71,7 +71,7 @@ impl Due {
                 Refusal::Store(error) => tracing::debug!(%error, "an alarm cannot be marked; trying again"),
                 Refusal::Busy => {}
             }
-            self.run.end(Ending::Unfinished).await;
+            self.run.end(Ending::Unfinished, || self.slot.make_room()).await;
             sleep(REFUSED_PAUSE).await;
             drop(self.slot);
         });
@@ -89,7 +89,7 @@ impl Due {
                 storage.failing_alarms.note(&self.lease, || self.id.clone(), failures, error);
             }
         }
-        self.run.end(ending).await;
+        self.run.end(ending, || self.slot.make_room()).await;
     }
 
     /// The pause is stored in the row, so any number of pausing alarms cost no memory and no slot. Returns whether it is.

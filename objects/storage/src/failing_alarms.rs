@@ -65,14 +65,24 @@ impl Storage {
     pub(super) async fn report_failing_alarms(self: &Arc<Self>) {
         let FailingAlarms { known, added } = &self.failing_alarms;
         loop {
-            let ids = Vec::from_iter(lock(known).keys().cloned());
+            let mut ids = Vec::from_iter(lock(known).iter().map(|(id, it)| (it.lease.shard(), id.clone())));
             if ids.is_empty() {
                 added.notified().await;
                 continue;
             }
-            match self.store.alarms_of(&self.namespace, &Vec::from_iter(&ids)).await {
+            ids.retain(|(shard, _)| !self.partition(*shard).is_away());
+            ids.sort_by_key(|(shard, _)| self.partition_of(*shard));
+            let read = self.read_partitions(
+                &ids,
+                |it| it.0,
+                |store, namespace, ids| {
+                    let ids = Vec::from_iter(ids.iter().map(|(_, id)| id));
+                    Box::pin(async move { store.alarms_of(namespace, &ids).await })
+                },
+            );
+            match read.await {
                 Ok(alarms) => {
-                    ids.iter().zip(alarms).for_each(|(id, it)| self.update(id, it.map_or(0, |it| it.failures)))
+                    ids.iter().zip(alarms).for_each(|((_, id), it)| self.update(id, it.map_or(0, |it| it.failures)))
                 }
                 Err(error) => tracing::debug!(%error, "failing alarms cannot be read; trying again"),
             }

@@ -22,7 +22,7 @@ impl Storage {
         let list = async {
             let _alone = self.listing.lock().await;
             loop {
-                match self.store.keys(&self.namespace, kind, after.unwrap_or_default(), limit).await {
+                match self.merged_keys(kind, after.unwrap_or_default(), limit).await {
                     Ok(keys) => return Ok(keys),
                     Err(StoreError::Invalid(why)) => return Err(Error::InvalidField(format!("after: {why}"))),
                     Err(error) => why = error.to_string(),
@@ -33,5 +33,15 @@ impl Storage {
         };
         let listed = timeout_at(deadline.min(self.deadline()), list).await;
         listed.unwrap_or_else(|_| Err(Error::StoreUnavailable(format!("the keys of {kind} cannot be read: {why}"))))
+    }
+
+    async fn merged_keys(&self, kind: &str, after: &str, limit: u32) -> Result<Vec<Arc<str>>, StoreError> {
+        let mut keys = Vec::new();
+        for partition in &self.partitions {
+            keys.extend(partition.store.keys(&self.namespace, kind, after, limit).await?);
+            keys.sort();
+            keys.truncate(limit as usize);
+        }
+        Ok(keys)
     }
 }

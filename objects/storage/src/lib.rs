@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! load, commit ─▶ request ─ waits for ─▶ shard (one task acquires its fence)
-//!                    └──▶ batches ──▶ ObjectStore ◀── alarms (one task for each kind) ──▶ marks, breaker
+//!                    └──▶ batches ──▶ partitions ◀── alarms (one task for each kind) ──▶ marks, breaker
 //! ```
 //!
 //! | The store says | Then |
@@ -24,6 +24,7 @@ mod due;
 pub mod entries;
 pub mod error;
 mod failing_alarms;
+mod inbox;
 mod keys;
 pub mod limits;
 mod marks;
@@ -31,11 +32,13 @@ mod messages;
 mod metrics;
 mod operations;
 mod outages;
+mod partitions;
 pub mod problems;
 mod request;
 mod restores;
 mod shard;
 mod slow;
+mod sweeps;
 mod tasks;
 mod timetable;
 
@@ -45,39 +48,40 @@ pub use connect::{Database, Settings};
 pub use draft::{Draft, Outgoing, random_id};
 pub use due::Due;
 pub use error::Error;
+pub use inbox::Incoming;
 pub use leasehold_persistence::objects::messages::Routine;
 pub use leasehold_persistence::objects::{Change, Commit, Encoded, ObjectId, Row, Stamp};
 pub use marks::{Ending, MessageMark, RETRIED};
+pub use partitions::recorded_epochs;
 pub use timetable::Timetable;
 
 use alarms::Schedule;
 use batches::Batches;
 use failing_alarms::FailingAlarms;
-use futures::{FutureExt, StreamExt, TryFutureExt};
+use futures::{FutureExt, StreamExt};
 use leasehold_actors::extension::Membership;
 use leasehold_persistence::objects::entries::PageRead;
 use leasehold_persistence::objects::{Error as StoreError, Fence, ObjectStore, Read, Wanted, Write};
 use leasehold_shards::{Lease, NotMine};
 use metrics::StorageMetrics;
+use partitions::Partition;
 use request::Request;
-use restores::Restores;
 use shard::Shard;
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, OnceLock, Weak};
 use std::time::{Duration, SystemTime};
-use tokio::sync::{Notify, Semaphore};
-use tokio::time::{Instant, timeout};
-
-const SWEEP_EVERY: Duration = Duration::from_secs(60);
-const SWEPT_AT_ONCE: u32 = 1000;
+use tokio::sync::{Semaphore, watch};
+use tokio::time::Instant;
 
 /// The shards of a process, without the type of its handler.
 pub type AnyShards = Box<dyn Membership<Lease, NotMine>>;
 
 /// The objects of one membership in their database.
 pub struct Storage {
+    /// For what belongs to no shard.
     store: Arc<dyn ObjectStore>,
+    partitions: Vec<Partition>,
     namespace: Arc<str>,
     timeout: Duration,
     makes_secret: bool,
@@ -88,6 +92,7 @@ pub struct Storage {
     pages: Batches<PageRead>,
     writes: Batches<Write>,
     messages: messages::Calls,
+    inbox: inbox::Inbox,
     tasks: tasks::Calls,
     /// What is left of [`request::MAX_BYTES`].
     room: Semaphore,
@@ -98,10 +103,9 @@ pub struct Storage {
     breakers: breaker::Breakers,
     /// What is left of [`slow::MAX_NAMED`].
     slow_names: Semaphore,
-    restores: Restores,
+    /// How many have been announced.
+    restores: watch::Sender<u64>,
     failing_alarms: FailingAlarms,
-    /// An operator has deleted an object, so its entries and timers must not wait for the next sweep.
-    erased: Notify,
     /// Held while keys are listed, so that loads keep a session.
     listing: tokio::sync::Mutex<()>,
     clock: clock::Clock,
@@ -121,6 +125,8 @@ impl Storage {
             marks: marks::Shared::start(&store, &namespace),
             breakers: breaker::Breakers::default(),
             slow_names: Semaphore::new(slow::MAX_NAMED),
+            inbox: inbox::Inbox::start(&store, &namespace),
+            partitions: Partition::all(&store),
             store,
             namespace,
             timeout: settings.store_timeout,
@@ -128,29 +134,23 @@ impl Storage {
             shards: Mutex::default(),
             room: Semaphore::new(request::MAX_BYTES),
             schedules: Mutex::default(),
-            restores: Restores::default(),
+            restores: watch::Sender::default(),
             failing_alarms: FailingAlarms::default(),
-            erased: Notify::new(),
             listing: tokio::sync::Mutex::default(),
             clock: clock::Clock::start(),
             metrics: StorageMetrics::new(&mut shards.metrics()),
         });
         let (own, loaded) = (Arc::clone(&storage), shards.loaded());
         tokio::spawn(async move {
-            let (own, is_full) = (&own, |removed| removed == u64::from(SWEPT_AT_ONCE));
             let serve = |lease: Lease| {
                 own.shard(&lease).is_loaded.store(true, Ordering::Release);
                 own.look_for_work(lease.shard());
                 std::future::ready(())
             };
-            let never = Notify::new();
             tokio::select! {
                 () = loaded.for_each(serve) => {}
                 () = own.report_failing_alarms() => {}
-                () = sweep("expired results of objects", &never, || own.store.remove_expired_results(SWEPT_AT_ONCE).map_ok(is_full)) => {}
-                () = sweep("expired outcomes of calls", &never, || own.store.remove_expired_outcomes(SWEPT_AT_ONCE).map_ok(is_full)) => {}
-                () = sweep("expired crash marks", &never, || own.remove_expired_marks(SWEPT_AT_ONCE).map_ok(is_full)) => {}
-                () = sweep("entries of deleted objects", &own.erased, || own.store.remove_ended_lives(SWEPT_AT_ONCE)) => {}
+                () = own.sweep() => {}
             }
         });
         storage
@@ -168,7 +168,7 @@ impl Storage {
         self.makes_secret
     }
 
-    /// The store, and the namespace in it.
+    /// The store of what belongs to no shard, and the namespace in it.
     #[must_use]
     pub const fn store(&self) -> (&Arc<dyn ObjectStore>, &Arc<str>) {
         (&self.store, &self.namespace)
@@ -291,28 +291,11 @@ impl Storage {
             tokio::spawn(async move {
                 own.keep_acquired(&storage).await;
                 lock(&storage.shards).remove(&place);
-                storage.restores.note_departure(&own);
+                storage.partition(place.0).checks.note_departure(&own);
             });
             shard
         };
         Arc::clone(lock(&self.shards).entry(place).or_insert_with(start))
-    }
-}
-
-/// Keeps removing rows of one sort. `remove` says whether more may be left, and `wake` ends a pause. It does not return.
-async fn sweep<F: Future<Output = Result<bool, StoreError>>>(rows: &str, wake: &Notify, remove: impl Fn() -> F) {
-    loop {
-        let began = Instant::now();
-        let pause = match remove().await {
-            // The pause leaves the database to commits for half of the time.
-            Ok(true) => began.elapsed(),
-            Ok(false) => SWEEP_EVERY,
-            Err(error) => {
-                tracing::warn!(%error, "{rows} stay for now");
-                SWEEP_EVERY
-            }
-        };
-        timeout(pause, wake.notified()).await.ok();
     }
 }
 

@@ -3,7 +3,7 @@
 use crate::batches::{Answers, Batches, Call};
 use crate::limits::MAX_VALUE_BYTES;
 use crate::request::SMALL_BYTES;
-use crate::{Error, Storage};
+use crate::{Error, Incoming, Storage};
 use leasehold_persistence::objects::messages::{Message, MessageId, MessageRead, Note, Pair, Waiting};
 use leasehold_persistence::objects::{Error as StoreError, ObjectStore};
 use leasehold_persistence::queue::KeyHash;
@@ -92,16 +92,16 @@ pub(super) fn unavailable(error: StoreError) -> Error {
     Error::StoreUnavailable(format!("messages: {error}"))
 }
 
-/// Each makes one attempt, and fails with [`Error::StoreUnavailable`].
+/// Each makes one attempt, and fails with [`Error::StoreUnavailable`]. `shard` is the sender's.
 impl Storage {
     /// The oldest message of `pair`.
     pub async fn first_message(&self, pair: &Pair) -> Result<Option<Waiting>, Error> {
-        self.messages.firsts.call(pair.clone(), None, self.deadline()).await.map_err(unavailable)
+        self.messages.firsts.call(pair.shard, pair.clone(), None, self.deadline()).await.map_err(unavailable)
     }
 
     /// A message or a timer, unless it is gone or cancelled. Its arguments are left out only if they are beyond the limit.
-    pub async fn message(&self, id: MessageId) -> Result<Option<Message>, Error> {
-        let read = |max_bytes| self.messages.reads.call(MessageRead { id, max_bytes }, None, self.deadline());
+    pub async fn message(&self, shard: u32, id: MessageId) -> Result<Option<Message>, Error> {
+        let read = |max_bytes| self.messages.reads.call(shard, MessageRead { id, max_bytes }, None, self.deadline());
         match read(SMALL_BYTES).await.map_err(unavailable)? {
             Some(Message { args: Err(bytes @ ..=MAX_VALUE_BYTES), .. }) => read(bytes).await.map_err(unavailable),
             found => Ok(found),
@@ -109,17 +109,23 @@ impl Storage {
     }
 
     /// Up to `most` of the messages that follow `id` in its pair, without a gap. Large arguments are left out.
-    pub async fn successors(&self, id: MessageId, most: u32) -> Result<Vec<(MessageId, Message)>, Error> {
-        let ids = self.messages.successors.call((id, most), None, self.deadline()).await.map_err(unavailable)?;
-        let read = |id: &MessageId| {
-            self.messages.reads.call(MessageRead { id: *id, max_bytes: SMALL_BYTES }, None, self.deadline())
+    pub(super) async fn successors(
+        &self,
+        (shard, id): (u32, MessageId),
+        most: u32,
+        before_read: impl Fn(MessageId) -> Incoming,
+    ) -> Result<Vec<(Incoming, Message)>, Error> {
+        let ids = self.messages.successors.call(shard, (id, most), None, self.deadline()).await.map_err(unavailable)?;
+        let next = Vec::from_iter(ids.into_iter().map(before_read));
+        let read = |it: &Incoming| {
+            self.messages.reads.call(shard, MessageRead { id: it.id(), max_bytes: SMALL_BYTES }, None, self.deadline())
         };
-        let found = futures::future::try_join_all(ids.iter().map(read)).await.map_err(unavailable)?;
-        Ok(ids.into_iter().zip(found).map_while(|(id, message)| Some((id, message?))).collect())
+        let found = futures::future::try_join_all(next.iter().map(read)).await.map_err(unavailable)?;
+        Ok(next.into_iter().zip(found).map_while(|(it, message)| Some((it, message?))).collect())
     }
 
     /// Changes a message. Returns whether it was there, and not locked.
-    pub async fn note(&self, id: MessageId, note: Note) -> Result<bool, Error> {
-        self.messages.notes.call((id, note), None, self.deadline()).await.map_err(unavailable)
+    pub async fn note(&self, shard: u32, id: MessageId, note: Note) -> Result<bool, Error> {
+        self.messages.notes.call(shard, (id, note), None, self.deadline()).await.map_err(unavailable)
     }
 }

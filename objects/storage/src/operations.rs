@@ -12,7 +12,7 @@ impl Storage {
     /// # Errors
     /// Some may be left. It may be repeated.
     pub async fn erase(self: &Arc<Self>, lease: &Lease, id: &ObjectId, deadline: Instant) -> Result<(), Error> {
-        self.erased.notify_one();
+        self.partition(lease.shard()).erased.notify_one();
         Request::new(self, lease, id, 0, deadline)?.erase().await
     }
 }

@@ -28,14 +28,17 @@ impl Outage {
     }
 
     /// Takes in one round of checks: a lease and its error if all have failed.
-    pub fn note(&mut self, failure: Option<(&Lease, &str)>) {
+    pub fn note(&mut self, partition: Option<u32>, failure: Option<(&Lease, &str)>) {
         let Some((lease, why)) = failure else {
             (self.since, self.shown) = (None, None);
             return;
         };
         let has_lasted = self.since.get_or_insert_with(Instant::now).elapsed() >= REPORTED_AFTER;
         if (has_lasted || self.password.is_some()) && self.shown.as_ref().is_none_or(|(shown, _)| shown != why) {
-            let advice = format!("no object can be loaded or stored: {why}");
+            let advice = match partition {
+                Some(number) => format!("partition {number} cannot load or store objects: {why}"),
+                None => format!("no object can be loaded or stored: {why}"),
+            };
             let problem = lease.report(Problem::new(STORE_FAILING, None, &advice, false));
             self.shown = Some((why.to_owned(), Box::new(problem)));
         }

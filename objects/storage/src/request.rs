@@ -42,6 +42,9 @@ impl<'a> Request<'a> {
         bytes: usize,
         deadline: Instant,
     ) -> Result<Self, Error> {
+        if let Some(why) = storage.partition(lease.shard()).refusal() {
+            return Err(Error::StoreUnavailable(error::about(id, lease, format!("nothing was stored: {why}"))));
+        }
         let room = storage.room.try_acquire_many(u32::try_from(bytes.max(SMALL_BYTES)).unwrap_or(u32::MAX));
         let full = |_| Error::Overloaded(error::about(id, lease, "too much waits for the database; try again"));
         Ok(Self { storage, shard: storage.shard(lease), id, deadline, failures: 0, _room: room.map_err(full)? })
@@ -52,7 +55,7 @@ impl<'a> Request<'a> {
         loop {
             let (fence, wanted) = (self.fence().await?, wanted.clone());
             let read = Read { fence: fence.clone(), id: self.id.clone(), wanted, max_bytes };
-            match self.storage.reads.call(read, Some(&self.shard.lease), self.deadline).await {
+            match self.storage.reads.call(fence.shard, read, Some(&self.shard.lease), self.deadline).await {
                 Ok(Found::Row(row)) => return Ok(Row { stamp: Some(Stamp::of(&row, fence.generation)), ..row }),
                 Ok(Found::Larger(bytes)) if bytes <= MAX_STATE_BYTES => max_bytes = bytes,
                 Ok(Found::Larger(bytes)) => {
@@ -75,7 +78,7 @@ impl<'a> Request<'a> {
         loop {
             let (fence, Span { of, places, reverse, limit }) = (self.fence().await?, span.clone());
             let read = PageRead { fence: fence.clone(), id: self.id.clone(), of, places, reverse, limit, max_bytes };
-            match self.storage.pages.call(read, Some(&self.shard.lease), self.deadline).await {
+            match self.storage.pages.call(fence.shard, read, Some(&self.shard.lease), self.deadline).await {
                 Ok(Some(mut page)) => {
                     let bytes = page.entries.iter().map(|it| it.bytes).sum::<usize>();
                     if values && max_bytes < bytes.min(MAX_PAGE_BYTES) {
@@ -112,8 +115,8 @@ impl<'a> Request<'a> {
                 continue;
             }
             let stamp = move || commit.base.map(|base| base.after(&commit.change, checked));
-            let answer =
-                self.storage.writes.call((fence.clone(), commit.clone()), Some(&self.shard.lease), self.deadline).await;
+            let write = (fence.clone(), commit.clone());
+            let answer = self.storage.writes.call(fence.shard, write, Some(&self.shard.lease), self.deadline).await;
             if matches!(answer, Ok((_, true))) {
                 self.shard.count_write(&fence);
             }
@@ -165,10 +168,10 @@ impl<'a> Request<'a> {
 
     /// Removes the object's results and outcomes, step by step.
     pub async fn erase(&mut self) -> Result<(), Error> {
-        let (Storage { store, namespace, .. }, mut after) = (self.storage, Arc::from(""));
+        let (store, mut after) = (&self.storage.partition(self.shard.lease.shard()).store, Arc::from(""));
         while Instant::now() < self.deadline {
             let erasure = Erasure { fence: self.fence().await?, id: self.id.clone(), after, limit: ERASED_AT_ONCE };
-            let answer = store.erase(namespace, &erasure).await;
+            let answer = store.erase(&self.storage.namespace, &erasure).await;
             after = erasure.after;
             match answer {
                 Ok(Erased::All) => return Ok(()),
@@ -216,7 +219,7 @@ impl<'a> Request<'a> {
     }
 
     /// Waits until the shard is acquired.
-    async fn fence(&self) -> Result<Fence, Error> {
+    pub async fn fence(&self) -> Result<Fence, Error> {
         match timeout_at(self.deadline, self.shard.lease.guard(self.shard.acquired())).await {
             Ok(Ok(fence)) => Ok(fence),
             Ok(Err(over)) => Err(Error::TurnCancelled(self.about(format!("nothing was stored, because {over}")))),

@@ -4,7 +4,7 @@ use super::Storage;
 use super::marks::Histories;
 use crate::lock;
 use leasehold_model::backoff::doubled;
-use leasehold_persistence::objects::{Acquired, Fence};
+use leasehold_persistence::objects::{Acquired, Error, Fence};
 use leasehold_shards::Lease;
 use std::collections::HashSet;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -59,6 +59,8 @@ pub(super) struct Shard {
     last: watch::Sender<Last>,
     /// Why the last attempt to acquire it failed.
     failure: Mutex<Option<String>>,
+    /// Whether that was for an outage. A node that has lost its synchronous replica fails in no read.
+    pub meets_outage: AtomicBool,
 }
 
 impl Shard {
@@ -74,6 +76,7 @@ impl Shard {
             forked_at: 0.into(),
             last: watch::Sender::new(last),
             failure: Mutex::default(),
+            meets_outage: false.into(),
         }
     }
 
@@ -134,7 +137,7 @@ impl Shard {
                 }
                 let before = self.last.send_replace(Last { fence: Fence { writes, ..fence }, is_retired: false });
                 if generation > 1 && writes <= before.fence.writes {
-                    storage.restores.notice();
+                    storage.partition(lease.shard()).checks.notice();
                 }
                 storage.look_for_work(lease.shard());
                 drop(self.last.subscribe().wait_for(|last| last.is_retired).await);
@@ -153,7 +156,11 @@ impl Shard {
         let mut failures = 0;
         *lock(&self.failure) = None;
         loop {
-            let why = match storage.acquisitions.call(fence.clone(), Some(&self.lease), storage.deadline()).await {
+            let answer =
+                storage.acquisitions.call(fence.shard, fence.clone(), Some(&self.lease), storage.deadline()).await;
+            self.meets_outage
+                .store(matches!(answer, Err(Error::Unavailable(_) | Error::Unknown(_))), Ordering::Release);
+            let why = match answer {
                 Ok(Acquired::Yes { writes }) => return Ok(writes),
                 Ok(Acquired::Fenced(recorded)) => return Err(recorded),
                 Ok(Acquired::Locked) => "an earlier transaction on this shard has not ended".to_owned(),

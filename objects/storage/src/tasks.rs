@@ -60,8 +60,9 @@ impl Storage {
     ///
     /// # Errors
     /// [`Error::StoreUnavailable`], after one attempt.
-    pub async fn task(&self, id: MessageId, with_args: bool) -> Result<Option<Task>, Error> {
-        let read = |max_bytes| self.tasks.reads.call(TaskRead(MessageRead { id, max_bytes }), None, self.deadline());
+    pub async fn task(&self, shard: u32, id: MessageId, with_args: bool) -> Result<Option<Task>, Error> {
+        let read =
+            |max_bytes| self.tasks.reads.call(shard, TaskRead(MessageRead { id, max_bytes }), None, self.deadline());
         match read(if with_args { SMALL_BYTES } else { 0 }).await.map_err(unavailable)? {
             Some(Task { timer: Message { args: Err(bytes @ ..=MAX_VALUE_BYTES), .. }, .. }) if with_args => {
                 read(bytes).await.map_err(unavailable)
@@ -75,10 +76,10 @@ impl Storage {
     ///
     /// # Errors
     /// The database refuses a value.
-    pub async fn swap_task(&self, swap: &TaskSwap) -> Result<bool, Error> {
+    pub async fn swap_task(&self, shard: u32, swap: &TaskSwap) -> Result<bool, Error> {
         let mut failures = 0;
         loop {
-            match self.tasks.swaps.call(swap.clone(), None, self.deadline()).await {
+            match self.tasks.swaps.call(shard, swap.clone(), None, self.deadline()).await {
                 Ok(Swapped::Applied) => return Ok(true),
                 Ok(Swapped::Conflict) => return Ok(false),
                 Err(StoreError::Invalid(why)) => {

@@ -49,7 +49,7 @@ macro_rules! effects_conformance {
 }
 
 /// A write with a receipt of its own.
-fn with(key: &str, version: u64, change: Change, effects: Effects) -> Write {
+pub fn with(key: &str, version: u64, change: Change, effects: Effects) -> Write {
     static RECEIPTS: AtomicI64 = AtomicI64::new(1);
     let (fence, mut commit) = commit(key, version, change);
     let receipt = RECEIPTS.fetch_add(1, Ordering::Relaxed);
@@ -61,12 +61,12 @@ fn of(is_log: bool) -> Collection {
     Collection { is_log, name: "a.b".into() }
 }
 
-fn log(last: u64, changes: &[(u64, Option<&str>)]) -> Effects {
+pub fn log(last: u64, changes: &[(u64, Option<&str>)]) -> Effects {
     let changes = changes.iter().map(|(number, value)| (Place::number(*number), value.map(Into::into))).collect();
     Effects { entries: vec![EntryChanges { of: of(true), last, changes }], ..Effects::default() }
 }
 
-fn whole(is_log: bool) -> PageRead {
+pub fn whole(is_log: bool) -> PageRead {
     let of = of(is_log);
     PageRead { fence: fence(0, 5), id: id("a"), places: of.all(), of, reverse: false, limit: 100, max_bytes: 100 }
 }
@@ -86,7 +86,7 @@ async fn read(store: &dyn ObjectStore, key: &str, wanted: Wanted) -> Row {
     row
 }
 
-fn message(number: MessageId, to: &str) -> NewMessage {
+pub fn message(number: MessageId, to: &str) -> NewMessage {
     let (method, args) = ("add".into(), format!("[{number}]").into());
     NewMessage {
         id: number,
@@ -101,11 +101,11 @@ fn message(number: MessageId, to: &str) -> NewMessage {
     }
 }
 
-fn timer(number: MessageId, due: i64, name: Option<&str>) -> NewMessage {
+pub fn timer(number: MessageId, due: i64, name: Option<&str>) -> NewMessage {
     NewMessage { due, is_timer: true, name: name.map(Into::into), ..message(number, "a") }
 }
 
-fn sends<const N: usize>(sends: [NewMessage; N]) -> Effects {
+pub fn sends<const N: usize>(sends: [NewMessage; N]) -> Effects {
     Effects { sends: sends.into(), ..Effects::default() }
 }
 

@@ -4,6 +4,7 @@
 
 use super::ObjectId;
 use super::entries::{EntryChanges, Logs};
+use super::inbox::Received;
 use super::messages::{MessageId, NewMessage};
 use super::tasks::task_of;
 use std::collections::HashMap;
@@ -37,6 +38,8 @@ pub struct Effects {
     pub outcomes: Vec<CallOutcome>,
     /// The messages that it removes. It is a conflict if one is gone, or is a timer whose sender was deleted.
     pub consumes: Vec<MessageId>,
+    /// The messages of other partitions that it adds to the inbox. Their owner forgets none while it is referred to.
+    pub receives: Vec<Arc<Received>>,
     /// The tasks whose attempts have called it, each with the record that it must have. Otherwise it is a conflict.
     pub attempts: Vec<(MessageId, Arc<str>)>,
 }

@@ -1,11 +1,13 @@
 //! Objects in memory, for tests. It can lose answers and deliver writes late.
 
 mod effects;
+mod inbox;
 mod marks;
 mod message_rows;
 mod messages;
 mod operations;
 
+use super::inbox::InboxStore;
 use super::{
     Acquired, Alarm, Change, Encoded, Error, Fence, Found, ObjectId, ObjectStore, RESULTS_KEPT_MS, Read, Row,
     SecretChange, Wanted, Write, Written,
@@ -61,14 +63,29 @@ struct State {
     /// One for each of the next batches, with whether the read after it fails.
     faults: VecDeque<(Fault, bool)>,
     fails_next_read: bool,
+    refused_discards: u32,
     late: Vec<(String, Write)>,
 }
 
 /// See the module.
 #[derive(Default)]
-pub struct MemoryObjectStore(Mutex<State>);
+pub struct MemoryObjectStore {
+    state: Mutex<State>,
+    partitions: Vec<Arc<dyn ObjectStore>>,
+}
 
 impl MemoryObjectStore {
+    /// One whose objects are in these others.
+    #[must_use]
+    pub fn with_partitions(partitions: &[Arc<Self>]) -> Self {
+        Self { state: Mutex::default(), partitions: partitions.iter().map(|it| Arc::clone(it) as _).collect() }
+    }
+
+    /// Is unavailable for so many more batches that discard a message.
+    pub fn refuse_discards(&self, batches: u32) {
+        self.state().refused_discards += batches;
+    }
+
     /// Lets one more batch of writes go wrong. With `hides_outcome`, the read that looks it up is refused.
     pub fn fail_next_write(&self, fault: Fault, hides_outcome: bool) {
         self.state().faults.push_back((fault, hides_outcome));
@@ -96,7 +113,7 @@ impl MemoryObjectStore {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn within<T>(&self, namespace: &str, work: impl FnOnce(&mut Namespace) -> T) -> Result<T, Error> {
@@ -188,6 +205,14 @@ impl ObjectStore for MemoryObjectStore {
         self.within(namespace, |it| *it.shard_count.get_or_insert(shard_count))
     }
 
+    fn partitions(&self) -> &[Arc<dyn ObjectStore>] {
+        &self.partitions
+    }
+
+    fn inbox(&self) -> Result<&dyn InboxStore, Error> {
+        Ok(self)
+    }
+
     async fn acquire(&self, namespace: &str, fences: &[&Fence]) -> Result<Vec<Acquired>, Error> {
         self.within(namespace, |it| fences.iter().map(|fence| it.acquire(fence)).collect())
     }
@@ -204,7 +229,9 @@ impl ObjectStore for MemoryObjectStore {
         let Some((fault, hides_outcome)) = self.state().faults.pop_front() else { return write() };
         match fault {
             Fault::AnswerLost => drop(write()?),
-            Fault::Delayed => self.state().late.extend(writes.iter().map(|it| (namespace.to_owned(), (*it).clone()))),
+            Fault::Delayed => {
+                self.state().late.extend(writes.iter().map(|it| (namespace.to_owned(), inbox::detached(it))))
+            }
         }
         self.state().fails_next_read = hides_outcome;
         Err(Error::Unknown("the connection broke".to_owned()))

@@ -7,6 +7,7 @@
 mod columns;
 pub mod effects;
 pub mod entries;
+pub mod inbox;
 pub mod inspect;
 pub mod marks;
 mod memory;
@@ -21,7 +22,7 @@ pub mod tasks;
 
 pub use memory::{Fault, MemoryObjectStore};
 #[cfg(feature = "postgres")]
-pub use postgres::script as postgres_script;
+pub use postgres::{distribute, script as postgres_script};
 pub use stamp::Stamp;
 
 use async_trait::async_trait;
@@ -289,8 +290,8 @@ pub enum Written {
     Applied,
     /// The writer's fence is not the recorded one, has counted more, or is being replaced.
     OtherFence,
-    /// The row has another version, a result or an outcome is stored already, a consumed message is gone, or an
-    /// attempt is over.
+    /// The row has another version, a result, an outcome or a received id is stored already, a consumed message is
+    /// gone, or an attempt is over.
     Conflict,
     /// A transaction has the row locked, or a message that it removes.
     Locked,
@@ -351,6 +352,20 @@ pub trait ObjectStore:
 {
     /// Records the shard count of `namespace` unless it has one. Returns the recorded one.
     async fn register(&self, namespace: &str, shard_count: u32) -> Result<u32, Error>;
+
+    /// The store of each partition, if the database has partitions. A shard is in the one at `shard % len`, and all that
+    /// concerns its objects must be asked there.
+    fn partitions(&self) -> &[Arc<dyn ObjectStore>] {
+        &[]
+    }
+
+    /// The inbox of a partition.
+    ///
+    /// # Errors
+    /// This store is not one.
+    fn inbox(&self) -> Result<&dyn inbox::InboxStore, Error> {
+        Err(Error::Invalid("only a partition has an inbox".to_owned()))
+    }
 
     /// Whether the last login failed for its password, and another does so now.
     async fn refuses_password(&self) -> bool {

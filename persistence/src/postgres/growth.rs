@@ -59,8 +59,8 @@ impl Growth {
     }
 }
 
-/// Whether [`HEADROOM`] is left under the limits of the server, the database and the role.
-pub(super) async fn has_room(connection: &mut PgConnection) -> sqlx::Result<bool> {
+/// Whether [`HEADROOM`] and `reserve` are left under the limits of the server, the database and the role.
+pub(super) async fn has_room(connection: &mut PgConnection, reserve: u32) -> sqlx::Result<bool> {
     const ROOM: &str = "SELECT $1 <= least( \
              current_setting('max_connections')::int - current_setting('superuser_reserved_connections')::int \
                  - coalesce(current_setting('reserved_connections', true)::int, 0) - count(*), \
@@ -69,5 +69,6 @@ pub(super) async fn has_room(connection: &mut PgConnection) -> sqlx::Result<bool
              (SELECT nullif(rolconnlimit, -1) FROM pg_roles WHERE rolname = session_user) \
                  - count(*) FILTER (WHERE usename = session_user) \
          ) FROM pg_stat_activity WHERE datid IS NOT NULL AND usesysid IS NOT NULL";
-    Ok(sqlx::query_scalar::<_, bool>(ROOM).bind(HEADROOM).fetch_all(connection).await? == [true])
+    Ok(sqlx::query_scalar::<_, bool>(ROOM).bind(HEADROOM + reserve.cast_signed()).fetch_all(connection).await?
+        == [true])
 }

@@ -102,6 +102,7 @@ struct Sessions {
     count: watch::Sender<usize>,
     /// Only an elastic pool has it.
     growth: Option<Mutex<Growth>>,
+    reserve: u32,
     /// Its callers wait here in order of arrival.
     queue: tokio::sync::Mutex<()>,
     /// Held while it opens an extra session.
@@ -149,14 +150,20 @@ impl Pool {
         purpose: Purpose,
         first: Session,
     ) -> Result<[Self; 2], Error> {
-        let sessions = Arc::new(Sessions { growth: Some(Growth::new(Instant::now()).into()), ..Sessions::default() });
-        let pools = sizes.map(|size| Self {
+        let pools = Self::elastic(server, sizes, purpose, 0);
+        pools[0].adopt(first).await.map(|()| pools)
+    }
+
+    /// The same without a session until the first use. Extra ones leave `reserve` more connections free than usual.
+    pub fn elastic(server: &Arc<Server>, sizes: [usize; 2], purpose: Purpose, reserve: u32) -> [Self; 2] {
+        let growth = Some(Growth::new(Instant::now()).into());
+        let sessions = Arc::new(Sessions { growth, reserve, ..Sessions::default() });
+        sizes.map(|size| Self {
             server: Arc::clone(server),
             purpose,
             permits: Arc::new(Semaphore::new(size)),
             sessions: Arc::clone(&sessions),
-        });
-        pools[0].adopt(first).await.map(|()| pools)
+        })
     }
 
     async fn adopt(&self, first: Session) -> Result<(), Error> {
@@ -276,7 +283,8 @@ impl Pool {
 
     /// Closes an extra session unless the server has room for it.
     async fn if_room(&self, mut member: Member) -> Option<Member> {
-        let has_room = self.server.bounded(growth::has_room(&mut member.session.connection)).await;
+        let has_room =
+            self.server.bounded(growth::has_room(&mut member.session.connection, self.sessions.reserve)).await;
         match has_room {
             Ok(false) if *self.sessions.count.borrow() > 1 => {
                 self.pause_growth();
@@ -423,4 +431,11 @@ pub(crate) struct Lost {
     pub backend: Backend,
     /// Its place among the sessions: as long as it is at the server, no other one is made in its stead.
     permit: Option<OwnedSemaphorePermit>,
+}
+
+impl Lost {
+    /// Lets another session take its place at once.
+    pub fn replaceable(self) -> Self {
+        Self { permit: None, ..self }
+    }
 }

@@ -244,11 +244,12 @@ impl Client {
         &self,
         retrier: &Retrier,
         to: ObjectId,
-        id: i64,
+        (sender_shard, id): (u32, i64),
         successors: u32,
     ) -> Result<Vec<i64>, Error> {
         let request = Request {
             successors: (successors > 0).then_some(successors),
+            sender_shard: Some(sender_shard),
             ..Request::new(to, Wants::Delivery(id), DELIVERY_TIMEOUT)
         };
         let answer = self.run(retrier, request, DELIVERY_TIMEOUT).await?;

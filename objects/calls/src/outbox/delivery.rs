@@ -18,6 +18,8 @@ const FIRST_RETRY: Duration = Duration::from_secs(1);
 const LONGEST_RETRY: Duration = Duration::from_secs(300);
 /// The pause when the receiver, or its owner, has too much to do. That is no failure.
 const BUSY_PAUSE: Duration = Duration::from_secs(1);
+/// Waiting for a partition is no failure either. That pause grows with the wait, up to this.
+const LONGEST_OUTAGE_PAUSE: Duration = Duration::from_secs(20);
 /// Such a delivery keeps its slot this long, which bounds the writes of those pauses.
 const BUSY_SLOT: Duration = Duration::from_millis(100);
 
@@ -58,7 +60,8 @@ impl Outbox {
     /// Gives a message a time, by which it is found once its method's queue has room. Returns whether that is stored.
     async fn leave_to_index(&self, message: &Waiting) -> bool {
         let note = Note::Postpone { until: message.due, failures: message.failures, error: None };
-        let is_stored = message.retry_at.is_some() || self.storage.note(message.id, note).await == Ok(true);
+        let is_stored =
+            message.retry_at.is_some() || self.storage.note(message.pair.shard, message.id, note).await == Ok(true);
         self.work().shares.note_overflow(message.routine(), message.pair.shard, message.time());
         self.times_changed.notify_one();
         is_stored
@@ -146,7 +149,7 @@ impl Outbox {
         } else {
             (None, false)
         };
-        let is_stored = self.storage.note(message.id, note).await;
+        let is_stored = self.storage.note(message.pair.shard, message.id, note).await;
         self.problems.may_have_changed_if(has_failed || message.failures > 0);
         if is_stored != Ok(true) {
             sleep(STORE_PAUSE).await;
@@ -168,6 +171,7 @@ impl Outbox {
             Ok(successors) => successors,
             Err(error) => return Some(self.postponement(message, error).await),
         };
+        self.storage.note_delivery(message.pair.shard);
         for due in successors.into_iter().chain([message.due]) {
             self.metrics.messages.get_or_create(&[("outcome", "delivered")]).inc();
             self.metrics.message_lateness.observe(self.storage.now_ms().saturating_sub(due) as f64 / 1000.0);
@@ -176,14 +180,24 @@ impl Outbox {
         None
     }
 
+    /// `None` if `error` is the message's failure.
+    fn blameless_pause(&self, message: &Waiting, error: &Error) -> Option<Duration> {
+        if matches!(error, Error::StoreUnavailable(_)) && self.storage.has_partitions() {
+            let waited =
+                Duration::from_millis(self.storage.now_ms().saturating_sub(message.due).max(0).cast_unsigned());
+            return Some((waited / 4).clamp(BUSY_PAUSE, LONGEST_OUTAGE_PAUSE));
+        }
+        matches!(error, Error::Overloaded(_)).then_some(BUSY_PAUSE)
+    }
+
     async fn postponement(&self, message: &Waiting, error: Error) -> Note {
         let Waiting { id, pair: Pair { from, to, .. }, method, failures, .. } = message;
-        let (outcome, pause, error) = match matches!(error, Error::Overloaded(_)) {
-            true => {
+        let (outcome, pause, error) = match self.blameless_pause(message, &error) {
+            Some(pause) => {
                 sleep(BUSY_SLOT).await;
-                ("postponed", jittered(BUSY_PAUSE, rand::random()), None)
+                ("postponed", jittered(pause, rand::random()), None)
             }
-            false => {
+            None => {
                 let (pause, why) = (self.pause_after_failure(message).await, error::storable(&error.to_string()));
                 let (kind, key, to_kind, to_key, method) = (&*from.kind, &*from.key, &*to.kind, &*to.key, &**method);
                 if let Some(task) = task_of(method) {
@@ -212,10 +226,14 @@ impl Outbox {
 
     /// Returns the times of the successors that have taken effect with it.
     async fn send(&self, message: &Waiting, retrier: &Retrier) -> Result<Vec<i64>, Error> {
-        let (to, offered) = (&message.pair.to, self.work().offers.next(message));
+        let (to, mut offered) = (&message.pair.to, self.work().offers.next(message));
+        if self.storage.has_partitions() {
+            // A later message may be visible before the node's replica has it.
+            offered = offered.min(message.backlog.saturating_sub(1).try_into().unwrap_or(u32::MAX));
+        }
         let ahead = *self.work().receivers.entry(to.clone()).and_modify(|count| *count += 1).or_insert(1) - 1;
         let delivered = match ahead < MAX_FOR_ONE_RECEIVER {
-            true => self.client.deliver(retrier, to.clone(), message.id, offered).await,
+            true => self.client.deliver(retrier, to.clone(), (message.pair.shard, message.id), offered).await,
             false => Err(Error::Overloaded("the receiver has too many deliveries".to_owned())),
         };
         let mut work = self.work();

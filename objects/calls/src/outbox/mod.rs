@@ -235,14 +235,17 @@ impl Outbox {
     }
 
     async fn scan(&self) {
-        let (store, namespace) = self.storage.store();
         loop {
             let step = self.next_scans();
             if step.is_empty() {
                 self.may_scan.notified().await;
                 continue;
             }
-            match store.pairs(namespace, &step, SCAN_PAIRS).await {
+            match self
+                .storage
+                .read_partitions(&step, |it| it.0, |store, name, it| store.pairs(name, it, SCAN_PAIRS))
+                .await
+            {
                 Ok(pairs) => self.take_scanned(&step, &pairs),
                 Err(error) => {
                     tracing::debug!(%error, "messages cannot be read; trying again");
@@ -265,6 +268,7 @@ impl Outbox {
             }
         }
         unserved.iter().for_each(|shard| drop(work.scans.remove(shard)));
+        step.sort_by_key(|(shard, _)| self.storage.partition_of(*shard));
         step
     }
 

@@ -9,6 +9,7 @@ use leasehold_objects_storage::problems::{self, Shown, name, show, spawn};
 use leasehold_objects_storage::{RETRIED, lock};
 use leasehold_persistence::objects::messages::{Note, Pair, Waiting};
 use leasehold_persistence::objects::tasks::{NEVER, task_of};
+use leasehold_persistence::objects::{Error, ObjectStore};
 use leasehold_shards::Lease;
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
@@ -16,7 +17,7 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::sleep;
 
-/// How many of each sort one process reports.
+/// How many of each sort one process reports. Failing ones are counted for each partition.
 const MAX_REPORTED: u32 = 256;
 /// A problem's text is short, and the error matters more than the rest of a long key.
 const MAX_KEY_SHOWN: usize = 48;
@@ -50,6 +51,16 @@ fn advice(Waiting { id, pair: Pair { to, .. }, method, failures, error, .. }: &W
     problems::advice(&cause)
 }
 
+/// Failed tasks stay for good, and must not hide what fails later.
+async fn read_failing(store: &dyn ObjectStore, namespace: &str, shards: &[u32]) -> Result<Vec<Waiting>, Error> {
+    let mut failing = store.failing(namespace, shards, MAX_REPORTED, i64::MAX).await?;
+    if failing.len() == MAX_REPORTED as usize && failing.iter().any(|it| it.time() >= NEVER) {
+        failing.retain(|it| it.time() >= NEVER);
+        failing.extend(store.failing(namespace, shards, MAX_REPORTED, NEVER).await?);
+    }
+    Ok(failing)
+}
+
 impl Outbox {
     /// The database says which ones fail, so a new owner shows them at once.
     pub(super) async fn report_failing(self: &Arc<Self>) {
@@ -59,7 +70,13 @@ impl Outbox {
             self.problems.changed.notified().await;
             // A failed task that was retried may fail again with the same count.
             shown.retain(|(_, _, has_failed, _), problem| !has_failed || problem.now_or_never().is_none());
-            match self.read_failing().await {
+            let shards = self.storage.reachable();
+            let read = self.storage.read_partitions(
+                &shards,
+                |it| *it,
+                |store, name, it| read_failing(store, name, it).boxed(),
+            );
+            match read.await {
                 Ok(failing) => {
                     let mut earlier = std::mem::take(&mut shown);
                     for message in failing.into_iter().filter(|it| !it.is_cancelled && !is_retried_task(it)) {
@@ -79,17 +96,6 @@ impl Outbox {
         }
     }
 
-    /// Failed tasks stay for good, and must not hide what fails later.
-    async fn read_failing(&self) -> Result<Vec<Waiting>, leasehold_persistence::objects::Error> {
-        let ((store, namespace), shards) = (self.storage.store(), self.storage.held());
-        let mut failing = store.failing(namespace, &shards, MAX_REPORTED, i64::MAX).await?;
-        if failing.len() == MAX_REPORTED as usize && failing.iter().any(|it| it.time() >= NEVER) {
-            failing.retain(|it| it.time() >= NEVER);
-            failing.extend(store.failing(namespace, &shards, MAX_REPORTED, NEVER).await?);
-        }
-        Ok(failing)
-    }
-
     fn show_failing(self: &Arc<Self>, lease: Lease, message: Waiting) -> Shown {
         let what = match (message.is_task(), message.is_timer) {
             (true, _) if message.time() >= NEVER => "task failed",
@@ -102,7 +108,7 @@ impl Outbox {
         spawn(async move {
             let retry = async {
                 problem.retried().await;
-                while own.storage.note(id, Note::Retry(RETRIED)).await.is_err() {
+                while own.storage.note(pair.shard, id, Note::Retry(RETRIED)).await.is_err() {
                     sleep(READ_PAUSE).await;
                 }
                 tracing::info!(

@@ -103,8 +103,9 @@ impl Outbox {
         if reads.is_empty() {
             return READ_PAUSE;
         }
-        let (store, namespace) = self.storage.store();
-        let rows = match store.timed(namespace, &reads).await {
+        reads.sort_by_key(|read| self.storage.partition_of(read.shard));
+        let read = self.storage.read_partitions(&reads, |it| it.shard, |store, name, it| store.timed(name, it));
+        let rows = match read.await {
             Ok(rows) => rows,
             Err(error) => {
                 tracing::debug!(%error, "timers cannot be read; trying again");

@@ -9,7 +9,7 @@ use crate::outcome::Outcome;
 use crate::wire::Answer;
 use futures::FutureExt;
 use futures::future::join_all;
-use leasehold_objects_storage::{Ending, Error, MessageMark, ObjectId, error, lock};
+use leasehold_objects_storage::{Ending, Error, Incoming, MessageMark, ObjectId, error, lock};
 use leasehold_persistence::objects::messages::{Message, MessageId};
 use leasehold_shards::{Lease, Over};
 use serde::de::IgnoredAny;
@@ -20,9 +20,17 @@ use tokio::time::Instant;
 pub(crate) const MAX_SUCCESSORS: u32 = 255;
 pub(super) const MAX_SUCCESSORS_AT_ONCE: usize = 4096;
 
+/// What a sender asks for.
+pub(super) struct Delivery {
+    pub id: MessageId,
+    pub sender_shard: Option<u32>,
+    /// The most successors.
+    pub offered: u32,
+}
+
 /// A message that may run, with its crash mark if it needs one.
 struct Admitted {
-    id: MessageId,
+    incoming: Incoming,
     message: Message,
     args: Arc<str>,
     mark: Option<MessageMark>,
@@ -52,7 +60,7 @@ impl Admitted {
 
     /// Fails unless `outcome` has consumed the message.
     fn judge(&self, lease: &Lease, outcome: &str) -> Result<(), Error> {
-        let (id, to, method) = (self.id, &self.message.pair.to, &*self.message.method);
+        let (id, to, method) = (self.incoming.id(), &self.message.pair.to, &*self.message.method);
         match serde_json::from_str::<Outcome<IgnoredAny>>(outcome) {
             Ok(Outcome::Result(_)) => Ok(()),
             Ok(Outcome::Rejected { code, message: why }) => {
@@ -86,25 +94,28 @@ async fn all_stay(lease: &Lease, messages: impl IntoIterator<Item = Admitted>) {
 }
 
 impl Owner {
-    /// M8: the commit removes the message, and is refused if that is gone.
+    /// The commit consumes the message, and is refused if another has done so.
     pub(super) async fn deliver(
         &self,
         lease: Lease,
         object: ObjectId,
-        (id, offered): (MessageId, u32),
+        Delivery { id, sender_shard, offered }: Delivery,
         deadline: Instant,
     ) -> Result<Answer, Error> {
+        let too_old = || Error::InvalidField("the database has partitions, so senders need 0.1.4 or later".to_owned());
+        let shard = sender_shard.or_else(|| (!self.storage.has_partitions()).then_some(0)).ok_or_else(too_old)?;
         let _twin = self.twins.enter(&object, &format!("message:{id}").into(), deadline).await?;
-        let consumed = Arc::new(Mutex::new(Consumed { ids: vec![id], outcomes: Vec::new() }));
+        let consumed = Arc::new(Mutex::new(Consumed::default()));
         // It is opened before the read, so that it hears of each commit that cancels a timer afterwards.
         let ticket = self.runs.open(&object, Completion::Message(Arc::clone(&consumed)))?;
         let offered = offered.min(MAX_SUCCESSORS);
-        let room = self.room_for_successors.try_acquire_many(offered).ok().filter(|_| offered > 0);
-        let next =
-            async { if room.is_some() { self.storage.successors(id, offered).boxed().await } else { Ok(Vec::new()) } };
-        let (message, mut next) = tokio::try_join!(self.storage.message(id), next)?;
-        let Some(message) = message.filter(|it| it.pair.to == object) else { return Ok(Answer::Delivered) };
-        let first = self.admit(&lease, (id, message), deadline).await?;
+        let room = self.room_for_successors.try_acquire_many(offered);
+        let mut next =
+            self.storage.receive((&lease, &object), (shard, id), room.as_ref().map_or(0, |_| offered)).await?;
+        if next.is_empty() {
+            return Ok(Answer::Delivered);
+        }
+        let first = self.admit(&lease, next.remove(0), deadline).await?;
         if first.message.is_timer && first.message.pair.from == object {
             ticket.is_own_timer(first.message.name.clone());
         }
@@ -112,7 +123,7 @@ impl Owner {
             next.clear();
         }
         let mut successors = self.admit_successors(&lease, next).await;
-        lock(&consumed).ids.extend(successors.iter().map(|it| it.id));
+        lock(&consumed).messages.extend([&first].into_iter().chain(&successors).map(|it| it.incoming.clone()));
         let ended = ticket.run(first.run(&lease, &successors), deadline).await.ok_or_else(crashed)?;
         let ending = if ended.is_ok() { Ending::Finished } else { Ending::Unfinished };
         if let Err(failure) = ended.and_then(|outcome| first.judge(&lease, &outcome)) {
@@ -120,25 +131,27 @@ impl Owner {
             return Err(failure);
         }
         first.mark.into_iter().for_each(MessageMark::consumed);
-        let outcomes = std::mem::take(&mut lock(&consumed).outcomes);
+        let Consumed { messages, outcomes } = std::mem::take(&mut *lock(&consumed));
         all_stay(&lease, successors.split_off(outcomes.len().saturating_sub(1))).await;
         let time = |(it, outcome): (&Admitted, &Arc<str>)| it.judge(&lease, outcome).map(|()| it.message.due);
         let times = successors.iter().zip(outcomes.iter().skip(1)).map(time).collect::<Result<Vec<_>, _>>()?;
+        self.storage.acknowledge(&messages[..outcomes.len()]).await?;
         Ok(if times.is_empty() { Answer::Delivered } else { Answer::DeliveredWith(times) })
     }
 
     async fn admit(
         &self,
         lease: &Lease,
-        (id, message): (MessageId, Message),
+        (incoming, message): (Incoming, Message),
         deadline: Instant,
     ) -> Result<Admitted, Error> {
         let args = arguments_of(&message)?;
-        Ok(Admitted { mark: self.storage.mark_message(lease, id, &message, deadline).await?, id, message, args })
+        let mark = self.storage.mark_message(lease, incoming.id(), &message, deadline).await?;
+        Ok(Admitted { mark, incoming, message, args })
     }
 
     /// They end before the first that is large, or must run alone. Having no time to wait, none becomes a breaker's trial.
-    async fn admit_successors(&self, lease: &Lease, mut next: Vec<(MessageId, Message)>) -> Vec<Admitted> {
+    async fn admit_successors(&self, lease: &Lease, mut next: Vec<(Incoming, Message)>) -> Vec<Admitted> {
         next.truncate(next.iter().take_while(|(_, it)| it.marks == 0 && it.args.is_ok()).count());
         let mut all = join_all(next.into_iter().map(|it| self.admit(lease, it, Instant::now()))).await.into_iter();
         let admitted = all.by_ref().map_while(Result::ok).collect();

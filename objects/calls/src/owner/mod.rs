@@ -23,6 +23,7 @@ use crate::metrics::Metrics;
 use crate::wire::{Answer, AttemptId, Request, Wants};
 use arguments::Arguments;
 use bundles::Uncollected;
+use deliveries::Delivery;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use leasehold_gateway::router::WITHIN_MOST;
@@ -95,7 +96,8 @@ impl Owner {
     /// [`Error::Unreachable`] says "not here, or not now". A method goes on when this is dropped.
     pub async fn execute(self: &Arc<Self>, request: Request) -> Result<Answer, Error> {
         let (object, within) = (request.object(), Duration::from_millis(request.within_ms).min(WITHIN_MOST));
-        let (deadline, Request { id, expires, wants, successors, .. }) = (Instant::now() + within, request);
+        let (deadline, Request { id, expires, wants, successors, sender_shard, .. }) =
+            (Instant::now() + within, request);
         if matches!(wants, Wants::Collect(_)) {
             return Err(Error::OutcomeUnknown("the owner has not kept its response".to_owned()));
         }
@@ -126,13 +128,8 @@ impl Owner {
             }
             Wants::Delivery(id) => {
                 let deadline = Instant::now() + within.mul_f64(BEGIN_WITHIN);
-                match self
-                    .detached(
-                        async move { own.deliver(lease, object, (id, successors.unwrap_or(0)), deadline).await }
-                            .boxed(),
-                    )
-                    .await
-                {
+                let delivery = Delivery { id, sender_shard, offered: successors.unwrap_or(0) };
+                match self.detached(async move { own.deliver(lease, object, delivery, deadline).await }.boxed()).await {
                     // Waiting for its turn is not the message's failure.
                     Err(Error::Unreachable(why)) if within > SHORTEST_WAIT && Instant::now() >= deadline => {
                         Err(Error::Overloaded(why))

@@ -136,14 +136,15 @@ impl Owner {
         Ok((was_there, Row { stamp, ..commit.applied_to(&row) }))
     }
 
-    /// It needs no turn: the commit of a delivery that runs is refused once its message is gone.
+    /// It needs no turn: the commit of a delivery that runs is refused once its message is gone from its partition.
     async fn drop_message(&self, lease: &Lease, sender: &ObjectId, id: MessageId) -> Result<bool, Error> {
-        let waits =
-            || async { Ok::<_, Error>(self.storage.message(id).await?.is_some_and(|it| it.pair.from == *sender)) };
+        let waits = || async {
+            Ok::<_, Error>(self.storage.message(lease.shard(), id).await?.is_some_and(|it| it.pair.from == *sender))
+        };
         if !waits().await? {
             return Ok(false);
         }
-        let discarded = self.storage.note(id, Note::Discard).await;
+        let discarded = self.storage.note(lease.shard(), id, Note::Discard).await;
         self.watches.doubt(sender, |it| it.task == id);
         // The messages behind it may go now.
         self.storage.look_for_work(lease.shard());

@@ -3,9 +3,8 @@
 use super::operations::Progress;
 use super::watches::Current;
 use crate::tasks::{Attempt, StopReason};
-use leasehold_objects_storage::{Change, Commit, Encoded, Error, ObjectId, lock};
+use leasehold_objects_storage::{Change, Commit, Encoded, Error, Incoming, ObjectId, lock};
 use leasehold_persistence::objects::effects::{CallOutcome, Effects, Expiry};
-use leasehold_persistence::objects::messages::MessageId;
 use leasehold_shards::Lease;
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::{Arc, Mutex, OnceLock};
@@ -128,8 +127,9 @@ pub(super) enum Completion {
 }
 
 /// A message and its successors.
+#[derive(Default)]
 pub(super) struct Consumed {
-    pub ids: Vec<MessageId>,
+    pub messages: Vec<Incoming>,
     /// Of as many as the last commit has tried to consume.
     pub outcomes: Vec<Arc<str>>,
 }
@@ -255,12 +255,12 @@ impl Runs {
                     effects.outcomes.push(CallOutcome { id: id.clone(), outcome, expiry: *expiry })
                 }
                 Some(Completion::Message(consumed)) => {
-                    let Consumed { ids, outcomes } = &mut *lock(consumed);
-                    if !effects.consumes.contains(&ids[0]) {
+                    let Consumed { messages, outcomes } = &mut *lock(consumed);
+                    if !messages.first().is_some_and(|first| first.is_in(effects)) {
                         outcomes.clear();
                     }
                     let too_many = || Error::InvalidField(format!("runs: {number} has more outcomes than messages"));
-                    effects.consumes.push(*ids.get(outcomes.len()).ok_or_else(too_many)?);
+                    messages.get(outcomes.len()).ok_or_else(too_many)?.add_to(effects);
                     outcomes.push(outcome);
                 }
                 Some(Completion::Migration) => {}

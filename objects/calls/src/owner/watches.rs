@@ -238,7 +238,7 @@ impl Watches {
             biased;
             _ = lease.over() => {}
             _ = known.wait_for(|it| matches!(it, Known::Ended)) => {}
-            remainder = self.follow(&watch, (&object, attempt), time) => self.end(&lease, &object, attempt, remainder),
+            remainder = self.follow(&watch, lease.shard(), (&object, attempt), time) => self.end(&lease, &object, attempt, remainder),
         }
         let mut state = lock(&self.state);
         state.count -= 1;
@@ -255,12 +255,13 @@ impl Watches {
     async fn follow(
         &self,
         watch: &Watch,
+        shard: u32,
         (object, attempt): (&ObjectId, AttemptId),
         mut time: Option<i64>,
     ) -> Remainder {
         loop {
             // The batches have logged why the database fails.
-            let Ok(task) = self.storage.task(attempt.task, false).await else {
+            let Ok(task) = self.storage.task(shard, attempt.task, false).await else {
                 sleep(TICK).await;
                 continue;
             };
@@ -287,7 +288,7 @@ impl Watches {
             }
             let change = crashed(&record, lock(&self.state).most_overdue, self.storage.now_ms());
             let (kind, key, id, process) = (&*object.kind, &*object.key, attempt.task, &running.process);
-            match self.storage.swap_task(&TaskSwap { id, old: Some(text), change }).await {
+            match self.storage.swap_task(shard, &TaskSwap { id, old: Some(text), change }).await {
                 Ok(true) => {
                     tracing::warn!(kind, key, id, process, "an attempt of a task has gone silent, and is replaced")
                 }

@@ -48,12 +48,21 @@ impl Slot {
             biased;
             remainder = async { self.store(recorded, self.ended(recorded).await).await } => remainder,
             never = self.keep_in_touch(recorded) => match never {},
+            never = self.make_room_in_outage() => match never {},
         };
         if let Some(remainder) = remainder
             && let Err(error) = self.tasks.client.report_end((&self.progress.object, self.progress.id), remainder).await
         {
             tracing::debug!(id = recorded.attempt.id, %error, "the owner will find the end of an attempt by itself");
         }
+    }
+
+    /// An end that waits for its partition must not keep the tasks of the others from beginning.
+    async fn make_room_in_outage(&self) -> Infallible {
+        self.progress.returned.wait().await;
+        self.tasks.storage.outage(self.shard).await;
+        self.make_room();
+        std::future::pending().await
     }
 
     async fn ended(&self, recorded: &Recorded) -> &End {
@@ -87,7 +96,7 @@ impl Slot {
         let (storage, Attempt { object, task, id, count, .. }) = (&self.tasks.storage, &recorded.attempt);
         let Some((change, error)) = recorded.after(end, storage.now_ms()) else { return Ok(None) };
         let swap = TaskSwap { id: *id, old: Some(recorded.record.text()), change };
-        let is_stored = storage.swap_task(&swap).await?;
+        let is_stored = storage.swap_task(self.shard, &swap).await?;
         if let Some(why) = error.filter(|_| is_stored) {
             let (kind, key, task) = (&*object.kind, &*object.key, &**task);
             tracing::warn!(kind, key, task, id, attempt = count, why, "an attempt of a task failed");
@@ -107,7 +116,7 @@ impl Slot {
                     Err(error) => tracing::debug!(id = progress.id.task, %error, "no owner has heard an attempt"),
                 }
             }
-            let read = timeout(HEARTBEAT_PAUSE, tasks.storage.task(progress.id.task, false));
+            let read = timeout(HEARTBEAT_PAUSE, tasks.storage.task(self.shard, progress.id.task, false));
             if let (Ok(Ok(task)), ()) = tokio::join!(read, sleep(HEARTBEAT_PAUSE))
                 && task.and_then(|it| it.record) != Some(recorded.record.text())
             {

@@ -4,11 +4,11 @@ use super::rules::{self, End, Recorded};
 use super::{Attempt, Progress, TaskDefinition, Tasks};
 use crate::Runner;
 use crate::wire::AttemptId;
-use leasehold_objects_storage::{Ending, Error, Routine, random_id};
+use leasehold_objects_storage::{Ending, Error, Routine, lock, random_id};
 use leasehold_persistence::objects::messages::Waiting;
 use leasehold_persistence::objects::tasks::{Running, Task, TaskChange, TaskRecord, TaskSwap};
 use leasehold_shards::Lease;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 /// For so long after a runner has come, a task that it lacks is no failure.
@@ -19,16 +19,27 @@ pub(super) struct Slot {
     pub tasks: Arc<Tasks>,
     pub runner: Arc<dyn Runner>,
     pub progress: Arc<Progress>,
+    pub shard: u32,
     number: u64,
-    routine: Routine,
+    /// Taken when it stops counting against the limit of this task.
+    routine: Mutex<Option<Routine>>,
+}
+
+impl Slot {
+    /// Lets another attempt begin. Only the bound of all tasks still counts this one.
+    pub fn make_room(&self) {
+        let Some(routine) = lock(&self.routine).take() else { return };
+        let mut state = self.tasks.state();
+        state.counts.get_mut(&routine).into_iter().for_each(|count| *count -= 1);
+        state.suspects.end(self.number, matches!(self.progress.end.get(), Some(End::Finished(_))));
+        self.tasks.has_room.notify_one();
+    }
 }
 
 impl Drop for Slot {
     fn drop(&mut self) {
-        let mut state = self.tasks.state();
-        state.attempts.remove(&self.number);
-        state.counts.get_mut(&self.routine).into_iter().for_each(|count| *count -= 1);
-        state.suspects.end(self.number, matches!(self.progress.end.get(), Some(End::Finished(_))));
+        self.make_room();
+        self.tasks.state().attempts.remove(&self.number);
         self.progress.settled.set(()).ok();
         self.tasks.metrics.tasks_running.dec();
         self.tasks.has_room.notify_one();
@@ -45,7 +56,7 @@ impl Tasks {
             return Ok(None);
         }
         // One that is gone may have left a result.
-        let Some(task) = self.storage.task(due.id, true).await? else { return Ok(Some(due.time())) };
+        let Some(task) = self.storage.task(lease.shard(), due.id, true).await? else { return Ok(Some(due.time())) };
         let (record, now) = (TaskRecord::read(task.record.as_deref()), self.storage.now_ms());
         if let Some(Running { token, .. }) = record.running {
             return self
@@ -109,8 +120,9 @@ impl Tasks {
         };
         tokio::select! {
             biased;
-            is_stored = self.storage.swap_task(&swap) => is_stored,
+            is_stored = self.storage.swap_task(lease.shard(), &swap) => is_stored,
             () = too_late => Ok(false),
+            () = self.storage.outage(lease.shard()) => Ok(false),
         }
     }
 
@@ -140,6 +152,7 @@ impl Tasks {
         state.attempts.insert(number, Arc::clone(&progress));
         *state.counts.entry(routine.clone()).or_default() += 1;
         self.metrics.tasks_running.inc();
-        Ok((Slot { tasks: Arc::clone(self), runner, progress, number, routine }, definition))
+        let routine = Mutex::new(Some(routine));
+        Ok((Slot { tasks: Arc::clone(self), runner, progress, shard: due.pair.shard, number, routine }, definition))
     }
 }

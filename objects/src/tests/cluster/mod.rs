@@ -43,6 +43,8 @@ struct Clock {
 /// What outlasts all processes.
 pub struct Service {
     pub rows: Arc<MemoryObjectStore>,
+    /// Those of `rows`.
+    pub partitions: Vec<Arc<MemoryObjectStore>>,
     methods: Box<dyn Fn(ProcessId) -> Methods + Send + Sync>,
     clock: Mutex<Clock>,
     last_epoch: AtomicU64,
@@ -70,10 +72,29 @@ pub fn paused_runtime() -> Runtime {
 
 impl Service {
     pub fn new(methods: impl Fn(ProcessId) -> Methods + Send + Sync + 'static) -> Arc<Self> {
+        Self::with_partitions(0, methods)
+    }
+
+    pub fn with_partitions(count: u32, methods: impl Fn(ProcessId) -> Methods + Send + Sync + 'static) -> Arc<Self> {
         // The clock of a storage moves only forward, however slow the test is.
         let clock = Clock { now_ms: unix_ms(SystemTime::now() + super::HOUR), storages: Vec::new() }.into();
-        let (rows, last_epoch, next_process) = Default::default();
-        Arc::new(Self { rows, methods: Box::new(methods), clock, last_epoch, next_process })
+        let partitions = Vec::from_iter((0..count).map(|_| Arc::default()));
+        let rows = Arc::new(MemoryObjectStore::with_partitions(&partitions));
+        let (last_epoch, next_process) = Default::default();
+        Arc::new(Self { rows, partitions, methods: Box::new(methods), clock, last_epoch, next_process })
+    }
+
+    /// Those that have objects.
+    pub fn stores(&self) -> &[Arc<MemoryObjectStore>] {
+        if self.partitions.is_empty() { std::slice::from_ref(&self.rows) } else { &self.partitions }
+    }
+
+    pub fn store_of(&self, shard: u32) -> &MemoryObjectStore {
+        &self.stores()[shard as usize % self.stores().len()]
+    }
+
+    pub fn deliver_late_writes(&self) {
+        self.stores().iter().for_each(|it| drop(it.deliver_late_writes()));
     }
 
     /// Ends the store's earlier application, if it has one.

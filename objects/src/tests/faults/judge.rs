@@ -4,6 +4,7 @@ use super::cell::{CallId, Event, MessageId};
 use super::tasks::{Begun, TRIES};
 use crate::Error;
 use crate::tests::cluster::ProcessId;
+use leasehold_persistence::objects::inbox::Received;
 use leasehold_persistence::objects::messages::Waiting;
 use std::collections::BTreeMap;
 
@@ -20,6 +21,7 @@ pub struct Record {
     pub histories: Vec<(&'static str, History)>,
     /// The messages, timers and tasks that are still stored.
     pub left: Vec<Waiting>,
+    pub inboxes: Vec<Received>,
     pub begun_too_late: Vec<CallId>,
     /// In the order in which they began.
     pub attempts: Vec<Begun>,
@@ -41,6 +43,7 @@ pub fn broken_rules(record: &Record) -> Vec<String> {
         }
     }
     broken.extend(record.begun_too_late.iter().map(|by| format!("M10: the timer of call {by} began after its end")));
+    broken.extend(record.inboxes.iter().map(|it| format!("D3: this is never forgotten: {it:?}")));
     broken.extend(record.left.iter().map(|it| {
         format!(
             "{}: this is left: {it:?}",

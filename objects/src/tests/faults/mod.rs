@@ -9,7 +9,7 @@ mod steps;
 mod tasks;
 mod world;
 
-use super::cluster::paused_runtime;
+use super::cluster::{SHARDS, paused_runtime};
 use quickcheck::{Gen, QuickCheck, TestResult};
 use steps::Step;
 use world::World;
@@ -18,9 +18,9 @@ use world::World;
 const STEPS: usize = 120;
 const SEEDS_IN_THE_GATE: u64 = 30;
 
-fn holds(steps: Vec<Step>) -> TestResult {
+fn holds<const PARTITIONS: u32>(steps: Vec<Step>) -> TestResult {
     let broken = paused_runtime().block_on(async {
-        let mut world = World::start().await;
+        let mut world = World::start(PARTITIONS).await;
         for step in steps {
             world.take(step).await;
         }
@@ -31,11 +31,20 @@ fn holds(steps: Vec<Step>) -> TestResult {
 
 #[test]
 fn m2_m5_m8_m10_j1_to_j4_hold_under_random_faults() {
+    check_seeds(holds::<0>);
+}
+
+#[test]
+fn d3_with_partitions_they_hold_under_random_faults() {
+    check_seeds(holds::<SHARDS>);
+}
+
+fn check_seeds(holds: fn(Vec<Step>) -> TestResult) {
     let number = |name, default| std::env::var(name).map_or(default, |it| it.parse().unwrap());
     let (first, count) = (number("CALLS_SEED", 0), number("CALLS_SEEDS", SEEDS_IN_THE_GATE));
     for seed in first..first + count {
         let mut check = QuickCheck::new().rng(Gen::from_size_and_seed(STEPS, seed)).tests(1);
-        if let Err(failure) = check.quicktest(holds as fn(_) -> _) {
+        if let Err(failure) = check.quicktest(holds) {
             panic!("{failure:?}\nRun it again with `make test-calls SEED={seed} N=1`.");
         }
     }

@@ -39,7 +39,13 @@ pub enum Step {
     Stop {
         executor: usize,
     },
+    /// Rows of that shard's partition cannot be deleted after their messages have taken effect.
+    FailDiscards {
+        shard: u32,
+        batches: u32,
+    },
     FailCommit {
+        shard: u32,
         fault: Fault,
         hides_outcome: bool,
     },
@@ -79,7 +85,7 @@ fn order(g: &mut Gen) -> Order {
 impl Arbitrary for Step {
     fn arbitrary(g: &mut Gen) -> Self {
         let (executor, shard) = (one_of(g, &[0, 1]), u32::arbitrary(g) % SHARDS);
-        match u8::arbitrary(g) % 32 {
+        match u8::arbitrary(g) % 33 {
             0..=12 => Self::Call {
                 from: executor,
                 key: one_of(g, &KEYS),
@@ -93,11 +99,13 @@ impl Arbitrary for Step {
             }
             20 => one_of(g, &[Self::Crash { executor }, Self::CrashRunner { executor }, Self::Stop { executor }]),
             21..=23 => Self::FailCommit {
+                shard,
                 fault: one_of(g, &[Fault::AnswerLost, Fault::Delayed]),
                 hides_outcome: bool::arbitrary(g),
             },
             24 => Self::LandLateCommits,
             25..=29 => Self::FailRequest(one_of(g, &[Mishap::NotSent, Mishap::AnswerLost, Mishap::Late, Mishap::Late])),
+            30 => Self::FailDiscards { shard, batches: one_of(g, &[1, 3]) },
             _ => Self::LandLateRequests,
         }
     }

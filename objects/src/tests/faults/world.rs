@@ -22,10 +22,12 @@ pub struct World {
 }
 
 impl World {
-    pub async fn start() -> Self {
+    pub async fn start(partitions: u32) -> Self {
         let notes = Arc::<Notes>::default();
         let own = Arc::clone(&notes);
-        let service = Service::new(move |process| cell::methods(&own).merge(tasks::methods(&own, process)));
+        let service = Service::with_partitions(partitions, move |process| {
+            cell::methods(&own).merge(tasks::methods(&own, process))
+        });
         Self { cluster: Cluster::start(&service).await, notes, calls: Vec::new(), ended_processes: Vec::new() }
     }
 
@@ -47,8 +49,11 @@ impl World {
             Step::Crash { executor } => cluster.crash(executor).await,
             Step::CrashRunner { executor } => cluster.crash_runner(executor),
             Step::Stop { executor } => drop(cluster.stop(executor).await),
-            Step::FailCommit { fault, hides_outcome } => cluster.service.rows.fail_next_write(fault, hides_outcome),
-            Step::LandLateCommits => _ = cluster.service.rows.deliver_late_writes(),
+            Step::FailCommit { shard, fault, hides_outcome } => {
+                cluster.service.store_of(shard).fail_next_write(fault, hides_outcome)
+            }
+            Step::FailDiscards { shard, batches } => cluster.service.store_of(shard).refuse_discards(batches),
+            Step::LandLateCommits => cluster.service.deliver_late_writes(),
             Step::FailRequest(mishap) => lock(&cluster.network.mishaps).push_back(mishap),
             Step::LandLateRequests => _ = tokio::spawn(cluster.network.land_late_requests()),
         }
@@ -66,12 +71,14 @@ impl World {
         }
         lock(&cluster.network.mishaps).clear();
         cluster.end_stale_leases().await;
+        let stores = || cluster.service.stores().iter();
+        let has_work = || stores().any(|it| !it.waiting_messages().is_empty() || !it.received().is_empty());
         // The second round comes after all that the first has caused.
         for _ in 0..2 {
             cluster.network.land_late_requests().await;
-            cluster.service.rows.deliver_late_writes();
+            cluster.service.deliver_late_writes();
             let deadline = Instant::now() + PATIENCE;
-            while !cluster.service.rows.waiting_messages().is_empty() && Instant::now() < deadline {
+            while has_work() && Instant::now() < deadline {
                 sleep(TICK).await;
             }
         }
@@ -86,7 +93,8 @@ impl World {
         Record {
             calls,
             histories,
-            left: cluster.service.rows.waiting_messages(),
+            left: stores().flat_map(|it| it.waiting_messages()).collect(),
+            inboxes: stores().flat_map(|it| it.received()).collect(),
             begun_too_late,
             attempts,
             ended_processes: self.ended_processes,

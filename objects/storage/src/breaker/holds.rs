@@ -78,12 +78,22 @@ impl Storage {
 
     /// Ends the pause of each failing message of `routine` that was sent in this process's shards. Returns whether it has any.
     pub async fn retry_failing(&self, routine: &Routine, deadline: Instant) -> Result<bool, Error> {
-        let (shards, mut has_any) = (self.held(), false);
+        let (mut shards, mut has_any) = (self.held(), false);
+        shards.sort_by_key(|shard| (self.partition(*shard).is_away(), self.partition_of(*shard)));
+        for shards in Vec::from_iter(shards.chunk_by(|one, other| self.partition_of(*one) == self.partition_of(*other)))
+        {
+            has_any |= self.retry_in_partition(shards, routine, deadline).await?;
+        }
+        Ok(has_any)
+    }
+
+    async fn retry_in_partition(&self, shards: &[u32], routine: &Routine, deadline: Instant) -> Result<bool, Error> {
+        let (store, mut has_any) = (&self.partition(shards[0]).store, false);
         let retry = async {
             while Instant::now() < deadline {
-                let paused = self.store.paused(&self.namespace, &shards, routine, RETRIED_AT_ONCE).await;
+                let paused = store.paused(&self.namespace, shards, routine, RETRIED_AT_ONCE).await;
                 let paused = paused.map_err(|why| Error::StoreUnavailable(format!("messages: {why}")))?;
-                try_join_all(paused.iter().map(|id| self.note(*id, Note::Retry(RETRIED)))).await?;
+                try_join_all(paused.iter().map(|id| self.note(shards[0], *id, Note::Retry(RETRIED)))).await?;
                 has_any |= !paused.is_empty();
                 if paused.len() < RETRIED_AT_ONCE as usize {
                     return Ok(has_any);
@@ -92,7 +102,7 @@ impl Storage {
             Err(Error::Overloaded(format!("more messages of {routine} fail than can be retried within --timeout")))
         };
         let retried = retry.await;
-        shards.into_iter().for_each(|shard| self.look_for_work(shard));
+        shards.iter().for_each(|shard| self.look_for_work(*shard));
         retried
     }
 }

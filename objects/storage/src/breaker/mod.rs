@@ -14,6 +14,7 @@ mod rules;
 mod stored;
 
 use crate::marks::Ending;
+use crate::partitions::EPOCHS_WITHIN;
 use crate::problems::Shown;
 use crate::{Storage, lock, random_id, shard};
 use futures::future::OptionFuture;
@@ -173,7 +174,14 @@ impl Admission {
 
     async fn has_crashed(&self, running: Option<Candidate>) -> Result<bool, Error> {
         let Some(running) = running else { return Ok(false) };
-        let epochs = self.storage.store.epochs(&self.storage.namespace).await?;
+        let partition = self.storage.partition(running.shard);
+        let read = partition.store.epochs(&self.storage.namespace);
+        let epochs = match partition.number {
+            None => read.await?,
+            Some(_) if partition.is_away() => return Ok(false),
+            // A partition that fails proves no crash, and must not hold up the work of the others.
+            Some(_) => timeout(EPOCHS_WITHIN, read).await.ok().and_then(Result::ok).unwrap_or_default(),
+        };
         Ok(epochs.iter().any(|(shard, epoch)| *shard == running.shard && *epoch > running.epoch))
     }
 

@@ -15,6 +15,7 @@ use tokio::time::Instant;
 /// The mark of a message that runs. Dropping it without [`end`](Self::end) counts as a crash.
 pub struct MessageMark {
     storage: Arc<Storage>,
+    sender_shard: u32,
     id: MessageId,
     crashes: u32,
     trial: Option<Trial>,
@@ -74,7 +75,8 @@ impl Storage {
         if trial.is_none() && crashes == 0 && message.due >= since {
             return Ok(None);
         }
-        let is_marked = self.note(id, Note::Marks(crashes + 1)).await;
+        let sender_shard = message.pair.shard;
+        let is_marked = self.note(sender_shard, id, Note::Marks(crashes + 1)).await;
         if is_marked != Ok(true) {
             trial.into_iter().for_each(|trial| trial.end(rules::Ending::Unfinished));
             return Err(is_marked.err().unwrap_or_else(|| waits("the message is locked or gone")));
@@ -90,7 +92,7 @@ impl Storage {
                 "a message that was running when a process ended runs again"
             );
         }
-        Ok(Some(MessageMark { storage: Arc::clone(self), id, crashes, trial, _alone }))
+        Ok(Some(MessageMark { storage: Arc::clone(self), sender_shard, id, crashes, trial, _alone }))
     }
 }
 
@@ -110,7 +112,7 @@ impl MessageMark {
     pub async fn end(self, ending: rules::Ending) {
         self.trial.into_iter().for_each(|trial| trial.end(ending));
         let marks = if ending == rules::Ending::Finished { 0 } else { self.crashes };
-        if let Err(error) = self.storage.note(self.id, Note::Marks(marks)).await {
+        if let Err(error) = self.storage.note(self.sender_shard, self.id, Note::Marks(marks)).await {
             tracing::warn!(id = self.id, %error, "a message keeps its crash mark");
         }
     }

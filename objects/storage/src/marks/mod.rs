@@ -119,7 +119,7 @@ impl Marks {
 
     /// After a crash, has every pending key watched. It must succeed before a run is marked.
     pub async fn watch_after_crash(&self) -> Result<(), Error> {
-        let Storage { store, namespace, .. } = &*self.storage;
+        let (store, namespace) = (&self.storage.partition(self.lease().shard()).store, &self.storage.namespace);
         loop {
             let Opening::Watch(after) = self.history.borrow().opening().clone() else { return Ok(()) };
             let scope = scope(&self.shard, self.work, &self.kind)?;
@@ -170,7 +170,7 @@ impl Marks {
     /// One attempt. Returns whether the entry was stored.
     async fn write(&self, entry: Entry) -> Result<bool, Error> {
         let (storage, scope) = (&self.storage, scope(&self.shard, self.work, &self.kind)?);
-        match storage.marks.writes.call((scope.clone(), entry), None, storage.deadline()).await {
+        match storage.marks.writes.call(scope.fence.shard, (scope.clone(), entry), None, storage.deadline()).await {
             Ok(Marked::Applied) => Ok(true),
             Ok(Marked::NotWatched) => Ok(false),
             Ok(Marked::OtherFence) => {
@@ -206,7 +206,8 @@ async fn survey(storage: &Storage, scopes: &[Scope]) -> Result<Vec<History>, Err
     if scopes.is_empty() {
         return Ok(Vec::new());
     }
-    match storage.store.survey(&storage.namespace, &Vec::from_iter(scopes)).await {
+    let scopes = Vec::from_iter(scopes);
+    match storage.read_partitions(&scopes, |it| it.fence.shard, |store, name, it| store.survey(name, it)).await {
         Ok(surveys) => {
             storage.marks.is_usable.store(true, Ordering::Relaxed);
             Ok(surveys.into_iter().map(|survey| History::new(survey, storage.now_ms())).collect())
@@ -239,10 +240,10 @@ impl Storage {
     }
 
     /// Forgets up to `limit` watched keys whose work has not run long after it was due. Stopped ones stay.
-    pub(super) async fn remove_expired_marks(&self, limit: u32) -> Result<u64, Error> {
+    pub(super) async fn remove_expired_marks(&self, store: &dyn ObjectStore, limit: u32) -> Result<u64, Error> {
         if !self.marks.is_usable.load(Ordering::Relaxed) {
             return Ok(0);
         }
-        self.store.remove_expired_marks(rules::STOPPED, limit).await
+        store.remove_expired_marks(rules::STOPPED, limit).await
     }
 }

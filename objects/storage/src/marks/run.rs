@@ -81,14 +81,22 @@ impl Run {
     }
 
     /// Removes its mark. Work that was cancelled because its lease was lost keeps it, since it may have caused that.
-    pub async fn end(mut self, ending: Ending) {
+    ///
+    /// `make_room` is called if that must wait for a partition.
+    pub async fn end(mut self, ending: Ending, make_room: impl FnOnce()) {
         let is_lost = matches!(self.marks.lease().over().now_or_never(), Some(Over::Lost(_)));
         if is_lost && ending == Ending::Unfinished {
             return;
         }
         self.trial.take().into_iter().for_each(|trial| trial.end(ending));
         let entry = self.marks.history.borrow().entry_after(&self.key, ending);
-        if !self.is_marked || self.marks.insist(entry).await {
+        let (marks, alone) = (&self.marks, &mut self._alone);
+        let make_room = || {
+            *alone = None;
+            make_room();
+        };
+        if !self.is_marked || marks.storage.through_outage(marks.lease().shard(), marks.insist(entry), make_room).await
+        {
             self.ending = Some(ending);
         }
     }

@@ -4,9 +4,10 @@ use super::MemoryObjectStore;
 use super::messages::Messages;
 use crate::objects::effects::{Effects, Expiry, Receipt};
 use crate::objects::entries::{Collection, Entry, EntryStore, Page, PageRead, Place};
+use crate::objects::inbox::Received;
 use crate::objects::{Change, Commit, Error, ObjectId, Written};
 use async_trait::async_trait;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::SystemTime;
 
@@ -23,6 +24,7 @@ pub(super) struct Tables {
     pub messages: Messages,
     /// Each with the milliseconds that it is still kept.
     pub outcomes: BTreeMap<(ObjectId, Arc<str>), (Arc<str>, i64)>,
+    pub inbox: BTreeSet<Received>,
     pub secret: Option<String>,
 }
 
@@ -48,6 +50,9 @@ impl Tables {
         if effects.outcomes.iter().any(|it| kept_ms(it.expiry) < 0) {
             return Some(Written::Expired);
         }
+        if effects.receives.iter().any(|it| self.inbox.contains(it)) {
+            return Some(Written::Conflict);
+        }
         self.messages.refusal(shard, id, effects)
     }
 
@@ -63,6 +68,7 @@ impl Tables {
                 .or_insert_with(|| Life { id: effects.receipt, ..Life::default() })
                 .apply(effects);
         }
+        self.inbox.extend(effects.receives.iter().map(|it| **it));
         self.messages.apply(shard, id, effects);
         self.outcomes
             .extend(effects.stored_outcomes().map(|it| ((id.clone(), it.id), (it.outcome, kept_ms(it.expiry)))));

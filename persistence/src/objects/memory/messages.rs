@@ -15,6 +15,10 @@ use std::sync::Arc;
 pub(super) struct Messages(Rows);
 
 impl Messages {
+    pub fn contains(&self, id: MessageId) -> bool {
+        self.0.get(id).is_some()
+    }
+
     fn with_backlog(&self, waiting: &Waiting) -> Waiting {
         let ahead = || self.0.of_pair(&waiting.pair).take_while(|it| it.id != waiting.id).count();
         let backlog = if waiting.is_timer { 1 } else { self.0.backlog(&waiting.pair) - ahead() };
@@ -208,6 +212,12 @@ impl MessageStore for MemoryObjectStore {
     }
 
     async fn note(&self, namespace: &str, notes: &[&(MessageId, Note)]) -> Result<Vec<bool>, Error> {
+        if let left @ 1.. = &mut self.state().refused_discards
+            && notes.iter().any(|(_, note)| *note == Note::Discard)
+        {
+            *left -= 1;
+            return Err(Error::Unavailable("the test refuses to discard a message".to_owned()));
+        }
         self.with_messages(namespace, |all| notes.iter().map(|(id, note)| all.note(*id, note)).collect())
     }
 }

@@ -88,14 +88,18 @@ pub(super) fn bind<'a, T>(binder: Binder<'a, T>, commits: &[&'a Commit]) -> Bind
         .bind(consumes.1)
 }
 
-/// Adds its last parameters, which concern tasks.
-pub(super) fn bind_tasks<'a, T>(binder: Binder<'a, T>, commits: &[&'a Commit]) -> Binder<'a, T> {
+/// Adds its last parameters, which concern tasks and the inbox.
+pub(super) fn bind_rest<'a, T>(binder: Binder<'a, T>, commits: &[&'a Commit]) -> Binder<'a, T> {
+    let receives = Parts::of(commits, |it| &it.receives);
     let attempts = Parts::of(commits, |it| it.attempts.iter().map(|(id, record)| (*id, &**record)));
     binder
         .bind(Parts::of(commits, Effects::ended_names).each(|(_, keeps_results)| *keeps_results))
         .bind(attempts.0.clone())
         .bind(attempts.each(|(id, _)| *id))
         .bind(attempts.each(|(_, record)| *record))
+        .bind(receives.0.clone())
+        .bind(receives.each(|it| it.id))
+        .bind(receives.each(|it| it.sender_shard.cast_signed()))
 }
 
 impl PostgresObjectStore {

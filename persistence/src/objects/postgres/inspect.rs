@@ -1,6 +1,6 @@
 //! Runs the statements of an [`Inspector`](crate::objects::inspect::Inspector) on PostgreSQL.
 
-use super::{SCHEMA, TIMEOUTS};
+use super::{Layout, SCHEMA, TIMEOUTS};
 use crate::objects::Error;
 use crate::objects::inspect::{Dialect, Source};
 use crate::postgres::{Pool, Purpose, Server, Setup, Timeouts};
@@ -18,8 +18,11 @@ impl Reader {
         let setup =
             Setup { application: "leasehold-operator".into(), schema: &SCHEMA, timeouts, always_replicate: false };
         let server = Arc::new(Server::new(url, None, setup)?);
-        let first = server.connect_first().await?;
-        Ok(Self(Pool::open(&server, 1, Purpose::Lookups, first).await?))
+        let mut first = server.connect_first().await?;
+        // Citus cannot plan across nodes without the values of the parameters.
+        let has_partitions = Layout::usable_partitions(&server, &mut first.connection).await? > 0;
+        let purpose = if has_partitions { Purpose::Reads } else { Purpose::Lookups };
+        Ok(Self(Pool::open(&server, 1, purpose, first).await?))
     }
 }
 
@@ -28,7 +31,7 @@ impl Source for Reader {
     fn dialect(&self) -> Dialect {
         Dialect {
             row: "json_build_object",
-            has_table: "EXISTS (SELECT FROM pg_tables WHERE schemaname = 'leasehold_objects' AND tablename::text = $1)",
+            has_table: "EXISTS (SELECT FROM pg_class WHERE relnamespace = to_regnamespace('leasehold_objects') AND relname::text = $1)",
             has_column: "EXISTS (SELECT FROM pg_attribute \
                          WHERE attrelid = to_regclass('leasehold_objects.' || $1) AND attname::text = $2)",
             millis: |column| format!("(extract(epoch FROM {column}) * 1000)::bigint"),

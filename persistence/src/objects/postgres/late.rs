@@ -1,10 +1,9 @@
 //! Groups of tables that are made at their first use, so that older builds can run beside this one (M11).
 
-use super::{PostgresObjectStore, SCHEMA, Statement};
+use super::{Columns, PostgresObjectStore, SCHEMA, Statement};
 use crate::objects::Error;
 use crate::postgres::{Pool, TableGroup};
-use sqlx::postgres::PgRow;
-use sqlx::{AssertSqlSafe, FromRow, query_as};
+use sqlx::{AssertSqlSafe, query_as};
 use std::sync::Once;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -45,16 +44,18 @@ pub(super) struct LateTables {
     was_seen: AtomicBool,
     /// Whether the last statement on it has worked. After a failure it is checked again, since a restore may have removed it.
     works: AtomicBool,
+    /// A database with partitions has every group.
+    is_permanent: bool,
 }
 
 impl LateTables {
-    pub const fn new(group: &'static LateGroup) -> Self {
-        Self { group, was_seen: AtomicBool::new(false), works: AtomicBool::new(false) }
+    pub const fn new(group: &'static LateGroup, is_permanent: bool) -> Self {
+        Self { group, was_seen: AtomicBool::new(false), works: AtomicBool::new(is_permanent), is_permanent }
     }
 
     /// Has it checked before its next use.
     pub fn doubt(&self) {
-        if self.works.load(Ordering::Acquire) {
+        if !self.is_permanent && self.works.load(Ordering::Acquire) {
             self.was_seen.store(true, Ordering::Release);
             self.works.store(false, Ordering::Release);
         }
@@ -82,16 +83,13 @@ impl PostgresObjectStore {
     }
 
     /// Runs a statement that needs the group, and makes that first if need be.
-    pub(super) async fn run_on<T>(
+    pub(super) async fn run_on<T: Columns>(
         &self,
         late: &LateTables,
         sessions: &Pool,
         statement: Statement<'_, T>,
         bytes: usize,
-    ) -> Result<Vec<T>, Error>
-    where
-        T: for<'r> FromRow<'r, PgRow> + Send + Unpin,
-    {
+    ) -> Result<Vec<T>, Error> {
         self.with_tables(late, self.transfer(sessions, statement, bytes)).await
     }
 

@@ -1,6 +1,6 @@
 //! Messages and timers in PostgreSQL.
 
-use super::{PostgresObjectStore, Statement, each};
+use super::{Columns, PostgresObjectStore, Statement, each};
 use crate::objects::messages::{
     Message, MessageId, MessageRead, MessageStore, Note, Pair, Routine, TimedRead, Waiting,
 };
@@ -69,10 +69,7 @@ fn of_pairs<'a, T: for<'r> FromRow<'r, PgRow>>(
 }
 
 impl PostgresObjectStore {
-    async fn read_messages<T>(&self, statement: Statement<'_, T>) -> Result<Vec<T>, Error>
-    where
-        T: for<'r> FromRow<'r, PgRow> + Send + Unpin,
-    {
+    async fn read_messages<T: Columns>(&self, statement: Statement<'_, T>) -> Result<Vec<T>, Error> {
         match self.is_there(&self.effects).await? {
             true => self.run_on(&self.effects, &self.readers, statement, 0).await,
             false => Ok(Vec::new()),

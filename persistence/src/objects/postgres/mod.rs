@@ -1,20 +1,24 @@
 //! Objects in PostgreSQL. Each call is one statement that commits by itself, so a frozen process keeps nothing locked.
 
+pub mod distribute;
 mod effects;
 mod entries;
 mod floors;
+mod inbox;
 pub(super) mod inspect;
 mod late;
 mod marks;
 mod messages;
 mod operations;
+mod partitions;
 mod tasks;
 mod template;
 mod write;
 
+use super::inbox::InboxStore;
 use super::{Acquired, Alarm, Error, Fence, Found, ObjectStore, Read, SecretChange, Write, Written, columns};
 use crate::postgres::error::{code, is_rolled_back};
-use crate::postgres::pool::Lent;
+use crate::postgres::pool::{Lent, Lost};
 use crate::postgres::server::Keepalives;
 use crate::postgres::unsettled::Unsettled;
 use crate::postgres::{
@@ -24,6 +28,7 @@ use async_trait::async_trait;
 use floors::Floors;
 use late::LateTables;
 use leasehold_model::timeline::Timeline;
+use partitions::{Columns, Layout, Route};
 use sqlx::postgres::{PgArguments, PgRow};
 use sqlx::query::QueryAs;
 use sqlx::{FromRow, Postgres, query_as};
@@ -53,6 +58,7 @@ const TIMEOUTS: Timeouts = Timeouts {
 };
 const WRITERS: usize = 3;
 const READERS: usize = 2;
+const WRITERS_OF_PARTITION: usize = 1;
 
 /// A read without the tables of effects, and with them.
 static READ: LazyLock<[String; 2]> = LazyLock::new(|| {
@@ -86,6 +92,10 @@ pub(super) struct PostgresObjectStore {
     /// For each shard, the start time of the server on which it was acquired last.
     acquired_on: Mutex<HashMap<u32, i64>>,
     floors: Floors,
+    /// Set in the store of a partition.
+    route: Option<Route>,
+    /// Each has sessions of its own, so that a node which hangs holds up no other.
+    partitions: Vec<Arc<dyn ObjectStore>>,
     _promotions: Option<JoinSet<()>>,
 }
 
@@ -97,54 +107,61 @@ impl PostgresObjectStore {
         let server = Arc::new(Server::new(url, None, setup)?);
         let mut first = server.connect_first().await?;
         let warnings = durability::check(&server, &mut first.connection).await?;
-        let [writers, readers] = Pool::open_elastic(&server, [WRITERS, READERS], Purpose::Lookups, first).await?;
-        writers.prepare(&TABLES).await?;
+        let count = Layout::usable_partitions(&server, &mut first.connection).await?;
+        let pools = Pool::open_elastic(&server, [WRITERS, READERS], Purpose::Lookups, first).await?;
+        let newest_usable = if count > 0 { partitions::VERSION } else { TABLES.newest_usable };
+        pools[0].prepare(&TableGroup { newest_usable, ..TABLES }).await?;
         warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
-        let (marks, effects) = (LateTables::new(&marks::TABLES), LateTables::new(&effects::TABLES));
         let _promotions =
             (server.host_count() > 1).then(|| promotions::watch(&server, &Handle::current(), promotions::EXECUTOR));
-        Ok(Self {
+        let partition = |number| {
+            let pools = Pool::elastic(&server, [WRITERS_OF_PARTITION, READERS], Purpose::Lookups, count);
+            Arc::new(Self { route: Some(Route::new(number)), ..Self::new(pools, true) }) as _
+        };
+        Ok(Self { partitions: (0..count).map(partition).collect(), _promotions, ..Self::new(pools, count > 0) })
+    }
+
+    fn new([writers, readers]: [Pool; 2], has_all_tables: bool) -> Self {
+        Self {
             writers,
             readers,
-            marks,
-            effects,
-            breakers: LateTables::new(&marks::BREAKERS),
+            marks: LateTables::new(&marks::TABLES, has_all_tables),
+            effects: LateTables::new(&effects::TABLES, has_all_tables),
+            breakers: LateTables::new(&marks::BREAKERS, has_all_tables),
             has_task_column: false.into(),
             unsettled: Unsettled::new(),
             acquired_on: Mutex::default(),
             floors: Floors::default(),
-            _promotions,
-        })
+            route: None,
+            partitions: Vec::new(),
+            _promotions: None,
+        }
     }
 
     /// Runs a statement that carries no states.
-    async fn run<T>(&self, sessions: &Pool, statement: Statement<'_, T>) -> Result<Vec<T>, Error>
-    where
-        T: for<'r> FromRow<'r, PgRow> + Send + Unpin,
-    {
+    async fn run<T: Columns>(&self, sessions: &Pool, statement: Statement<'_, T>) -> Result<Vec<T>, Error> {
         self.transfer(sessions, statement, 0).await
     }
 
     /// Runs a statement that sends or receives up to `bytes` of states.
-    async fn transfer<T>(&self, sessions: &Pool, statement: Statement<'_, T>, bytes: usize) -> Result<Vec<T>, Error>
-    where
-        T: for<'r> FromRow<'r, PgRow> + Send + Unpin,
-    {
+    async fn transfer<T: Columns>(
+        &self,
+        sessions: &Pool,
+        statement: Statement<'_, T>,
+        bytes: usize,
+    ) -> Result<Vec<T>, Error> {
         self.transfer_on(sessions.lend().await?, sessions, statement, bytes).await
     }
 
     /// The same under `fences`. `None` if one was acquired on another server. A replica has the same records, so one
     /// generation could otherwise write two histories.
-    async fn transfer_fenced<T>(
+    async fn transfer_fenced<T: Columns>(
         &self,
         (fences, has_effects): (&[&Fence], bool),
         sessions: &Pool,
         statement: Statement<'_, T>,
         bytes: usize,
-    ) -> Result<Option<Vec<T>>, Error>
-    where
-        T: for<'r> FromRow<'r, PgRow> + Send + Unpin,
-    {
+    ) -> Result<Option<Vec<T>>, Error> {
         let transfer = async {
             let lent = sessions.lend().await?;
             let is_elsewhere =
@@ -162,34 +179,41 @@ impl PostgresObjectStore {
         self.acquired_on.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    async fn transfer_on<T>(
+    async fn transfer_on<T: Columns>(
         &self,
         mut lent: Lent,
         sessions: &Pool,
         statement: Statement<'_, T>,
         bytes: usize,
-    ) -> Result<Vec<T>, Error>
-    where
-        T: for<'r> FromRow<'r, PgRow> + Send + Unpin,
-    {
+    ) -> Result<Vec<T>, Error> {
+        let statement = match &self.route {
+            Some(route) => route.wrap(statement)?,
+            None => statement,
+        };
         let answer = sessions.await_answer(lent.backend(), bytes, statement.fetch_all(lent.connection())).await;
         // A lost session may keep records locked, and it takes up a connection at the server.
-        if let Some(lost) = sessions.give_back(lent, &answer)
-            && let Some(lost) = Box::pin(sessions.bury(lost)).await
-        {
-            self.unsettled.watch(&sessions.server, lost, HashSet::new());
-        }
-        answer.map_err(|failed| failure(&sessions.server, &failed))
+        let lost = match sessions.give_back(lent, &answer) {
+            Some(lost) if self.route.is_none() => Box::pin(sessions.bury(lost)).await,
+            // Its end may show a commit that no replica has, so the caller must first give up its fence. And one that waits
+            // for a frozen node does not end, even when that node has been replaced.
+            lost => lost.map(Lost::replaceable),
+        };
+        lost.into_iter().for_each(|lost| self.unsettled.watch(&sessions.server, lost, HashSet::new()));
+        answer.map_err(|failed| self.failure(&failed))
     }
-}
 
-fn failure(server: &Server, failed: &Failed) -> Error {
-    // A bad value, a constraint, a limit of the server, an exception in a user's trigger, a damaged row.
-    const OF_ONE_ROW: [&str; 5] = ["22", "23", "54", "P0", "XX"];
-    match code(failed) {
-        _ if !is_rolled_back(failed) => server.failed_write(failed).into(),
-        Some(code) if OF_ONE_ROW.iter().any(|class| code.starts_with(class)) => Error::Invalid(failed.to_string()),
-        _ => server.outage(&server.place, failed).into(),
+    fn failure(&self, failed: &Failed) -> Error {
+        // A bad value, a constraint, a limit of the server, an exception in a user's trigger, a damaged row.
+        const OF_ONE_ROW: [&str; 5] = ["22", "23", "54", "P0", "XX"];
+        let server = &self.writers.server;
+        match code(failed) {
+            _ if !is_rolled_back(failed) => server.failed_write(failed).into(),
+            Some(code) if self.route.is_some() && partitions::may_follow_commit(code) => {
+                Error::Unknown(format!("{}: {failed}", server.place))
+            }
+            Some(code) if OF_ONE_ROW.iter().any(|class| code.starts_with(class)) => Error::Invalid(failed.to_string()),
+            _ => server.outage(&server.place, failed).into(),
+        }
     }
 }
 
@@ -235,6 +259,14 @@ fn of_shards<'a, T: for<'r> FromRow<'r, PgRow>>(
 
 #[async_trait]
 impl ObjectStore for PostgresObjectStore {
+    fn partitions(&self) -> &[Arc<dyn ObjectStore>] {
+        &self.partitions
+    }
+
+    fn inbox(&self) -> Result<&dyn InboxStore, Error> {
+        Ok(self)
+    }
+
     async fn refuses_password(&self) -> bool {
         let server = &self.writers.server;
         server.primary.logins.were_refused() && server.refuses_password().await

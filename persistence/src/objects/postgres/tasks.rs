@@ -17,7 +17,7 @@ impl PostgresObjectStore {
     async fn add_task_column(&self) -> Result<bool, Error> {
         const ASK: &str = "SELECT EXISTS (SELECT FROM pg_attribute WHERE attrelid = c.oid AND attname = 'task'), \
             pg_has_role(relowner, 'USAGE') FROM pg_class c WHERE oid = to_regclass('messages')";
-        if self.has_task_column.load(Ordering::Acquire) {
+        if self.route.is_some() || self.has_task_column.load(Ordering::Acquire) {
             return Ok(true);
         }
         let ask = || Box::pin(self.run_on::<(bool, bool)>(&self.effects, &self.readers, query_as(ASK), 0));

@@ -10,10 +10,11 @@ use std::sync::OnceLock;
 const TEMPLATE: &str =
     concat!(include_str!("write_checks.sql"), include_str!("write_effects.sql"), include_str!("write_rows.sql"));
 /// The names after `-- #if`. They are few, because each session keeps a plan for each combination.
-const PARTS: [&str; 7] = ["creates", "uncommon", "effects", "lives", "sends", "removals", "tasks"];
+const PARTS: [&str; 9] =
+    ["creates", "uncommon", "effects", "lives", "sends", "removals", "tasks", "inbox", "partition"];
 
 /// Which of [`PARTS`] a batch needs.
-fn needs(commits: &[&Commit]) -> [bool; PARTS.len()] {
+fn needs(commits: &[&Commit], is_partition: bool) -> [bool; PARTS.len()] {
     let any = |is: fn(&Commit) -> bool| commits.iter().copied().any(is);
     let any_effects = |has: fn(&Effects) -> bool| commits.iter().filter_map(|it| it.effects.as_deref()).any(has);
     let (deletes, ends_timers) =
@@ -26,6 +27,8 @@ fn needs(commits: &[&Commit]) -> [bool; PARTS.len()] {
         any_effects(|it| !it.sends.is_empty()),
         ends_timers || any_effects(|it| !it.consumes.is_empty()),
         any(Commit::has_tasks),
+        any_effects(|it| !it.receives.is_empty()),
+        is_partition,
     ]
 }
 
@@ -61,7 +64,7 @@ impl PostgresObjectStore {
     pub(super) async fn write_batch(&self, namespace: &str, writes: &[&Write]) -> Result<Vec<Written>, Error> {
         let (commits, changes) = (each(writes, |(_, commit)| commit), each(writes, |(_, commit)| &commit.change));
         let (has_effects, fences) = (commits.iter().any(|it| it.effects.is_some()), each(writes, |(fence, _)| fence));
-        let binder = variant(needs(&commits))
+        let binder = variant(needs(&commits, self.route.is_some()))
             .binder::<(String, Option<Vec<i64>>)>()
             .bind(namespace)
             .bind(each(&fences, |it| it.shard.cast_signed()))
@@ -81,7 +84,7 @@ impl PostgresObjectStore {
             .bind(each(&commits, |it| it.result.as_ref().map(|(_, result)| &**result)))
             .bind(RESULTS_KEPT_MS);
         let (bytes, pairs) = (commits.iter().map(|it| it.bytes()).sum(), self.floors.of_batch(namespace, writes));
-        let statement = effects::bind_tasks(pairs.bind(effects::bind(binder, &commits)), &commits).statement;
+        let statement = effects::bind_rest(pairs.bind(effects::bind(binder, &commits)), &commits).statement;
         let Some(rows) = self.transfer_fenced((&fences, has_effects), &self.writers, statement, bytes).await? else {
             return Ok(vec![Written::OtherFence; writes.len()]);
         };

@@ -78,6 +78,10 @@
     SELECT n, 'conflict' AS why FROM given_outcomes g
     WHERE (SELECT true FROM outcomes WHERE namespace = $1 AND kind = g.kind AND key = g.key AND id = g.id)
     UNION ALL SELECT n, 'expired' FROM given_outcomes WHERE expires_at < clock_timestamp()
+-- #if inbox
+    UNION ALL SELECT n, 'conflict' FROM unnest($54::int[], $55::bigint[]) AS r (n, id)
+    WHERE (SELECT true FROM inbox WHERE (namespace, shard, id) = ($1, ($2::int[])[n], r.id))
+-- #end
 -- #if tasks
     UNION ALL SELECT n, why FROM attempts WHERE why IS NOT NULL
 -- #end
@@ -134,6 +138,12 @@
         NULL
 -- #end
     FROM outcome_of, sends WHERE applied[n]
+-- #end
+-- #if inbox
+), received AS (
+    INSERT INTO inbox (namespace, shard, id, sender_shard)
+    SELECT $1, ($2::int[])[n], id, sender_shard
+    FROM outcome_of, unnest($54::int[], $55::bigint[], $56::int[]) AS r (n, id, sender_shard) WHERE applied[n]
 -- #end
 ), ended AS (
     INSERT INTO outcomes (namespace, kind, key, id, outcome, expires_at)

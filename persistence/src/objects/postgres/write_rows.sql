@@ -24,6 +24,16 @@
     FROM judged j WHERE j.outcome = 'applied' AND j.action = 'postpone' AND o.ctid = j.place
 ), deleted AS (
     DELETE FROM objects o USING judged j WHERE j.outcome = 'applied' AND j.action = 'delete' AND o.ctid = j.place
+-- #if partition
+), deleted_lives AS (
+    -- Without partitions, a trigger does this.
+    DELETE FROM lives WHERE ctid = ANY (ARRAY(
+        SELECT (SELECT ctid FROM lives WHERE namespace = $1 AND kind = j.kind AND key = j.key)
+        FROM judged j WHERE outcome = 'applied' AND action = 'delete'
+    )) RETURNING life
+), noted_lives AS (
+    INSERT INTO ended_lives (life) SELECT life FROM deleted_lives
+-- #end
 ), remembered AS (
     INSERT INTO results (namespace, kind, key, idempotency_key, result, expires_at)
     SELECT $1, kind, key, idempotency_key, result::json, now() + $17::bigint * interval '1 ms' FROM judged

@@ -2,7 +2,7 @@
 
 use super::change::{self, MAX_REASON};
 use super::namespace::{HttpsArgs, Namespace, NamespaceArgs, unread};
-use super::text::{count, line, quoted};
+use super::text::{count, line, quoted, tell};
 use super::usage;
 use crate::cli::config::ConfigOptions;
 use crate::cli::{Exit, Failure, Signals, number, show};
@@ -13,7 +13,6 @@ use leasehold_persistence::objects::inspect::Selection;
 use serde::Serialize;
 use std::cell::RefCell;
 use std::convert::Infallible;
-use std::io::{self, Write};
 use std::time::Duration;
 use tokio::time::sleep;
 
@@ -100,11 +99,6 @@ impl Report {
     fn counts(&self) -> String {
         format!("{}: {} migrated, {} unchanged, {} failed", self.kind, self.migrated, self.unchanged, self.failed)
     }
-}
-
-/// A closed standard error must not end the migration.
-fn tell(text: &str) {
-    drop(writeln!(io::stderr(), "{text}"));
 }
 
 pub(super) async fn run(args: MigrateArgs, options: &ConfigOptions) -> Result<Exit, Failure> {

@@ -1,6 +1,7 @@
 //! `shard-manager objects`. Reads come from the database, and changes go through the object's owner (U9).
 
 mod change;
+mod distribute;
 mod drop;
 mod list;
 mod migrate;
@@ -66,6 +67,8 @@ pub(super) enum ObjectsCommand {
     Retry(retry::RetryArgs),
     /// Store what the kind's `migrate` makes of each object's state; exit code 1 if that fails for any
     Migrate(migrate::MigrateArgs),
+    /// Divide all objects of a database into partitions on Citus, while the service is stopped. It can be resumed, but not undone
+    Distribute(distribute::DistributeArgs),
     /// Print the SQL that adds to PostgreSQL the tables and columns that are made at first use, for a service that may not create them
     Schema,
     /// Print the secret with which methods are called, for a worker's secret_file. It is made if there is none
@@ -90,6 +93,7 @@ pub(super) async fn run(command: ObjectsCommand, options: &ConfigOptions) -> Res
         ObjectsCommand::Drop(args) => return drop::run(args, options).await,
         ObjectsCommand::Migrate(args) => return migrate::run(args, options).await,
         ObjectsCommand::Retry(retry) => return retry::run(retry, options).await,
+        ObjectsCommand::Distribute(args) => distribute::run(args).await?,
         ObjectsCommand::Schema => say(&postgres_script())?,
         ObjectsCommand::Secret { store, namespace, replace } => {
             let store = Settings::new(database_url::translate_any(store));

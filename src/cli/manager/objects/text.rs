@@ -2,6 +2,12 @@
 
 use leasehold_persistence::objects::inspect::MAX_COUNTED;
 use std::fmt::Write;
+use std::io::{self, Write as _};
+
+/// Shows progress. A closed standard error must not end the work.
+pub(super) fn tell(text: &str) {
+    drop(writeln!(io::stderr(), "{text}"));
+}
 
 /// A kind, key or name: as it is if it is one plain word, and else in quotes with escapes.
 pub(super) fn quoted(text: &str) -> String {

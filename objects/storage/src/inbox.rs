@@ -1,0 +1,242 @@
+//! Has a message take effect once when its row is in another partition than its receiver.
+//!
+//! | Step | After a crash or a move |
+//! | --- | --- |
+//! | The receiver's commit stores the id in its inbox. | The sender delivers it again. The id is found, and the method does not run. |
+//! | The receiver's owner deletes the sender's row. | The next owner's sweep finds the id. |
+//! | A sweep sees that the row is gone, and forgets the id. | Nothing is left. |
+//!
+//! An id must outlast each delivery that has read the row. One of this process pins the id before that read, until its commit
+//! has ended. One of an earlier owner is fenced. A later owner acquires the shard before it reads, which fences the sweep.
+
+use crate::batches::{Answers, Batches, Call};
+use crate::messages::unavailable;
+use crate::partitions::Partition;
+use crate::request::Request;
+use crate::{Error, ObjectId, Storage, StoreError, lock};
+use futures::future::{join_all, try_join_all};
+use leasehold_persistence::objects::ObjectStore;
+use leasehold_persistence::objects::effects::Effects;
+use leasehold_persistence::objects::inbox::Received;
+use leasehold_persistence::objects::messages::{Message, MessageId, Note};
+use leasehold_persistence::queue::KeyHash;
+use leasehold_shards::Lease;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex, Weak};
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
+
+const SWEEP_EVERY: Duration = Duration::from_secs(1);
+const SWEPT_AT_ONCE: u32 = 2048;
+/// A sweep waits no longer for the partition of a sender.
+const CONFIRM_WITHIN: Duration = Duration::from_secs(2);
+
+impl Call for Received {
+    type Answer = bool;
+
+    fn key(&self) -> KeyHash {
+        self.id.cast_unsigned()
+    }
+
+    fn bytes(&self) -> usize {
+        0
+    }
+
+    fn send<'a>(store: &'a dyn ObjectStore, namespace: &'a str, calls: &'a [&Self]) -> Answers<'a, bool> {
+        Box::pin(async { store.inbox()?.contains(namespace, calls).await })
+    }
+}
+
+struct IsGone(MessageId);
+
+impl Call for IsGone {
+    type Answer = bool;
+
+    fn key(&self) -> KeyHash {
+        self.0.cast_unsigned()
+    }
+
+    fn bytes(&self) -> usize {
+        0
+    }
+
+    fn send<'a>(store: &'a dyn ObjectStore, namespace: &'a str, calls: &'a [&Self]) -> Answers<'a, bool> {
+        let ids = Vec::from_iter(calls.iter().map(|it| it.0));
+        Box::pin(async move { store.inbox()?.confirm_gone(namespace, &ids).await })
+    }
+}
+
+/// A message that is being delivered.
+#[derive(Debug, Clone)]
+pub enum Incoming {
+    /// Its row is in the receiver's partition.
+    Local(MessageId),
+    /// Its id is pinned for as long as this lasts.
+    Foreign(Arc<Received>),
+}
+
+impl Incoming {
+    /// The message's id.
+    #[must_use]
+    pub fn id(&self) -> MessageId {
+        match self {
+            Self::Local(id) => *id,
+            Self::Foreign(received) => received.id,
+        }
+    }
+
+    /// Has a commit consume it.
+    pub fn add_to(&self, effects: &mut Effects) {
+        match self {
+            Self::Local(id) => effects.consumes.push(*id),
+            Self::Foreign(received) => effects.receives.push(Arc::clone(received)),
+        }
+    }
+
+    /// Whether a commit consumes it.
+    #[must_use]
+    pub fn is_in(&self, effects: &Effects) -> bool {
+        match self {
+            Self::Local(id) => effects.consumes.contains(id),
+            Self::Foreign(received) => effects.receives.contains(received),
+        }
+    }
+}
+
+pub(super) struct Inbox {
+    lookups: Batches<Received>,
+    confirmations: Batches<IsGone>,
+    pins: Mutex<BTreeMap<Received, Weak<Received>>>,
+    /// The shards that may have ids, beside those with pins.
+    unswept: Mutex<BTreeSet<u32>>,
+}
+
+impl Inbox {
+    pub fn start(store: &Arc<dyn ObjectStore>, namespace: &Arc<str>) -> Self {
+        let (lookups, confirmations) = (Batches::start(store, namespace), Batches::start(store, namespace));
+        Self { lookups, confirmations, pins: Mutex::default(), unswept: Mutex::default() }
+    }
+
+    pub fn sweep_soon(&self, shard: u32) {
+        lock(&self.unswept).insert(shard);
+    }
+
+    fn pin(&self, message: Received) -> Arc<Received> {
+        let mut pins = lock(&self.pins);
+        let pin = pins.get(&message).and_then(Weak::upgrade).unwrap_or_else(|| Arc::new(message));
+        pins.insert(message, Arc::downgrade(&pin));
+        pin
+    }
+
+    fn is_pinned(&self, message: &Received) -> bool {
+        lock(&self.pins).get(message).is_some_and(|pin| pin.strong_count() > 0)
+    }
+
+    fn take_unswept(&self, is_meant: impl Fn(u32) -> bool) -> Vec<u32> {
+        let mut unswept = lock(&self.unswept);
+        unswept.extend(lock(&self.pins).extract_if(.., |_, pin| pin.strong_count() == 0).map(|(it, _)| it.shard));
+        unswept.extract_if(.., |shard| is_meant(*shard)).collect()
+    }
+}
+
+impl Storage {
+    /// Reads the message `id` to `object`, and up to so many `successors` of it. Empty if it has taken effect, or is cancelled.
+    ///
+    /// # Errors
+    /// Here and below, the sender must try again.
+    pub async fn receive(
+        self: &Arc<Self>,
+        (lease, object): (&Lease, &ObjectId),
+        (sender_shard, id): (u32, MessageId),
+        successors: u32,
+    ) -> Result<Vec<(Incoming, Message)>, Error> {
+        let is_foreign = self.partition_of(sender_shard) != self.partition_of(lease.shard());
+        if is_foreign {
+            Request::new(self, lease, object, 0, self.deadline())?.fence().await?;
+        }
+        let received = |id| Received { shard: lease.shard(), id, sender_shard };
+        let incoming =
+            |id| if is_foreign { Incoming::Foreign(self.inbox.pin(received(id))) } else { Incoming::Local(id) };
+        let first = incoming(id);
+        let is_in_inbox = async {
+            let look_up = || self.inbox.lookups.call(lease.shard(), received(id), Some(lease), self.deadline());
+            Ok(is_foreign && look_up().await.map_err(unavailable)?)
+        };
+        let next = async {
+            match successors {
+                0 => Ok(Vec::new()),
+                most => Box::pin(self.successors((sender_shard, id), most, incoming)).await,
+            }
+        };
+        let (message, next, is_in_inbox) = tokio::try_join!(self.message(sender_shard, id), next, is_in_inbox)?;
+        match message.filter(|it| it.pair.to == *object) {
+            Some(_) if is_in_inbox => self.acknowledge(&[first]).await.map(|()| Vec::new()),
+            Some(message) => Ok([(first, message)].into_iter().chain(next).collect()),
+            None => Ok(Vec::new()),
+        }
+    }
+
+    /// Deletes the rows that the commit of these messages could not.
+    pub async fn acknowledge(&self, messages: &[Incoming]) -> Result<(), Error> {
+        let mut deletions = Vec::new();
+        for message in messages {
+            if let Incoming::Foreign(it) = message {
+                deletions.push(self.note(it.sender_shard, it.id, Note::Discard));
+            }
+        }
+        match try_join_all(deletions).await?.contains(&false) {
+            true => Err(Error::Overloaded("it has taken effect, and its row is locked or gone".to_owned())),
+            false => Ok(()),
+        }
+    }
+
+    /// It does not return.
+    pub(super) async fn sweep_inbox(self: &Arc<Self>, partition: &Partition) {
+        loop {
+            sleep(SWEEP_EVERY).await;
+            let mut shards = self.inbox.take_unswept(|shard| self.partition_of(shard) == partition.number);
+            // A shard that is not served is looked at again when it is.
+            shards.retain(|shard| self.served(*shard).is_some());
+            let (mut next, mut silent) = ((!shards.is_empty()).then(Received::default), BTreeSet::new());
+            while let Some(after) = next {
+                next = self.sweep_page(partition, &shards, after, &mut silent).await.unwrap_or_else(|error| {
+                    tracing::debug!(partition = partition.number, %error, "the inbox cannot be swept; trying again");
+                    lock(&self.inbox.unswept).extend(&shards);
+                    None
+                });
+            }
+        }
+    }
+
+    /// Returns the last id of a full page. Each sweep waits only once for a partition that is `silent`.
+    async fn sweep_page(
+        self: &Arc<Self>,
+        partition: &Partition,
+        shards: &[u32],
+        after: Received,
+        silent: &mut BTreeSet<Option<u32>>,
+    ) -> Result<Option<Received>, StoreError> {
+        let inbox = partition.store.inbox()?;
+        let mut page = inbox.list(&self.namespace, shards, after, SWEPT_AT_ONCE).await?;
+        let last = page.get(SWEPT_AT_ONCE as usize - 1).copied();
+        lock(&self.inbox.unswept).extend(page.iter().map(|it| it.shard));
+        page.retain(|it| !silent.contains(&self.partition_of(it.sender_shard)));
+        let deadline = Instant::now() + CONFIRM_WITHIN;
+        let confirm = |it: &Received| self.inbox.confirmations.call(it.sender_shard, IsGone(it.id), None, deadline);
+        let (answers, mut forgotten) = (join_all(page.iter().map(confirm)).await, Vec::new());
+        for (message, is_gone) in page.iter().zip(answers) {
+            silent.extend(is_gone.is_err().then(|| self.partition_of(message.sender_shard)));
+            // The fence comes last. A commit without an answer has retired its own before it drops its pin.
+            if is_gone == Ok(true)
+                && !self.inbox.is_pinned(message)
+                && let Some(fence) = self.served(message.shard).and_then(|lease| self.shard(&lease).fence())
+            {
+                forgotten.push((fence, message.id));
+            }
+        }
+        if !forgotten.is_empty() {
+            inbox.forget(&self.namespace, &Vec::from_iter(&forgotten)).await?;
+        }
+        Ok(last)
+    }
+}

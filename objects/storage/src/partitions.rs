@@ -1,0 +1,163 @@
+//! Which store has a shard, and which ones are away. A database without partitions counts as one that is never away.
+
+use crate::restores::Checks;
+use crate::{Storage, StoreError};
+use futures::future::{BoxFuture, join_all, try_join_all};
+use leasehold_persistence::objects::ObjectStore;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::{Notify, watch};
+use tokio::time::{Instant, sleep, timeout};
+
+/// After so long, requests for a partition that is away are refused at once. They would take the room of all others.
+const REFUSED_AFTER: Duration = Duration::from_secs(5);
+/// How long a partition gets to say who owns its shards.
+pub(crate) const EPOCHS_WITHIN: Duration = Duration::from_secs(2);
+
+/// The store of each partition.
+pub(crate) fn stores(store: &Arc<dyn ObjectStore>) -> &[Arc<dyn ObjectStore>] {
+    if store.partitions().is_empty() { std::slice::from_ref(store) } else { store.partitions() }
+}
+
+/// Of one value for each partition, that for `shard`.
+pub(crate) fn of_shard<T>(all: &[T], shard: u32) -> &T {
+    &all[shard as usize % all.len()]
+}
+
+/// Each shard that has a record in any partition, with its epoch.
+///
+/// # Errors
+/// A partition has not answered.
+pub async fn recorded_epochs(store: &Arc<dyn ObjectStore>, namespace: &str) -> Result<Vec<(u32, u64)>, StoreError> {
+    if store.partitions().is_empty() {
+        return store.epochs(namespace).await;
+    }
+    let all = timeout(EPOCHS_WITHIN, try_join_all(store.partitions().iter().map(|it| it.epochs(namespace)))).await;
+    Ok(all.map_err(|_| StoreError::Unavailable("a partition has not answered".to_owned()))??.concat())
+}
+
+pub(crate) struct Partition {
+    /// `None` in a database without partitions.
+    pub number: Option<u32>,
+    pub store: Arc<dyn ObjectStore>,
+    pub checks: Checks,
+    /// Since when those checks fail or hang.
+    away_since: watch::Sender<Option<Instant>>,
+    /// An operator has deleted an object, so its entries and timers must not wait for the next sweep.
+    pub erased: Notify,
+}
+
+impl Partition {
+    pub fn all(whole: &Arc<dyn ObjectStore>) -> Vec<Self> {
+        let partition = |(store, number)| Self {
+            number: (!whole.partitions().is_empty()).then_some(number),
+            store,
+            checks: Checks::default(),
+            away_since: watch::Sender::default(),
+            erased: Notify::new(),
+        };
+        stores(whole).iter().cloned().zip(0..).map(partition).collect()
+    }
+
+    pub fn is_away(&self) -> bool {
+        self.away_since.borrow().is_some()
+    }
+
+    pub fn note_away(&self) {
+        if self.number.is_some() && !self.is_away() {
+            self.away_since.send_replace(Some(Instant::now()));
+        }
+    }
+
+    /// Returns whether it was away.
+    pub fn note_answer(&self) -> bool {
+        self.away_since.send_replace(None).is_some()
+    }
+
+    /// Why a new request need not be tried.
+    pub fn refusal(&self) -> Option<String> {
+        let (number, away) = (self.number?, self.away_since.borrow().as_ref()?.elapsed());
+        (away >= REFUSED_AFTER)
+            .then(|| format!("partition {number} of the database has been away for {} s", away.as_secs()))
+    }
+
+    async fn until_away<T>(&self, read: BoxFuture<'_, Result<T, StoreError>>) -> Result<T, StoreError> {
+        let mut away_since = self.away_since.subscribe();
+        tokio::select! {
+            biased;
+            _ = away_since.wait_for(Option::is_some) => Err(StoreError::Unavailable("a partition is away".to_owned())),
+            answer = read => answer,
+        }
+    }
+}
+
+impl Storage {
+    pub(crate) fn partition(&self, shard: u32) -> &Partition {
+        of_shard(&self.partitions, shard)
+    }
+
+    /// Whether the database has partitions.
+    #[must_use]
+    pub fn has_partitions(&self) -> bool {
+        self.partition_of(0).is_some()
+    }
+
+    /// The partition of `shard`, if there are any.
+    #[must_use]
+    pub fn partition_of(&self, shard: u32) -> Option<u32> {
+        self.partition(shard).number
+    }
+
+    /// Ends once the partition of `shard` has been away for some seconds. Its work must then make room for that of the others.
+    pub async fn outage(&self, shard: u32) {
+        let partition = self.partition(shard);
+        while partition.refusal().is_none() {
+            drop(partition.away_since.subscribe().wait_for(Option::is_some).await);
+            sleep(REFUSED_AFTER / 10).await;
+        }
+    }
+
+    /// Awaits `work`, and calls `make_room` if an [outage](Self::outage) comes first.
+    pub(crate) async fn through_outage<T>(
+        &self,
+        shard: u32,
+        work: impl Future<Output = T>,
+        make_room: impl FnOnce(),
+    ) -> T {
+        let mut work = pin!(work);
+        tokio::select! {
+            biased;
+            done = &mut work => return done,
+            () = self.outage(shard) => make_room(),
+        }
+        work.await
+    }
+
+    /// The shards of this process whose partitions are not away, sorted by partition.
+    pub fn reachable(&self) -> Vec<u32> {
+        let mut shards = self.held();
+        shards.retain(|shard| !self.partition(*shard).is_away());
+        shards.sort_by_key(|shard| self.partition_of(*shard));
+        shards
+    }
+
+    /// Gives each partition its `items` to `read`, and joins the answers in order. Sort them by partition first.
+    ///
+    /// # Errors
+    /// A partition fails. Once it is away its shards are not [served](Self::served), so the next read can leave them out.
+    pub async fn read_partitions<'a, I, T>(
+        &'a self,
+        items: &'a [I],
+        shard: fn(&I) -> u32,
+        read: impl Fn(&'a dyn ObjectStore, &'a str, &'a [I]) -> BoxFuture<'a, Result<Vec<T>, StoreError>>,
+    ) -> Result<Vec<T>, StoreError> {
+        let mut reads = Vec::new();
+        for items in items.chunk_by(|one, other| self.partition_of(shard(one)) == self.partition_of(shard(other))) {
+            let partition = self.partition(shard(&items[0]));
+            reads.push(partition.until_away(read(&*partition.store, &self.namespace, items)));
+        }
+        // A read that is dropped loses its session, so one failure does not end the others.
+        Ok(join_all(reads).await.into_iter().collect::<Result<Vec<_>, _>>()?.into_iter().flatten().collect())
+    }
+}

@@ -1,0 +1,48 @@
+//! Removes the rows that nobody needs, in each partition by itself.
+
+use crate::partitions::Partition;
+use crate::{Storage, StoreError};
+use futures::TryFutureExt;
+use futures::future::{OptionFuture, join_all};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::Notify;
+use tokio::time::{Instant, timeout};
+
+const SWEEP_EVERY: Duration = Duration::from_secs(60);
+const SWEPT_AT_ONCE: u32 = 1000;
+
+impl Storage {
+    /// It does not return.
+    pub(super) async fn sweep(self: &Arc<Self>) {
+        join_all(self.partitions.iter().map(|it| self.sweep_partition(it))).await;
+    }
+
+    async fn sweep_partition(self: &Arc<Self>, partition: &Partition) {
+        let (store, never, is_full) = (&*partition.store, Notify::new(), |removed| removed == u64::from(SWEPT_AT_ONCE));
+        tokio::join!(
+            sweep("expired results of objects", &never, || store.remove_expired_results(SWEPT_AT_ONCE).map_ok(is_full)),
+            sweep("expired outcomes of calls", &never, || store.remove_expired_outcomes(SWEPT_AT_ONCE).map_ok(is_full)),
+            sweep("expired crash marks", &never, || self.remove_expired_marks(store, SWEPT_AT_ONCE).map_ok(is_full)),
+            sweep("entries of deleted objects", &partition.erased, || store.remove_ended_lives(SWEPT_AT_ONCE)),
+            OptionFuture::from(self.has_partitions().then(|| self.sweep_inbox(partition))),
+        );
+    }
+}
+
+/// Keeps removing rows of one sort. `remove` says whether more may be left, and `wake` ends a pause. It does not return.
+async fn sweep<F: Future<Output = Result<bool, StoreError>>>(rows: &str, wake: &Notify, remove: impl Fn() -> F) {
+    loop {
+        let began = Instant::now();
+        let pause = match remove().await {
+            // The pause leaves the database to commits for half of the time.
+            Ok(true) => began.elapsed(),
+            Ok(false) => SWEEP_EVERY,
+            Err(error) => {
+                tracing::warn!(%error, "{rows} stay for now");
+                SWEEP_EVERY
+            }
+        };
+        timeout(pause, wake.notified()).await.ok();
+    }
+}

@@ -1,0 +1,108 @@
+//! What must be true before a conversion changes anything.
+
+use super::super::{TABLES, effects, marks, partitions};
+use super::Conversion;
+use crate::objects::Error;
+use sqlx::{Row, query};
+
+const NEEDS: [(&str, &str); 3] = [
+    ("current_setting('server_version_num')::int >= 140000", "partitions need PostgreSQL 14 or later"),
+    (
+        "has_database_privilege(current_database(), 'CREATE')",
+        "this login may not create schemas; run GRANT CREATE ON DATABASE for it",
+    ),
+    (
+        "NOT EXISTS (SELECT FROM pg_class WHERE relnamespace = to_regnamespace('leasehold_objects') \
+         AND NOT (pg_has_role(relowner, 'USAGE') AND has_schema_privilege(relnamespace, 'CREATE')))",
+        "this login must own the tables in the schema leasehold_objects, and needs CREATE on that schema",
+    ),
+];
+
+const CITUS_NEEDS: [(&str, &str); 5] = [
+    (
+        "EXISTS (SELECT FROM pg_extension WHERE extname = 'citus' AND split_part(extversion, '.', 1)::int >= 12)",
+        "the database lacks the extension citus, 12 or later; install it, and run CREATE EXTENSION citus on each node",
+    ),
+    (
+        "EXISTS (SELECT FROM pg_dist_node WHERE isactive AND shouldhaveshards AND noderole = 'primary')",
+        "Citus has no worker; run citus_set_coordinator_host and citus_add_node",
+    ),
+    ("citus_is_coordinator()", "the URL must name the coordinator of Citus"),
+    (
+        "NOT EXISTS (SELECT FROM pg_dist_node WHERE noderole = 'primary' AND NOT (hasmetadata AND metadatasynced))",
+        "a worker lacks the metadata of Citus; run start_metadata_sync_to_all_nodes()",
+    ),
+    (
+        "NOT EXISTS (SELECT FROM run_command_on_workers('SELECT has_database_privilege(current_database(), ''CREATE'')') \
+         WHERE result <> 't')",
+        "a worker is away, refuses this login, or does not grant it CREATE on the database",
+    ),
+];
+
+fn refusal(why: &str) -> Error {
+    Error::Invalid(format!("{why}. Nothing is converted"))
+}
+
+impl Conversion<'_> {
+    pub(super) async fn check_needs(&mut self, without_citus: bool) -> Result<(), Error> {
+        for (condition, why) in NEEDS.iter().chain(CITUS_NEEDS.iter().filter(|_| !without_citus)) {
+            self.holds(condition).await?.then_some(()).ok_or_else(|| refusal(why))?;
+        }
+        Ok(())
+    }
+
+    pub(super) async fn check(&mut self, count: u32, without_citus: bool) -> Result<(), Error> {
+        self.check_needs(without_citus).await?;
+        for group in [&TABLES, &effects::TABLES.group, &marks::TABLES.group] {
+            if group.stored_version(&self.server, &mut self.connection).await? > group.newest_usable {
+                return Err(refusal("a newer build has made these tables; use that"));
+            }
+        }
+        if self.holds("to_regclass('leasehold_partitions.objects') IS NOT NULL").await?
+            && self.holds("EXISTS (SELECT 1 FROM leasehold_partitions.objects LIMIT 1)").await?
+        {
+            return Err(refusal("the schema leasehold_partitions has objects already; drop or rename it"));
+        }
+        self.check_stopped().await?;
+        let additions =
+            self.texts(&include_str!("additions.sql").replace("{tables}", &partitions::TABLES.join(","))).await?;
+        if !additions.is_empty() {
+            return Err(refusal(&format!(
+                "these cannot be carried over, so drop them first: {}",
+                additions.join("; ")
+            )));
+        }
+        if self.holds("to_regclass('namespaces') IS NOT NULL").await? {
+            self.check_namespaces(count).await
+        } else {
+            Ok(())
+        }
+    }
+
+    /// A URL may give its sessions another name. Those of an executor keep reading their fences.
+    pub(super) async fn check_stopped(&mut self) -> Result<(), Error> {
+        const CLIENTS: &str = "SELECT DISTINCT coalesce(host(client_addr), 'an unknown address') FROM pg_stat_activity \
+             WHERE datname = current_database() AND pid <> pg_backend_pid() AND application_name <> 'leasehold-operator' \
+                 AND (application_name = 'leasehold-objects' OR query ~ 'generation >> 40|AS generation,') LIMIT 10";
+        match &*self.texts(CLIENTS).await?.join(", ") {
+            "" => Ok(()),
+            clients => Err(refusal(&format!("a service is running, at {clients}; stop all its processes"))),
+        }
+    }
+
+    async fn check_namespaces(&mut self, count: u32) -> Result<(), Error> {
+        const UNKNOWN: &str =
+            "SELECT namespace FROM objects WHERE namespace NOT IN (SELECT namespace FROM namespaces) LIMIT 1";
+        if let Some(name) = self.texts(UNKNOWN).await?.pop() {
+            return Err(refusal(&format!(
+                "the namespace {name:?} has objects and no shard count; start its service once"
+            )));
+        }
+        for row in self.rows(query("SELECT namespace, shard_count FROM namespaces ORDER BY 1")).await? {
+            let (name, shards): (&str, i32) = (row.get(0), row.get(1));
+            let how = if shards.unsigned_abs().is_multiple_of(count) { "evenly" } else { "unevenly" };
+            (self.tell)(&format!("converting the namespace {name:?}, whose {shards} shards divide {how}"));
+        }
+        Ok(())
+    }
+}

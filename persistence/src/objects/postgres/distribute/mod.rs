@@ -1,0 +1,166 @@
+//! Divides the tables of objects into partitions, while no service runs.
+//!
+//! | Step | If it is cut off there |
+//! | --- | --- |
+//! | check, and build the empty tables | The database serves as before. The next run builds them anew. |
+//! | set the old tables aside | It is one transaction. After it, no executor can write. |
+//! | copy, page by page | The next run goes on after the last page. |
+//! | compare, and drop the old tables | The next run compares again. |
+
+mod checks;
+mod copy;
+
+use super::{Layout, SCHEMA, TABLES, TIMEOUTS, partitions};
+use crate::objects::Error;
+use crate::postgres::error::{DENIED, code};
+use crate::postgres::{Failed, Server, Setup, Timeouts};
+use sqlx::postgres::{PgArguments, PgConnection, PgRow};
+use sqlx::query::Query;
+use sqlx::{AssertSqlSafe, Postgres, Row, query, raw_sql};
+use std::time::Duration;
+
+/// Unless the user says otherwise.
+pub const DEFAULT_PARTITIONS: u32 = 8;
+/// Each costs every executor a session.
+pub const MAX_PARTITIONS: u32 = 128;
+
+/// A comparison reads a whole table.
+const STATEMENT_TIMEOUT: Duration = Duration::from_secs(6 * 3600);
+const LOCK_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// What to make.
+#[derive(Debug, Clone, Copy)]
+pub struct Options {
+    /// `None`: as many as an earlier run has chosen, or [`DEFAULT_PARTITIONS`].
+    pub partitions: Option<u32>,
+    /// Keeps all partitions on one plain PostgreSQL.
+    pub without_citus: bool,
+}
+
+/// Converts the database at `url`, and returns the number of its partitions. `tell` gets a line for each step.
+///
+/// # Errors
+/// [`Error::Invalid`] names what must be changed first. After any other, run it again.
+pub async fn run(url: &str, options: Options, tell: &(dyn Fn(&str) + Sync)) -> Result<u32, Error> {
+    let mut conversion = Conversion::connect(url, tell).await?;
+    let layout = conversion.server.bounded(Layout::read(&mut conversion.connection)).await;
+    let layout = layout.map_err(|failed| conversion.failure(&failed))?;
+    let count = layout.map(|it| it.partitions).or(options.partitions).unwrap_or(DEFAULT_PARTITIONS);
+    match layout {
+        _ if options.partitions.is_some_and(|wanted| wanted != count) => {
+            return Err(Error::Invalid(format!("--partitions: the database has {count}, which cannot be changed")));
+        }
+        Some(Layout { is_complete: true, .. }) => return conversion.place_restored(count).await.map(|()| count),
+        Some(_) => tell("going on with an earlier conversion"),
+        None => conversion.begin(count, options.without_citus).await?,
+    }
+    conversion.copy_and_compare(count).await?;
+    conversion.change_schema(include_str!("finish.sql"), count).await?;
+    Ok(count)
+}
+
+struct Conversion<'a> {
+    server: Server,
+    connection: PgConnection,
+    tell: &'a (dyn Fn(&str) + Sync),
+}
+
+impl<'a> Conversion<'a> {
+    async fn connect(url: &str, tell: &'a (dyn Fn(&str) + Sync)) -> Result<Self, Error> {
+        let timeouts = Timeouts {
+            statement: STATEMENT_TIMEOUT,
+            silence: STATEMENT_TIMEOUT,
+            lock: LOCK_TIMEOUT,
+            idle_transaction: LOCK_TIMEOUT,
+            ..TIMEOUTS
+        };
+        let setup =
+            Setup { application: "leasehold-operator".into(), schema: &SCHEMA, timeouts, always_replicate: false };
+        let server = Server::new(url, None, setup)?;
+        let mut connection = server.connect_first().await?.connection;
+        server.set_up(&mut connection).await.map_err(|failed| server.refused(&failed))?;
+        let mut own = Self { server, connection, tell };
+        own.execute("SET client_min_messages = error; SET jit = off").await?;
+        let alone = own.execute("SELECT pg_advisory_lock(hashtextextended('leasehold objects distribute', 0))").await;
+        alone.map(|()| own).map_err(|why| Error::Unavailable(format!("another conversion may be running: {why}")))
+    }
+
+    async fn begin(&mut self, count: u32, without_citus: bool) -> Result<(), Error> {
+        self.check(count, without_citus).await?;
+        (self.tell)(&format!("making the tables of {count} partitions"));
+        TABLES.prepare(&self.server, &mut self.connection).await?;
+        self.execute(&super::script()).await?;
+        self.change_schema("DROP SCHEMA IF EXISTS leasehold_partitions CASCADE", count).await?;
+        self.change_schema(include_str!("create.sql"), count).await?;
+        let placement = if without_citus { include_str!("place_plain.sql") } else { include_str!("place_citus.sql") };
+        self.change_schema(placement, count).await?;
+        let rest = concat!(include_str!("keys.sql"), include_str!("foreign_key.sql"), include_str!("run.sql"));
+        self.change_schema(rest, count).await?;
+        self.check_stopped().await?;
+        self.change_schema(concat!(include_str!("set_aside.sql"), include_str!("grants.sql")), count).await
+    }
+
+    /// A dump does not say that its tables were distributed, so its restore leaves them on the coordinator.
+    async fn place_restored(&mut self, count: u32) -> Result<(), Error> {
+        const OBJECTS: &str = "'leasehold_partitions.objects'::regclass";
+        if self.holds(&format!("{OBJECTS} IN (SELECT partrelid FROM pg_partitioned_table)")).await? {
+            return Ok(());
+        }
+        self.check_needs(false).await?;
+        if self.holds(&format!("{OBJECTS} IN (SELECT logicalrelid FROM pg_dist_partition)")).await? {
+            return Ok(());
+        }
+        self.check_stopped().await?;
+        (self.tell)("moving the restored tables to the nodes");
+        self.change_schema(concat!(include_str!("place_citus.sql"), include_str!("foreign_key.sql")), count).await
+    }
+
+    /// Runs a script. It is one transaction, unless lines `-- #commit` divide it.
+    async fn change_schema(&mut self, script: &str, count: u32) -> Result<(), Error> {
+        let script = script
+            .replace("{partitions}", &count.to_string())
+            .replace("{version}", &partitions::VERSION.to_string())
+            .replace("{tables}", &format!("'{{{}}}'::text[]", partitions::TABLES.join(",")));
+        for transaction in script.split("-- #commit") {
+            self.transact(transaction).await?;
+        }
+        Ok(())
+    }
+
+    /// For some changes of a schema, Citus must use one connection to each node.
+    async fn transact(&mut self, script: &str) -> Result<(), Error> {
+        self.execute("BEGIN; SET LOCAL citus.multi_shard_modify_mode = sequential").await?;
+        // Citus passes the whole text of some commands on to its nodes, so each is sent alone.
+        let mut command = String::new();
+        for piece in script.split_inclusive(";\n") {
+            command += piece;
+            if command.matches("$$").count().is_multiple_of(2) {
+                self.execute(&std::mem::take(&mut command)).await?;
+            }
+        }
+        self.execute("COMMIT").await
+    }
+
+    async fn execute(&mut self, sql: &str) -> Result<(), Error> {
+        let done = self.server.bounded(raw_sql(AssertSqlSafe(sql)).execute(&mut self.connection)).await;
+        done.map(drop).map_err(|failed| self.failure(&failed))
+    }
+
+    async fn rows(&mut self, statement: Query<'_, Postgres, PgArguments>) -> Result<Vec<PgRow>, Error> {
+        let rows = self.server.bounded(statement.persistent(false).fetch_all(&mut self.connection)).await;
+        rows.map_err(|failed| self.failure(&failed))
+    }
+
+    async fn texts(&mut self, sql: &str) -> Result<Vec<String>, Error> {
+        Ok(self.rows(query(AssertSqlSafe(sql))).await?.iter().map(|row| row.get(0)).collect())
+    }
+
+    async fn holds(&mut self, condition: &str) -> Result<bool, Error> {
+        Ok(!self.texts(&format!("SELECT '' WHERE {condition}")).await?.is_empty())
+    }
+
+    fn failure(&self, failed: &Failed) -> Error {
+        let why = format!("{}: {failed}", self.server.place);
+        if code(failed) == Some(DENIED) { Error::Invalid(why) } else { Error::Unavailable(why) }
+    }
+}
