@@ -214,6 +214,28 @@ demo-tasks: $(if $(BIN),,protoc) $(if $(SHORT),,browser) ## an agent service kee
 	old=$(if $(findstring old-release,$(or $(TASK_ROWS),old-release)),$(or $(OLD_BIN),$$(tests/upgrade/build-release.sh $(BEFORE_TASKS)))) && \
 	  target/python/bin/python -B tests/demos/demo_tasks.py --bin "$(BINARIES)" --old-bin "$$old" --old-commit $(BEFORE_TASKS) $(TASK_ROWS)
 
+.PHONY: test-partitions citus-folder test-citus bench-citus
+verify: test-partitions
+test-partitions: $(if $(BIN),,protoc) ## objects in partitions, and their conversion, on plain PostgreSQL; SHORT=1 is part of `make test`
+	@scripts/install.sh $(POSTGRES) $(if $(SHORT),,time:/usr/bin/time) && scripts/python-env.sh
+	$(if $(BIN),,$(BUILD))
+	$(PYTEST_SHARED) tests/partitions $(if $(SHORT),-m short)
+	$(if $(SHORT),,$(PYTEST_SHARED) tests/objects/test_released_rows.py -k partitions)
+	$(if $(SHORT),,$(PYTEST_SHARED) tests/up/test_released_calls.py -k partitions)
+
+citus-folder:
+	@[ -n "$(CITUS)" ] && [ -f "$$("$(CITUS)/bin/pg_config" --sharedir)/extension/citus.control" ] || \
+	  { echo "CITUS must name the folder of a PostgreSQL installation that has bin/pg_config and the extension citus" >&2; exit 64; }
+
+test-citus: citus-folder tools build-tests test-partitions ## the same on Citus, where workers are also added, killed and frozen; CITUS=FOLDER names its installation
+	target/python/bin/python -B -m pytest -q tests/partitions/citus_nodes.py
+
+bench-citus: citus-folder protoc ## what a call costs on four workers, against one server; CITUS=FOLDER as above
+	@scripts/install.sh wrk:wrk
+	@scripts/python-env.sh && scripts/python-env.sh target/python-bench tests/bench/objects/requirements.txt
+	$(if $(BIN),,$(COMPILE) build --locked --profile $(PROFILE) --bins --example bench-batches)
+	BIN=$(or $(BIN),$(or $(CARGO_TARGET_DIR),target)/$(PROFILE)) target/python/bin/python -B tests/bench/objects/citus.py
+
 .PHONY: test-sessions
 test-sessions: ## units on a role with few connections: under load, and replaced with a surge; part of `make test-up`
 	PYTEST_ADDOPTS="-k test_sessions" $(MAKE) --no-print-directory test-up WORKERS=0
@@ -368,8 +390,8 @@ sim-bugs: protoc ## plant known bugs in a copy of the tree, and see the simulati
 	@tests/bugs/run.sh $(SIMULATE) -- bugs --only "$(BUG)"
 
 .PHONY: test-calls calls-bugs
-test-calls: ## calls, messages, timers and tasks under random faults, judged by the rows; N seeds from SEED on
-	CALLS_SEED=$(SEED) CALLS_SEEDS=$(N) $(CARGO) test --locked --package leasehold-objects --lib hold_under_random_faults
+test-calls: ## calls, messages, timers and tasks under random faults, with and without partitions; N seeds from SEED on
+	CALLS_SEED=$(SEED) CALLS_SEEDS=$(N) $(CARGO) test --locked --package leasehold-objects --lib -- hold_under_random_faults d3_
 
 calls-bugs: ## plant known bugs in a copy of the tree, and see that test find each; BUG=NAME for some
 	@CARGO="$(CARGO)" tests/bugs/run.sh tests/bugs/calls.sh "$(BUG)"

@@ -7,7 +7,6 @@ The logs are kept if something failed. BIN names the folder of the binaries.
 """
 
 import argparse
-import collections
 import contextlib
 import json
 import random
@@ -16,10 +15,7 @@ import signal
 import tempfile
 import time
 from collections.abc import Iterator
-from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
-
-from demo_bank_callers import READERS, Callers
 
 from testbed.checks import say
 from testbed.clusters.local import LocalCluster, T
@@ -29,9 +25,9 @@ from testbed.processes import Child, Process
 from testbed.script import exit_on_signals
 from testbed.stores.postgres import PostgresServer, postgres_server, postgres_url
 from testbed.stores.postgres_relay import PostgresRelay
-from testbed.stores.sql import Postgres
-from testbed.waiting import poll, wait_for
-from testbed.workloads.bank_judge import ACCOUNTS, OPENING_BALANCE, Entry, Notes, Restart, State, Stored, violations
+from testbed.waiting import wait_for
+from testbed.workloads.bank_callers import Callers
+from testbed.workloads.bank_judge import Notes, Restart
 
 SHARDS = 24
 LOOK_PAUSE = 0.2
@@ -171,36 +167,6 @@ class Bank:
             self.wait_for_shares()
             self.callers.make(CALM if short else 4 * CALM)
 
-    def stored(self) -> Stored:
-        """Waits until every message is delivered."""
-        with contextlib.closing(Postgres(self.server.url)) as database:
-            wait_for("the last messages", lambda: not database.sql("SELECT id FROM messages LIMIT 1"), LOOK_PAUSE)
-            rows = {key: State(**json.loads(state)) for key, state in database.sql("SELECT key, state FROM objects")}
-            ledgers: dict[str, dict[int, Entry]] = {}
-            for key, number, value in database.sql("SELECT key, number, value FROM entries WHERE name = 'ledger'"):
-                ledgers.setdefault(key, {})[number] = Entry(**json.loads(value))
-        return Stored(rows, ledgers)
-
-    def judge(self) -> None:
-        callers, notes = self.callers, self.notes
-        callers.finish()
-        say("the callers have stopped; the last messages are delivered")
-        stored = self.stored()
-        with ThreadPoolExecutor(READERS) as pool:
-            reads = zip(ACCOUNTS, pool.map(callers.read, ACCOUNTS), strict=True)
-            found = [f"{account}: a read differs from the row" for account, it in reads if it != stored.row(account)]
-        poll(lambda: all(len(it.entries) >= stored.row(it.account).last for it in notes.followers))
-        callers.check()
-        found += violations(stored, notes)
-        assert not found, "\n  ".join([f"{len(found)} violations", *found[:20]])
-        say(f"errors that callers retried: {dict(collections.Counter(callers.retried)) or 'none'}")
-        say(f"the total is {OPENING_BALANCE * len(ACCOUNTS):,}, as at the start")
-        say(f"each of {len(notes.transfers):,} acknowledged transfers happened once")
-        say("the message of each took effect once, and in its pair's order")
-        entries = sum(len(it.entries) for it in notes.followers)
-        say(f"each of {len(notes.followers)} followers saw every entry of its ledger once: {entries:,} in all")
-        say(f"none of {len(notes.reads):,} reads went back in time")
-
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
@@ -215,7 +181,7 @@ def main() -> None:
         bank = Bank(world, server, relays)
         stack.callback(bank.callers.close)
         bank.suffer(short)
-        bank.judge()
+        bank.callers.judge(server.url)
     shutil.rmtree(world.folder)
 
 

@@ -17,6 +17,7 @@ from cluster import HERE, Cluster, now_ms
 
 from testbed.clusters.local import LONG
 from testbed.paths import BIN
+from testbed.stores.partitions import distribute, kill_conversion, server_for_partitions
 from testbed.stores.postgres import PROGRAMS
 from testbed.waiting import PATIENCE, POLL
 
@@ -33,6 +34,10 @@ Kinds = dict[str, leasehold.Objects[Any]]
 
 @pytest.fixture
 def restored(fresh: Cluster, store: str, monkeypatch: pytest.MonkeyPatch) -> Cluster:
+    return restore(fresh, store, monkeypatch)
+
+
+def restore(fresh: Cluster, store: str, monkeypatch: pytest.MonkeyPatch) -> Cluster:
     monkeypatch.setenv("LEASEHOLD_EXECUTOR", str(BIN / "shard-executor"))
     # Results last for a day, so they are made as young as they were.
     age_ms = now_ms() - STORED["began_ms"]
@@ -95,6 +100,19 @@ async def check_turns_see_what_was_stored(kinds: Kinds, stored: Expected) -> Non
 
 @pytest.mark.parametrize("stored", STORED["namespaces"], ids=lambda it: it["cluster"])
 def test_released_objects_keep_their_states_alarms_results_and_versions(restored: Cluster, stored: Expected) -> None:
+    check_opens_whole(restored, stored)
+
+
+@pytest.mark.parametrize("stored", STORED["namespaces"], ids=lambda it: it["cluster"])
+def test_d5_released_objects_open_whole_in_partitions_after_a_killed_conversion(stored, tmp_path_factory, monkeypatch):
+    with server_for_partitions("fsync=off") as server, Cluster(tmp_path_factory.mktemp("w"), "python", server) as cluster:
+        restore(cluster, "postgres", monkeypatch)
+        kill_conversion(cluster, cluster.store)
+        distribute(cluster.store)
+        check_opens_whole(cluster, stored)
+
+
+def check_opens_whole(restored: Cluster, stored: Expected) -> None:
     restored.cluster(stored["shard_count"], f"cluster.name={stored['cluster']}")
     expected = {(row["kind"], row["key"]): row for row in stored["objects"]}
     overdue = sorted(name for name, row in expected.items() if row["alarm"] is not None and row["alarm"] < now_ms())

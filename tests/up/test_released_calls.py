@@ -1,6 +1,7 @@
 """The entries, messages, timers, outcomes and secrets that 23515d3 stored open whole."""
 
 import asyncio
+import contextlib
 import json
 import shutil
 import time
@@ -13,15 +14,17 @@ import pytest
 from released import CLUSTERS, RELEASE, STORED, Released
 
 from testbed.calls import call
+from testbed.checks import Failed
 from testbed.clusters.units import PARTS, LocalUnits
 from testbed.paths import BIN, PYTHON
 from testbed.ports import free_port
+from testbed.stores.partitions import distribute, kill_conversion, server_for_partitions
 from testbed.stores.postgres import postgres_url
 from testbed.waiting import PATIENCE, wait_for
 
 ON_POSTGRES = ["postgres-0", "postgres-1"]
 # The last has no stored lease to wait for.
-ALL = [*ON_POSTGRES, "sqlite-0", pytest.param("sqlite-1", marks=pytest.mark.short)]
+ALL = [*ON_POSTGRES, "partitions-0", "partitions-1", "sqlite-0", pytest.param("sqlite-1", marks=pytest.mark.short)]
 
 
 @pytest.fixture
@@ -29,8 +32,15 @@ def old(request: pytest.FixtureRequest, folder: str, monkeypatch: pytest.MonkeyP
     monkeypatch.setenv("LEASEHOLD_EXECUTOR", str(BIN / "shard-executor"))
     store, number = request.param.split("-")
     server = request.getfixturevalue("server") if store == "postgres" else None
-    with Released(folder, server and postgres_url(server.port, server.create_database()), CLUSTERS[int(number)]) as old:
+    with contextlib.ExitStack() as stack:
+        if store == "partitions":
+            server = stack.enter_context(server_for_partitions("fsync=off"))
+        url = server and postgres_url(server.port, server.create_database())
+        old = stack.enter_context(Released(folder, url, CLUSTERS[int(number)]))
         old.restore()
+        if store == "partitions":
+            kill_conversion(old, url, "WHERE name = 'stored_entries'")
+            distribute(url)
         yield old
         old.print_logs(25)
 
@@ -137,7 +147,12 @@ async def check_names_and_deletions(old: Released) -> None:
     kept = [it for it in stored if it[-1] not in ("far", "moved", "failing")]
     assert timers(shown(old, "clock")) == sorted(map(exactly, [*kept, moved]))
     lobby = f"namespace = '{old.name}' AND key = 'Lobby'"
-    assert old.rows(f"DELETE FROM objects WHERE {lobby} RETURNING 1") == [[1]]
+    if old.is_up and old.sql("SELECT to_regnamespace('leasehold_partitions')"):
+        with pytest.raises(Failed, match="use_shard_manager_objects_delete"):
+            old.sql(f"DELETE FROM leasehold_partitions.objects WHERE {lobby}")
+        old.admin("objects", "delete", "room", "Lobby")
+    else:
+        assert old.rows(f"DELETE FROM objects WHERE {lobby} RETURNING 1") == [[1]]
     assert old.rows(f"SELECT name FROM entries WHERE {lobby}") == []
 
 

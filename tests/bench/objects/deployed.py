@@ -70,10 +70,10 @@ def start_stateless(bench: Bench) -> list[str]:
     return copies
 
 
-def cpu_seconds() -> Counter[str]:
-    """Of what this process has started, by program. Children that have ended count for their parent."""
+def cpu_seconds(root: int | None = None) -> Counter[str]:
+    """Of `root` and its descendants, or of what this process has started. Children that have ended count for their parent."""
     seconds = Counter()
-    for pid in descendants(os.getpid()):
+    for pid in [root, *descendants(root)] if root else descendants(os.getpid()):
         with contextlib.suppress(FileNotFoundError, ProcessLookupError):
             name, _, rest = Path(f"/proc/{pid}/stat").read_text().partition("(")[2].rpartition(")")
             seconds[name] += sum(map(int, rest.split()[11:15])) / os.sysconf("SC_CLK_TCK")

@@ -39,6 +39,8 @@ def psql(client: Iterable[object], statements: str) -> str:
 class PostgresServer:
     """A process of `group`, with which it ends. It keeps its port and its data over restarts."""
 
+    programs = PROGRAMS
+
     def __init__(self, group: Group, *settings: str, name: str = "postgres", role: str = ROLE) -> None:
         self.group, self.settings, self.name, self.role = group, settings, name, role
         self.host, self.port, self.data = group.host(name), free_port(), group.folder / name
@@ -65,14 +67,14 @@ class PostgresServer:
             shutil.rmtree(self.data)
         self.make_folder()
         address = ("-h", source.host, "-p", source.port, "-U", source.role)
-        backup = (PROGRAMS / "pg_basebackup", *address, "--checkpoint=fast", "--no-sync", "--no-manifest", *options)
+        backup = (self.programs / "pg_basebackup", *address, "--checkpoint=fast", "--no-sync", "--no-manifest", *options)
         run(*self.group.on_host(self.name), *UNPRIVILEGED, *backup, "-D", self.data)
 
     def create(self) -> None:
         """Makes the data folder. `role` is the superuser, and the server's own subnets need no password."""
         self.make_folder()
         options = ("--auth=trust", "--encoding=UTF8", "--locale=C", "--no-sync", f"--username={self.role}")
-        run(*UNPRIVILEGED, PROGRAMS / "initdb", *options, self.data)
+        run(*UNPRIVILEGED, self.programs / "initdb", *options, self.data)
         self.admit("host all,replication all samenet trust")
 
     def admit(self, *rules: str) -> None:
@@ -83,7 +85,7 @@ class PostgresServer:
         """Starts it, and does not wait for it."""
         flags = (f"--{it}" for it in (*SETTINGS, *self.settings, *settings))
         address = ("-h", self.host, "-p", self.port)
-        Child(self.group, self.name, [*UNPRIVILEGED, PROGRAMS / "postgres", "-D", self.data, *address, *flags])
+        Child(self.group, self.name, [*UNPRIVILEGED, self.programs / "postgres", "-D", self.data, *address, *flags])
 
     def start(self) -> None:
         """Makes the data folder if there is none, and returns when the server accepts connections."""
@@ -95,7 +97,7 @@ class PostgresServer:
     def client(self, program: str, host: str | None = None) -> list[object]:
         """The command of a client program, run on the machine of `host` or else on the server's own."""
         address = ("-h", self.host, "-p", self.port, "-U", self.role, "-d", DATABASE)
-        return [*self.group.on_host(host or self.name), PROGRAMS / program, *address]
+        return [*self.group.on_host(host or self.name), self.programs / program, *address]
 
     def accepts(self) -> bool:
         """Whether it accepts connections. Fails if it has ended."""

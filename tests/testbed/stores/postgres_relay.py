@@ -13,7 +13,7 @@ from testbed.waiting import PATIENCE, wait_for
 POLL = 0.05
 QUERY, PARSE, BIND, SYNC, READY, ERROR = b"Q", b"P", b"B", b"S", b"Z", b"E"
 
-Mode = Literal["delay", "withhold", "lose answer"]
+Mode = Literal["delay", "withhold", "lose answer", "ignore"]
 
 
 def receive(source: socket.socket, count: int) -> bytes:
@@ -41,8 +41,8 @@ def read_through(source: socket.socket, last_type: bytes) -> list[bytes]:
 class Fault:
     """Hits the next statement that has `marker` in its parameters.
 
-    `delay` passes it on once `resume` is set. The other modes close its connection. With `outage`, the database is
-    away from that moment.
+    `delay` passes it on once `resume` is set. `ignore` never does, and looks for the marker in the SQL instead. The
+    other modes close its connection. With `outage`, the database is away from that moment.
     """
 
     mode: Mode
@@ -52,6 +52,9 @@ class Fault:
     resume: threading.Event = field(default_factory=threading.Event)
     # What another session needs to run the statement: the startup message, the settings, then the rest.
     recording: tuple[bytes, ...] = ()
+
+    def hits(self, message: bytes) -> bool:
+        return message.startswith((QUERY, PARSE) if self.mode == "ignore" else BIND) and self.marker.encode() in message
 
     def wait(self) -> None:
         assert self.hit.wait(PATIENCE), f"no statement had {self.marker}"
@@ -89,10 +92,13 @@ class Session(socketserver.BaseRequestHandler):
             self.startup.append(message)
         if message.startswith(PARSE):
             self.prepared[message[5:].split(b"\0", 1)[0]] = message
-        if message.startswith(BIND) and (fault := self.server.take_fault(message)):
-            self.disturb(fault, message + b"".join(read_through(self.request, SYNC)))
-        else:
+        if not (fault := self.server.take_fault(message)):
             self.database.sendall(message)
+        elif fault.mode == "ignore":
+            fault.hit.set()
+            wait_for("the relay to close", lambda: self.server.away)
+        else:
+            self.disturb(fault, message + b"".join(read_through(self.request, SYNC)))
 
     def disturb(self, fault: Fault, statement: bytes) -> None:
         fault.recording = (*self.startup, self.prepared[statement[5:].split(b"\0", 2)[1]] + statement)
@@ -133,7 +139,7 @@ class PostgresRelay(socketserver.ThreadingTCPServer):
 
     def take_fault(self, message: bytes) -> Fault | None:
         with self.lock:
-            if (fault := self.fault) and fault.marker.encode() in message:
+            if (fault := self.fault) and fault.hits(message):
                 self.fault = None
                 return fault
         return None

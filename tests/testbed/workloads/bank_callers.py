@@ -16,11 +16,24 @@ from concurrent.futures import ThreadPoolExecutor
 from http.client import HTTPResponse
 
 from testbed.calls import BROKEN, Answer, call, connect, send
-from testbed.waiting import PATIENCE, wait_for
-from testbed.workloads.bank_judge import ACCOUNTS, Entry, Follower, Notes, Read, State, Transfer
+from testbed.checks import say
+from testbed.stores.sql import Postgres
+from testbed.waiting import PATIENCE, poll, wait_for
+from testbed.workloads.bank_judge import (
+    ACCOUNTS,
+    OPENING_BALANCE,
+    Entry,
+    Follower,
+    Notes,
+    Read,
+    State,
+    Stored,
+    Transfer,
+    violations,
+)
 
 WRITERS, READERS = 8, 4
-PAUSE = 0.05
+PAUSE, LOOK_PAUSE = 0.05, 0.2
 # A caller then asks elsewhere, while its first attempt may still run.
 ATTEMPT = 5
 # Half of the calls go to these, so that turns queue and a stale read would be seen.
@@ -148,9 +161,42 @@ class Callers:
         for loop in self.loops:
             loop.result(2 * PATIENCE)
 
+    def judge(self, url: str) -> None:
+        """Compares what they were told with the database at `url`."""
+        notes = self.notes
+        self.finish()
+        say("the callers have stopped; the last messages are delivered")
+        stored = read_stored(url)
+        with ThreadPoolExecutor(READERS) as pool:
+            reads = zip(ACCOUNTS, pool.map(self.read, ACCOUNTS), strict=True)
+            found = [f"{account}: a read differs from the row" for account, it in reads if it != stored.row(account)]
+        poll(lambda: all(len(it.entries) >= stored.row(it.account).last for it in notes.followers))
+        self.check()
+        found += violations(stored, notes)
+        assert not found, "\n  ".join([f"{len(found)} violations", *found[:20]])
+        say(f"errors that callers retried: {dict(collections.Counter(self.retried)) or 'none'}")
+        say(f"the total is {OPENING_BALANCE * len(ACCOUNTS):,}, as at the start")
+        say(f"each of {len(notes.transfers):,} acknowledged transfers happened once")
+        say("the message of each took effect once, and in its pair's order")
+        entries = sum(len(it.entries) for it in notes.followers)
+        say(f"each of {len(notes.followers)} followers saw every entry of its ledger once: {entries:,} in all")
+        say(f"none of {len(notes.reads):,} reads went back in time")
+
     def close(self) -> None:
         self.stopped.set()
         self.closed.set()
+
+
+def read_stored(url: str) -> Stored:
+    """Waits until every message is delivered."""
+    with contextlib.closing(Postgres(url)) as database:
+        wait_for("the last messages", lambda: not database.sql("SELECT id FROM messages LIMIT 1"), LOOK_PAUSE)
+        accounts = database.sql("SELECT key, state FROM objects WHERE kind = 'account'")
+        rows = {key: State(**json.loads(state)) for key, state in accounts}
+        ledgers: dict[str, dict[int, Entry]] = {}
+        for key, number, value in database.sql("SELECT key, number, value FROM entries WHERE name = 'ledger'"):
+            ledgers.setdefault(key, {})[number] = Entry(**json.loads(value))
+    return Stored(rows, ledgers)
 
 
 def next_event(stream: HTTPResponse) -> dict[str, str] | None:

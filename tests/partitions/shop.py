@@ -1,0 +1,86 @@
+"""Units of service.py, and its callers."""
+
+import contextlib
+import itertools
+import json
+import threading
+import time
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+from xxhash import xxh3_64_intdigest
+
+from testbed.clusters.units import SHARDS, LocalUnits
+from testbed.paths import PYTHON
+from testbed.stores.postgres import postgres_url
+from testbed.waiting import wait_for
+from testbed.workloads.bank_callers import Callers
+from testbed.workloads.bank_judge import Notes, Restart
+
+SERVICE = ("--", PYTHON, Path(__file__).resolve().with_name("service.py"))
+PARTITIONS = 8
+
+
+class Shop(LocalUnits):
+    def __init__(self, folder, server):
+        self.server, self.database = server, server.create_database()
+        super().__init__(folder, postgres_url(server.port, self.database), shards=SHARDS)
+        self.jobs, self.numbers = {}, itertools.count()
+
+    def start(self, *names):
+        self.await_start(*[self.up(name, *SERVICE) for name in names])
+
+    def new_key(self, partitions=range(PARTITIONS)):
+        keys = (f"key-{next(self.numbers)}" for _ in range(10_000))
+        return next(key for key in keys if xxh3_64_intdigest(key.encode()) % PARTITIONS in partitions)
+
+    def new_job(self, key, to):
+        """Returns the request that begins it."""
+        self.jobs |= {key: ["task"], to: ["message", "alarm"]}
+        return f"POST /jobs/{key}/{to}"
+
+    def check_jobs(self):
+        """Each task and each message took effect once, and nothing is left of them."""
+        for rows in ("messages", "objects WHERE alarm_at IS NOT NULL", "inbox"):
+            query = f"SELECT count(*) FROM leasehold_partitions.{rows}"
+            wait_for(f"no more {rows}", lambda query=query: self.sql(query) == "0", 0.5)
+        rows = self.sql("SELECT key, state FROM leasehold_objects.objects WHERE kind = 'job'").splitlines()
+        assert self.jobs and {key: json.loads(state) for key, state in (it.split("|") for it in rows)} == self.jobs
+
+    @contextlib.contextmanager
+    def bank(self):
+        """Transfers and jobs go on during the block, and are judged after it."""
+        addresses = {it.name: it.public for it in self.running()}
+        with contextlib.closing(Callers(self.running()[0].public, addresses, Notes())) as callers:
+            began = time.monotonic()
+            with repeating(lambda: callers.insist(self.new_job(self.new_key(), self.new_key()))[0].value):
+                callers.make(50)
+                yield callers
+                callers.make(50)
+            # Any unit passes a stream on to any other, so each fault may end it.
+            callers.notes.restarts += [Restart(name, began, time.monotonic()) for name in addresses]
+            callers.judge(self.store)
+        self.check_jobs()
+
+    def kill_and_restart(self, name):
+        self.kill_with_children(unit := self.units[name])
+        self.await_start(self.up(name, *SERVICE, **unit.variables))
+
+
+@contextlib.contextmanager
+def repeating(*actions, pause=0.1):
+    """Each action has a thread during the block. None may fail."""
+    done = threading.Event()
+
+    def repeat(action):
+        while not done.wait(pause):
+            action()
+
+    with ThreadPoolExecutor(len(actions)) as threads:
+        loops = [threads.submit(repeat, it) for it in actions]
+        try:
+            yield
+        finally:
+            done.set()
+        for loop in loops:
+            loop.result()
