@@ -11,7 +11,7 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
-from shop import repeating
+from bank_units import repeating
 
 from testbed.calls import call
 from testbed.commands import run

@@ -4,9 +4,9 @@ import tempfile
 
 import pytest
 
-pytest.register_assert_rewrite("shop")
+pytest.register_assert_rewrite("bank_units")
 
-from shop import Shop
+from bank_units import Shop
 
 from testbed.stores.partitions import server_for_partitions
 

@@ -4,7 +4,7 @@ import os
 import signal
 
 import pytest
-from shop import SERVICE
+from bank_units import SERVICE
 from xxhash import xxh3_64_intdigest
 
 from testbed.calls import call

@@ -4,7 +4,7 @@ import re
 from collections import defaultdict
 
 import pytest
-from shop import PARTITIONS
+from bank_units import PARTITIONS
 
 from testbed.calls import call
 from testbed.stores.partitions import distribute
