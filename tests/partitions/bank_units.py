@@ -48,7 +48,7 @@ class Shop(LocalUnits):
         assert self.jobs and {key: json.loads(state) for key, state in (it.split("|") for it in rows)} == self.jobs
 
     @contextlib.contextmanager
-    def bank(self):
+    def bank(self, *, with_faults=False):
         """Transfers and jobs go on during the block, and are judged after it."""
         addresses = {it.name: it.public for it in self.running()}
         with contextlib.closing(Callers(self.running()[0].public, addresses, Notes())) as callers:
@@ -58,7 +58,7 @@ class Shop(LocalUnits):
                 yield callers
                 callers.make(50)
             # Any unit passes a stream on to any other, so each fault may end it.
-            callers.notes.restarts += [Restart(name, began, time.monotonic()) for name in addresses]
+            callers.notes.restarts += [Restart(name, began, time.monotonic()) for name in addresses if with_faults]
             callers.judge(self.store)
         self.check_jobs()
 

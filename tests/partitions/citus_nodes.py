@@ -74,7 +74,7 @@ def test_d3_d5_the_bank_is_exact_through_kills_and_freezes_while_a_third_worker_
     citus = shop.server
     distribute(shop.store)
     shop.start(*"abc")
-    with shop.bank() as callers, ThreadPoolExecutor() as threads:
+    with shop.bank(with_faults=True) as callers, ThreadPoolExecutor() as threads:
         citus.add(third := citus.start_worker(), shop.database)
         rebalance = threads.submit(move_data, shop, "rebalance_table_shards()")
         shop.kill_and_restart("b")
