@@ -135,7 +135,8 @@ impl World {
         command.args(["--name", &format!("etcd-{member}"), "--data-dir", &format!("etcd-{member}")]);
         command.args(["--listen-client-urls", &client, "--advertise-client-urls", &client]);
         command.args(["--listen-peer-urls", &peer, "--initial-advertise-peer-urls", &peer]);
-        command.args(["--initial-cluster", &peers.join(",")]).args(self.plan.etcd);
+        // Without pre-vote, a member that returns forces an election in etcd, which can cost the leader its lease.
+        command.args(["--pre-vote", "--initial-cluster", &peers.join(",")]).args(self.plan.etcd);
         self.etcd[member] = Some(self.spawn(&format!("etcd-{member}"), command));
     }
 
