@@ -1,4 +1,4 @@
-/** Small tools for promises and signals. */
+/** Small tools for promises, signals and work that waits. */
 
 import { setMaxListeners } from "node:events";
 
@@ -58,5 +58,49 @@ export class Changes {
 
   notify(): void {
     for (const wake of this.#waiters) wake();
+  }
+}
+
+/**
+ * A map for work that is soon over. When V8 rebuilds a long-lived `Map` or `Set`, the discarded table keeps its values
+ * alive until the next full collection. Each minor one would then copy all finished requests. Here it keeps empty slots.
+ */
+export class InFlight<T extends object> {
+  readonly #slots = new Map<number, { value: T | undefined }>();
+
+  get size(): number {
+    return this.#slots.size;
+  }
+
+  get(id: number): T | undefined {
+    return this.#slots.get(id)?.value;
+  }
+
+  set(id: number, value: T): void {
+    this.#slots.set(id, { value });
+  }
+
+  /** Removes a value, and returns it. */
+  take(id: number): T | undefined {
+    const slot = this.#slots.get(id);
+    if (!slot) return undefined;
+    const { value } = slot;
+    slot.value = undefined;
+    this.#slots.delete(id);
+    return value;
+  }
+
+  takeAll(): T[] {
+    const values = [...this.values()];
+    this.#slots.clear();
+    return values;
+  }
+
+  *entries(): Generator<[number, T]> {
+    for (const [id, { value }] of this.#slots) if (value) yield [id, value];
+  }
+
+  *values(): Generator<T> {
+    for (const [, value] of this.entries()) yield value;
   }
 }

@@ -4,7 +4,9 @@ export class Attachment<T> {
 
   /** Inside a function, the value stays out of logs that print the object. */
   set(owner: object, value: T): void {
-    (owner as Record<symbol, () => T>)[this.#property] = () => value;
+    // V8 takes a function that is assigned directly to a property for a long-lived one.
+    const get = (): T => value;
+    (owner as Record<symbol, () => T>)[this.#property] = get;
   }
 
   get(owner: unknown): T | undefined {

@@ -8,6 +8,7 @@ import { inspect } from "node:util";
 import { checkPatience } from "../core/errors.js";
 import { type Membership, NOT_JOINED } from "../core/interface.js";
 import { noShard } from "../core/refusal.js";
+import { InFlight } from "../core/waiting.js";
 import { notMine } from "../responses/not-mine.js";
 import { type Problem, problem } from "../responses/problem.js";
 import { Attachment } from "./attachment.js";
@@ -27,6 +28,7 @@ const BEFORE_JOINING: Receiver = { memberId: NOT_JOINED, graceMs: 10_000, logger
 const OPTION_TYPES: Record<string, string> = { key: "function", patienceMs: "number", isLongPoll: "function" };
 
 const attached = new WeakSet<Server>();
+let lastExchangeId = 0;
 
 /** The options of {@link ShardMiddleware}. */
 export interface MiddlewareOptions {
@@ -72,7 +74,7 @@ export class Middleware<S, L> {
     }
     if (attached.has(server)) throw new TypeError("server: it has a ShardMiddleware already");
     attached.add(server);
-    const open = new Set<Exchange<S, L>>();
+    const open = new InFlight<Exchange<S, L>>();
     const passOn = (request: IncomingMessage, response: ServerResponse): void => {
       if (this.#exchanges.get(request)?.scope.entered) response.writeContinue();
       else deferContinue(request, response);
@@ -103,7 +105,7 @@ export class Middleware<S, L> {
     });
     const close: Method = intercept(server, "close", (...args) => {
       const result = close(...args);
-      for (const exchange of open) exchange.onServerClosing();
+      for (const exchange of open.values()) exchange.onServerClosing();
       return result;
     });
     // Without a listener, Node.js would ask for the body before the request can be refused.
@@ -195,10 +197,11 @@ function checkMember(request: IncomingMessage, { member: meant }: GatewayHeaders
   return request.method === "GET" && request.url === PROBE_PATH ? { status: 204, headers: {}, body: "" } : undefined;
 }
 
-function keepUntilClosed<S, L>(open: Set<Exchange<S, L>>, exchange: Exchange<S, L>, output: EventEmitter): void {
+function keepUntilClosed<S, L>(open: InFlight<Exchange<S, L>>, exchange: Exchange<S, L>, output: EventEmitter): void {
   const keep = (): void => {
-    open.add(exchange);
-    output.on("close", () => open.delete(exchange));
+    const id = ++lastExchangeId;
+    open.set(id, exchange);
+    output.on("close", () => open.take(id));
   };
   // A pipelined response that never gets its turn is never closed.
   if (output instanceof ServerResponse && !output.socket) output.once("socket", keep);

@@ -2,7 +2,7 @@
 
 import { unscoped } from "../core/scope.js";
 import type { Logger } from "../core/service.js";
-import { Changes } from "../core/waiting.js";
+import { Changes, InFlight } from "../core/waiting.js";
 import type { Failure } from "../core/wire.js";
 import {
   AttemptEnded,
@@ -45,9 +45,9 @@ export class Store {
   /** It is told when the holder has missed the deadline of a request. */
   onOverdue: (() => void) | undefined;
   readonly #logger: Logger;
-  readonly #pending = new Map<number, Pending>();
+  readonly #pending = new InFlight<Pending>();
   /** They wait without a deadline, so they must not take the places of other requests. */
-  readonly #attemptCalls = new Map<number, Pending>();
+  readonly #attemptCalls = new InFlight<Pending>();
   readonly #reconnected = new Changes();
   #waiting = 0;
   #write: Write | undefined;
@@ -79,8 +79,7 @@ export class Store {
   disconnect(): void {
     this.#write = undefined;
     for (const requests of [this.#pending, this.#attemptCalls]) {
-      for (const { type, reject } of requests.values()) reject(unanswered(type, "the connection to the holder broke"));
-      requests.clear();
+      for (const { type, reject } of requests.takeAll()) reject(unanswered(type, "the connection to the holder broke"));
     }
   }
 
@@ -123,7 +122,7 @@ export class Store {
     if (!abandon) return answer;
     const giveUp = (): void => {
       this.#pending.get(line)?.reject(abandon.reason);
-      if (this.#pending.delete(line)) this.tell({ type: "abandon", request: line });
+      if (this.#pending.take(line)) this.tell({ type: "abandon", request: line });
     };
     abandon.addEventListener("abort", giveUp);
     return answer.finally(() => abandon.removeEventListener("abort", giveUp));
@@ -136,9 +135,7 @@ export class Store {
 
   receive(answer: Answer | Failure): void {
     const { to = 0 } = answer;
-    const requests = this.#attemptCalls.has(to) ? this.#attemptCalls : this.#pending;
-    const pending = requests.get(to);
-    requests.delete(to);
+    const pending = this.#pending.take(to) ?? this.#attemptCalls.take(to);
     if (answer.type !== "error") pending?.resolve(answer);
     else if (pending) pending.reject(errorIn(answer, pending.type));
     else this.#logger.warn(`leasehold: the holder failed a request about objects: ${answer.message}`);
@@ -155,7 +152,7 @@ export class Store {
     throw new NotRun("OVERLOADED", "too many calls and reads are under way in this process");
   }
 
-  #requestsLike({ type }: Question): Map<number, Pending> {
+  #requestsLike({ type }: Question): InFlight<Pending> {
     return type === "attempt_call" ? this.#attemptCalls : this.#pending;
   }
 
@@ -167,9 +164,9 @@ export class Store {
 
   #tick(): void {
     this.#ticks++;
-    for (const [line, { type, withinMs, lastTick, reject }] of this.#pending) {
+    for (const [line, { type, withinMs, lastTick, reject }] of this.#pending.entries()) {
       if (lastTick >= this.#ticks) continue;
-      this.#pending.delete(line);
+      this.#pending.take(line);
       reject(unanswered(type, `the holder did not answer within ${withinMs} ms`));
       this.onOverdue?.();
     }

@@ -1,6 +1,7 @@
 /** Admits the holder's `run` and `operation` lines, and queues each as a turn of its key. */
 
 import { noteCaller, unscoped } from "../../core/scope.js";
+import { InFlight } from "../../core/waiting.js";
 import type { KindDefinition } from "../definitions/definition.js";
 import { hasCode, NotRun } from "../errors.js";
 import { traceRun } from "../traces.js";
@@ -18,7 +19,7 @@ export class RunIntake {
   readonly #context: OwnerContext;
   readonly #kinds = new Map<string, { definition: KindDefinition; kind: LocalKind<unknown> }>();
   /** The unanswered runs and operations of this connection. */
-  readonly #open = new Map<number, MethodRun | Operation>();
+  readonly #open = new InFlight<MethodRun | Operation>();
 
   constructor(context: OwnerContext) {
     this.#context = context;
@@ -64,15 +65,13 @@ export class RunIntake {
 
   /** The next connection knows none of these runs, so they get no answer. */
   onDisconnected(): void {
-    const runs = [...this.#open.values()];
-    this.#open.clear();
-    for (const run of runs.reverse()) run.interrupt(WITHDRAWN);
+    for (const run of this.#open.takeAll().reverse()) run.interrupt(WITHDRAWN);
   }
 
   readonly #reply = (run: MethodRun | Operation, verdict: Verdict): void => {
     const id = run.line.run;
     if (this.#open.get(id) !== run) return;
-    this.#open.delete(id);
+    this.#open.take(id);
     if (run instanceof MethodRun && run.isCommitted && this.#context.store.has("ends_at_commit")) return;
     this.#context.store.tell({ type: "ran", run: id, ...verdict });
   };
