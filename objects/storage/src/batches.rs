@@ -12,9 +12,11 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, timeout_at};
 
 const BATCH: BatchLimits = BatchLimits { calls: 512, bytes: 4 << 20, idle_yields: 2 };
-/// With so many callers at work, commits wait this long for each other. Most of a small batch's cost is the statement's.
-const BUSY_CALLERS: RangeInclusive<usize> = 4..=16;
-const LINGER: Duration = Duration::from_millis(2);
+/// With so many callers at work, commits wait for each other. Most of a small batch's cost is the statement's.
+const BUSY_CALLERS: RangeInclusive<usize> = 4..=32;
+/// They wait as long as the last batch took, within these bounds. So a busy database gets larger batches.
+const MIN_LINGER: Duration = Duration::from_millis(2);
+const MAX_LINGER: Duration = Duration::from_millis(8);
 /// The pause after a batch that failed, so that a database that is away is not dialled for every call.
 const PAUSE: Duration = Duration::from_millis(50);
 
@@ -149,7 +151,7 @@ async fn run<C: Call>(store: Arc<dyn ObjectStore>, namespace: Arc<str>, mut queu
         let is_wanted =
             |job: &Job<C>| !job.reply.is_closed() && job.lease.as_ref().is_none_or(|it| !it.valid_for().is_zero());
         batch.retain(|job| *job.is_sent.get_or_init(|| is_wanted(job)));
-        let (answered, mut parts) = (batch.len(), vec![batch]);
+        let (began, answered, mut parts) = (Instant::now(), batch.len(), vec![batch]);
         while let Some(mut part) = parts.pop().filter(|part| !part.is_empty()) {
             let calls = Vec::from_iter(part.iter().map(|job| &job.call));
             // A caller that has left needs no answer.
@@ -172,7 +174,7 @@ async fn run<C: Call>(store: Arc<dyn ObjectStore>, namespace: Arc<str>, mut queu
             }
         }
         if C::LINGERS {
-            queue.linger(answered, BUSY_CALLERS, LINGER).await;
+            queue.linger(answered, BUSY_CALLERS, began.elapsed().clamp(MIN_LINGER, MAX_LINGER)).await;
         }
     }
 }

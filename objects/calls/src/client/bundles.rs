@@ -20,8 +20,10 @@ use tokio::time::timeout;
 /// A larger request goes alone, and so does one with less time: its refusal must not wait for others.
 const MAX_PART_BYTES: usize = 4096;
 const MIN_WITHIN_MS: u64 = 1000;
-/// The next bundle gathers requests until the one before is answered, but no longer than this.
-const PACE: Duration = Duration::from_millis(10);
+/// The next bundle gathers requests until the one before is answered, but no longer than this. A lone request may be a
+/// slow one. Several show that the lane is busy, and that waiting fills the next bundle.
+const PACE_AFTER_ONE: Duration = Duration::from_millis(10);
+const PACE_AFTER_SEVERAL: Duration = Duration::from_millis(30);
 const MAX_OWNERS: usize = 4096;
 
 #[derive(Clone, PartialEq, Eq, Hash)]
@@ -113,7 +115,8 @@ impl Shared {
         // The requests that were made with the first are about to come.
         tokio::task::yield_now().await;
         while let Some(bundle) = self.bundles.take(&lane) {
-            timeout(PACE, tokio::spawn(Arc::clone(&self).send_bundle(bundle))).await.ok();
+            let pace = if bundle.parts.len() == 1 { PACE_AFTER_ONE } else { PACE_AFTER_SEVERAL };
+            timeout(pace, tokio::spawn(Arc::clone(&self).send_bundle(bundle))).await.ok();
         }
     }
 
