@@ -62,8 +62,8 @@ export class Changes {
 }
 
 /**
- * A map for work that is soon over. When V8 rebuilds a long-lived `Map` or `Set`, the discarded table keeps its values
- * alive until the next full collection. Each minor one would then copy all finished requests. Here it keeps empty slots.
+ * A map for short-lived values. When V8 rehashes a long-lived `Map` or `Set`, the old table keeps its values alive until
+ * the next full garbage collection. So each value is stored in a slot, which is emptied when the value is removed.
  */
 export class InFlight<T extends object> {
   readonly #slots = new Map<number, { value: T | undefined }>();

@@ -4,7 +4,7 @@ export class Attachment<T> {
 
   /** Inside a function, the value stays out of logs that print the object. */
   set(owner: object, value: T): void {
-    // V8 takes a function that is assigned directly to a property for a long-lived one.
+    // Do not inline this: V8 allocates a function literal in the old generation if it is assigned to a property.
     const get = (): T => value;
     (owner as Record<symbol, () => T>)[this.#property] = get;
   }
