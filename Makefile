@@ -329,7 +329,7 @@ bench: tools ## one JSON line per figure, each against a baseline of the same ru
 .PHONY: bench-builds
 bench-builds: tools ## time `make example`, `pip install` and a second `make test` against the last release (3 hours); ONLY="example install test" for some
 	@scripts/install.sh wrk:wrk
-	@scripts/python-env.sh && scripts/python-env.sh target/python-bench tests/bench/objects/requirements.txt
+	@scripts/python-env.sh
 	python3 -B tests/bench/builds.py $(LAST_RELEASE) $(ONLY)
 
 .PHONY: test-crowd

@@ -85,15 +85,6 @@ def example(clones: list[Path]) -> Figures:
     yield alternate("example_s", *(Build(it, "example", "curl ", "make", "example") for it in clones))
 
 
-def installed_speed(clone: Path, name: str) -> float:
-    """Of the installed package and binaries on three units, against plain SQL."""
-    folder = clone.with_suffix(".venv") / "bin"
-    installed = {"BIN": str(folder), "LEASEHOLD_EXECUTOR": f"{folder}/shard-executor", "BENCH_PYTHON": f"{folder}/python"}
-    command = [PYTHON, ROOT / "tests/bench/objects/figures.py", name, "--language", "python"]
-    figure = json.loads(subprocess.check_output(command, env=os.environ | installed, timeout=LONGEST_S))
-    return figure["value"] / figure["baseline"]
-
-
 def install(clones: list[Path]) -> Figures:
     def pip(clone: Path) -> Build:
         run(clone, sys.executable, "-m", "venv", venv := clone.with_suffix(".venv"))
@@ -102,8 +93,8 @@ def install(clones: list[Path]) -> Figures:
         return Build(clone, "pip", "Successfully installed", *command, f"git+{clone.as_uri()}#subdirectory=clients/python")
 
     yield alternate("install_s", *map(pip, clones))
-    yield "installed_speed", [installed_speed(it, "deployed_write_vs_sql") for it in clones]
-    yield "lone_caller_speed", [installed_speed(it, "deployed_lone_write_vs_sql") for it in clones]
+    compare = [PYTHON, "-B", ROOT / "tests/bench/objects/installs.py", *(it.with_suffix(".venv") for it in clones)]
+    yield from json.loads(subprocess.check_output(compare, timeout=LONGEST_S)).items()
 
 
 def second_test(clones: list[Path]) -> Figures:

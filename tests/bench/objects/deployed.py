@@ -28,28 +28,29 @@ WARM_UP_S = {"python": 4, "node": 40, "rust": 4}
 # `make bench` installs it if there is micromamba. Before 24, Node.js calls a hook for each promise of a request.
 NODE_26 = ROOT / "target/node-bench/bin/node"
 BENCH_NODE = Path(os.environ.get("BENCH_NODE", NODE_26 if NODE_26.exists() else NODE))
-PYTHON = Path(os.environ.get("BENCH_PYTHON", ROOT / "target/python-bench/bin/python"))
+PYTHON = ROOT / "target/python-bench/bin/python"
 # Extra sessions are closed within the first of these.
 SETTLE_S, IDLE_S = 15, 30
 SESSIONS = "SELECT count(*) FROM pg_stat_activity WHERE backend_type = 'client backend' AND pid <> pg_backend_pid()"
 
 
-def command(language: str, program: str) -> list[object]:
+def command(language: str, program: str, python: Path = PYTHON) -> list[object]:
     return {
-        "python": [PYTHON, HERE / f"programs/{program}.py"],
+        "python": [python, HERE / f"programs/{program}.py"],
         "node": [BENCH_NODE, HERE / f"programs/{program}.mjs"],
         "rust": [BIN / "examples/bench-counters"],
     }[language]
 
 
 @contextlib.contextmanager
-def set_up(language: str, scale: float, *settings: str, units: int = UNITS) -> Iterator[Bench]:
-    """Each of the keys has been called once."""
+def set_up(language: str, scale: float, *settings: str, units: int = UNITS, venv: Path | None = None) -> Iterator[Bench]:
+    """Each of the keys has been called once. `venv` has a Python package and binaries to use instead of the checkout's."""
+    python, binaries = (venv / "bin/python", venv / "bin") if venv else (PYTHON, BIN)
     with tempfile.TemporaryDirectory(prefix="leasehold-") as folder, LocalUnits(folder, "", shards=SHARDS) as world:
         (server := PostgresServer(world, *settings)).start()
-        world.store = server.url
+        world.store, world.bin = server.url, binaries
         os.sync()  # Or the first commits would wait for the files of initdb.
-        words = ("--key", "path:/keyed/{key}", "--", *command(language, "unit"))
+        words = ("--key", "path:/keyed/{key}", "--", *command(language, "unit", python))
         world.await_start(*[world.up(f"unit-{number}", *words) for number in range(units)])
         fill(world.running()[0].public)
         with contextlib.closing(Postgres(world.store)) as database:
@@ -126,12 +127,6 @@ def against_sql(bench: Bench, way: str, work: str, *, database_cpu: bool = False
         check_stored(total(bench, "k") - KEYS, ours)
         check_stored(bench.value("SELECT sum(n) FROM public.plain") - KEYS, plain)
     return Figure(ours.cpu_us("postgres"), plain.cpu_us("postgres")) if database_cpu else figure
-
-
-def lone_caller(bench: Bench) -> Figure:
-    """Requests a second on one connection. ../builds.py compares it with a release."""
-    addresses = {"objects": bench.world.running()[0].public, "SQL": start_stateless(bench)[0]}
-    return compare_costs(bench, *(Measured(bench, name, [it], "/any/k{}/add", KEYS, 1) for name, it in addresses.items()))
 
 
 def pair_against_hot_key(bench: Bench) -> Figure:

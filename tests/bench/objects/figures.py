@@ -40,7 +40,6 @@ def as_deployed(measure: Callable[[Bench], Figure], worse: Callable[[list[Figure
 FIGURES = {
     "deployed_write_vs_sql": as_deployed(partial(deployed.against_sql, way="any", work="add")),
     "deployed_keyed_write_vs_sql": as_deployed(partial(deployed.against_sql, way="keyed", work="add")),
-    "deployed_lone_write_vs_sql": as_deployed(deployed.lone_caller),
     "deployed_read_vs_sql": as_deployed(partial(deployed.against_sql, way="any", work="read")),
     "deployed_keyed_read_vs_sql": as_deployed(partial(deployed.against_sql, way="keyed", work="read")),
     "database_cpu_vs_upsert": as_deployed(
