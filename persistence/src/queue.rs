@@ -256,4 +256,33 @@ mod tests {
         tokio::join!(biased; queue.gather(), arrive);
         assert_eq!(sizes(&queue.take(4, |_| true).0), [1, 2, 3]);
     }
+
+    /// The milliseconds that a queue lingers after `answered` calls. Each millisecond brings one of `returning` more.
+    async fn lingered_ms(answered: usize, returning: usize) -> u128 {
+        let ((submitter, mut queue), began) = (channel("test", LIMITS), Instant::now());
+        let arrive = async {
+            for number in 0..returning {
+                tokio::time::sleep(Duration::from_millis(1)).await;
+                submitter.jobs.try_send(job(number, 1)).unwrap();
+            }
+        };
+        let linger = async {
+            queue.linger(answered, 4..=6, Duration::from_millis(20)).await;
+            began.elapsed().as_millis()
+        };
+        tokio::join!(linger, arrive).0
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn few_callers_do_not_wait_for_each_other() {
+        assert_eq!(lingered_ms(1, 1).await, 0);
+        assert_eq!(lingered_ms(3, 3).await, 0);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn many_callers_wait_until_all_or_enough_are_back_but_not_beyond_the_limit() {
+        assert_eq!(lingered_ms(4, 4).await, 4);
+        assert_eq!(lingered_ms(9, 9).await, 6);
+        assert_eq!(lingered_ms(4, 3).await, 20);
+    }
 }
