@@ -15,12 +15,11 @@ pub fn use_batch_policy() {
 
 #[cfg(target_os = "linux")]
 mod linux {
-    use std::{env, fs, io};
+    use std::{fs, io};
 
-    /// systemd's `SystemCallFilter=~@resources` would end the process. The filters of containers return an error instead.
+    /// A process cannot read the rules of its seccomp filter. Some end it, such as systemd's `SystemCallFilter=~@resources`.
     pub fn may_kill_for_system_calls() -> bool {
-        env::var_os("INVOCATION_ID").is_some()
-            && !fs::read_to_string("/proc/self/status").is_ok_and(|it| it.contains("\nSeccomp:\t0\n"))
+        !fs::read_to_string("/proc/self/status").is_ok_and(|it| it.contains("\nSeccomp:\t0\n"))
     }
 
     /// A policy that an operator has chosen stays.

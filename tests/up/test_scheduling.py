@@ -2,6 +2,7 @@
 
 import contextlib
 import os
+import sys
 from pathlib import Path
 
 import pytest
@@ -21,7 +22,16 @@ def batch_threads(unit):
 
 
 @pytest.mark.short
-def test_only_the_threads_that_carry_requests_have_the_batch_policy(units, monkeypatch):
-    monkeypatch.delenv("INVOCATION_ID", raising=False)
+def test_only_the_threads_that_carry_requests_have_the_batch_policy(units):
+    # Most containers have a filter, which the unit inherits.
+    is_unfiltered = "\nSeccomp:\t0\n" in Path("/proc/self/status").read_text()
     unit = units.up("a", *KEY, *APP).await_ready()
-    assert batch_threads(unit) == {"leasehold-http", "objects"}
+    assert batch_threads(unit) == ({"leasehold-http", "objects"} if is_unfiltered else set())
+
+
+@pytest.mark.short
+def test_a_unit_serves_under_a_filter_that_kills_for_a_change_of_policy(units, monkeypatch):
+    launcher = [sys.executable, Path(__file__).with_name("forbid_call.py"), "sched_setscheduler"]
+    monkeypatch.setattr(units, "launcher", lambda _name: launcher)
+    unit = units.up("a", *KEY, *APP).await_ready()
+    assert batch_threads(unit) == set()
