@@ -154,13 +154,16 @@ tools: protoc
 	@$(CARGO) nextest --version >/dev/null 2>&1 || $(CARGO) install cargo-nextest --locked
 
 # nextest comes last, so that its summary closes the output.
-verify: lint test-packages build-tests ## `make test` without its first step, which installs the servers
-	$(CARGO) test --locked --workspace --doc --quiet
+verify: lint build-tests test-packages ## `make test` without its first step, which installs the servers
 	$(CARGO) nextest run --locked --workspace --tests -E 'not ($(ROOT_TESTS))'
 
-.PHONY: test-packages
+# The tests of the two packages leave a core idle, which Rust's documentation tests use.
+.PHONY: test-packages test-rustdoc
 test-packages:
-	$(MAKE) --no-print-directory --jobs=2 --output-sync test-python test-node
+	$(MAKE) --no-print-directory --jobs=3 --output-sync test-python test-node test-rustdoc
+
+test-rustdoc:
+	$(CARGO) test --locked --workspace --doc --quiet
 
 .PHONY: test-compat build-tests lint lint-rust licenses notices doc
 test-compat: tools ## open the stores and run the programs of earlier releases; most of it is part of `make test`
