@@ -162,7 +162,7 @@ verify: lint build-tests test-packages ## `make test` without its first step, wh
 test-packages:
 	$(MAKE) --no-print-directory --jobs=3 --output-sync test-python test-node test-rustdoc
 
-test-rustdoc:
+test-rustdoc: protoc
 	$(CARGO) test --locked --workspace --doc --quiet
 
 .PHONY: test-compat build-tests lint lint-rust licenses notices doc
