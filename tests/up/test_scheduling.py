@@ -30,7 +30,7 @@ def test_only_the_threads_that_carry_requests_have_the_batch_policy(units):
 
 
 @pytest.mark.short
-def test_a_unit_serves_under_a_filter_that_kills_for_a_change_of_policy(units, monkeypatch):
+def test_a_unit_becomes_ready_under_a_filter_that_kills_for_a_change_of_policy(units, monkeypatch):
     launcher = [sys.executable, Path(__file__).with_name("forbid_call.py"), "sched_setscheduler"]
     monkeypatch.setattr(units, "launcher", lambda _name: launcher)
     unit = units.up("a", *KEY, *APP).await_ready()
