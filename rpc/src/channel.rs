@@ -3,36 +3,32 @@
 mod connecting;
 mod network;
 mod resolver;
+mod tracked;
 
 pub(crate) use network::Peer;
 pub use resolver::KeptNames;
+pub(crate) use tracked::{Sent, Tracked};
 
-use crate::guard::guarded;
 use crate::security::Security;
 use crate::security::client::{Identity, Protocol};
 use crate::tunnel::{CONNECTION_WINDOW, Proxy, STREAM_WINDOW, Timing, Tunnel, Via, headers};
 use crate::{http1, status};
-use futures::future::{BoxFuture, Either, MapOk};
 use futures::{FutureExt, TryFutureExt};
 use hyper_util::rt::TokioIo;
 use leasehold_model::Address;
 use leasehold_model::error::CallError;
-use network::{Connector, Lookups, Network};
+use network::{Connector, Network};
 use resolver::Resolver;
 use std::future::Future;
 use std::io;
-use std::pin::Pin;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, OnceLock};
-use std::task::{Context, Poll};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::Instant;
 use tonic::body::Body;
-use tonic::codegen::{Bytes, http};
-use tonic::transport::channel::ResponseFuture;
+use tonic::codegen::http;
 use tonic::transport::{Endpoint, Uri};
-use tower::{Service, ServiceExt};
+use tower::ServiceExt;
 
 /// How channels behave.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -313,102 +309,5 @@ impl Channel {
             let why = status::with_causes(error.to_string(), &error);
             if unsent { CallError::Unreachable(why) } else { CallError::Unknown(why) }
         })
-    }
-}
-
-/// Whether any of a request's message can have left this process. Travels in the request's extensions.
-///
-/// A server runs nothing before it has the message, so a message that nobody asked for was not acted upon.
-#[derive(Debug, Clone, Default)]
-pub(crate) struct Sent(Arc<Progress>);
-
-#[derive(Debug, Default)]
-struct Progress {
-    is_sent: AtomicBool,
-    lookups: OnceLock<Arc<Lookups>>,
-}
-
-impl Sent {
-    pub(crate) fn get(&self) -> bool {
-        self.0.is_sent.load(Ordering::Acquire)
-    }
-
-    /// The error of a request that was not sent in time.
-    pub(crate) fn too_late(&self, within: Duration) -> CallError {
-        let cause = self.0.lookups.get().and_then(|it| it.unresolved()).map(|why| format!(": {why}"));
-        CallError::Unreachable(format!("no connection within {within:?}{}", cause.unwrap_or_default()))
-    }
-}
-
-/// A channel that presents tokens, notes in [`Sent`] when the transport takes the message, and guards against answers that break it.
-#[derive(Debug, Clone)]
-pub(crate) enum Tracked {
-    Dialled(tonic::transport::Channel, Arc<Identity>, Option<Arc<Lookups>>),
-    Tunnel(Tunnel),
-}
-
-impl Service<http::Request<Body>> for Tracked {
-    type Response = http::Response<Body>;
-    type Error = tonic::transport::Error;
-    type Future = MapOk<
-        Either<ResponseFuture, BoxFuture<'static, Result<Self::Response, Self::Error>>>,
-        fn(Self::Response) -> Self::Response,
-    >;
-
-    fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Self::Error>> {
-        match self {
-            Self::Dialled(channel, ..) => channel.poll_ready(cx),
-            Self::Tunnel(_) => Poll::Ready(Ok(())),
-        }
-    }
-
-    fn call(&mut self, mut request: http::Request<Body>) -> Self::Future {
-        let mut request = match request.extensions_mut().remove::<Sent>() {
-            Some(sent) => {
-                if let Self::Dialled(_, _, Some(lookups)) = self {
-                    sent.0.lookups.get_or_init(|| Arc::clone(lookups));
-                }
-                request.map(|inner| Body::new(Message { inner, sent }))
-            }
-            None => request,
-        };
-        let response = match self {
-            Self::Dialled(channel, identity, _) => {
-                identity.present(&mut request);
-                Either::Left(channel.call(request))
-            }
-            Self::Tunnel(tunnel) => {
-                let (tunnel, failed) = (tunnel.clone(), |error| status::status(&error).into_http());
-                Either::Right(async move { Ok(tunnel.open(request, None).await.unwrap_or_else(failed)) }.boxed())
-            }
-        };
-        response.map_ok(guarded)
-    }
-}
-
-/// A request's body that notes when it is asked for.
-struct Message {
-    inner: Body,
-    sent: Sent,
-}
-
-impl http_body::Body for Message {
-    type Data = Bytes;
-    type Error = tonic::Status;
-
-    fn poll_frame(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-    ) -> Poll<Option<Result<http_body::Frame<Bytes>, tonic::Status>>> {
-        self.sent.0.is_sent.store(true, Ordering::Release);
-        Pin::new(&mut self.inner).poll_frame(cx)
-    }
-
-    fn is_end_stream(&self) -> bool {
-        self.inner.is_end_stream()
-    }
-
-    fn size_hint(&self) -> http_body::SizeHint {
-        self.inner.size_hint()
     }
 }
