@@ -685,7 +685,7 @@ async fn the_lock_outlives_the_servers_idle_session_timeout() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_holder_that_is_named_is_the_one_in_the_same_database() {
     let server = Postgres::start();
-    server.sql("CREATE DATABASE other");
+    server.sql("CREATE DATABASE other TEMPLATE leasehold");
     let open = async |url: &str, address: &str| {
         let options = Options { address: Some(address.into()), ..options() };
         PostgresClusterStore::open(url, &cluster(), options).await

@@ -1,12 +1,11 @@
 //! Processes on free ports in a temporary folder, ended by pid when the test ends.
 
-use leasehold_harness::free_port;
+use leasehold_harness::{free_port, wait_until};
 use serde_json::Value;
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Output, Stdio};
-use std::thread::sleep;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// Longer than anything here should take on a busy machine of two cores.
 pub const PATIENCE: Duration = Duration::from_secs(60);
@@ -29,14 +28,12 @@ pub fn free_address() -> String {
 /// # Panics
 /// After [`PATIENCE`], saying what was waited for.
 pub fn wait_for<T>(what: &str, mut ask: impl FnMut() -> Option<T>) -> T {
-    let began = Instant::now();
-    loop {
-        if let Some(answer) = ask() {
-            return answer;
-        }
-        assert!(began.elapsed() < PATIENCE, "waited in vain for {what}");
-        sleep(Duration::from_millis(20));
-    }
+    let mut answer = None;
+    wait_until(what, PATIENCE, || {
+        answer = ask();
+        answer.is_some()
+    });
+    answer.unwrap()
 }
 
 /// A process that is killed when the test ends.

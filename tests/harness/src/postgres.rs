@@ -90,27 +90,31 @@ fn end(mut server: Process) {
     });
 }
 
+/// Runs each line of `sql` on the stopped cluster in `folder`.
+fn run_single_user(folder: &Path, database: &str, sql: &str) {
+    let script = folder.join("script.sql");
+    fs::write(&script, sql).expect("a file");
+    let mut single = unprivileged(&bin("postgres"));
+    single.args(["--single", "-F", "-c", "exit_on_error=on", "-D"]).arg(folder.join("data")).arg(database);
+    checked(sql, single.stdin(fs::File::open(script).expect("that file")).output());
+}
+
 /// A fresh cluster's data, made once per machine and kept: a copy takes a tenth of the time of `initdb`, and every test
 /// may be a process of its own.
 fn template() -> PathBuf {
-    let place = std::env::temp_dir().join(format!("leasehold-postgres-15-database-{}", geteuid().as_raw()));
+    // Checkouts of other commits share the folder, so other contents need a name that none of them has.
+    let place = std::env::temp_dir().join(format!("leasehold-postgres-15-one-database-{}", geteuid().as_raw()));
     if !place.exists() {
         let folder = own_folder();
         let mut initdb = unprivileged(&bin("initdb"));
         initdb.args(["--auth=trust", "--encoding=UTF8", "--locale=C", "--no-sync", "-U", ROLE, "-D"]);
         checked("initdb", initdb.arg(folder.path().join("data")).output());
         // Each database is 300 files to copy and to remove.
-        let script = folder.path().join("databases.sql");
-        let sql = format!(
-            "ALTER DATABASE postgres RENAME TO {DATABASE}\nALTER DATABASE template0 IS_TEMPLATE false\nDROP DATABASE template0\n"
-        );
-        fs::write(&script, sql).expect("a file");
-        let mut single = unprivileged(&bin("postgres"));
-        single.args(["--single", "-F", "-c", "exit_on_error=on", "-D"]).arg(folder.path().join("data"));
-        checked(
-            "postgres --single",
-            single.arg("template1").stdin(fs::File::open(script).expect("that file")).output(),
-        );
+        run_single_user(folder.path(), "template1", &format!("ALTER DATABASE postgres RENAME TO {DATABASE}\n"));
+        for name in ["template0", "template1"] {
+            let sql = format!("ALTER DATABASE {name} IS_TEMPLATE false\nDROP DATABASE {name}\n");
+            run_single_user(folder.path(), DATABASE, &sql);
+        }
         // Whole or not at all; another process may have been faster, whose template is as good.
         if fs::rename(folder.path(), &place).is_ok() {
             drop(folder.keep());

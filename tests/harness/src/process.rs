@@ -118,15 +118,20 @@ pub fn free_port() -> u16 {
     free.expect("a free port")
 }
 
-/// Asks every 20 ms until `ready` says yes; `what` is told when it does not within `patience`.
+/// Asks until `ready` says yes; `what` is told when it does not within `patience`.
 ///
 /// # Panics
 /// When `patience` has passed.
 pub fn wait_until(what: &str, patience: Duration, mut ready: impl FnMut() -> bool) {
     let until = Instant::now() + patience;
-    while !ready() {
+    loop {
+        let asked = Instant::now();
+        if ready() {
+            return;
+        }
         assert!(Instant::now() < until, "{what}: not within {patience:?}");
-        sleep(Duration::from_millis(20));
+        // A check that starts a process is costly, so it is repeated less often.
+        sleep((asked.elapsed() * 2).clamp(Duration::from_millis(20), Duration::from_millis(150)));
     }
 }
 
