@@ -153,14 +153,19 @@ tools: protoc
 	  systemd:systemd-analyze docker-compose:docker-compose xz-utils:xz
 	@$(CARGO) nextest --version >/dev/null 2>&1 || $(CARGO) install cargo-nextest --locked
 
-# nextest comes last, so that its summary closes the output.
-verify: lint build-tests test-packages ## `make test` without its first step, which installs the servers
+# Three suites run at once, because each often waits. nextest comes last, so that its summary closes the output.
+verify: lint build-tests ## `make test` without its first step, which installs the servers
+	$(MAKE) --no-print-directory --jobs=3 --output-sync test-services test-packages
 	$(CARGO) nextest run --locked --workspace --tests -E 'not ($(ROOT_TESTS))'
 
-# The tests of the two packages leave a core idle, which Rust's documentation tests use.
-.PHONY: test-packages test-rustdoc
-test-packages:
-	$(MAKE) --no-print-directory --jobs=3 --output-sync test-python test-node test-rustdoc
+.PHONY: test-services test-packages test-rustdoc
+# These suites take their ports from one range, so they run in turn.
+test-services: SHORT = 1
+test-services:
+	for suite in test-clients test-objects test-up test-partitions; do \
+	  $(MAKE) --no-print-directory $$suite SHORT=$(SHORT) || exit; done
+
+test-packages: test-node test-python test-rustdoc
 
 test-rustdoc: protoc
 	$(CARGO) test --locked --workspace --doc --quiet
@@ -175,15 +180,12 @@ test-compat: tools ## open the stores and run the programs of earlier releases; 
 
 # build-tests leaves the binaries in target/debug. BIN names another folder.
 .PHONY: test-clients
-verify: SHORT = 1
-verify: test-clients
 test-clients: $(if $(BIN),,build-tests) ## drive the Python and TypeScript packages against real holders; SHORT=1 is part of `make test`
 	@scripts/python-env.sh && scripts/node-env.sh
 	$(PYTEST_SHARED) tests/clients $(if $(SHORT),-m short)
 
 .PHONY: test-objects demo-bank
 POSTGRES = postgresql-15:/usr/lib/postgresql/15/bin/initdb
-verify: test-objects
 test-objects: $(if $(BIN),,protoc) ## one suite drives objects in Python, Node.js and Rust, on PostgreSQL and SQLite; SHORT=1 is part of `make test`
 	@scripts/install.sh $(POSTGRES) && scripts/python-env.sh && scripts/node-env.sh
 	$(if $(BIN),,$(BUILD) --example objects-app --example likes)
@@ -196,7 +198,6 @@ demo-bank: $(if $(BIN),,protoc) ## three languages move money between objects th
 	target/python/bin/python -B tests/demos/demo_bank.py $(if $(SHORT),--short)
 
 .PHONY: test-up demo-up soak
-verify: test-up
 test-up: $(if $(BIN),,protoc) ## `up` and `dev` with real applications (root); SHORT=1 needs no root, and is part of `make test`
 	@scripts/install.sh $(POSTGRES) pgbouncer:/usr/sbin/pgbouncer iproute2:ip $(if $(SHORT),,haproxy:/usr/sbin/haproxy) && scripts/python-env.sh && scripts/node-env.sh
 	$(if $(BIN),,$(BUILD) $(if $(SHORT),,--example visits-up --example hanging-app --example up-worker --example bank --example counter))
@@ -218,7 +219,6 @@ demo-tasks: $(if $(BIN),,protoc) $(if $(SHORT),,browser) ## an agent service kee
 	  target/python/bin/python -B tests/demos/demo_tasks.py --bin "$(BINARIES)" --old-bin "$$old" --old-commit $(BEFORE_TASKS) $(TASK_ROWS)
 
 .PHONY: test-partitions citus-folder test-citus bench-citus
-verify: test-partitions
 test-partitions: $(if $(BIN),,protoc) ## objects in partitions, and their conversion, on plain PostgreSQL; SHORT=1 is part of `make test`
 	@scripts/install.sh $(POSTGRES) $(if $(SHORT),,time:/usr/bin/time) && scripts/python-env.sh
 	$(if $(BIN),,$(BUILD))
