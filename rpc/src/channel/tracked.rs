@@ -104,6 +104,7 @@ impl Future for Answer {
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Answered> {
         let response = ready!(self.response.poll_unpin(cx))?;
         // A server may answer the headers alone, before the transport has asked for the message.
+        // A tunnel's own failure arrives here too. Its status names the outcome, so this flag does not change it.
         if let Some(sent) = &self.sent {
             sent.set();
         }

@@ -102,7 +102,7 @@ fn run_single_user(folder: &Path, database: &str, sql: &str) {
 /// A fresh cluster's data, made once per machine and kept: a copy takes a tenth of the time of `initdb`, and every test
 /// may be a process of its own.
 fn template() -> PathBuf {
-    // Checkouts of other commits share the folder, so other contents need a name that none of them has.
+    // All checkouts on a machine share this folder. If you change its contents, give it a name that no commit has used.
     let place = std::env::temp_dir().join(format!("leasehold-postgres-15-one-database-{}", geteuid().as_raw()));
     if !place.exists() {
         let folder = own_folder();
