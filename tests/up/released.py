@@ -1,4 +1,4 @@
-"""Restores the stores that 23515d3 left, and runs its service on them. Its files are in tests/compat."""
+"""Restores the stores that a release left, and runs its service on them. Its files are in tests/compat."""
 
 import base64
 import gzip
@@ -30,33 +30,41 @@ print(json.dumps(database.execute(sys.argv[2]).fetchall()), flush=True)
 os._exit(0)"""
 
 
+def exactly(value: object) -> str:
+    """Tells 1 from 1.0 and from true. Bytes become {"hex": …}."""
+    return json.dumps(value, sort_keys=True, default=lambda it: {"hex": it.hex()})
+
+
 class Released(LocalUnits):
-    """One of the two clusters: under `up` if there is a `postgres` URL, and else under `dev`."""
+    """A stored cluster: under `up` if there is a `postgres` URL, and else under `dev`."""
+
+    release: Path
+    # The secrets that its user was given.
+    given: dict[str, Any]
+    # If not, it shares only the objects of the folder that `dev` kept.
+    owns_folder = True
 
     def __init__(self, folder: str, postgres: str | None, cluster: dict[str, Any]) -> None:
         super().__init__(folder, postgres or f"sqlite:{folder}/kept/objects.db", cluster["name"], cluster["shard_count"])
         self.is_up, self.cluster = bool(postgres), cluster
-        self.stored = json.loads(STORED.replace("NAMESPACE", self.name))
-        self.given = self.stored["given"][f"{'postgres' if postgres else 'sqlite'} {self.name}"]
-        kinds = runpy.run_path(str(RELEASE / "rooms.py"))["KINDS"]
-        self.kinds = dict(zip(("room", "Hall_v1.x-y", "inbox"), kinds, strict=True))
+        self.program = runpy.run_path(str(self.release / "rooms.py"))
+        self.kinds = {it.name: it for it in self.program["KINDS"]}
         reserved, self.manager_grpc = unused_address()
         self.resources.enter_context(reserved)
 
     def environment(self) -> dict[str, str]:
         return super().environment() | {"XDG_RUNTIME_DIR": str(self.folder)}
 
-    def restore(self) -> None:
+    def unpack(self, name: str, age_ms: int) -> None:
         """The killed processes get an address at which nobody listens. What expires is made as young as it was."""
-        age_ms = int(time.time() * 1000) - self.stored["began_ms"]
         if self.is_up:
-            dump = gzip.decompress((RELEASE / "postgres-calls.sql.gz").read_bytes()).decode()
+            dump = gzip.decompress((self.release / f"{name}.sql.gz").read_bytes()).decode()
             dump = re.sub(r"127\.43\.0\.\d:\d+", self.manager_grpc, dump)
             commands.run(PROGRAMS / "psql", "--set=ON_ERROR_STOP=1", self.store, stdin=dump)
             self.sql(f"UPDATE leasehold.managers SET http_port = {self.manager_grpc.partition(':')[2]}")
         else:
             (kept := self.folder / "kept").mkdir()
-            commands.run("tar", "-xf", RELEASE / "sqlite-calls.tar.xz", "-C", kept)
+            commands.run("tar", "-xf", self.release / f"{name}.tar.xz", "-C", kept)
             commands.run(PYTHON, "-c", SQLITE, kept / "manager.db", f"UPDATE executors SET address = '{self.manager_grpc}'")
         age = f"interval '{age_ms // 1000} s'" if self.is_up else age_ms
         for table in ("outcomes", "crash_marks"):
@@ -65,19 +73,19 @@ class Released(LocalUnits):
     def rows(self, statement: str) -> list[list[Any]]:
         if not self.is_up:
             return json.loads(commands.run(PYTHON, "-c", SQLITE, self.store.removeprefix("sqlite:"), statement))
-        text = self.sql(f"SET search_path = leasehold_objects; WITH it AS ({statement}) SELECT json_agg(it) FROM it")
+        path = "SET search_path = leasehold_objects, leasehold_partitions"
+        text = self.sql(f"{path}; WITH it AS ({statement}) SELECT json_agg(it) FROM it")
         return [list(row.values()) for row in json.loads(text.strip() or "[]")]
 
-    def start(self, service: Path = RELEASE / "rooms.py") -> None:
-        words = ("--key", "path:/rooms/{key}", "--", PYTHON, service, self.cluster["service"])
+    def start(self, service: Path | None = None) -> None:
+        words = ("--key", "path:/rooms/{key}", "--", PYTHON, service or self.release / "rooms.py", self.cluster["service"])
         if self.is_up:
             unit = self.up("unit", *words).await_ready()
             self.manager_grpc, self.public = unit.address("manager_grpc"), unit.public
             return
         self.manager_grpc, self.public = f"127.0.0.1:{free_port()}", f"127.0.0.1:{(port := free_port())}"
         settings = (f"cluster.name={self.name}", f"listen.grpc={self.manager_grpc}", "listen.http=127.0.0.1:0")
-        # The folder is the first cluster's. The second shares its objects.
-        place = ("--keep", self.folder / "kept") if self.cluster == CLUSTERS[0] else ("--store", self.store)
+        place = ("--keep", self.folder / "kept") if self.owns_folder else ("--store", self.store)
         flags = ("--copies", 1, "--shards", self.shards, "--port", port, *(f"--set={it}" for it in settings), *place)
         dev = Child(self, "dev", [self.bin / "shard-manager", "dev", *flags, *words])
         wait_for("the banner", lambda: dev.must_run() or "Ctrl-C" in dev.log.read_text())
@@ -106,6 +114,24 @@ class Released(LocalUnits):
         except leasehold.MethodError as error:
             return ["raise", error.message]
         return ["return", result]
+
+    def shown(self, key: str, kind: str = "room") -> Any:
+        return self.report("objects", "show", kind, key, "--limit", 100)
+
+
+class ReleasedCalls(Released):
+    """One of the two clusters of 23515d3."""
+
+    release = RELEASE
+
+    def __init__(self, folder: str, postgres: str | None, cluster: dict[str, Any]) -> None:
+        super().__init__(folder, postgres, cluster)
+        self.owns_folder, self.backend = cluster == CLUSTERS[0], "postgres" if postgres else "sqlite"
+        self.stored = json.loads(STORED.replace("NAMESPACE", self.name))
+        self.given = self.stored["given"][f"{self.backend} {self.name}"]
+
+    def restore(self) -> None:
+        self.unpack(f"{self.backend}-calls", int(time.time() * 1000) - self.stored["began_ms"])
 
     def repeat_posted_call(self) -> str:
         """Sends a call whose id has an outcome, as a process of the release would."""

@@ -11,14 +11,14 @@ from typing import Any
 
 import leasehold
 import pytest
-from released import CLUSTERS, RELEASE, STORED, Released
+from released import CLUSTERS, RELEASE, STORED, ReleasedCalls, exactly
 
 from testbed.calls import call
 from testbed.checks import Failed
 from testbed.clusters.units import PARTS, LocalUnits
 from testbed.paths import BIN, PYTHON
 from testbed.ports import free_port
-from testbed.stores.partitions import distribute, kill_conversion, server_for_partitions
+from testbed.stores.partitions import CITUS, distribute, kill_conversion, server_for_partitions
 from testbed.stores.postgres import postgres_url
 from testbed.waiting import PATIENCE, wait_for
 
@@ -28,7 +28,7 @@ ALL = [*ON_POSTGRES, "partitions-0", "partitions-1", "sqlite-0", pytest.param("s
 
 
 @pytest.fixture
-def old(request: pytest.FixtureRequest, folder: str, monkeypatch: pytest.MonkeyPatch) -> Iterator[Released]:
+def old(request: pytest.FixtureRequest, folder: str, monkeypatch: pytest.MonkeyPatch) -> Iterator[ReleasedCalls]:
     monkeypatch.setenv("LEASEHOLD_EXECUTOR", str(BIN / "shard-executor"))
     store, number = request.param.split("-")
     server = request.getfixturevalue("server") if store == "postgres" else None
@@ -36,7 +36,7 @@ def old(request: pytest.FixtureRequest, folder: str, monkeypatch: pytest.MonkeyP
         if store == "partitions":
             server = stack.enter_context(server_for_partitions("fsync=off"))
         url = server and postgres_url(server.port, server.create_database())
-        old = stack.enter_context(Released(folder, url, CLUSTERS[int(number)]))
+        old = stack.enter_context(ReleasedCalls(folder, url, CLUSTERS[int(number)]))
         old.restore()
         if store == "partitions":
             kill_conversion(old, url, "WHERE name = 'stored_entries'")
@@ -45,33 +45,24 @@ def old(request: pytest.FixtureRequest, folder: str, monkeypatch: pytest.MonkeyP
         old.print_logs(25)
 
 
-def exactly(value: object) -> str:
-    """Tells 1 from 1.0 and from true."""
-    return json.dumps(value, sort_keys=True)
-
-
-def shown(old: Released, key: str, kind: str = "room") -> Any:
-    return old.report("objects", "show", kind, key, "--limit", 100)
-
-
 def timers(report: Any) -> list[str]:
     items = report["timers"]["items"]
     return sorted(exactly([it["method"], it["key"], *it["value"], it["due_ms"], it["name"]]) for it in items)
 
 
-def check_commands_read_the_store(old: Released) -> None:
+def check_commands_read_the_store(old: ReleasedCalls) -> None:
     rooms = {it["key"]: it["version"] for it in old.stored["objects"] if it["kind"] == "room" and it["version"]}
     assert {it["key"]: it["version"] for it in old.report("objects", "list", "room")["objects"]} == rooms
     for stored in old.stored["objects"]:
         if stored["timers"] or stored["messages"] or stored["alarm"]:
-            report = shown(old, stored["key"], stored["kind"])
+            report = old.shown(stored["key"], stored["kind"])
             assert timers(report) == sorted(map(exactly, stored["timers"]))
             assert (report["alarm"] or {}).get("at_ms") == stored["alarm"]
             messages = ([it["method"], it["key"], *it["value"]] for it in report["messages"]["items"])
             assert sorted(map(exactly, messages)) == sorted(map(exactly, stored["messages"]))
 
 
-async def check_entries(old: Released) -> None:
+async def check_entries(old: ReleasedCalls) -> None:
     rows = []
     for stored in old.stored["objects"]:
         kind, key, last = stored["kind"], stored["key"], {"chat": 0, "old": 0} | stored["last"]
@@ -87,14 +78,14 @@ async def check_entries(old: Released) -> None:
     assert sorted(exactly([*of, number or key, json.loads(value)]) for *of, number, key, value in view) == sorted(rows)
 
 
-async def check_outcomes(old: Released) -> None:
+async def check_outcomes(old: ReleasedCalls) -> None:
     for stored in old.stored["outcomes"]:
         options = {name: stored[name] for name in ("kind", "method", "once") if name in stored}
         assert exactly(await old.edit(stored["key"], ["state", {"ran": 2}], **options)) == exactly(stored["outcome"])
     assert "first" in old.repeat_posted_call()
 
 
-async def check_cursors(old: Released) -> None:
+async def check_cursors(old: ReleasedCalls) -> None:
     rooms = {it["key"]: it for it in old.stored["objects"] if it["kind"] == "room"}
     for key, log in {(key, log) for key, log, _, loss in old.stored["cursors"] if not loss}:
         await old.edit(key, ["append", log, "new"])
@@ -110,18 +101,18 @@ async def check_cursors(old: Released) -> None:
             assert [found.number, value] == next(it for it in entries if it[0] > number)
 
 
-async def check_inboxes(old: Released, expected: dict[str, list[object]]) -> None:
+async def check_inboxes(old: ReleasedCalls, expected: dict[str, list[object]]) -> None:
     for key, values in expected.items():
         while len(got := await old.kinds["inbox"].at(key).log("got").page()) < len(values):
             await asyncio.sleep(0.1)
         assert exactly([value for _, value in got]) == exactly(values), key
 
 
-async def check_messages(old: Released) -> None:
+async def check_messages(old: ReleasedCalls) -> None:
     failing = ("sender", "no row", "gone", "clock")
     named = (*failing, "dropper", "poisoned")
     wait_for("the problems", lambda: (said := str(old.report("status")["problems"])) and all(it in said for it in named), 0.2)
-    [dropped] = [it["id"] for it in shown(old, "dropper")["messages"]["items"] if it["method"] == "picky"]
+    [dropped] = [it["id"] for it in old.shown("dropper")["messages"]["items"] if it["method"] == "picky"]
     old.admin("objects", "drop", "room", "dropper", "--message", dropped)
     await old.edit("sender", ["send", "take", "queue", "new"])
     expected = old.stored["delivered"] | {"never": [], "alarms": ["poisoned"]}
@@ -140,15 +131,17 @@ async def check_messages(old: Released) -> None:
     await check_inboxes(old, expected)
 
 
-async def check_names_and_deletions(old: Released) -> None:
+async def check_names_and_deletions(old: ReleasedCalls) -> None:
     moved = ["take", "never", "again", 7258118400999, "moved"]
     await old.edit("clock", ["cancel", "far"], ["timer", *moved])
     [stored] = [it["timers"] for it in old.stored["objects"] if it["key"] == "clock"]
     kept = [it for it in stored if it[-1] not in ("far", "moved", "failing")]
-    assert timers(shown(old, "clock")) == sorted(map(exactly, [*kept, moved]))
+    assert timers(old.shown("clock")) == sorted(map(exactly, [*kept, moved]))
     lobby = f"namespace = '{old.name}' AND key = 'Lobby'"
     if old.is_up and old.sql("SELECT to_regnamespace('leasehold_partitions')"):
-        with pytest.raises(Failed, match="use_shard_manager_objects_delete"):
+        # Plain PostgreSQL makes up the name of each partition's constraint.
+        name = "use_shard_manager_objects_delete" if CITUS else ""
+        with pytest.raises(Failed, match=f'violates foreign key constraint "{name}.*" on table "lives'):
             old.sql(f"DELETE FROM leasehold_partitions.objects WHERE {lobby}")
         old.admin("objects", "delete", "room", "Lobby")
     else:
@@ -157,7 +150,7 @@ async def check_names_and_deletions(old: Released) -> None:
 
 
 @pytest.mark.parametrize("old", ALL, indirect=True)
-def test_released_entries_outcomes_cursors_messages_and_timers_hold(old: Released) -> None:
+def test_released_entries_outcomes_cursors_messages_and_timers_hold(old: ReleasedCalls) -> None:
     async def check() -> None:
         async with old.worker():
             for step in (check_outcomes, check_entries, check_cursors, check_messages, check_names_and_deletions):
@@ -171,24 +164,24 @@ def test_released_entries_outcomes_cursors_messages_and_timers_hold(old: Release
 
 
 @pytest.mark.parametrize("old", ["postgres-1", "sqlite-1"], indirect=True)
-def test_j7_a_task_runs_on_a_released_store_and_replaces_the_released_timer_of_its_name(old: Released) -> None:
+def test_j7_a_task_runs_on_a_released_store_and_replaces_the_released_timer_of_its_name(old: ReleasedCalls) -> None:
     async def check() -> None:
         async with old.worker():
             assert await old.edit("clock", ["send", "take", "of a task", 7], method="edit_later") == ["return", None]
             await asyncio.wait_for(check_inboxes(old, {"of a task": [7]}), PATIENCE)
 
     def names() -> set[str]:
-        return {it["name"] for it in shown(old, "clock")["timers"]["items"]} & {"far", "moved"}
+        return {it["name"] for it in old.shown("clock")["timers"]["items"]} & {"far", "moved"}
 
     assert names() == {"far", "moved"}
     old.start(Path(__file__).resolve().with_name("released_with_task.py"))
     asyncio.run(check())
-    wait_for("the task to end", lambda: shown(old, "clock")["tasks"]["count"] == 0, 0.2)
+    wait_for("the task to end", lambda: old.shown("clock")["tasks"]["count"] == 0, 0.2)
     assert names() == {"moved"}
 
 
 @pytest.mark.parametrize("old", ON_POSTGRES, indirect=True)
-def test_a_released_cluster_keeps_its_tokens_and_refuses_another_service(old: Released) -> None:
+def test_a_released_cluster_keeps_its_tokens_and_refuses_another_service(old: ReleasedCalls) -> None:
     assert old.tokens() == {"secret": old.given["up"]} | {it: old.token(it) for it in ("join", "admin", "caller")}
     other = ("chat",) if old.cluster["service"] else ("", "cart")
     assert "another service" in old.up("other", "--", PYTHON, RELEASE / "rooms.py", *other).refusal(78)
