@@ -176,7 +176,7 @@ test-compat: tools ## open the stores and run the programs of earlier releases; 
 	@scripts/python-env.sh && scripts/node-env.sh
 	target/python/bin/python -B -m pytest -q tests/clients/test_released.py
 	target/python/bin/python -B -m pytest -q tests/objects/test_released_rows.py
-	target/python/bin/python -B -m pytest -q tests/up/test_released_calls.py
+	target/python/bin/python -B -m pytest -q tests/up/test_released_calls.py tests/up/test_released_tasks.py
 
 # build-tests leaves the binaries in target/debug. BIN names another folder.
 .PHONY: test-clients
@@ -261,8 +261,8 @@ test-apps: ## Hocuspocus, Socket.IO and an MCP server behind the gateway, restar
 	target/apps/python/bin/python -B -m pytest -q tests/apps $(if $(SHORT),-m short)
 
 .PHONY: api test-api test-upgrade
-# The last release, 0.1.3. ef044e5 is 0.1.2, b1b0871 is 0.1.1, and b796a97 is 0.1.0.
-LAST_RELEASE = 23515d3
+# The last release, 0.1.4. 23515d3 is 0.1.3, ef044e5 is 0.1.2, b1b0871 is 0.1.1, and b796a97 is 0.1.0.
+LAST_RELEASE = 6d41bc3
 api: protoc ## rewrite the lists of the public API in api/
 	CARGO="$(CARGO)" scripts/api.sh write
 
@@ -330,10 +330,12 @@ bench: tools ## one JSON line per figure, each against a baseline of the same ru
 	$(BENCH) $(ONLY)
 
 .PHONY: bench-builds
-bench-builds: tools ## time `make example`, `pip install` and a second `make test` against the last release (3 hours); ONLY="example install test" for some
+# The bounds are shares of the times of 0.1.3.
+BUILDS_BASELINE = 23515d3
+bench-builds: tools ## time `make example`, `pip install` and a second `make test` against 0.1.3 (3 hours); ONLY="example install test" for some
 	@scripts/install.sh wrk:wrk
 	@scripts/python-env.sh
-	python3 -B tests/bench/builds.py $(LAST_RELEASE) $(ONLY)
+	python3 -B tests/bench/builds.py $(BUILDS_BASELINE) $(ONLY)
 
 .PHONY: test-crowd
 test-crowd: tools ## start 600 `visits` processes at once; they must settle, and none may give up

@@ -49,7 +49,6 @@ function byTask(kind, cause) {
     book(turn, id, cause);
   }
   const [step, then] = [kind.method("step", book), kind.method("end", end)];
-  if (!kind.task) return kind.method(cause, end);
   const run = kind.task(cause, { tries: 100, then }, async (task, id) => {
     crashIfDefective(cause);
     await task.call(step, id, `attempt ${task.attempt} began`);

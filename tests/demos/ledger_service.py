@@ -110,14 +110,12 @@ def crash(turn: Turn[dict], id: str) -> None:
 
 
 def by_task(kind: leasehold.Kind, cause: str) -> leasehold.Method:
-    """A method that has its effect at the end of a task. On a package without tasks, it has it at once."""
+    """A method that has its effect at the end of a task."""
 
     def end(turn: Turn[dict], id: str) -> None:
         book(turn, id, cause)
 
     step, then = kind.method(name="step")(book), kind.method(name="end")(end)
-    if not hasattr(kind, "task"):
-        return kind.method(name=cause)(end)
 
     @kind.task(name=cause, tries=100, then=then)
     async def run(task: leasehold.Task, id: str) -> str:

@@ -127,11 +127,6 @@ class LedgerTrial(SiteTrial):
         self.until("all units to be ready", self.all_ready, since + patience - time.monotonic())
         self.expect_within(what, time.monotonic() - since, bound)
 
-    def work_due_by(self, unix_time: float) -> list[str]:
-        """After a rollback, tasks wait for the next upgrade."""
-        due = self.database.work_due_by(unix_time)
-        return [it for it in due if not (it.startswith("task:") and self.site.is_rolled_back())]
-
     def expect_work_done(self, due_by: float) -> None:
         """Call it once service has returned. A doubling back-off is at most as long as the failures before it."""
         while self.retries:
@@ -141,14 +136,13 @@ class LedgerTrial(SiteTrial):
         since = time.monotonic()
         bound = round(min(since - self.healthy_at, BACK_OFF_S)) + 2 * DELIVERY_S
         try:
-            self.until("stored work", lambda: not self.work_due_by(due_by), bound + RETURN_S)
+            self.until("stored work", lambda: not self.database.work_due_by(due_by), bound + RETURN_S)
         except Failed as failure:
-            raise Failed(f"{failure}; still due: {self.work_due_by(due_by)}") from None
+            raise Failed(f"{failure}; still due: {self.database.work_due_by(due_by)}") from None
         logs, followed = self.evidence().logs(), self.callers.followed
         self.until("followers", lambda: all(logs[it][-1] in followed[it][-1] for it in FOLLOWED if logs[it]), bound)
         self.expect_within("stored work and followers catch up after", time.monotonic() - since, bound)
-        if not self.site.is_rolled_back():
-            self.healthy_at = time.monotonic()
+        self.healthy_at = time.monotonic()
 
     def evidence(self) -> Evidence:
         """Answers are taken before the rows and posts after them, so that callers may go on."""

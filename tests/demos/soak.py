@@ -1,9 +1,8 @@
 #!/usr/bin/env python3
 """Run the ledger on three units, through the faults of `make demo-up`, two at a time.
 
-It begins with an upgrade from the last release. It ends with a rollback, and with another upgrade for the tasks that
-have waited. After each round of faults, service must return in time, the books must be exact, and memory and sessions
-flat. Several seeds run at once. Exit code 0: all held.
+It begins with an upgrade from the last release, and ends with a rollback. After each round of faults, service must return
+in time, the books must be exact, and memory and sessions flat. Several seeds run at once. Exit code 0: all held.
 A failure prints its seed and its faults, and keeps the logs. It needs what demo_up.py needs.
 """
 
@@ -30,10 +29,10 @@ from testbed.workloads.ledger_judge import step_of
 
 THIS_RELEASE, LAST_RELEASE = "this release", "the last release"
 # For a manager, an executor and the unit itself.
-SESSIONS_PER_UNIT = {THIS_RELEASE: 8, LAST_RELEASE: 10}
+SESSIONS_PER_UNIT = 8
 # Above the first round, for the largest process of each role. A flood fills caches, and allocators keep freed memory.
 GROWTH_MIB = {"unit": 24, "holder": 48, "python": 48, "node": 96}
-# What is left of the run for the rollback and the upgrade after it.
+# What is left of the run for the rollback.
 ROLLBACK_S = 120
 
 
@@ -66,16 +65,12 @@ class Soak:
             self.memory[role].append(largest[role])
         serving = LAST_RELEASE if site.is_rolled_back() else THIS_RELEASE
         # The server needs a while to notice a vanished client.
-        poll(lambda: site.database.sessions() <= SESSIONS_PER_UNIT[serving] * len(site.slots), 1, RETURN_S / 2)
+        poll(lambda: site.database.sessions() <= SESSIONS_PER_UNIT * len(site.slots), 1, RETURN_S / 2)
         self.sessions[serving].append(sessions := site.database.sessions())
         self.trial.say(f"{sessions} sessions; MiB: {', '.join(f'{it} {largest[it]}' for it in GROWTH_MIB)}")
 
-    def finish_tasks(self) -> None:
+    def expect_tasks(self) -> None:
         trial = self.trial
-        if trial.site.is_rolled_back():
-            waiting = "SELECT count(*) FROM leasehold_objects.messages WHERE starts_with(method, 'task:')"
-            trial.note(Finding("tasks that wait after the rollback", trial.database.primary.sql(waiting), "", True))
-            self.play((Draw.parse(UPGRADE),))
         begun = [step[0] for it in trial.evidence().entries if (step := step_of(it)) and step[1] == "began"]
         what = f"attempts of tasks ({sum(it > 1 for it in begun)} were not the first)"
         trial.note(Finding(what, str(len(begun)), "some", bool(begun)))
@@ -87,7 +82,7 @@ class Soak:
             trial.expect_count(f"most MiB, {role} (first {sizes[0]}, last {sizes[-1]})", max(sizes), sizes[0] + growth)
         for serving, counts in self.sessions.items():
             what = f"most sessions, {serving} (first {counts[0]}, last {counts[-1]})"
-            trial.expect_count(what, max(counts), SESSIONS_PER_UNIT[serving] * len(trial.site.slots))
+            trial.expect_count(what, max(counts), SESSIONS_PER_UNIT * len(trial.site.slots))
 
 
 def drawn_rounds(plan: Plan, minutes: float) -> Iterator[Round]:
@@ -113,7 +108,7 @@ def play(options: argparse.Namespace, row: str, folder: str, findings: list[Find
                 played.append("+".join(map(str, draws)))
                 trial.say(f"round {len(played)}: {played[-1]}")
                 soak.play(draws)
-            soak.finish_tasks()
+            soak.expect_tasks()
             soak.expect_flat()
         has_held = all(it.passed for it in findings)
     finally:
