@@ -45,7 +45,7 @@ export class Carry {
       const marked = (node.source as { [ORIGIN]?: () => Node })[ORIGIN]?.();
       // A mark from an earlier turn finds nothing here.
       const origin = bySource.get(marked?.source ?? node.source);
-      if (origin) this.#keep(origin, node);
+      if (origin && !isOtherRecord(origin, node)) this.#keep(origin, node);
     }
     for (const [node, origin] of [...this.#origins]) this.#pairParts(origin, node);
     this.#pair(before, after);
@@ -89,7 +89,7 @@ export class Carry {
 
   /** `node` has the place of `old`. */
   #pair(old: Node, node: Node): void {
-    if (this.#kept.has(old) || this.#replaced.has(old) || this.#origins.has(node)) return;
+    if (this.#kept.has(old) || this.#replaced.has(old) || this.#origins.has(node) || isOtherRecord(old, node)) return;
     if (!this.#isSameVariant(old, node)) {
       this.#replaced.add(old);
       return;
@@ -120,7 +120,9 @@ export class Carry {
     }
     for (const [key, part] of copies) {
       const [source, former] = [changed.get(canonical(part.value)), old.parts.get(key)];
-      if (source && stringsOf(former) !== stringsOf(part)) this.#replaced.add(source).add(former ?? source);
+      if (!source || stringsOf(former) === stringsOf(part)) continue;
+      this.#replaced.add(source);
+      if (former && !isOtherRecord(former, part)) this.#replaced.add(former);
     }
   }
 
@@ -137,7 +139,7 @@ export class Carry {
     const isUnique = (olds: string[], news: string[]): boolean => olds.length === 1 && news.length === 1;
     for (const [olds, news] of groupsOf(old, node, idOf)) if (isUnique(olds, news)) pair(olds, news);
     const appended = isCopy && isAppended(Object.values(old.value), Object.values(node.value));
-    const equals = isCopy ? groupsOf(old, node, canonical) : [];
+    const equals = isCopy ? groupsOf(old, node, ({ value }) => canonical(value)) : [];
     const mayBeEdited = old.parts.size === items.length && equals.flatMap(([, news]) => news).length < items.length;
     for (const [olds, news] of equals) {
       // Counting up [1, 2] gives [2, 3], in which nothing has moved.
@@ -154,10 +156,10 @@ export class Carry {
     const staying = new Set(items.filter((item) => olds.has(item)));
     const ids = new Map<string, Set<unknown>>();
     for (const [item, place] of placesOf(items, staying)) {
-      if (!this.#kept.has(item)) ids.set(place, (ids.get(place) ?? new Set()).add(idOf(item.value)));
+      if (!this.#kept.has(item)) ids.set(place, (ids.get(place) ?? new Set()).add(idOf(item)));
     }
     for (const [item, place] of placesOf([...olds], staying)) {
-      const [id, others] = [idOf(item.value), ids.get(place)];
+      const [id, others] = [idOf(item), ids.get(place)];
       if (others && (id === undefined || others.has(undefined) || others.has(id))) this.#replaced.add(item);
     }
   }
@@ -189,11 +191,20 @@ export class Carry {
   /** A record that is gone counts as removed, unless a new one has its place or looks like its copy. */
   #findLost(record: Node, copies: Copies, isInReplaced: boolean, isInRemoved: boolean): void {
     const isGone = !this.#kept.has(record);
+    if (isGone && !this.#replaced.has(record) && copies.haveOtherIds(record)) {
+      // Its parts are removed with it, however like those of a new record they are.
+      for (const part of this.#keptParts(record)) this.#findLost(part, copies, false, false);
+      return;
+    }
     const isReplaced = isGone && (isInReplaced || this.#replaced.has(record) || copies.has(record, isInRemoved));
     if (isList(record) || isReplaced) {
       for (const name of record.unknown.keys()) this.lost.push({ record, name });
     }
     for (const part of record.parts.values()) this.#findLost(part, copies, isReplaced, isGone);
+  }
+
+  #keptParts(record: Node): Node[] {
+    return [...record.parts.values()].flatMap((part) => (this.#kept.has(part) ? part : this.#keptParts(part)));
   }
 }
 
@@ -201,8 +212,10 @@ export class Carry {
 class Copies {
   readonly #patterns = new Map<string, Set<string>>();
   readonly #counts = new Map<string, number>();
+  readonly #ids: Set<string>;
 
   constructor(before: Node, added: Node[]) {
+    this.#ids = new Set(added.flatMap((record) => idOf(record) ?? []));
     for (const record of added) {
       for (const trait of traitsOf(record)) {
         this.#patterns.set(trait, (this.#patterns.get(trait) ?? new Set<string>()).add(record.pattern));
@@ -211,6 +224,12 @@ class Copies {
     for (const trait of added.length > 0 ? walk(before).flatMap(traitsOf) : []) {
       this.#counts.set(trait, (this.#counts.get(trait) ?? 0) + 1);
     }
+  }
+
+  /** Whether `old` has an id, and new records have ids too, but not that one. */
+  haveOtherIds(old: Node): boolean {
+    const id = idOf(old);
+    return id !== undefined && this.#ids.size > 0 && !this.#ids.has(id);
   }
 
   has(old: Node, isInRemoved: boolean): boolean {
@@ -227,7 +246,7 @@ class Copies {
 function traitsOf(record: Node): string[] {
   const fields = isList(record) ? [] : Object.entries(record.value);
   if (fields.length === 0) return [];
-  const [id, keys, content] = [idOf(record.value), keysOf(record), `content ${canonical(record.value)}`];
+  const [id, keys, content] = [idOf(record), keysOf(record), `content ${canonical(record.value)}`];
   if (id !== undefined) return [content, `id ${keys} ${id}`];
   const strings = fields.filter(([, value]) => typeof value === "string").map((it) => `string ${keys} ${it}`);
   return strings.length > 0 ? [content, ...strings, `strings ${stringsOf(record)}`] : [content];
@@ -247,13 +266,24 @@ function* placesOf(items: Node[], staying: Set<Node>): Generator<[Node, string]>
 const keysOf = (node: Node): string => (isList(node) ? "" : JSON.stringify(Object.keys(node.value).sort()));
 const stringsOf = (node: Node | undefined): string | undefined =>
   node && canonical(Object.fromEntries(Object.entries(node.value).filter(([, value]) => typeof value === "string")));
-const idOf = ({ id }: Fields): unknown => (typeof id === "string" || typeof id === "number" ? id : undefined);
+
+function idOf({ value: { id }, parts }: Node): string | undefined {
+  const isEntryOfMap = parts.get("id")?.pattern.endsWith(".*");
+  return id === undefined || id === null || isEntryOfMap ? undefined : canonical(id);
+}
+
+/** Whether `node` is another object than `old`, with another id. */
+export function isOtherRecord(old: Node, node: Node): boolean {
+  if (old.source === node.source) return false;
+  const [one, other] = [idOf(old), idOf(node)];
+  return one !== undefined && other !== undefined && one !== other;
+}
 
 /** The indexes of the items that share a key, in each array. */
-function groupsOf(old: Node, node: Node, keyOf: (value: Fields) => unknown): [string[], string[]][] {
+function groupsOf(old: Node, node: Node, keyOf: (item: Node) => unknown): [string[], string[]][] {
   const [olds, news] = [new Map<unknown, string[]>(), new Map<unknown, string[]>()];
-  for (const [at, item] of old.parts) append(olds, keyOf(item.value), at);
-  for (const [at, item] of node.parts) append(news, keyOf(item.value), at);
+  for (const [at, item] of old.parts) append(olds, keyOf(item), at);
+  for (const [at, item] of node.parts) append(news, keyOf(item), at);
   olds.delete(undefined);
   return [...olds].map(([key, indexes]) => [indexes, news.get(key) ?? []]);
 }

@@ -1,10 +1,10 @@
 /** The values that one turn reads from a log or a map, and writes to it. What it puts back keeps its unknown fields. */
 
 import type { Position } from "../wire.js";
-import { markOrigin } from "./carry.js";
+import { isOtherRecord, markOrigin } from "./carry.js";
 import { encoded, type ValueEncoding } from "./encoding.js";
 import { ORIGIN } from "./json.js";
-import type { Node } from "./outline.js";
+import { type Node, outline } from "./outline.js";
 
 export class EntryValues {
   readonly #encoding: ValueEncoding;
@@ -36,7 +36,13 @@ export class EntryValues {
   /** An append has no position yet. */
   encode(value: unknown, position?: Position): string {
     const known = this.#encoding.encode(value);
-    return this.#encoding.rowFor(this.#key, value, known, this.#originOf(value, position)).text;
+    const origin = this.#originOf(value, position);
+    const { text } = this.#encoding.rowFor(this.#key, value, known, origin);
+    if (position === undefined) return text;
+    // A new record with another id removes the old one from its place, as a delete does.
+    const after = origin && outline(value, JSON.parse(known.text), undefined);
+    this.#byPosition?.set(position, after && isOtherRecord(origin, after) ? undefined : origin);
+    return text;
   }
 
   /** The entry is deleted, so a new one in its place inherits nothing. */

@@ -84,9 +84,10 @@ class Entries(Generic[P, V]):
         cached, origins, place = self._block.access.cached, self._block.origins, (self._of, position)
         self._block.refuse_after_delete("entry")
         unknown = origins.unknown_fields(place, value) if origins and self._named.values.has_records else None
-        self._change(position, self._named.encode(position, value, cached.kind.rules, cached.key, unknown))
+        text = self._named.encode(position, value, cached.kind.rules, cached.key, unknown)
+        self._change(position, text)
         if origins is not None:
-            origins.note_change(place, unknown)
+            origins.note_put(place, value, text, unknown)
 
     def _own_changes(self) -> dict[Any, str | None]:
         return self._block.open_draft().entries.get(self._of, {})

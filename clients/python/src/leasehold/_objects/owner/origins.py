@@ -1,6 +1,8 @@
 """K11 for entries: what a turn has read, so that an entry that is put back keeps its unknown fields."""
 
-from ..values.outline import Node
+from ..values.carry import ids_differ
+from ..values.json import from_json
+from ..values.outline import Node, outline
 from .draft import Collection, Position
 
 # A turn may page through any number of entries. It remembers so many characters of those without unknown fields.
@@ -22,6 +24,12 @@ class Origins:
         self._plain_chars += len(text) if unknown is None else 0
         if unknown is not None or self._plain_chars <= MAX_PLAIN_CHARS:
             self._by_identity[id(value)] = (value, unknown)
+        self.note_change(place, unknown)
+
+    def note_put(self, place: Place, value: object, text: str, unknown: Node | None) -> None:
+        """A new record with another id removes the old one from its place, as a delete does."""
+        if unknown and value is not unknown.source and ids_differ(unknown, outline(value, from_json(text))):
+            unknown = None
         self.note_change(place, unknown)
 
     def note_change(self, place: Place, unknown: Node | None) -> None:

@@ -9,6 +9,7 @@ from typing import Any
 
 from .json import to_json
 from .outline import Node
+from .records import record_of
 
 # How many different fields are tried one by one, when together they change how the row is read.
 MAX_TRIALS = 32
@@ -50,8 +51,10 @@ class Carry:
 
         if text := attempt([it for group in groups.values() for it in group]):
             return text
+        # A trial shows nothing if the class reads the same row differently each time.
+        trials = MAX_TRIALS if attempt([]) else 0
         for trial, group in enumerate(groups.values()):
-            if trial < MAX_TRIALS:
+            if trial < trials:
                 attempt(group)
             else:
                 self.lost += [(old, name) for old, _, name in group]
@@ -59,7 +62,7 @@ class Carry:
 
     def _pair(self, old: Node, new: Node) -> None:
         """`new` has the place of `old`."""
-        if old in self._kept or old in self._replaced or new in self._origins:
+        if old in self._kept or old in self._replaced or new in self._origins or ids_differ(old, new):
             return
         if not _is_same_type(old, new):
             self._replaced.add(old)
@@ -82,7 +85,7 @@ class Carry:
         changed = {_content_of(it): it for key, it in old.parts.items() if copies and it.value != new.value.get(key)}
         for key, part in copies.items() if changed else ():
             if (source := changed.get(_content_of(part))) and _strings(old.value.get(key)) != _strings(part.value):
-                self._replaced |= {source, old.parts.get(key, source)}
+                self._replaced |= {it for it in (source, old.parts.get(key, source)) if not ids_differ(it, part)}
 
     def _pair_items(self, old: Node, new: Node) -> None:
         # Among items that are still the same objects, an equal one that is not is a new item.
@@ -118,11 +121,20 @@ class Carry:
     def _lost(self, old: Node, is_replaced: bool, is_in_removed: bool) -> Iterator[tuple[Node, str]]:
         """A record that is gone counts as removed, unless a new one has its place or looks like its copy."""
         is_gone = old not in self._kept
+        if is_gone and old not in self._replaced and self._copies.have_other_ids(old):
+            # Its parts are removed with it, however like those of a new record they are.
+            for part in self._kept_parts(old):
+                yield from self._lost(part, is_replaced=False, is_in_removed=False)
+            return
         is_replaced = is_gone and (is_replaced or old in self._replaced or self._copies.has(old, is_in_removed))
         if isinstance(old.value, list) or is_replaced:
             yield from ((old, name) for name in old.unknown)
         for part in old.parts.values():
             yield from self._lost(part, is_replaced, is_gone)
+
+    def _kept_parts(self, old: Node) -> Iterator[Node]:
+        for part in old.parts.values():
+            yield from (part,) if part in self._kept else self._kept_parts(part)
 
 
 class _Copies:
@@ -134,6 +146,11 @@ class _Copies:
             for trait in _traits(record):
                 self._patterns[trait].add(record.pattern)
         self._counts = Counter(trait for it in before.walk() for trait in _traits(it)) if added else Counter()
+        self._ids = set(map(_id_of, added)) - {None}
+
+    def have_other_ids(self, old: Node) -> bool:
+        """Whether `old` has an id, and new records have ids too, but not that one."""
+        return bool(self._ids) and (old_id := _id_of(old)) is not None and old_id not in self._ids
 
     def has(self, old: Node, is_in_removed: bool) -> bool:
         for trait in _traits(old) if self._patterns else ():
@@ -191,9 +208,18 @@ def _groups(old: Node, new: Node, key_of: Callable[[Node], object]) -> list[tupl
     return list(groups.values())
 
 
+def ids_differ(old: Node, new: Node) -> bool:
+    """Whether both have an id, and not the same."""
+    one, other = _id_of(old), _id_of(new)
+    return one is not None and other is not None and one != other
+
+
 def _id_of(item: Node) -> object:
-    found = item.value.get("id") if isinstance(item.value, dict) else None
-    return found if isinstance(found, str | int) else None
+    record = record_of(item.source)
+    key = record and getattr(record.fields.get("id"), "serialization_alias", None) or "id"
+    if key in item.parts:  # In a map, it is only one of the entries.
+        return _content_of(item.parts[key]) if record else None
+    return item.value.get(key) if isinstance(item.value, dict) else None
 
 
 def _content_of(item: Node) -> object:
