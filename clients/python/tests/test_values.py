@@ -1,14 +1,17 @@
 """M14: states, arguments, results, messages and entries follow one set of rules."""
 
 from collections import Counter, defaultdict, namedtuple
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field, make_dataclass, replace
+from datetime import date
 from enum import Enum, IntEnum, StrEnum
-from typing import TypedDict
+from typing import Any, TypedDict
+from uuid import uuid4
 
 import pytest
 from leasehold import Kind, NotRun, ObjectError
-from pydantic import BaseModel, Field, PositiveInt, SecretStr, field_validator
-from rooms import MINUTE, note, opened, raises, rooms, run
+from pydantic import BaseModel, Field, PositiveInt, SecretStr, field_serializer, field_validator
+from rooms import note, opened, raises, rooms, run
 
 Colour, Level, Size = StrEnum("Colour", "red"), IntEnum("Level", "low"), Enum("Size", {"small": "s"})
 
@@ -49,6 +52,43 @@ class Item:
 
 class Counted(TypedDict):
     count: PositiveInt
+
+
+class Fee(Deposit):
+    reason: str = ""
+
+
+class Refund(Deposit):
+    pass
+
+
+@dataclass
+class Gift(Item):
+    wrapped: bool = True
+
+
+class Report(BaseModel):
+    share: float = 0
+    details: dict[str, Any] = {}
+    tags: Sequence[str] = []
+    deposit: Deposit | None = None
+    steps: list[Deposit | Refund] = []
+    day: str | date = Field("", union_mode="left_to_right")
+    model: Model | None = None
+    _round = field_serializer("share")(lambda self, it: round(it, 2))
+
+
+DAY = date(2030, 1, 2)
+BY_DESIGN = [
+    (Report, Report(share=1 / 3), Report(share=0.33)),
+    (Report | str, Report(share=1 / 3), Report(share=0.33)),
+    (Report, Report(details={"at": DAY, "n": {1: Item(2)}}), Report(details={"at": str(DAY), "n": {"1": {"count": 2}}})),
+    (Report, Report(tags=("a", "b")), Report(tags=["a", "b"])),
+    (Report, Report(deposit=Fee(amount=1)), Report(deposit=Deposit(amount=1))),
+    (Deposit, Fee(amount=1), Deposit(amount=1)),
+    (list[Item], [Gift(1)], [Item(1)]),
+    (Model, Model(doubled=1), Model(doubled=2)),
+]
 
 
 def changed(record, **fields):
@@ -120,7 +160,6 @@ every_way = pytest.mark.parametrize("way", ["state", *VALUES])
         (Model(step=Withdrawal(amount=30)), "read back as Deposit"),
         (Model(token="abc"), "token"),
         (Model(user_id=7), "user_id"),
-        (Model(doubled=1), "doubled"),
         (changed(Deposit(amount=1), amount=0), "greater than 0"),
     ],
 )
@@ -154,6 +193,79 @@ async def m14_a_constraint_outside_a_model_gets_one_warning_or_is_enforced(way, 
     assert ".count" in warning and "strict_values" in warning
     with pytest.raises(ObjectError, match="greater than 0"):
         await carried(way, hint, value, strict_values=True)
+
+
+@pytest.mark.parametrize("way", VALUES)
+@pytest.mark.parametrize(("hint", "value", "read"), BY_DESIGN)
+async def m14_what_a_type_does_by_design_gets_one_warning_and_strict_values_refuses_it(way, hint, value, read, caplog):
+    assert await carried(way, hint, value) == read
+    [warning] = caplog.messages
+    assert "changed by its declared type" in warning and "strict_values" in warning
+    with pytest.raises(ObjectError, match="would be read back"):
+        await carried(way, hint, value, strict_values=True)
+
+
+async def k10_a_state_is_refused_also_for_what_its_type_does_by_design():
+    for hint, value, _ in BY_DESIGN:
+        with raises(ObjectError, "INVALID_STATE", "state.it"):
+            await carried("state", hint, value)
+
+
+@pytest.mark.parametrize(
+    ("fields", "text"),
+    [
+        ({"details": {"at": DAY, "all": (SecretStr("abc"),)}}, "mask"),
+        ({"details": {"login": Model(token="abc")}}, "mask"),
+        ({"model": changed(Model(), step=Withdrawal(amount=1))}, "as Deposit"),
+        ({"model": Model(user_id=7)}, "does not read"),
+        ({"steps": [Refund(amount=1)]}, "as Deposit"),
+        ({"day": DAY}, "as str"),
+    ],
+)
+async def m14_a_change_by_design_hides_no_mask_variant_or_unread_field(fields, text):
+    with raises(NotRun, "INVALID_ARGUMENT", text):
+        await carried("argument", Report, Report(share=1 / 3, **fields))
+
+
+async def m14_a_subclass_that_a_union_names_arrives_whole_or_is_refused():
+    assert await carried("result", Item | Gift, Gift(1), strict_values=True) == Gift(1)
+    with raises(NotRun, "INVALID_STATE", "another member"):
+        await carried("result", Deposit | Refund, Refund(amount=1))
+
+
+async def m14_the_result_of_a_message_or_a_timer_is_not_checked(caplog):
+    kind = Kind("k", initial=int, strict_values=True)
+
+    @kind.method
+    def count(turn) -> int:
+        turn.state += 1
+        return object()
+
+    async with opened(kind) as shop:
+        await run(lambda it: it.send(count, "b") or it.send(count, "b") or it.send(count, "b", at=it.now()))
+        await shop.test.deliver()
+        assert (await kind.read("b"), caplog.messages) == (3, [])
+
+
+async def m14_a_turn_reads_all_items_of_an_iterable_in_an_entry():
+    class Prompt(BaseModel):
+        parts: Iterable[str]
+
+    async with opened(), rooms.open("a") as turn:
+        turn.log("l", Prompt).append(Prompt(parts=["a", "b"]))
+        assert list((await turn.log("l", Prompt).get(1)).parts) == ["a", "b"]
+
+
+async def k11_an_entry_that_its_type_changes_keeps_its_unknown_fields_or_their_loss_is_logged(caplog):
+    class Stamped(Report):
+        stamp: str = ""
+        _anew = field_validator("stamp")(lambda _: str(uuid4()))
+
+    for cls, is_kept in (Report, True), (Stamped, False):
+        async with opened(kind := Kind("k", initial=int)), kind.open("a") as turn:
+            turn.log("l").append({"gift": True})
+            turn.log("l", cls).put(1, changed(await turn.log("l", cls).get(1), share=1 / 3))
+            assert ("gift" in await turn.log("l").get(1), "gift" in caplog.text) == (is_kept, not is_kept)
 
 
 async def m14_a_sender_checks_the_constraint_that_its_receiver_will():
@@ -230,7 +342,6 @@ async def m14_migrate_serves_every_reader_of_a_log_and_a_put_stores_its_outcome(
     [
         lambda it: it.log("l").append(1),
         lambda it: it.map("m").put("k", 1),
-        lambda it: it.send(note, "b", 1, after=MINUTE),
     ],
 )
 async def what_a_delete_would_throw_away_is_refused_at_once(write):
@@ -259,6 +370,20 @@ async def a_delete_wins_over_a_later_state_or_alarm_with_one_warning(field, capl
                 assert (turn.state, turn.alarm) == (0, None)
     [warning] = caplog.messages
     assert "after delete()" in warning
+
+
+async def a_timer_after_a_delete_is_dropped_with_one_warning(caplog):
+    async with opened(kind := Kind("counter", initial=int)) as shop:
+        for name in "idle", None:
+            async with kind.open("a") as turn:
+                turn.state = 1
+            async with kind.open("a") as turn:
+                turn.delete()
+                turn.send(note, "b", "late", at=turn.now(), name=name)
+        await shop.test.deliver()
+        assert (await kind.read("a"), await rooms.read("b")) == (0, [])
+    [warning] = caplog.messages
+    assert "timer" in warning and "after delete()" in warning
 
 
 async def m1_a_bad_name_or_range_of_a_remote_request_is_not_run():

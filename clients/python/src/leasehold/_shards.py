@@ -171,8 +171,8 @@ class Shards(Generic[S]):
             strict: Refuses a turn that would lose such a field. Otherwise the loss is logged once.
             store_initial: The first turn of a new object stores it, even unchanged. Set it if `initial` makes an id
                 or reads the clock.
-            strict_values: Refuses to write a value that breaks a constraint in a dataclass, a `TypedDict` or a
-                parameter's default. Otherwise that is logged once.
+            strict_values: Refuses to write a value that its declared type changes, or that breaks a constraint in a
+                dataclass, a `TypedDict` or a parameter's default. Otherwise that is logged once.
         """
         self._check_store()
         declared = Definition(

@@ -66,7 +66,7 @@ class Definition:
         self.name, self._initial, self.on_alarm, self.max_alarms = name, initial, on_alarm, max_alarms
         self.codec = codec or _find_codec(initial)
         self.has_records = isinstance(self.codec, RecordCodec)
-        self.has_models = isinstance(self.codec, RecordCodec) and self.codec.has_models
+        self.has_models = isinstance(self.codec, RecordCodec) and bool(self.codec.models)
         self._migrate, self.store_initial = migrate, store_initial
         self.rules = Rules(name, strict=strict, strict_values=strict_values)
         self._first_initial: Encoded | None = None
@@ -166,10 +166,9 @@ class Definition:
             log.warning("%s %r: an alarm is set, but it cannot run here: the kind has no on_alarm", self.name, key)
         return alarm
 
-    def warn_after_delete(self, key: str) -> None:
-        if self.rules.is_news("delete"):
-            message = "%s %r: a state or an alarm that is assigned after delete() in the same turn is not stored"
-            log.warning(message, self.name, key)
+    def warn_after_delete(self, key: str, what: str) -> None:
+        if self.rules.is_news("delete", what):
+            log.warning("%s %r: %s after delete() in the same turn is not stored", self.name, key, what)
 
     def encode_result(self, key: str, result: object) -> str:
         try:

@@ -90,8 +90,8 @@ class Kind(Objects[T]):
             migrate: Gets each row as JSON before it is decoded, to rename or remove fields.
             strict: Whether a turn that would lose an unknown field is refused.
             store_initial: Whether a new object's first turn stores it, even unchanged.
-            strict_values: Refuses to write a value that breaks a constraint in a dataclass, a `TypedDict` or a
-                parameter's default. Otherwise that is logged once.
+            strict_values: Refuses to write a value that its declared type changes, or that breaks a constraint in a
+                dataclass, a `TypedDict` or a parameter's default. Otherwise that is logged once.
         """
         definition = Definition(
             name,

@@ -115,8 +115,8 @@ class Block:
             why = " cannot be stored after delete() in the same turn; to begin anew, send this object a message"
             raise self.access.cached.kind.invalid(self.access.cached.key, what, why)
 
-    def warn_after_delete(self) -> None:
-        self.access.cached.kind.warn_after_delete(self.access.cached.key)
+    def warn_after_delete(self, what: str) -> None:
+        self.access.cached.kind.warn_after_delete(self.access.cached.key, what)
 
     def deletion(self) -> Change:
         if self.draft is not None:

@@ -56,6 +56,11 @@ class Run:
         """Whether it only follows a message in its commit, and so has no place in a queue."""
         return "follows" in self.line
 
+    @property
+    def consumes_message(self) -> bool:
+        """Whether it has a stored message or timer, which only a commit removes. Nobody reads its result."""
+        return bool(self.line.get("message")) and self.line["method"] != MIGRATE_METHOD
+
     def successors(self, kind: Definition) -> Iterator[Run]:
         """They end before the first that cannot share a commit. If that is invalid, its own delivery says so."""
         first = {name: self.line[name] for name in ("run", "kind", "key", "message")} | {"follows": True}
@@ -76,8 +81,7 @@ class Run:
 
     def must_be_stored(self) -> bool:
         """Whether its outcome is committed even if nothing has changed."""
-        consumes = self.line.get("message") and not self.is_error and self.line["method"] != MIGRATE_METHOD
-        return self.failure is None and bool(self.line.get("keep") or consumes)
+        return self.failure is None and bool(self.line.get("keep") or self.consumes_message and not self.is_error)
 
     def attempt(self, access: TurnAccess, base: Base, load: tuple[int, int] | None) -> None:
         """Runs a plain method."""
@@ -137,6 +141,8 @@ class Run:
             block.is_over, self._result = True, None
 
     def _returned(self, access: TurnAccess) -> str:
+        if self.consumes_message:
+            return result_outcome("null")
         signature = self.method._signature
         return result_outcome(signature.encode_result(access.cached.key, self._result, signature.result))
 

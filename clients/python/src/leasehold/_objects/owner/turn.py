@@ -21,6 +21,7 @@ V = TypeVar("V")
 Arguments = TypeVarTuple("Arguments")
 
 MAX_TIMER_NAME_BYTES = 256
+ASSIGNED = "a state or an alarm that is assigned"
 
 
 class Turn(Generic[T]):
@@ -46,7 +47,7 @@ class Turn(Generic[T]):
     @state.setter
     def state(self, state: T) -> None:
         if self._deletes:
-            self._block.warn_after_delete()
+            self._block.warn_after_delete(ASSIGNED)
         self._state = state
 
     @property
@@ -62,7 +63,7 @@ class Turn(Generic[T]):
     @alarm.setter
     def alarm(self, time: datetime | None) -> None:
         if self._deletes and time is not None:
-            self._block.warn_after_delete()
+            self._block.warn_after_delete(ASSIGNED)
         self._alarm, self._sets_alarm = time, True
 
     @property
@@ -77,9 +78,8 @@ class Turn(Generic[T]):
     def delete(self) -> None:
         """Removes the row, the alarm, the entries, the timers and the tasks when the turn commits.
 
-        Of the turn's other changes, only its result and its messages are stored. A state or an alarm that is
-        assigned afterwards gets one warning for the kind. To add an entry, a timer or a task afterwards raises
-        `ObjectError`.
+        Of the turn's other changes, only its result and its messages are stored. A state, an alarm or a timer that
+        is set afterwards gets one warning for the kind. To add an entry or a task afterwards raises `ObjectError`.
         """
         if hasattr(self, "_block"):  # A unit test may make a turn of its own.
             self._deletes = self._block.deletes = True
@@ -148,7 +148,8 @@ class Turn(Generic[T]):
             except OverflowError:
                 raise cached.kind.invalid(cached.key, "after", " must give a time from 1970 to 9999") from None
         if at is not None:
-            block.refuse_after_delete("timer")
+            if self._deletes:
+                block.warn_after_delete("a timer that is set")
             send["at"] = cached.kind.encode_time(cached.key, "at", at)
         if name is not None:
             check_key("name", name, MAX_TIMER_NAME_BYTES)

@@ -3,7 +3,7 @@
 import dataclasses
 import importlib
 import json
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
 from contextlib import suppress
 from datetime import date, datetime, time
 from decimal import Decimal
@@ -28,6 +28,7 @@ from uuid import UUID
 
 from .binary import BYTES
 from .constraints import Constraint, is_constraint, with_field
+from .conversions import check_conversion
 from .hints import alias_value, is_alias
 from .json import BadValue
 from .read_back import ReadBack
@@ -51,7 +52,7 @@ class Codec(Generic[T]):
 class RecordCodec(Codec[Any]):
     """The codec of a dataclass or a model. Its `decode` leaves out the fields that the class does not know."""
 
-    has_models: bool
+    models: tuple[Any, ...]
     """Pydantic does not check assignments, so a changed state may encode as it did before."""
     has_records: bool
     check: Convert | None
@@ -67,13 +68,13 @@ class Deriving:
     """What the codecs of one state share while they are made."""
 
     skips_unknown: bool
-    # Whether bytes may stand among the JSON values. In a state they may not.
-    takes_bytes: bool = False
+    # Any other value may have bytes among its JSON, and a subclass where a dataclass is declared.
+    is_state: bool = True
     # Whether `encode` also checks constraints, and the fields of a TypedDict.
     checks: bool = False
     # The classes and the aliases that were met so far, since one may contain itself.
     known: dict[object, Codec[Any]] = dataclasses.field(default_factory=dict)
-    has_models: bool = False
+    models: tuple[Any, ...] = ()
     has_dataclasses: bool = False
     has_checks: bool = False
 
@@ -87,11 +88,11 @@ def codec_of(state: object) -> Codec[Any] | None:
     return _derive(type(state), Deriving(skips_unknown=False)) if record_of(state) is None else codec_for(type(state))
 
 
-def codec_for(hint: Any, *, takes_bytes: bool = False) -> RecordCodec:
+def codec_for(hint: Any, *, is_state: bool = True) -> RecordCodec:
     """The codec for values of a type, whose records may have more fields. Raises `TypeError` if there is none."""
-    deriving = Deriving(skips_unknown=False, takes_bytes=takes_bytes)
+    deriving = Deriving(skips_unknown=False, is_state=is_state)
     exact = _derive(hint, deriving)
-    lenient = _derive(hint, Deriving(skips_unknown=True, takes_bytes=takes_bytes))
+    lenient = _derive(hint, Deriving(skips_unknown=True, is_state=is_state))
 
     def decode(row: object) -> Any:
         # The lenient codec must try every member of a union, so it comes second.
@@ -100,9 +101,9 @@ def codec_for(hint: Any, *, takes_bytes: bool = False) -> RecordCodec:
         except UnknownField:
             return lenient.decode(row)
 
-    checking = Deriving(skips_unknown=False, takes_bytes=takes_bytes, checks=True)
-    check, has_records = _derive(hint, checking).encode, deriving.has_models or deriving.has_dataclasses
-    return RecordCodec(exact.encode, decode, deriving.has_models, has_records, check if checking.has_checks else None)
+    checking = Deriving(skips_unknown=False, is_state=is_state, checks=True)
+    check, has_records = _derive(hint, checking).encode, bool(deriving.models) or deriving.has_dataclasses
+    return RecordCodec(exact.encode, decode, deriving.models, has_records, check if checking.has_checks else None)
 
 
 def _derive(hint: Any, deriving: Deriving) -> Codec[Any]:
@@ -131,9 +132,9 @@ def _derive(hint: Any, deriving: Deriving) -> Codec[Any]:
     if isinstance(hint, type) and dataclasses.is_dataclass(hint):
         return deriving.known.get(hint) or _dataclass(hint, deriving)
     if hasattr(hint, "model_validate_json"):
-        deriving.has_models = True
-        return _model_with_bytes(hint) if deriving.takes_bytes else _model(hint)
-    if hint is bytes and deriving.takes_bytes:
+        deriving.models += (hint,)
+        return _model(hint) if deriving.is_state else _model_with_bytes(hint)
+    if hint is bytes and not deriving.is_state:
         return Codec(_bytes, _bytes)
     return _scalar(hint)
 
@@ -253,25 +254,30 @@ def _union(hint: Any, choices: list[Codec[Any]], deriving: Deriving) -> Codec[An
             lambda it: None if it is None else some.encode(it), lambda it: None if it is None else some.decode(it)
         )
 
-    def first(converters: Iterable[Convert], value: object) -> Any:
+    def decode(value: object) -> Any:
         failure = BadValue
-        for convert in converters:
+        for choice in choices:
             try:
-                return convert(value)
+                return choice.decode(value)
             except (ValueError, ArithmeticError) as error:
                 failure = UnknownField if isinstance(error, UnknownField) else failure
         raise failure(f"expected {hint}")
 
-    def decode(value: object) -> Any:
-        return first((it.decode for it in choices), value)
-
     def encode(value: object) -> Any:
-        encoded = first((it.encode for it in choices), value)
-        try:
-            ReadBack().check(value, decode(encoded))
-        except BadValue as error:
-            raise BadValue(f"it would be read as another member of {hint}, or as another value") from error
-        return encoded
+        # A subclass fits the member of its base too, so one that loses nothing comes first.
+        changed: list[object] = []
+        for choice in choices:
+            with suppress(ValueError, ArithmeticError):
+                changed.append(encoded := choice.encode(value))
+                ReadBack().check(value, decode(encoded))
+                return encoded
+        if not changed:
+            raise BadValue(f"expected {hint}")
+        for encoded in () if deriving.is_state else changed:
+            with suppress(BadValue):
+                check_conversion(value, decode(encoded), hint)
+                return encoded
+        raise BadValue(f"it would be read as another member of {hint}, or as another value")
 
     return Codec(encode, (lambda row: _closest(hint, choices, row)) if deriving.skips_unknown else decode)
 
@@ -330,7 +336,7 @@ def _dataclass(cls: Any, deriving: Deriving) -> Codec[Any]:
     skips_unknown = deriving.skips_unknown and getattr(cls, "__pydantic_config__", {}).get("extra") != "forbid"
 
     def encode(state: object) -> dict[str, Any]:
-        if type(state) is not cls:  # A subclass would lose its own fields.
+        if type(state) is not cls and (deriving.is_state or not isinstance(state, cls)):
             raise BadValue(f"expected {cls.__name__}, not {type(state).__name__}")
         return {name: _part(".{}", name, codec.encode, getattr(state, name)) for name, codec in fields.items()}
 

@@ -12,6 +12,7 @@ from ..errors import ObjectError
 from .binary import escapes_to_marks, marks_to_escapes
 from .carry import Carry
 from .codec import RecordCodec
+from .conversions import check_conversion
 from .json import BadValue, from_json
 from .outline import Node, outline
 from .read_back import ReadBack
@@ -40,24 +41,36 @@ class Rules:
             if self.is_news("excluded", name):
                 log.warning("%s %r: %s is excluded, so its value is not stored", self._kind, key, name)
 
+    def check_arrival(self, key: str, what: str, value: object, read: object) -> None:
+        """As `check_read_back`, for any value but a state. Its declared type may change it by design."""
+        try:
+            self.check_read_back(key, value, read)
+        except BadValue as error:
+            check_conversion(value, read)
+            self._warn_or_refuse(key, what, "is changed by its declared type", error)
+
     def check_constraints(self, key: str, what: str, codec: RecordCodec, read: object) -> None:
         """Checks what decoding does not. Rows may break these constraints already, so to refuse is an option."""
         try:
             if codec.check is not None:
                 codec.check(read)
         except BadValue as error:
-            if self._strict_values:
-                raise
-            if self.is_news("constraint", what + INDEX.sub("[]", error.path)):
-                message = "%s %r: %s%s breaks its constraint: %s. strict_values=True refuses such values"
-                log.warning(message, self._kind, key, what, error.path, error)
+            self._warn_or_refuse(key, what, "breaks its constraint", error)
+
+    def _warn_or_refuse(self, key: str, what: str, problem: str, error: BadValue) -> None:
+        if self._strict_values:
+            raise error
+        if self.is_news(problem, what + INDEX.sub("[]", error.path)):
+            message = "%s %r: %s%s %s: %s. strict_values=True refuses such values"
+            log.warning(message, self._kind, key, what, error.path, problem, error)
 
     def carry(self, key: str, value: object, text: str, before: Node, decode: Callable[[str], object]) -> str:
         """Adds the unknown fields of `before` to `text`, which encodes `value`."""
+        read = decode(text)
 
         def reads_the_same(row: str) -> bool:
             try:
-                ReadBack().check(value, decode(marks_to_escapes(row)))
+                ReadBack().check(read, decode(marks_to_escapes(row)))
             except (BadValue, ObjectError):
                 return False
             return True

@@ -3,7 +3,7 @@
 import sys
 from collections.abc import Callable
 from contextlib import suppress
-from functools import lru_cache
+from functools import cached_property, lru_cache
 from typing import Any, TypeVar
 
 from .binary import escapes_to_marks, from_json_with_bytes, tagged, to_json_with_bytes
@@ -31,7 +31,7 @@ class Values:
         pydantic: Any = sys.modules.get("pydantic") if has_extras(hint) else None
         self._constraints = pydantic and pydantic.TypeAdapter(hint)
         rest = with_field(resolved(hint, extras=not pydantic), default)
-        self._codec = codec_for(rest, takes_bytes=True)
+        self._codec = codec_for(rest, is_state=False)
         self.has_records = self._codec.has_records
         # For these, `to_json` has checked all that a reader would.
         self._is_plain = not pydantic and rest in (Any, *SCALARS)
@@ -57,7 +57,7 @@ class Values:
         text = bounded_json(converted(self._codec.encode, value))
         if not self._is_plain:
             read = self._decode(converted(parse, text))
-            converted(rules.check_read_back, key, value, read)
+            converted(rules.check_arrival, key, what, value, read)
             self.check_constraints(read, rules, key, what)
             self._constrained(read)
         elif parse is not from_json_with_bytes:
@@ -71,12 +71,18 @@ class Values:
     def unknown_fields(self, value: object, text: str, parse: Parse, what: str) -> Node | None:
         """`value` was just decoded from `text`."""
         try:
-            known = converted(to_json_with_bytes, converted(self._codec.encode, value))
+            sample = self.decode(text, parse) if self._has_iterators else value
+            known = converted(to_json_with_bytes, converted(self._codec.encode, sample))
         except BadValue:
             return None  # It can still be read. To put it back raises this error.
         if known == text:
             return None
         return converted(unknown_fields, value, from_json(escapes_to_marks(known)), tagged(parse(text)), what)
+
+    @cached_property
+    def _has_iterators(self) -> bool:
+        """Pydantic reads an `Iterable` as an iterator, which encoding uses up."""
+        return any("'type': 'generator'" in repr(it.__pydantic_core_schema__) for it in self._codec.models)
 
     def _constrained(self, value: object) -> Any:
         return value if self._constraints is None else converted(self._constraints.validate_python, value)
