@@ -26,11 +26,7 @@ test("M6: what would be lost after delete() is refused at once, and a message is
   await pay.call("a", { amount: 9 });
   await kind.open("a", (turn) => {
     turn.delete();
-    const writes = [
-      () => turn.log("l").append(1),
-      () => turn.map("m").put("k", 1),
-      () => turn.schedule({ afterMs: 1 }, pay, "b", { amount: 1 }),
-    ];
+    const writes = [() => turn.log("l").append(1), () => turn.map("m").put("k", 1)];
     for (const write of writes) assert.throws(write, { code: "INVALID_STATE", message: /delete\(\)/ });
     turn.alarm = null;
     turn.map("m").delete("k");
@@ -53,6 +49,20 @@ test("M6: delete() wins over a later state or alarm, with one warning", async ()
     }
     assert.match(logs.join("\n"), /^warn leasehold: account "a": .*after delete\(\).*$/);
   }
+});
+
+test("M6: a timer after delete() is dropped, with one warning", async () => {
+  const { kind, pay, cluster, logs } = await accounts();
+  for (const name of ["idle", undefined]) {
+    await pay.call("a", { amount: 9 });
+    await kind.open("a", (turn) => {
+      turn.delete();
+      turn.schedule({ afterMs: 0, name }, pay, "a", { amount: 1 });
+    });
+  }
+  await cluster.deliver();
+  assert.equal(await kind.read("a"), 0);
+  assert.match(logs.join("\n"), /^warn leasehold: account "a": a timer .*after delete\(\).*$/);
 });
 
 test("K7: an alarm of a kind without onAlarm is logged once", async () => {

@@ -155,3 +155,21 @@ test("M14: strictValues refuses a state that its codec could not decode", async 
   );
   assert.deepEqual(await kind.read("a"), { count: 1 });
 });
+
+test("M14: the result of a message or a timer is not checked", async () => {
+  const { kind, cluster, inTurn, logs } = await shop({ strictValues: true });
+  const count = kind.method("count", { result: Item }, (turn) => ({ count: -(turn.state as Item).count++ }));
+  const noJson = kind.method("noJson", async (turn) => new Date((turn.state as Item).count++));
+  await inTurn((turn) => {
+    turn.send(count, "b");
+    turn.send(noJson, "b");
+    turn.schedule({ afterMs: 0 }, count, "b");
+  });
+  await cluster.deliver();
+  assert.deepEqual([await kind.read("b"), logs], [{ count: 4 }, []]);
+});
+
+test("a spread of a turn has its key and its state", async () => {
+  const { inTurn } = await shop();
+  assert.deepEqual(await inTurn((turn) => ({ ...turn })), { key: "a", state: { count: 1 } });
+});

@@ -76,8 +76,8 @@ export interface Turn<T, E = any> {
   /** Aborts when the turn is cancelled: at half the grace of a hand-over, or at a loss. It then never commits. */
   readonly signal: AbortSignal;
   /**
-   * Removes the row, the alarm, entries, timers and tasks when the turn commits. A state or an alarm that is assigned after it
-   * is dropped, with one warning. A new entry, timer or task throws `INVALID_STATE`. Messages are still sent.
+   * Removes the row, the alarm, entries, timers and tasks when the turn commits. A state, an alarm or a timer that is set
+   * after it is dropped, with one warning. A new entry or task throws `INVALID_STATE`. Messages are still sent.
    */
   delete(): void;
   /** The time for which the timer was set, if one began this turn. */

@@ -17,6 +17,8 @@ import type { LocalKind } from "./local.js";
 import type { Row } from "./object.js";
 import { Writes } from "./writes.js";
 
+const ASSIGNED = "a state or an alarm that is assigned";
+
 /** How a method's turn came about. */
 export interface Cause {
   /** It may have begun on uncommitted changes, which the holder's reads would not show. */
@@ -38,6 +40,8 @@ export interface Effect {
 
 export class Draft<T> implements Turn<T, AnyEntries>, EntrySource {
   readonly key: string;
+  /** No accessor, so that `{ ...turn }` has it. */
+  state: T;
   readonly #access: Access;
   readonly #kind: LocalKind<T>;
   readonly #encoding: Encoding<T>;
@@ -46,37 +50,28 @@ export class Draft<T> implements Turn<T, AnyEntries>, EntrySource {
   /** How the untouched state encodes here. Another language may have written the row differently. */
   readonly #before: Encoded;
   readonly #unknown: Node | undefined;
-  #state: T;
   #writes: Writes | undefined;
   #entryValues: Map<string, EntryValues> | undefined;
   #alarm: Date | null;
   #alarmAssigned = false;
-  #deleted = false;
+  /** Set by `delete()`, with the state at that time. */
+  #deleted: { readonly state: T } | undefined;
   #closed = false;
 
   constructor(access: Access, kind: LocalKind<T>, row: Row, cause?: Cause) {
     const { encoding } = kind;
     const stored = row.state ?? encoding.initial();
     this.key = access.object.address.key;
-    this.#state = access.object.decode(encoding, stored);
+    this.state = access.object.decode(encoding, stored);
     this.#access = access;
     this.#kind = kind;
     this.#encoding = encoding;
     this.#row = row;
     this.#cause = cause;
-    this.#before = stored.stable ? stored : encoding.encode(this.#state);
+    this.#before = stored.stable ? stored : encoding.encode(this.state);
     this.#unknown = row.state && encoding.unknownFields(row.state, this.#before);
-    if (this.#unknown) this.#state = this.#unknown.source as T;
+    if (this.#unknown) this.state = this.#unknown.source as T;
     this.#alarm = row.alarm === null ? null : new Date(row.alarm);
-  }
-
-  get state(): T {
-    return this.#state;
-  }
-
-  set state(state: T) {
-    this.#warnIfDeleted();
-    this.#state = state;
   }
 
   get alarm(): Date | null {
@@ -84,7 +79,7 @@ export class Draft<T> implements Turn<T, AnyEntries>, EntrySource {
   }
 
   set alarm(time: Date | null) {
-    if (time !== null) this.#warnIfDeleted();
+    if (time !== null) this.#warnIfDeleted(ASSIGNED);
     this.#alarm = time;
     this.#alarmAssigned = true;
   }
@@ -103,7 +98,7 @@ export class Draft<T> implements Turn<T, AnyEntries>, EntrySource {
   }
 
   delete(): void {
-    this.#deleted = true;
+    this.#deleted ??= { state: this.state };
   }
 
   log(name: string): Log<unknown> {
@@ -119,7 +114,7 @@ export class Draft<T> implements Turn<T, AnyEntries>, EntrySource {
   }
 
   schedule(when: TimerOptions, method: Method, key: string, ...args: unknown[]): void {
-    this.checkKept("timer");
+    this.#warnIfDeleted("a timer that is set");
     const at = timerTime(when, this.now().getTime());
     this.writes.send({ ...this.#message(method, key, args), at, name: when.name });
   }
@@ -187,25 +182,25 @@ export class Draft<T> implements Turn<T, AnyEntries>, EntrySource {
     const { version, stamp } = row;
     const writes = this.#writes?.isEmpty ? undefined : this.#writes;
     if (this.#deleted) {
+      if (!Object.is(this.state, this.#deleted.state)) this.#warnIfDeleted(ASSIGNED);
       const next = { version, stamp, state: undefined, alarm: null, logs: undefined };
       return { next, writes, alarmAssigned: false, deletes: true };
     }
     const alarm = encodeAlarm(this.#alarm);
     if (this.#alarmAssigned && alarm !== null) this.#kind.onAlarmSet(this.key);
-    const after = this.#encoding.encode(this.#state);
+    const after = this.#encoding.encode(this.state);
     let { state } = row;
     const isCreated = !state && (alarm !== null || this.#encoding.storeInitial || writes?.needsRow);
     if (isCreated || !isSame(after, this.#before)) {
-      state = this.#encoding.rowFor(this.key, this.#state, after, this.#unknown);
+      state = this.#encoding.rowFor(this.key, this.state, after, this.#unknown);
     }
     const next = { version, stamp, state, alarm, logs: writes ? writes.logs : row.logs };
     return { next, writes, alarmAssigned: this.#alarmAssigned, deletes: false };
   }
 
-  #warnIfDeleted(): void {
+  #warnIfDeleted(what: string): void {
     if (!this.#deleted) return;
-    const message = "a state or an alarm that is assigned after delete() in the same turn is not stored";
-    this.#encoding.warnings.once(["delete"], message, this.key);
+    this.#encoding.warnings.once([what], `${what} after delete() in the same turn is not stored`, this.key);
   }
 
   #checkOpen(): void {

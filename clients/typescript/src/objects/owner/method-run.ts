@@ -73,7 +73,7 @@ export class MethodRun {
     return this.#reply === undefined;
   }
 
-  /** Whether it has a stored message or timer, which only a commit removes. */
+  /** Whether it has a stored message or timer, which only a commit removes. Nobody reads its result. */
   get consumesMessage(): boolean {
     return Boolean(this.line.message) && this.line.method !== MIGRATE_METHOD;
   }
@@ -162,7 +162,7 @@ export class MethodRun {
 
   #returned(draft: Draft<unknown>, value: unknown): Execution {
     const effect = draft.finish();
-    const result = this.method.encodeResult(value, this.kind.encoding.warnings);
+    const result = this.consumesMessage ? "null" : this.method.encodeResult(value, this.kind.encoding.warnings);
     return { effect, verdict: returned(result) };
   }
 }
