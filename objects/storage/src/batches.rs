@@ -33,6 +33,11 @@ pub(super) trait Call: Send + Sync + 'static {
     fn key(&self) -> KeyHash;
     fn bytes(&self) -> usize;
     fn send<'a>(store: &'a dyn ObjectStore, namespace: &'a str, calls: &'a [&Self]) -> Answers<'a, Self::Answer>;
+
+    /// Whether the call has failed with its whole batch, perhaps because of another call.
+    fn failed_with_batch(_: &Self::Answer) -> bool {
+        false
+    }
 }
 
 impl Call for Fence {
@@ -91,6 +96,10 @@ impl Call for Write {
             let counted = Written::counted(&answers);
             Ok(answers.into_iter().enumerate().map(|(at, answer)| (answer, Some(at) == counted)).collect())
         })
+    }
+
+    fn failed_with_batch((written, _): &Self::Answer) -> bool {
+        *written == Written::BatchLocked
     }
 }
 
@@ -154,14 +163,19 @@ async fn run<C: Call>(store: Arc<dyn ObjectStore>, namespace: Arc<str>, mut queu
         let (began, answered, mut parts) = (Instant::now(), batch.len(), vec![batch]);
         while let Some(mut part) = parts.pop().filter(|part| !part.is_empty()) {
             let calls = Vec::from_iter(part.iter().map(|job| &job.call));
+            let answers = C::send(&*store, &namespace, &calls).await;
+            let may_be_one_call = match &answers {
+                Ok(answers) => answers.first().is_some_and(C::failed_with_batch),
+                Err(error) => matches!(error, Error::Invalid(_)),
+            };
             // A caller that has left needs no answer.
-            match C::send(&*store, &namespace, &calls).await {
+            match answers {
+                // K2: halving finds the call whose value the database refuses, or that waits for a lock.
+                _ if may_be_one_call && part.len() > 1 => parts.extend([part.split_off(part.len() / 2), part]),
                 Ok(answers) => {
                     is_failing = false;
                     part.into_iter().zip(answers).for_each(|(job, answer)| drop(job.reply.send(Ok(answer))));
                 }
-                // K2: halving finds the call whose value the database refuses.
-                Err(Error::Invalid(_)) if part.len() > 1 => parts.extend([part.split_off(part.len() / 2), part]),
                 Err(error) => {
                     part.into_iter().for_each(|job| drop(job.reply.send(Err(error.clone()))));
                     if !matches!(error, Error::Invalid(_)) {

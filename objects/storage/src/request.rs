@@ -125,7 +125,9 @@ impl<'a> Request<'a> {
                 Ok(Written::Conflict) => {
                     return Err(Error::VersionConflict(self.about("somebody else has changed the row; try again")));
                 }
-                Ok(Written::Locked) => self.pause("another transaction has the row locked").await?,
+                Ok(Written::Locked | Written::BatchLocked) => {
+                    self.pause_commit("another transaction has the row locked").await?
+                }
                 Ok(Written::Expired) => {
                     let why = "the call's id has expired by the database's clock; set the caller's clock right";
                     return Err(Error::InvalidField(self.about(why)));
@@ -241,7 +243,7 @@ impl<'a> Request<'a> {
     }
 
     /// The same, but no attempt begins just before the deadline. That would turn a certain refusal into an unknown outcome.
-    async fn pause_commit(&mut self, why: String) -> Result<(), Error> {
+    async fn pause_commit(&mut self, why: impl Display + Sync) -> Result<(), Error> {
         self.pause(&why).await?;
         if Instant::now() + self.storage.timeout / 10 < self.deadline {
             return Ok(());

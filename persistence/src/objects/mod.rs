@@ -295,6 +295,8 @@ pub enum Written {
     Conflict,
     /// A transaction has the row locked, or a message that it removes.
     Locked,
+    /// Some write of its batch needs a lock that a transaction has. The whole batch has this answer.
+    BatchLocked,
     /// One of its outcomes has expired.
     Expired,
     /// The pair of the send with this index has too many messages.

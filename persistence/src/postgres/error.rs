@@ -9,6 +9,10 @@ use std::time::Duration;
 
 /// The SQLSTATE of "permission denied".
 pub(crate) const DENIED: &str = "42501";
+/// The SQLSTATE of a duplicate in a unique index.
+pub(crate) const UNIQUE_VIOLATION: &str = "23505";
+/// The SQLSTATE of a lock timeout.
+pub(crate) const LOCK_NOT_AVAILABLE: &str = "55P03";
 /// The SQLSTATE of a write on a read-only session.
 const READ_ONLY: &str = "25006";
 
@@ -111,7 +115,7 @@ pub(crate) fn refused(failed: &Failed) -> bool {
 /// Whether the server refused a statement for its load: a deadlock, a lack of resources, a lock timeout or a cancellation.
 pub(crate) fn is_transient(failed: &Failed) -> bool {
     refused(failed)
-        && code(failed).is_some_and(|code| ["40", "53", "55P03", "57"].iter().any(|it| code.starts_with(it)))
+        && code(failed).is_some_and(|code| ["40", "53", LOCK_NOT_AVAILABLE, "57"].iter().any(|it| code.starts_with(it)))
 }
 
 /// Whether the server refused a write because the session is read-only.

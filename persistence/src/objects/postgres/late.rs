@@ -6,12 +6,15 @@ use crate::postgres::{Pool, TableGroup};
 use sqlx::{AssertSqlSafe, query_as};
 use std::sync::Once;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 pub(super) struct LateGroup {
     pub group: TableGroup,
     pub tables: &'static [&'static str],
     pub views: &'static [&'static str],
     pub trigger: Option<Trigger>,
+    /// Adds columns that have no version. New tables get them at once, and older ones when they are needed.
+    pub add_columns: Option<&'static str>,
 }
 
 /// A group's trigger on the table `objects`.
@@ -129,12 +132,25 @@ impl PostgresObjectStore {
         self.writers.prepare(&late.group).await?;
         if may_create {
             self.run::<()>(&self.writers, query_as(AssertSqlSafe(late.grant()))).await?;
+            if let Some(add) = late.add_columns {
+                self.try_to_alter(add, self.lock_waits.limit()).await?;
+            }
         }
         if let Some(trigger) = &late.trigger {
             self.run::<()>(&self.writers, query_as(trigger.add)).await?;
             self.protect(trigger).await?;
         }
         Ok(())
+    }
+
+    /// Does nothing if another role owns the table, or if it is in use for `lock_wait`. Every other use waits behind this.
+    pub(super) async fn try_to_alter(&self, sql: &str, lock_wait: Duration) -> Result<(), Error> {
+        let attempt = format!(
+            "DO $$ BEGIN SET LOCAL lock_timeout = {}; {sql} \
+             EXCEPTION WHEN lock_not_available OR insufficient_privilege THEN NULL; END $$",
+            lock_wait.as_millis()
+        );
+        self.run::<()>(&self.writers, query_as(AssertSqlSafe(attempt))).await.map(drop)
     }
 
     async fn protect(&self, Trigger { function, protect, .. }: &Trigger) -> Result<(), Error> {

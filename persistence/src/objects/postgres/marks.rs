@@ -17,6 +17,7 @@ pub(super) const TABLES: LateGroup = LateGroup {
     tables: &["begun_work", "crash_marks"],
     views: &[],
     trigger: None,
+    add_columns: None,
 };
 
 pub(super) const BREAKERS: LateGroup = LateGroup {
@@ -27,6 +28,7 @@ pub(super) const BREAKERS: LateGroup = LateGroup {
     tables: &["breakers"],
     views: &[],
     trigger: None,
+    add_columns: None,
 };
 
 /// The action and marks of write_marks.sql.

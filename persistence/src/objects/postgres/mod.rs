@@ -7,6 +7,7 @@ mod floors;
 mod inbox;
 pub(super) mod inspect;
 mod late;
+mod lock_waits;
 mod marks;
 mod messages;
 mod operations;
@@ -28,6 +29,7 @@ use async_trait::async_trait;
 use floors::Floors;
 use late::LateTables;
 use leasehold_model::timeline::Timeline;
+use lock_waits::LockWaits;
 use partitions::{Columns, Layout, Route};
 use sqlx::postgres::{PgArguments, PgRow};
 use sqlx::query::QueryAs;
@@ -92,6 +94,7 @@ pub(super) struct PostgresObjectStore {
     /// For each shard, the start time of the server on which it was acquired last.
     acquired_on: Mutex<HashMap<u32, i64>>,
     floors: Floors,
+    lock_waits: LockWaits,
     /// Set in the store of a partition.
     route: Option<Route>,
     /// Each has sessions of its own, so that a node which hangs holds up no other.
@@ -132,6 +135,7 @@ impl PostgresObjectStore {
             unsettled: Unsettled::new(),
             acquired_on: Mutex::default(),
             floors: Floors::default(),
+            lock_waits: LockWaits::default(),
             route: None,
             partitions: Vec::new(),
             _promotions: None,
@@ -153,8 +157,7 @@ impl PostgresObjectStore {
         self.transfer_on(sessions.lend().await?, sessions, statement, bytes).await
     }
 
-    /// The same under `fences`. `None` if one was acquired on another server. A replica has the same records, so one
-    /// generation could otherwise write two histories.
+    /// The same under `fences`, unless [`Self::lend_fenced`] has no session.
     async fn transfer_fenced<T: Columns>(
         &self,
         (fences, has_effects): (&[&Fence], bool),
@@ -163,16 +166,21 @@ impl PostgresObjectStore {
         bytes: usize,
     ) -> Result<Option<Vec<T>>, Error> {
         let transfer = async {
-            let lent = sessions.lend().await?;
-            let is_elsewhere =
-                |it: &&Fence| self.acquired_on().get(&it.shard).is_some_and(|on| *on != lent.backend().started);
-            if fences.iter().any(is_elsewhere) {
-                sessions.put_back(lent);
-                return Ok(None);
-            }
+            let Some(lent) = self.lend_fenced(fences, sessions).await? else { return Ok(None) };
             self.transfer_on(lent, sessions, statement, bytes).await.map(Some)
         };
         if has_effects { self.with_tables(&self.effects, transfer).await } else { transfer.await }
+    }
+
+    /// `None` if a fence was acquired on another server. A replica has the same records, so one generation could
+    /// otherwise write two histories.
+    async fn lend_fenced(&self, fences: &[&Fence], sessions: &Pool) -> Result<Option<Lent>, Error> {
+        let lent = sessions.lend().await?;
+        if fences.iter().any(|it| self.acquired_on().get(&it.shard).is_some_and(|on| *on != lent.backend().started)) {
+            sessions.put_back(lent);
+            return Ok(None);
+        }
+        Ok(Some(lent))
     }
 
     fn acquired_on(&self) -> MutexGuard<'_, HashMap<u32, i64>> {
@@ -181,11 +189,22 @@ impl PostgresObjectStore {
 
     async fn transfer_on<T: Columns>(
         &self,
-        mut lent: Lent,
+        lent: Lent,
         sessions: &Pool,
         statement: Statement<'_, T>,
         bytes: usize,
     ) -> Result<Vec<T>, Error> {
+        self.execute(lent, sessions, statement, bytes).await?.map_err(|failed| self.failure(&failed))
+    }
+
+    /// The inner result is the server's answer.
+    async fn execute<T: Columns>(
+        &self,
+        mut lent: Lent,
+        sessions: &Pool,
+        statement: Statement<'_, T>,
+        bytes: usize,
+    ) -> Result<Result<Vec<T>, Failed>, Error> {
         let statement = match &self.route {
             Some(route) => route.wrap(statement)?,
             None => statement,
@@ -199,7 +218,7 @@ impl PostgresObjectStore {
             lost => lost.map(Lost::replaceable),
         };
         lost.into_iter().for_each(|lost| self.unsettled.watch(&sessions.server, lost, HashSet::new()));
-        answer.map_err(|failed| self.failure(&failed))
+        Ok(answer)
     }
 
     fn failure(&self, failed: &Failed) -> Error {

@@ -3,7 +3,8 @@ WITH chosen AS MATERIALIZED (
     SELECT life FROM ended_lives ORDER BY life LIMIT $1 FOR UPDATE SKIP LOCKED
 ), entries AS (
     DELETE FROM stored_entries WHERE ctid = ANY (ARRAY(
-        SELECT e.ctid FROM chosen c, LATERAL (SELECT ctid FROM stored_entries WHERE life = c.life LIMIT $1) e LIMIT $1
+        SELECT e.ctid FROM chosen c,
+        LATERAL (SELECT ctid FROM stored_entries WHERE life = c.life LIMIT $1 FOR UPDATE SKIP LOCKED) e LIMIT $1
     )) RETURNING 1
 ), timers AS (
     DELETE FROM messages WHERE ctid = ANY (ARRAY(

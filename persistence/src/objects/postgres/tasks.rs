@@ -5,12 +5,16 @@ use super::{PostgresObjectStore, each};
 use crate::objects::tasks::{Swapped, Task, TaskChange, TaskRead, TaskStore, TaskSwap};
 use crate::objects::{Error, Write, Written, columns};
 use async_trait::async_trait;
-use sqlx::{AssertSqlSafe, query_as};
+use sqlx::query_as;
 use std::collections::HashMap;
 use std::sync::atomic::Ordering;
 
-/// It has no version, because 0.1.3 refuses a newer one.
-pub(super) const ADD_COLUMN: &str = "ALTER TABLE leasehold_objects.messages ADD COLUMN IF NOT EXISTS task TEXT;";
+/// It has no version, because 0.1.3 refuses a newer one. It looks first, because even `IF NOT EXISTS` waits for a dump.
+pub(super) const ADD_COLUMN: &str = "DO $add$ BEGIN
+    IF NOT EXISTS (SELECT FROM pg_attribute WHERE attrelid = 'leasehold_objects.messages'::regclass AND attname = 'task') THEN
+        ALTER TABLE leasehold_objects.messages ADD COLUMN IF NOT EXISTS task TEXT;
+    END IF;
+END $add$;";
 
 impl PostgresObjectStore {
     /// Returns whether the column is there. It cannot be added while a long transaction, such as a dump, has the table.
@@ -29,13 +33,13 @@ impl PostgresObjectStore {
                     .to_owned(),
             )),
             Some((false, true)) | None => {
-                // Every other use of the table waits behind this, so it gives up soon.
-                let add = format!(
-                    "DO $$ BEGIN SET LOCAL lock_timeout = '100ms'; {ADD_COLUMN} \
-                     EXCEPTION WHEN lock_not_available THEN NULL; END $$"
-                );
-                Box::pin(self.run_on::<()>(&self.effects, &self.writers, query_as(AssertSqlSafe(add)), 0)).await?;
-                Ok(matches!(ask().await?.pop(), Some((true, _))))
+                let lock_wait = self.lock_waits.limit();
+                Box::pin(self.with_tables(&self.effects, self.try_to_alter(ADD_COLUMN, lock_wait))).await?;
+                let is_added = matches!(ask().await?.pop(), Some((true, _)));
+                if !is_added {
+                    self.lock_waits.note_timeout(lock_wait);
+                }
+                Ok(is_added)
             }
         }
     }

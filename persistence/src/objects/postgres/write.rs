@@ -2,10 +2,13 @@
 //! batch gets only the parts that it needs.
 
 use super::template::Variant;
-use super::{PostgresObjectStore, each, effects};
+use super::{PostgresObjectStore, TIMEOUTS, each, effects};
 use crate::objects::effects::Effects;
 use crate::objects::{Change, Commit, Error, RESULTS_KEPT_MS, Write, Written, columns};
+use crate::postgres::Failed;
+use crate::postgres::error::{LOCK_NOT_AVAILABLE, UNIQUE_VIOLATION, code};
 use std::sync::OnceLock;
+use tokio::time::Instant;
 
 const TEMPLATE: &str =
     concat!(include_str!("write_checks.sql"), include_str!("write_effects.sql"), include_str!("write_rows.sql"));
@@ -62,8 +65,21 @@ fn written(outcome: &str) -> Written {
 
 impl PostgresObjectStore {
     pub(super) async fn write_batch(&self, namespace: &str, writes: &[&Write]) -> Result<Vec<Written>, Error> {
+        let write = async {
+            let mut answer = self.send_batch(namespace, writes).await?;
+            if answer.as_ref().is_err_and(|failed| code(failed) == Some(UNIQUE_VIOLATION)) {
+                // Somebody may have inserted a row since the statement began. The next one sees it, and reports a conflict.
+                answer = Box::pin(self.send_batch(namespace, writes)).await?;
+            }
+            answer.map_err(|failed| self.failure(&failed))
+        };
+        let has_effects = writes.iter().any(|(_, commit)| commit.effects.is_some());
+        if has_effects { self.with_tables(&self.effects, write).await } else { write.await }
+    }
+
+    async fn send_batch(&self, namespace: &str, writes: &[&Write]) -> Result<Result<Vec<Written>, Failed>, Error> {
         let (commits, changes) = (each(writes, |(_, commit)| commit), each(writes, |(_, commit)| &commit.change));
-        let (has_effects, fences) = (commits.iter().any(|it| it.effects.is_some()), each(writes, |(fence, _)| fence));
+        let (fences, lock_wait) = (each(writes, |(fence, _)| fence), self.lock_waits.limit());
         let binder = variant(needs(&commits, self.route.is_some()))
             .binder::<(String, Option<Vec<i64>>)>()
             .bind(namespace)
@@ -84,14 +100,25 @@ impl PostgresObjectStore {
             .bind(each(&commits, |it| it.result.as_ref().map(|(_, result)| &**result)))
             .bind(RESULTS_KEPT_MS);
         let (bytes, pairs) = (commits.iter().map(|it| it.bytes()).sum(), self.floors.of_batch(namespace, writes));
-        let statement = effects::bind_rest(pairs.bind(effects::bind(binder, &commits)), &commits).statement;
-        let Some(rows) = self.transfer_fenced((&fences, has_effects), &self.writers, statement, bytes).await? else {
-            return Ok(vec![Written::OtherFence; writes.len()]);
+        let binder = effects::bind_rest(pairs.bind(effects::bind(binder, &commits)), &commits);
+        let statement = binder.bind(lock_wait.as_millis().to_string()).statement;
+        let Some(lent) = self.lend_fenced(&fences, &self.writers).await? else {
+            return Ok(Ok(vec![Written::OtherFence; writes.len()]));
+        };
+        let began = Instant::now();
+        let rows = match self.execute(lent, &self.writers, statement, bytes).await? {
+            Ok(rows) => rows,
+            // A lock on a whole table is awaited with the session's timeout, and would stop a smaller batch too.
+            Err(failed) if code(&failed) == Some(LOCK_NOT_AVAILABLE) && began.elapsed() < TIMEOUTS.lock => {
+                self.lock_waits.note_timeout(lock_wait);
+                return Ok(Ok(vec![Written::BatchLocked; writes.len()]));
+            }
+            Err(failed) => return Ok(Err(failed)),
         };
         let answers = Vec::from_iter(rows.iter().map(|(outcome, _)| written(outcome)));
         if let Some((_, Some(oldest))) = rows.first() {
             self.floors.raise(namespace, pairs, oldest, &answers);
         }
-        Ok(answers)
+        Ok(Ok(answers))
     }
 }

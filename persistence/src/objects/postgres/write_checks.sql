@@ -1,7 +1,8 @@
 -- The first part of a write. write_effects.sql follows, and then write_rows.sql. write.rs chooses between `#if` and `#else`.
 --
 -- Each write first locks its shard's record, on the condition that it is the writer's. So the next owner's acquisition comes
--- wholly before it or wholly after it. Nothing waits for a lock, so one key cannot hold up the others.
+-- wholly before it or wholly after it. Locked rows are skipped, so one key cannot hold up the others. Other waits, as for a
+-- row that an open transaction has inserted, fail the statement after $57 ms.
 -- The low 40 bits of `generation` count writes.
 --
 -- Rows are looked up one by one and changed by ctid, which gives the same plan for a table of any size.
@@ -37,4 +38,5 @@ WITH given AS (
     FROM given g LEFT JOIN LATERAL (
         SELECT ctid AS place, version FROM objects WHERE namespace = $1 AND kind = g.kind AND key = g.key LIMIT 1
     ) o ON true
+    WHERE (SELECT set_config('lock_timeout', $57::text, true)) IS NOT NULL
 )

@@ -1,13 +1,8 @@
 //! What an error of PostgreSQL means to an executor.
 
 use crate::oplog::Error;
-use crate::postgres::error::{code, is_rolled_back};
+use crate::postgres::error::{LOCK_NOT_AVAILABLE, UNIQUE_VIOLATION, code, is_rolled_back};
 use crate::postgres::{self, Failed, Server};
-
-/// A unique value is there already: of what the statements insert, an entry's index or its idempotency key.
-const TAKEN: &str = "23505";
-/// Somebody has it locked.
-const LOCK_NOT_AVAILABLE: &str = "55P03";
 
 impl From<postgres::Error> for Error {
     fn from(error: postgres::Error) -> Self {
@@ -35,7 +30,7 @@ pub(super) enum Outcome {
 pub(super) fn of_write(server: &Server, failed: &Failed) -> Outcome {
     match code(failed) {
         _ if !is_rolled_back(failed) => Outcome::Unknown(server.failed_write(failed).into()),
-        Some(TAKEN) => Outcome::Taken,
+        Some(UNIQUE_VIOLATION) => Outcome::Taken,
         Some(LOCK_NOT_AVAILABLE) => Outcome::Locked,
         _ => Outcome::OneOfThem(server.failed_write(failed).into()),
     }

@@ -1,0 +1,47 @@
+//! How long a batch of commits waits for a lock that it cannot skip. All later commits wait behind it.
+
+use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// Enough for a short transaction to end.
+const USUAL: Duration = Duration::from_millis(100);
+/// The least that PostgreSQL takes.
+const SHORT: Duration = Duration::from_millis(1);
+/// For how long waits are short after a usual one has timed out. So a long transaction costs a twentieth of the time.
+const SHORT_FOR: Duration = Duration::from_secs(2);
+
+#[derive(Default)]
+pub(super) struct LockWaits {
+    short_until: Mutex<Option<Instant>>,
+}
+
+impl LockWaits {
+    /// The next statement's `lock_timeout`.
+    pub fn limit(&self) -> Duration {
+        let short_until = *self.short_until.lock().unwrap_or_else(PoisonError::into_inner);
+        if short_until.is_some_and(|until| Instant::now() < until) { SHORT } else { USUAL }
+    }
+
+    /// A short wait prolongs nothing. Otherwise a row that many short transactions lock in turn might never be written.
+    pub fn note_timeout(&self, limit: Duration) {
+        if limit == USUAL {
+            *self.short_until.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now() + SHORT_FOR);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn waits_are_short_after_a_timeout_but_never_for_good() {
+        let waits = LockWaits::default();
+        for expected in [USUAL, SHORT, USUAL, SHORT] {
+            assert_eq!(waits.limit(), expected);
+            waits.note_timeout(expected);
+            tokio::time::advance(SHORT_FOR / 2).await;
+        }
+    }
+}
