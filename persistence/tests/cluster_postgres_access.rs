@@ -99,6 +99,8 @@ async fn a_password_is_taken_from_a_passfile_and_its_absence_is_told_with_what_t
     encrypted(&server, &named).await;
     refused(&url, &["28P01", "no password was found", "PGPASSFILE"]).await;
     refused(&url.replace("guarded@", "guarded:hunter3@"), &["28P01"]).await;
+    fs::write(&passfile, "*:*:*:guarded:wrong \n").unwrap();
+    refused(&named, &["28P01", "the password is from the passfile /", "ends with a space"]).await;
     fs::write(&passfile, "hunter:2\n").unwrap();
     refused(&named, &["passfile: ", "line 1 is not host:port:database:user:password"]).await;
     fs::set_permissions(&passfile, fs::Permissions::from_mode(0o644)).unwrap();

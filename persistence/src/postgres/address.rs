@@ -15,14 +15,17 @@ use std::time::Duration;
 
 /// The most hosts in one URL.
 const MAX_HOSTS: usize = 16;
+const URL_PASSWORD_ADVICE: &str = "a password in the URL must be percent-encoded, such as %25 for %";
+const NO_PASSWORD_ADVICE: &str =
+    "no password was found: set PGPASSWORD, or name a passfile in PGPASSFILE or by passfile=FILE in the URL";
 
 /// How a database is reached, and what an error about that should say of it.
 #[derive(Clone)]
 pub(crate) struct Address {
     /// One at least. They differ in host, port and password.
     pub hosts: Vec<Host>,
-    /// Whether a password was found.
-    pub has_password: bool,
+    /// What to check if the password is refused.
+    pub password_advice: String,
     /// What was asked for of TLS, as the URL would say it.
     pub tls: String,
     /// How long connecting to one host may take, if the URL says.
@@ -135,22 +138,23 @@ impl Address {
         let in_url = parameters.raw("password").or(before_host).map(|it| percent_decode_str(it).decode_utf8());
         let in_url = in_url.transpose().map_err(|_| format!("its password is not UTF-8; {ENCODE}"))?;
         let ((tls, told), keepalives) = (parameters.tls()?, parameters.keepalives()?);
-        let (binding, mut hosts, mut has_password) = (parameters.channel_binding()?, Vec::new(), true);
+        let (binding, mut hosts, mut password_advice) = (parameters.channel_binding()?, Vec::new(), String::new());
         for base in one_per_host(&base.replace('#', "%23"))? {
             let driver = PgConnectOptions::from_str(&for_driver(&base, &parameters));
             let driver = driver.map_err(|error| error.to_string())?;
-            let password = match &in_url {
-                Some(password) => Some(password.to_string()),
-                None => parameters.password(&driver)?,
+            let (password, advice) = match &in_url {
+                Some(password) => (password.to_string(), URL_PASSWORD_ADVICE.to_owned()),
+                None => parameters.password(&driver)?.unwrap_or_else(|| (String::new(), NO_PASSWORD_ADVICE.to_owned())),
             };
-            has_password &= password.is_some();
-            let password = password.unwrap_or_default();
+            if hosts.is_empty() || password.is_empty() {
+                password_advice = advice;
+            }
             hosts.push(host(driver, Relay { keepalives, tls: tls.clone(), binding, password })?);
         }
         let connect_timeout = parameters.seconds("connect_timeout")?;
         Ok(Self {
             hosts,
-            has_password,
+            password_advice,
             tls: told,
             connect_timeout,
             application_name: parameters.text("application_name")?,
@@ -253,7 +257,7 @@ mod tests {
             let told = address.hosts[0].driver.get_ssl_mode();
             assert!(std::mem::discriminant(&told) == std::mem::discriminant(&mode), "{query}: {told:?}");
             assert_eq!((address.hosts[0].driver.get_host(), address.hosts[0].driver.get_port()), ("db", 7));
-            assert!(address.has_password);
+            assert_ne!(address.password_advice, NO_PASSWORD_ADVICE);
         }
         let socket = Address::parse("postgres:///x?host=/run/pg&user=a%2Bb+c").unwrap();
         assert_eq!(socket.hosts[0].driver.get_username(), "a+b+c");

@@ -89,7 +89,8 @@ impl<'a> Parameters<'a> {
         if self.raw(key).is_some() {
             return Ok(self.text(key)?.map(|value| (key, value)));
         }
-        Ok(env::var(variable).ok().filter(|value| !value.is_empty()).map(|value| (variable, value)))
+        let value = env::var(variable).ok().map(|value| value.trim().to_owned());
+        Ok(value.filter(|value| !value.is_empty()).map(|value| (variable, value)))
     }
 
     /// The file that `key` or `variable` names.
@@ -174,22 +175,33 @@ impl<'a> Parameters<'a> {
         Ok((Tls { mode, authorities, identity }, told))
     }
 
-    /// The password that is not in the URL.
-    pub fn password(&self, connect: &PgConnectOptions) -> Result<Option<String>, String> {
+    /// The password that is not in the URL, and the advice for its refusal.
+    pub fn password(&self, connect: &PgConnectOptions) -> Result<Option<(String, String)>, String> {
+        // It is not trimmed: any character may belong to it.
         if let Some(password) = env::var("PGPASSWORD").ok().filter(|password| !password.is_empty()) {
-            return Ok(Some(password));
+            return Ok(Some(with_advice(password, "PGPASSWORD")));
         }
+        let of_file = |file: File| {
+            let origin =
+                format!("the passfile {file}: the rest of the first line that fits, with \\\\ for a backslash");
+            passfile::password(&file, connect).map(|found| found.map(|password| with_advice(password, &origin)))
+        };
         if let Some(file) = self.file("passfile", "PGPASSFILE")? {
-            return Ok(passfile::password(&file, connect)?);
+            return Ok(of_file(file)?);
         }
         let Some(file) = env::home_dir().map(|home| home.join(".pgpass")).filter(|file| file.exists()) else {
             return Ok(None);
         };
-        Ok(passfile::password(&File::new("passfile", &file), connect).unwrap_or_else(|why| {
+        Ok(of_file(File::new("passfile", &file)).unwrap_or_else(|why| {
             tracing::warn!(path = %file.display(), %why, "the passfile is not used");
             None
         }))
     }
+}
+
+fn with_advice(password: String, origin: &str) -> (String, String) {
+    let blanks = if password.trim() == password { "" } else { "; it begins or ends with a space or a line break" };
+    (password, format!("the password is from {origin}{blanks}"))
 }
 
 /// Refuses a value that cannot be honoured.

@@ -27,17 +27,23 @@ fn find(text: &str, connect: &PgConnectOptions) -> Result<Option<String>, String
         |field: &str| host.starts_with('/') && (field == "localhost" || Path::new(field) == Path::new(host));
     let user = connect.get_username();
     let wanted = [host, &port, connect.get_database().unwrap_or(user), user];
-    for (number, line) in text.lines().enumerate().filter(|(_, line)| !line.is_empty() && !line.starts_with('#')) {
-        let [place @ .., password] = &fields(line)[..] else { continue };
+    let mut first_malformed = None;
+    for (number, line) in (1..).zip(text.lines()) {
+        let [place @ .., password] = &fields(line.trim_end_matches('\r'))[..] else { continue };
+        if line.trim().is_empty() || line.trim().starts_with('#') {
+            continue;
+        }
         if place.len() != wanted.len() {
-            return Err(format!("line {} is not host:port:database:user:password", number + 1));
+            first_malformed.get_or_insert(number);
+            continue;
         }
         let fits = |at: usize| place[at] == "*" || place[at] == wanted[at];
         if (fits(0) || is_socket(&place[0])) && (1..wanted.len()).all(fits) {
             return Ok(Some(password.clone()));
         }
     }
-    Ok(None)
+    // libpq skips such a line too. It may be the one that was meant to fit.
+    first_malformed.map_or(Ok(None), |number| Err(format!("line {number} is not host:port:database:user:password")))
 }
 
 /// At most five: a colon of the password need not be escaped.
@@ -48,7 +54,7 @@ fn fields(line: &str) -> Vec<String> {
         let last = fields.len() == 5;
         match character {
             ':' if !last => fields.push(String::new()),
-            '\\' => fields.last_mut().expect("one at least").extend(characters.next()),
+            '\\' => fields.last_mut().expect("one at least").push(characters.next().unwrap_or('\\')),
             other => fields.last_mut().expect("one at least").push(other),
         }
     }
@@ -74,6 +80,15 @@ mod tests {
             ("", None),
         ] {
             assert_eq!(find(text, &connect()).unwrap().as_deref(), password, "{text}");
+        }
+    }
+
+    #[test]
+    fn lines_that_psql_skips_are_skipped_and_line_ends_are_read_as_by_psql() {
+        for text in
+            [" \n  # mine\n[staging]\nold:5432:x\ndb:5432:x:me:a\\", "db:5432:x:me:a\\\\\r", "*:*:*:*:a\\\r\r\n"]
+        {
+            assert_eq!(find(text, &connect()), Ok(Some("a\\".to_owned())), "{text:?}");
         }
     }
 

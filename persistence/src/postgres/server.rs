@@ -255,13 +255,10 @@ impl Server {
         if !is_misconfiguration(failed) {
             return self.unwritten(&self.place, failed);
         }
-        let Address { hosts, has_password, tls, .. } = self.address.last();
+        let Address { hosts, password_advice, tls, .. } = self.address.last();
         let advice = match code(failed) {
             _ if is_tls(failed) => format!(" ({tls})"),
-            Some("28P01") if !has_password => {
-                "; no password was found: set PGPASSWORD, or name a passfile in PGPASSFILE or by passfile=FILE in the URL".into()
-            }
-            Some("28P01") => "; a password in the URL must be percent-encoded, such as %25 for %".into(),
+            Some("28P01") => format!("; {password_advice}"),
             // No line of pg_hba.conf fits: whether it asks for TLS is not said.
             Some("28000") if matches!(hosts[0].driver.get_ssl_mode(), PgSslMode::Disable) => {
                 format!(
