@@ -133,3 +133,13 @@ def test_j8_dropping_all_tasks_begins_none_that_waits(shared: Cluster) -> None:
         wait_for("the first attempts", lambda: app.events("attempt").count(key) == LIMIT)
         assert report(shared, "drop", "room", "--task", "narrow", "--all")["dropped"] == 500
     assert shared.final_notes(key) == ["begun 1"] * LIMIT
+
+
+@pytest.mark.only("python")
+def test_j8_a_task_for_the_year_9999_shows_as_waiting(shared: Cluster) -> None:
+    key, last_day_ms = shared.key(), 253_402_214_400_000
+    shared.owner.run(key, timer(key, at=last_day_ms))
+    # The steps cannot delay a task, whose row differs from a timer's only in this.
+    shared.sql("UPDATE messages SET method = 'task:single' WHERE key = $1", key)
+    assert [(it["state"], it["next_ms"]) for it in tasks(shared, key)] == [("waiting", last_day_ms)]
+    shared.owner.run(key, ["delete"])

@@ -18,7 +18,7 @@ impl<'a> Task<'a> {
         let record = TaskRecord::read(row.task.as_deref());
         let (state, next) = match row.retry_at.unwrap_or(row.due) {
             _ if record.running.is_some() => ("running", None),
-            time if time >= NEVER => ("failed", None),
+            time if time >= NEVER && row.failures > 0 => ("failed", None),
             time => ("waiting", Some(time)),
         };
         Self { task: task_of(&row.method).unwrap_or(&row.method), state, record, next }
