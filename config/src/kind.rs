@@ -205,7 +205,7 @@ pub(crate) fn agent_types(text: &str) -> Option<Vec<String>> {
 pub(crate) const MAX_ADDRESSES: usize = 16;
 
 pub(crate) fn duration(text: &str, min: Duration, max: Duration) -> Option<Duration> {
-    humantime::parse_duration(text).ok().filter(|span| (min..=max).contains(span))
+    crate::typed::duration(text).ok().filter(|span| (min..=max).contains(span))
 }
 
 pub(crate) fn whole(text: &str, min: u64, max: u64) -> Option<u64> {

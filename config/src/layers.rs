@@ -4,9 +4,9 @@ use crate::error::Problem;
 use crate::file::{self, FileKey, MAX_FILE_BYTES};
 use crate::key::{Default, Key};
 use crate::keys::BINARIES;
-use crate::kind::bare;
-use crate::source::{ENV_PREFIX, OF_COMMAND_LINE, Source, Sources};
-use crate::{Configuration as _, ManagerConfig, Part, quota};
+use crate::kind::{Kind, bare};
+use crate::source::{ENV_PREFIX, OF_COMMAND_LINE, OF_PLATFORMS, Source, Sources};
+use crate::{Configuration as _, ManagerConfig, Part, quota, typed};
 use figment::value::{Dict, Map};
 use figment::{Figment, Metadata, Profile, Provider};
 use std::collections::BTreeMap;
@@ -72,7 +72,9 @@ impl Layers {
         // As for the command's flags, an empty variable is not set. It still unsets an optional key.
         let required = Vec::from_iter(keys.iter().filter(|key| matches!(key.default, Default::Text(_))));
         let mut sources = sources.clone();
-        sources.env.retain(|(name, value)| !value.is_empty() || !required.iter().any(|key| *name == *key.variable()));
+        sources.env.retain(|(name, value)| {
+            value.to_str().map(typed::trimmed) != Some("") || !required.iter().any(|key| *name == *key.variable())
+        });
         layers = layers.over(&sources);
         layers.add("fixed", values(part.fixed));
         layers
@@ -120,7 +122,9 @@ impl Layers {
         let value = self.figment.find_value(&flat(key.path)).ok()?;
         let layer = self.figment.get_metadata(value.tag()).map(|metadata| metadata.name.to_string())?;
         let source = self.places.get(&(layer, key.path.to_owned())).cloned().unwrap_or(Source::Default);
-        Some((value.into_string()?, source))
+        let text = value.into_string()?;
+        let word = if let Kind::OneOf(words) = key.kind { typed::word(&text, words) } else { None };
+        Some((word.map_or(text, str::to_owned), source))
     }
 
     pub fn add_file(&mut self, path: &Path, text: &str) {
@@ -150,7 +154,10 @@ impl Layers {
         for (variable, value) in &sources.env {
             let variable = variable.to_string_lossy();
             let Some(rest) = variable.strip_prefix(ENV_PREFIX) else {
-                self.warnings.extend(self.nearly(&variable));
+                // Kubernetes sets LEASEHOLD_PORT=tcp://… for a service of that name.
+                if !value.as_encoded_bytes().starts_with(b"tcp://") {
+                    self.warnings.extend(self.nearly(&variable));
+                }
                 continue;
             };
             let key = rest.to_lowercase().replace("__", ".");
@@ -171,25 +178,35 @@ impl Layers {
                 }
                 continue;
             }
-            values.push((key, value.to_owned(), Source::Environment(variable.into_owned())));
+            values.push((key, typed::trimmed(value).to_owned(), Source::Environment(variable.into_owned())));
         }
         self.add("environment", values);
     }
 
-    /// What to warn of if `variable` sets nothing and is nearly that of a key.
+    /// What to warn of if `variable` sets nothing and is nearly that of a key or a flag.
     fn nearly(&self, variable: &str) -> Option<String> {
         let written = variable.strip_prefix("LEASEHOLD_").filter(|_| !OF_COMMAND_LINE.contains(&variable))?;
         let written: String = written.to_lowercase().replace("__", "_").chars().take(64).collect();
         let alike = |key: &Key| strsim::normalized_damerau_levenshtein(&written, &key.path.replace('.', "_"));
-        let known = nearest(self.keys, ALIKE_IN_ALL, alike)?;
-        Some(format!("{} sets nothing; did you mean {}?", bare(variable), known.variable()))
+        let of_flag = || {
+            let is_near = |known: &&&str| {
+                strsim::damerau_levenshtein(&written, &known.trim_start_matches("LEASEHOLD_").to_lowercase()) <= 1
+            };
+            // Only a unit reads most of these.
+            let known = OF_COMMAND_LINE.iter().chain(OF_PLATFORMS).find(is_near);
+            known.filter(|_| !self.of_other_parts.is_empty()).map(ToString::to_string)
+        };
+        let known = nearest(self.keys, ALIKE_IN_ALL, alike).map(Key::variable).or_else(of_flag)?;
+        Some(format!("{} sets nothing; did you mean {known}?", bare(variable)))
     }
 
     fn add_flags(&mut self, flags: &[String]) {
         let mut values = Vec::new();
         for flag in flags {
             match flag.split_once('=') {
-                Some((key, value)) => values.push((key.trim().to_owned(), value.to_owned(), Source::Flag)),
+                Some((key, value)) => {
+                    values.push((key.trim().to_owned(), typed::trimmed(value).to_owned(), Source::Flag))
+                }
                 None => self.problems.push(Problem::Flag { flag: flag.clone() }),
             }
         }

@@ -48,6 +48,8 @@ mod show;
 mod source;
 pub mod text;
 mod tunnels;
+#[doc(hidden)]
+pub mod typed;
 mod uplink;
 mod uses;
 mod witness;

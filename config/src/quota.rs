@@ -4,6 +4,7 @@ use crate::error::{ConfigError, Problem};
 use crate::kind::{ambiguous_point, plain_digits, quoted};
 use crate::show::ShownValue;
 use crate::source::Source;
+use crate::typed;
 use leasehold_model::InvalidValue;
 use leasehold_model::quota::{Definition, Definitions, Limit, MAX_RESOURCES, Options, ResourceName};
 use leasehold_model::secret::without_password;
@@ -133,7 +134,9 @@ impl Section {
             text(field).map(parse).transpose()
         };
         let linger = |text| {
-            humantime::parse_duration(text).map_err(|_| InvalidValue::new("linger", text, "a duration such as 30s"))
+            let advice = typed::duration_advice(text).map(|it| format!("; {it}")).unwrap_or_default();
+            typed::duration(text)
+                .map_err(|_| InvalidValue::new("linger", text, format!("a duration such as 30s{advice}")))
         };
         let options = Options {
             rate: text("rate").map(str::parse).transpose()?,
@@ -141,8 +144,8 @@ impl Section {
             concurrency: whole("concurrency")?,
             linger: text("linger").map(linger).transpose()?,
             capacity: whole("capacity")?,
-            renews: text("renews").map(str::parse).transpose()?,
-            when_exhausted: text("when_exhausted").map(str::parse).transpose()?,
+            renews: text("renews").map(|it| it.to_ascii_lowercase().parse()).transpose()?,
+            when_exhausted: text("when_exhausted").map(|it| it.to_ascii_lowercase().parse()).transpose()?,
         };
         options.definition()
     }

@@ -6,6 +6,7 @@ use crate::kind::{self, Kind, StorageUrl};
 use crate::layers::Layers;
 use crate::show::ShownValue;
 use crate::source::Source;
+use crate::typed;
 use leasehold_model::lease::Allowance;
 use leasehold_model::secret::{NOT_A_FILE, looks_like_path, without_password};
 use leasehold_model::{Address, InvalidValue};
@@ -62,12 +63,8 @@ impl Reader {
         if parsed.is_some() {
             self.shown.push(ShownValue::set(key.path, text, &source));
         } else {
-            self.problems.push(Problem::Invalid {
-                key: key.path,
-                value: text,
-                source_of: source,
-                accepted: key.accepted(),
-            });
+            let accepted = accepted(key, &text);
+            self.problems.push(Problem::Invalid { key: key.path, value: text, source_of: source, accepted });
         }
         parsed
     }
@@ -137,6 +134,15 @@ impl Reader {
     /// A type of the model that checks its own text.
     pub fn checked<T>(&mut self, key: &'static Key, new: impl Fn(String) -> Result<T, InvalidValue>) -> T {
         self.value(key, |text| new(text.to_owned()).ok())
+    }
+}
+
+/// What `key` accepts, and how to mend `refused` if that is a common mistake.
+fn accepted(key: &Key, refused: &str) -> String {
+    let of_unit = typed::duration_advice(refused).filter(|_| matches!(key.kind, Kind::Duration { .. }));
+    match of_unit.as_deref().or_else(|| typed::quotes_advice(refused)) {
+        Some(advice) => format!("{}; {advice}", key.accepted()),
+        None => key.accepted(),
     }
 }
 

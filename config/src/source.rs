@@ -30,7 +30,15 @@ pub(crate) const OF_COMMAND_LINE: &[&str] = &[
     "LEASEHOLD_HEALTH_PATH",
     "LEASEHOLD_WORKER",
     "LEASEHOLD_ALLOW_SERVICE_CHANGE",
+    "LEASEHOLD_SIGNAL_GROUP",
+    "LEASEHOLD_COPIES",
+    "LEASEHOLD_HUNG_AFTER",
+    "LEASEHOLD_EXIT_ON_REFUSED_PASSWORD",
+    "LEASEHOLD_ONCE",
 ];
+
+/// The variables of `up` that have no prefix, because platforms set them.
+pub(crate) const OF_PLATFORMS: &[&str] = &["PORT", "DATABASE_URL"];
 
 /// The inputs, weakest first: the built-in defaults, then these.
 #[derive(Debug, Clone, Default)]

@@ -3,7 +3,7 @@
 use super::{Exit, Failure, say, show, table};
 use crate::serve::load_security;
 use leasehold_config::{
-    Configuration, Loaded, ShownValue, Sources, find_managers, find_security, load_with_security, render_default,
+    Configuration, Loaded, ShownValue, Sources, find_managers, find_security, load_with_security, render_default, typed,
 };
 use leasehold_model::Address;
 use leasehold_rpc::channel::Dialer;
@@ -71,7 +71,7 @@ impl ConfigOptions {
     }
 
     pub(super) fn sources(&self, also: Vec<String>) -> Sources {
-        let of_environment = || std::env::var_os(FILE_VARIABLE).filter(|file| !file.is_empty()).map(PathBuf::from);
+        let of_environment = || typed::variable_os(FILE_VARIABLE).map(PathBuf::from);
         let overrides = self.set.iter().cloned().chain(also).collect();
         Sources::of_process(self.config.clone().or_else(of_environment), overrides)
     }

@@ -8,7 +8,7 @@ use crate::dev::{Cluster, Control, Killed, Plan, Program, Reply, Request, Setup,
 use crate::unit::{Inherited, find_program, worker_variables};
 use crate::up::database_url;
 use clap::ArgGroup;
-use leasehold_config::{ManagerConfig, Sources, load_with_security};
+use leasehold_config::{ManagerConfig, Sources, load_with_security, typed};
 use leasehold_model::quota::{Definitions, QuotaChange};
 use leasehold_model::{Address, ExecutorName};
 use leasehold_rpc::manager::Manager;
@@ -150,7 +150,7 @@ impl DevOptions {
     /// The user's environment and `LEASEHOLD_CONFIG` are for real processes. An application has two variables of `up`.
     fn setup(self, config: &ConfigOptions, folder: &Path, transport: &Transport) -> Result<Setup, Failure> {
         let Self { copies, key, port, store, keyless, uses, command, .. } = self;
-        let variable = |name| std::env::var(name).ok().filter(|value| !command.is_empty() && !value.is_empty());
+        let variable = |name| typed::variable(name).filter(|_| !command.is_empty());
         let key = if key.is_empty() { variable("LEASEHOLD_KEY") } else { Some(key.join(",")) };
         let overrides = config.set.iter().cloned().chain(key.map(|key| format!("route.key={key}"))).collect();
         let wrong_port = |why| Failure::new(Exit::Usage, format!("PORT: {why}"));
@@ -159,6 +159,7 @@ impl DevOptions {
         command.first().map(|program| find_program(program)).transpose()?;
         let store = store
             .map(database_url::translate_any)
+            .transpose()?
             .unwrap_or_else(|| format!("sqlite:{}", folder.join("objects.db").display()));
         Ok(Setup {
             security: transport.security.clone(),

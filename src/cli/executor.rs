@@ -10,7 +10,7 @@ use super::{Exit, Failure, LogOptions, QUIET, Signals, init_logging, patiently, 
 use crate::serve::certificate;
 use crate::serve::gateway::{GatewayProcess, service_dialer};
 use clap::{Parser, Subcommand};
-use leasehold_config::{ExecutorConfig, GatewayConfig};
+use leasehold_config::{ExecutorConfig, GatewayConfig, typed};
 use leasehold_gateway::router::{MayHaveRun, WITHIN_MOST};
 use leasehold_model::message::{Invocation, InvocationAnswer};
 use leasehold_model::{Address, AgentId, InvalidValue};
@@ -100,10 +100,8 @@ struct InvokeArgs {
 
 /// Parses the time that a call is given.
 pub(super) fn within(text: &str) -> Result<Duration, String> {
-    match humantime::parse_duration(text) {
-        Ok(within) if (Duration::from_millis(1)..=WITHIN_MOST).contains(&within) => Ok(within),
-        Ok(_) | Err(_) => Err("expected a duration such as 5s or 250ms, 1ms to 1h".to_owned()),
-    }
+    let within = Some(typed::duration(text)?).filter(|it| (Duration::from_millis(1)..=WITHIN_MOST).contains(it));
+    within.ok_or_else(|| "expected a duration such as 5s or 250ms, 1ms to 1h".to_owned())
 }
 
 /// Runs the command.

@@ -3,6 +3,7 @@
 use super::status::when;
 use super::{Exit, Failure, say, table};
 use chrono::Utc;
+use leasehold_config::typed;
 use leasehold_model::error::CallError;
 use leasehold_model::history::{Entry, Query, Run, Transfer};
 use leasehold_model::report::span;
@@ -27,12 +28,8 @@ pub(super) struct Filter {
     #[arg(long, value_name = "NAME")]
     executor: Option<ExecutorName>,
     /// Only this far back, such as 1h
-    #[arg(long, value_name = "DURATION", value_parser = parse_since)]
+    #[arg(long, value_name = "DURATION", value_parser = typed::duration)]
     since: Option<Duration>,
-}
-
-fn parse_since(text: &str) -> Result<Duration, &'static str> {
-    humantime::parse_duration(text).map_err(|_| "expected a duration such as 30m, 1h or 2d")
 }
 
 impl From<Filter> for Query {

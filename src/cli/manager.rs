@@ -24,7 +24,7 @@ use crate::up::secret::{token_file, write_tokens};
 use clap::{Parser, Subcommand};
 use futures::{StreamExt, TryStreamExt, stream};
 use leasehold_actors::manager::LeadershipEnd;
-use leasehold_config::{Configuration as _, ManagerConfig};
+use leasehold_config::{Configuration as _, ManagerConfig, typed};
 use leasehold_gateway::router::WITHIN_MOST;
 use leasehold_model::error::CallError;
 use leasehold_model::history::{Entry, Query};
@@ -147,7 +147,7 @@ struct Ask {
     #[command(flatten)]
     cluster: cluster::ClusterArgs,
     /// How long to wait for an answer, whoever is asked
-    #[arg(long, value_parser = humantime::parse_duration, default_value = "5s")]
+    #[arg(long, value_parser = typed::duration, default_value = "5s")]
     timeout: Duration,
     /// For programs
     #[arg(long)]

@@ -25,6 +25,7 @@ pub(crate) mod status;
 pub mod summary;
 pub mod target;
 mod up;
+mod variables;
 pub mod words;
 mod wrong_port;
 
@@ -178,14 +179,14 @@ where
     T: FromStr + PartialOrd + Display + Copy + Send + Sync + 'static,
 {
     move |text| {
-        let number = text.parse().ok().filter(|number| (least..=most).contains(number));
+        let number = text.trim().parse().ok().filter(|number| (least..=most).contains(number));
         number.ok_or_else(|| format!("expected a number from {least} to {most}"))
     }
 }
 
 /// Checks a `--key`, and keeps its text for `route.key`.
 pub(crate) fn key_source(text: &str) -> Result<String, InvalidValue> {
-    text.parse::<KeySource>().map(|_| text.to_owned())
+    text.trim().parse::<KeySource>().map(|_| text.to_owned())
 }
 
 /// Parses the command line. Help and version are printed and end with 0; anything wrong is explained and ends with 64.
@@ -193,21 +194,16 @@ pub(crate) fn key_source(text: &str) -> Result<String, InvalidValue> {
 /// # Errors
 /// The exit code to end with at once; what there was to say has been said.
 pub fn parse<P: clap::Parser>() -> Result<P, ExitCode> {
-    let mut command = without_empty_variables(P::command());
+    let mut command = variables::lenient(P::command());
     let matches = command.try_get_matches_from_mut(config::gather_sets(std::env::args_os()));
     matches.and_then(|mut it| P::from_arg_matches_mut(&mut it).map_err(|error| error.format(&mut command))).map_err(
         |error| {
+            let error = variables::explain(error, &P::command());
             // Nothing can be done about a standard error that is closed.
             drop(error.print());
             ExitCode::from(if error.use_stderr() { Exit::Usage } else { Exit::Fine })
         },
     )
-}
-
-/// An empty variable is not set. Compose and Helm write one for a value that nobody has given.
-fn without_empty_variables(command: clap::Command) -> clap::Command {
-    let is_empty = |arg: &clap::Arg| arg.get_env().and_then(std::env::var_os).is_some_and(|value| value.is_empty());
-    command.mut_args(|arg| if is_empty(&arg) { arg.env(None) } else { arg }).mut_subcommands(without_empty_variables)
 }
 
 /// Says why a command failed, if it did, and gives what the process is to end with.

@@ -8,6 +8,7 @@ use super::signals::Recipients;
 use super::watchdog::{self, HungAfter, Verdict, Watchdog};
 use super::{ServiceCheck, Status, StopTimes};
 use crate::cli::{Exit, Failure};
+use leasehold_config::typed;
 use leasehold_model::backoff::doubled;
 use leasehold_model::unit::{self, ExecutorOptions, JoinOptions};
 use leasehold_model::{Address, ExecutorName};
@@ -161,7 +162,7 @@ pub(crate) fn worker_variables(options: &JoinOptions) -> Result<Vec<(&'static st
     let options = serde_json::to_string(options)
         .map_err(|error| Failure::new(Exit::BadConfiguration, format!("{}: {error}", unit::VARIABLE)))?;
     let beside = std::env::current_exe().ok().map(|own| own.with_file_name("shard-executor"));
-    let holder = beside.filter(|holder| holder.is_file() && std::env::var_os(HOLDER_VARIABLE).is_none());
+    let holder = beside.filter(|holder| holder.is_file() && typed::variable_os(HOLDER_VARIABLE).is_none());
     Ok([(unit::VARIABLE, options.into())].into_iter().chain(holder.map(|it| (HOLDER_VARIABLE, it.into()))).collect())
 }
 

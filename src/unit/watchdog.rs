@@ -1,5 +1,6 @@
 //! Decides when an application counts as hung. Nothing here does I/O, reads a clock, logs or awaits.
 
+use leasehold_config::typed;
 use leasehold_model::unit::Heartbeat;
 use std::str::FromStr;
 use std::time::Duration;
@@ -23,11 +24,17 @@ pub(crate) enum HungAfter {
 }
 
 impl FromStr for HungAfter {
-    type Err = &'static str;
+    type Err = String;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let time = humantime::parse_duration(text).ok().filter(|time| *time >= SHORTEST_SILENCE);
-        time.map(Self::Time).or((text == "never").then_some(Self::Never)).ok_or("expected 2s or more, or never")
+        if text.trim().eq_ignore_ascii_case("never") {
+            return Ok(Self::Never);
+        }
+        match typed::duration(text) {
+            Ok(time) if time >= SHORTEST_SILENCE => Ok(Self::Time(time)),
+            Ok(_) => Err("expected 2s or more, or never".to_owned()),
+            Err(why) => Err(format!("{why}; `never` switches it off")),
+        }
     }
 }
 

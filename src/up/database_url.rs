@@ -2,6 +2,9 @@
 //!
 //! A parameter that is not known here stays, so that the store refuses it. It may be a misspelt wish for TLS.
 
+use crate::cli::{Exit, Failure};
+use leasehold_config::typed;
+
 /// What to do about a URL that suits only the application.
 pub(crate) const ADVICE: &str =
     "if the application needs DATABASE_URL as it is, LEASEHOLD_STORE can give `up` a URL of its own";
@@ -33,8 +36,27 @@ pub(crate) fn translate(url: &str) -> Option<String> {
 }
 
 /// The same for a place that takes SQLite too.
-pub(crate) fn translate_any(url: String) -> String {
-    translate(&url).unwrap_or(url)
+pub(crate) fn translate_any(url: String) -> Result<String, Failure> {
+    refuse_quotes(&url, Exit::BadConfiguration)?;
+    Ok(translate(&url).unwrap_or(url))
+}
+
+/// Names the quotes around a URL, which no other error shows.
+pub(crate) fn refuse_quotes(url: &str, exit: Exit) -> Result<(), Failure> {
+    let refusal = |advice| Failure::new(exit, format!("--store (or LEASEHOLD_STORE, or DATABASE_URL): {advice}"));
+    typed::quotes_advice(url).map(refusal).map_or(Ok(()), Err)
+}
+
+/// The database of an operator's command. Without a name, `DATABASE_URL` may be that of any program.
+pub(crate) fn of_command(store: Option<String>, has_name: bool) -> Result<Option<String>, Failure> {
+    let beside_name = || typed::variable("DATABASE_URL").filter(|_| has_name);
+    store.filter(|url| !url.is_empty()).or_else(beside_name).map(translate_any).transpose()
+}
+
+/// The same for a command that needs one.
+pub(crate) fn required(store: Option<String>, has_name: bool) -> Result<String, Failure> {
+    of_command(store, has_name)?
+        .ok_or_else(|| Failure::new(Exit::Usage, "give --store, or --name with DATABASE_URL set"))
 }
 
 /// Of several wishes for TLS, the strictest counts.

@@ -3,6 +3,7 @@
 use super::database_url;
 use crate::certificates::{random_token, write_private};
 use crate::cli::{Exit, Failure};
+use leasehold_config::typed;
 use leasehold_model::{ClusterName, Ttl};
 use leasehold_persistence::cluster::Error;
 use leasehold_persistence::election::{ClusterValues, PostgresOptions};
@@ -95,8 +96,7 @@ pub(crate) enum Local {
 impl Local {
     /// The variable, or else a file in `folder` if `keeps_file`.
     pub(crate) fn find(keeps_file: bool, folder: Option<PathBuf>, cluster: &ClusterName) -> Result<Self, Failure> {
-        let variable = |name| std::env::var_os(name).filter(|value| !value.is_empty());
-        if let Some(given) = variable(VARIABLE) {
+        if let Some(given) = typed::variable_os(VARIABLE) {
             let short = || {
                 Failure::new(Exit::BadConfiguration, format!("{VARIABLE}: expected {MIN_LENGTH} characters or more"))
             };
@@ -106,7 +106,7 @@ impl Local {
         if !keeps_file {
             return Ok(Self::Nowhere);
         }
-        let of_systemd = || std::env::split_paths(&variable("STATE_DIRECTORY")?).next();
+        let of_systemd = || std::env::split_paths(&typed::variable_os("STATE_DIRECTORY")?).next();
         let of_user = || Some(std::env::home_dir()?.join(".local/state/leasehold"));
         let folder = folder.or_else(of_systemd).or_else(of_user).ok_or_else(|| unusable("there is no home folder"))?;
         Ok(Self::File(folder.join(format!("{cluster}.secret"))))

@@ -6,8 +6,8 @@ use super::secret::{self, Local};
 use crate::cli::{Exit, Failure, key_source, number};
 use crate::unit::{GATEWAY_DEFAULTS, HungAfter, Settings, StopTimes, find_program};
 use clap::builder::BoolishValueParser;
-use leasehold_config::{GatewayConfig, Loaded, ManagerConfig, Sources, StorageUrl, show_duration};
-use leasehold_model::Address;
+use leasehold_config::{GatewayConfig, Loaded, ManagerConfig, Sources, StorageUrl, show_duration, typed};
+use leasehold_model::{Address, ClusterName};
 use leasehold_persistence::election::ClusterValues;
 use std::ffi::OsString;
 use std::net::SocketAddr;
@@ -94,9 +94,9 @@ pub(crate) struct Options {
     pub(super) command: Vec<OsString>,
 }
 
-fn stop_time(text: &str) -> Result<Duration, &'static str> {
+fn stop_time(text: &str) -> Result<Duration, String> {
     let accepted = Duration::from_secs(5)..=Duration::from_secs(3600);
-    humantime::parse_duration(text).ok().filter(|time| accepted.contains(time)).ok_or("expected 5s to 1h")
+    Some(typed::duration(text)?).filter(|time| accepted.contains(time)).ok_or_else(|| "expected 5s to 1h".to_owned())
 }
 
 fn path(text: &str) -> Result<String, &'static str> {
@@ -109,13 +109,14 @@ impl Options {
     pub(crate) const CLUSTER_PORT: u16 = 7470;
 
     fn store(&self) -> Result<String, Failure> {
-        let given = self.store.clone().filter(|url| !url.is_empty()).or_else(|| std::env::var("DATABASE_URL").ok());
+        let given = self.store.clone().filter(|url| !url.is_empty()).or_else(|| typed::variable("DATABASE_URL"));
         let refusal = |why: &str| {
             let why =
                 format!("--store (or LEASEHOLD_STORE, or DATABASE_URL): expected postgres://USER@HOST/DATABASE{why}");
             Failure::new(Exit::Usage, format!("{why}; without PostgreSQL, there is `shard-manager dev -- COMMAND`"))
         };
-        let given = given.filter(|url| !url.is_empty()).ok_or_else(|| refusal(", but none is set"))?;
+        let given = given.ok_or_else(|| refusal(", but none is set"))?;
+        database_url::refuse_quotes(&given, Exit::Usage)?;
         database_url::translate(&given)
             .ok_or_else(|| refusal(&format!(", but it has another scheme; {}", database_url::ADVICE)))
     }
@@ -127,7 +128,16 @@ impl Options {
             "route.key" if !self.key.is_empty() => ("LEASEHOLD_KEY", self.key.join(",")),
             _ => return None,
         };
-        std::env::var(variable).is_ok_and(|value| value == given).then_some(variable)
+        typed::variable(variable).is_some_and(|value| value == given).then_some(variable)
+    }
+
+    fn check_name(&self) -> Result<(), Failure> {
+        let Some(name) = &self.name else { return Ok(()) };
+        ClusterName::new(name.trim()).map(drop).map_err(|why| {
+            let origin = self.variable_of("cluster.name").unwrap_or("--name");
+            let advice = typed::quotes_advice(name).map(|it| format!("; {it}")).unwrap_or_default();
+            Failure::new(Exit::BadConfiguration, format!("{origin}: {why}{advice}"))
+        })
     }
 
     fn check_command(&self) -> Result<(), Failure> {
@@ -160,6 +170,7 @@ impl Plan {
     pub(crate) async fn make(options: Options, mut sources: Sources, folder: &Path) -> Result<Self, Failure> {
         let (store, times) = (options.store()?, StopTimes::within(options.stop_within.unwrap_or(StopTimes::DEFAULT)));
         options.check_command()?;
+        options.check_name()?;
         sources.overrides.extend(options.name.iter().map(|name| format!("cluster.name={name}")));
         sources.overrides.extend((!options.key.is_empty()).then(|| format!("route.key={}", options.key.join(","))));
         let mut settings = Settings::new("up", sources);

@@ -4,6 +4,7 @@ use crate::certificates::random_token;
 use crate::cli::{Exit, Failure, show};
 use crate::up::secret::{self, Local, Secret};
 use crate::up::{Options, address, database_url};
+use leasehold_config::typed::variable;
 use leasehold_model::{Address, ClusterName};
 use leasehold_persistence::election::FoundCluster;
 use std::collections::BTreeMap;
@@ -51,24 +52,15 @@ impl Cluster {
     }
 }
 
-fn variable(name: &str) -> Option<String> {
-    std::env::var(name).ok().filter(|value| !value.is_empty())
-}
-
 fn default_name() -> ClusterName {
     ClusterName::new("leasehold").expect("it is a valid name")
 }
 
 impl ClusterArgs {
-    fn store(&self) -> Option<String> {
-        // Without a name, `DATABASE_URL` may be that of any program.
-        let given = self.store.clone().filter(|url| !url.is_empty());
-        given.or_else(|| self.name.as_ref().and(variable("DATABASE_URL"))).map(database_url::translate_any)
-    }
-
     /// Asks the database, unless that is SQLite. While it is away, the variables of a unit with `--peers` will do.
     pub(super) async fn find(self) -> Result<Cluster, Failure> {
-        let known = Cluster { store: self.store(), name: self.name.clone(), ..Cluster::default() };
+        let store = database_url::of_command(self.store.clone(), self.name.is_some())?;
+        let known = Cluster { store, name: self.name.clone(), ..Cluster::default() };
         let Some(store) = known.store.as_ref().filter(|url| !url.starts_with("sqlite:")) else { return Ok(known) };
         let name = self.name.clone().unwrap_or_else(default_name);
         let clusters = match secret::values(store, &name)?.find_clusters(secret::VALUE).await {

@@ -2,6 +2,7 @@
 
 use super::Asked;
 use crate::cli::{Exit, Failure, show};
+use leasehold_config::typed;
 use leasehold_model::error::{CallError, Refusal};
 use leasehold_model::status::{ClusterStatus, Detail, ExecutorStatus, NOBODY_TAKES};
 use leasehold_model::{ExecutorId, ExecutorName};
@@ -26,7 +27,7 @@ pub(super) struct DrainArgs {
     #[arg(long)]
     until_exit: bool,
     /// Wait until others serve its shards, for at most this long [default: 5m]; exit code 75 after that
-    #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration)]
+    #[arg(long, value_name = "DURATION", value_parser = typed::duration)]
     #[arg(num_args = 0..=1, require_equals = true, default_missing_value = "5m")]
     wait: Option<Duration>,
 }
@@ -50,8 +51,8 @@ pub(super) async fn end(name: &ExecutorName, ask: &Asked) -> Result<Exit, Failur
 }
 
 fn own_name() -> Result<ExecutorName, Failure> {
-    let unset = |_| Failure::new(Exit::Usage, format!("name the executor to drain, or set {OWN_NAME}"));
-    Ok(std::env::var(OWN_NAME).map_err(unset)?.parse()?)
+    let unset = || Failure::new(Exit::Usage, format!("name the executor to drain, or set {OWN_NAME}"));
+    Ok(typed::variable(OWN_NAME).ok_or_else(unset)?.parse()?)
 }
 
 fn print(name: &ExecutorName, draining: bool, what: &str, warning: Option<&str>, ask: &Asked) -> Result<Exit, Failure> {

@@ -3,6 +3,7 @@
 use super::{Ask, Asked, Change};
 use crate::cli::config::ConfigOptions;
 use crate::cli::{Exit, Failure, show, table};
+use leasehold_config::typed;
 use leasehold_model::plan::{By, Evenness, PlannedMoves, Preview, Question};
 use leasehold_model::steering::Steer;
 use leasehold_model::{ExecutorName, ShardId};
@@ -89,10 +90,10 @@ pub(super) enum Rebalance {
     },
 }
 
-fn parse_span(text: &str) -> Result<Duration, &'static str> {
+fn parse_span(text: &str) -> Result<Duration, String> {
     let accepted = Duration::from_millis(1)..=Duration::from_secs(366 * 24 * 3600);
-    let span = humantime::parse_duration(text).ok().filter(|span| accepted.contains(span));
-    span.ok_or("expected a duration of at most a year, such as 30m or 2h")
+    let span = Some(typed::duration(text)?).filter(|span| accepted.contains(span));
+    span.ok_or_else(|| "expected a duration of at most a year, such as 30m or 2h".to_owned())
 }
 
 pub(super) async fn run(command: PlacementCommand, options: &ConfigOptions) -> Result<Exit, Failure> {

@@ -5,6 +5,7 @@ mod render;
 use super::{Ask, Asked, Change};
 use crate::cli::config::ConfigOptions;
 use crate::cli::{Exit, Failure, number, show};
+use leasehold_config::typed;
 use leasehold_model::error::{CallError, Refusal};
 use leasehold_model::quota::{
     CreditId, Definition, Limit, MAX_AMOUNT, Options, QuotaChange, Rate, ResourceName, ResourceStatus, WhenExhausted,
@@ -80,7 +81,7 @@ pub(super) struct Fields {
     #[arg(long, value_name = "N", conflicts_with = "capacity")]
     concurrency: Option<u64>,
     /// With a concurrency: for how long a lapsed executor's slots stay taken
-    #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration)]
+    #[arg(long, value_name = "DURATION", value_parser = typed::duration)]
     linger: Option<Duration>,
     /// Units in all, or per period
     #[arg(long, value_name = "N")]
@@ -89,7 +90,7 @@ pub(super) struct Fields {
     #[arg(long, value_parser = ["daily", "weekly", "monthly", "never"])]
     renews: Option<String>,
     /// wait or reject [default: wait]
-    #[arg(long, value_name = "MODE")]
+    #[arg(long, value_name = "MODE", value_parser = |word: &str| word.to_ascii_lowercase().parse::<WhenExhausted>())]
     when_exhausted: Option<WhenExhausted>,
 }
 
@@ -109,7 +110,7 @@ impl Fields {
             concurrency: self.concurrency.or(old.concurrency),
             linger: self.linger.or(old.linger),
             capacity: self.capacity.or(old.capacity),
-            renews: match self.renews.as_deref() {
+            renews: match self.renews.map(|word| word.to_ascii_lowercase()).as_deref() {
                 None => old.renews,
                 Some("never") => None,
                 Some(word) => Some(word.parse()?),

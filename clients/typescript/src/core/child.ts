@@ -44,7 +44,7 @@ export class ChildHolder {
     }
     this.#restoreFolder();
     const { packagedBinary, installAdvice } = this.#installation;
-    const program = process.env.LEASEHOLD_EXECUTOR || packagedBinary("shard-executor") || "shard-executor";
+    const program = process.env.LEASEHOLD_EXECUTOR?.trim() || packagedBinary("shard-executor") || "shard-executor";
     const args = ["hold", "--child", "--socket", this.socket];
     try {
       const child = spawn(program, args, { detached: true, stdio: ["ignore", "ignore", "inherit"] });

@@ -12,9 +12,12 @@ const BACKUPS: &str = "Change your backups: a dump of the schema leasehold_objec
 
 #[derive(Debug, clap::Args)]
 pub(in crate::cli::manager) struct DistributeArgs {
-    /// The database of the objects, at the coordinator of Citus: postgres://USER@HOST/DATABASE
+    /// The database of the objects, at the coordinator of Citus: postgres://USER@HOST/DATABASE [default with --name: DATABASE_URL]
     #[arg(long, value_name = "URL", env = "LEASEHOLD_STORE", hide_env_values = true)]
-    store: String,
+    store: Option<String>,
+    /// The name that `up` was given. The database's other services are converted too
+    #[arg(long, env = "LEASEHOLD_NAME")]
+    name: Option<String>,
     /// The most workers that can share the objects. It should divide the shard count, and cannot be changed [default: 8]
     #[arg(long, value_name = "N", value_parser = number(2_u32, MAX_PARTITIONS))]
     partitions: Option<u32>,
@@ -23,8 +26,10 @@ pub(in crate::cli::manager) struct DistributeArgs {
     without_citus: bool,
 }
 
-pub(super) async fn run(DistributeArgs { store, partitions, without_citus }: DistributeArgs) -> Result<(), Failure> {
-    let url = database_url::translate_any(store);
+pub(super) async fn run(
+    DistributeArgs { store, name, partitions, without_citus }: DistributeArgs,
+) -> Result<(), Failure> {
+    let url = database_url::required(store, name.is_some())?;
     if !url.starts_with("postgres") {
         return Err(Failure::new(Exit::Usage, "--store: expected postgres://USER@HOST/DATABASE"));
     }

@@ -73,12 +73,15 @@ pub(super) enum ObjectsCommand {
     Schema,
     /// Print the secret with which methods are called, for a worker's secret_file. It is made if there is none
     Secret {
-        /// The database of the objects: postgres://USER@HOST/DATABASE or sqlite:FILE
+        /// The database of the objects: postgres://USER@HOST/DATABASE or sqlite:FILE [default with a name: DATABASE_URL]
         #[arg(long, value_name = "URL", env = "LEASEHOLD_STORE", hide_env_values = true)]
-        store: String,
-        /// The namespace of the objects, which is the cluster's name unless the service sets another
-        #[arg(long, env = "LEASEHOLD_NAME", default_value = "leasehold")]
-        namespace: String,
+        store: Option<String>,
+        /// The namespace of the objects, which is the cluster's name unless the service sets another [default: --name]
+        #[arg(long)]
+        namespace: Option<String>,
+        /// The name that `up` was given [default: leasehold]
+        #[arg(long, env = "LEASEHOLD_NAME")]
+        name: Option<String>,
         /// Make a new one. Executors stop accepting the old one within 10 seconds
         #[arg(long)]
         replace: bool,
@@ -95,8 +98,10 @@ pub(super) async fn run(command: ObjectsCommand, options: &ConfigOptions) -> Res
         ObjectsCommand::Retry(retry) => return retry::run(retry, options).await,
         ObjectsCommand::Distribute(args) => distribute::run(args).await?,
         ObjectsCommand::Schema => say(&postgres_script())?,
-        ObjectsCommand::Secret { store, namespace, replace } => {
-            let store = Settings::new(database_url::translate_any(store));
+        ObjectsCommand::Secret { store, namespace, name, replace } => {
+            let namespace = namespace.or(name);
+            let store = Settings::new(database_url::required(store, namespace.is_some())?);
+            let namespace = namespace.unwrap_or_else(|| "leasehold".to_owned());
             let secret = stored_secret(store, &namespace, replace).await.map_err(|error| {
                 let exit =
                     if matches!(error, Error::StoreUnavailable(_)) { Exit::TryAgain } else { Exit::BadConfiguration };

@@ -30,7 +30,7 @@ WATCH_S = 0.25
 
 def find_executor() -> str:
     """The path of `shard-executor`: from LEASEHOLD_EXECUTOR, else from the wheel, else from PATH."""
-    if chosen := os.environ.get("LEASEHOLD_EXECUTOR"):
+    if chosen := os.environ.get("LEASEHOLD_EXECUTOR", "").strip():
         if not (os.path.isfile(chosen) and os.access(chosen, os.X_OK)):
             raise LeaseholdError("FAILED", f"LEASEHOLD_EXECUTOR is {chosen}, which is not an executable file")
         return os.path.abspath(chosen)

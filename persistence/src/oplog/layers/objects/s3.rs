@@ -30,7 +30,9 @@ const REGIONS: [&str; 2] = ["AWS_REGION", "AWS_DEFAULT_REGION"];
 /// # Errors
 /// What about the settings makes no sense, and what to do.
 pub(super) fn open(bucket: &str, settings: &Settings) -> Result<(Arc<dyn ObjectStore>, Kind), String> {
-    open_in(bucket, settings, &|name| std::env::var(name).ok().filter(|value| !value.is_empty()))
+    open_in(bucket, settings, &|name| {
+        std::env::var(name).ok().map(|value| value.trim().to_owned()).filter(|value| !value.is_empty())
+    })
 }
 
 /// The same, in an environment that is given.

@@ -1,0 +1,118 @@
+//! Reads values as people type them. Keys, flags and variables share these rules.
+
+use std::ffi::{OsStr, OsString};
+use std::path::Path;
+use std::time::Duration;
+
+/// The words of clap, which reads the variables of flags.
+const BOOLEANS: [[&str; 6]; 2] = [["false", "no", "off", "0", "f", "n"], ["true", "yes", "on", "1", "t", "y"]];
+
+/// `text` without white space and byte order marks around it. A file that has such a name keeps it, since it may hold data.
+pub(crate) fn trimmed(text: &str) -> &str {
+    let inner = text.trim_matches(|it: char| it.is_whitespace() || it == '\u{feff}');
+    let path = text.strip_prefix("sqlite://").or_else(|| text.strip_prefix("sqlite:")).unwrap_or(text);
+    if inner != text && Path::new(path).exists() { text } else { inner }
+}
+
+/// A variable of this process, trimmed. An empty one is not set: Compose and Helm write that for an absent value.
+pub fn variable_os(name: impl AsRef<OsStr>) -> Option<OsString> {
+    let value = std::env::var_os(name)?;
+    Some(value.to_str().map_or(&*value, |text| trimmed(text).as_ref()).to_owned()).filter(|it| !it.is_empty())
+}
+
+/// The same, if it is text.
+#[must_use]
+pub fn variable(name: &str) -> Option<String> {
+    variable_os(name)?.into_string().ok()
+}
+
+/// Which of `words` is meant, in any case. Any word for true or false means `true`, `yes`, `false` or `no`.
+pub(crate) fn word(text: &str, words: &[&'static str]) -> Option<&'static str> {
+    let text = text.to_ascii_lowercase();
+    let is_synonym = |word| BOOLEANS.iter().any(|same| same[..2].contains(&word) && same.contains(&&*text));
+    words.iter().copied().find(|word| *word == text || is_synonym(*word))
+}
+
+/// A duration with its unit.
+///
+/// # Errors
+/// How to write it.
+pub fn duration(text: &str) -> Result<Duration, String> {
+    match duration_advice(text) {
+        Some(advice) => Err(advice),
+        None => {
+            humantime::parse_duration(text).map_err(|_| "expected a duration such as 500ms, 30s, 5m, 1h or 2d".into())
+        }
+    }
+}
+
+/// What to write for a duration whose unit is missing or ambiguous.
+pub(crate) fn duration_advice(text: &str) -> Option<String> {
+    let (text, is_read) = (text.trim(), |text: &str| humantime::parse_duration(text).is_ok());
+    if is_read(text) {
+        let with = |unit| text.replace('M', unit);
+        return text
+            .contains('M')
+            .then(|| format!("M is ambiguous: write {} for minutes, or {}", with("m"), with("months")));
+    }
+    let is_number = text.ends_with(|it: char| it.is_ascii_digit()) && is_read(&format!("{text}s"));
+    is_number.then(|| format!("the unit is missing: write {text}s for seconds"))
+}
+
+/// What to do about a refused value that has quotes around it.
+#[must_use]
+pub fn quotes_advice(text: &str) -> Option<&'static str> {
+    let is_quoted = text.starts_with(['"', '\'', '“', '‘']) && text.ends_with(['"', '\'', '”', '’']);
+    is_quoted.then_some("the quotes are part of the value, as after `docker run --env-file`: remove them")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{Configuration, Default, ExecutorConfig, GatewayConfig, Kind, ManagerConfig, load_with_security};
+
+    fn check_every_key<T: Configuration>() {
+        for key in T::keys() {
+            let load = |text: &str| {
+                let loaded = load_with_security::<T>(&crate::tests::env(&[(&key.variable(), text)]));
+                loaded.map(|it| it.render_show()).map_err(|error| error.to_string())
+            };
+            let plain = if let Default::Text(text) = key.default { text } else { "" };
+            assert_eq!(load(&format!(" {plain}\r")), load(plain), "{}", key.path);
+            if let Kind::OneOf(words) = key.kind {
+                words.iter().for_each(|it| assert_eq!(load(&it.to_uppercase()), load(it), "{}", key.path));
+            }
+            if let Kind::OneOf([no, yes @ ("true" | "yes")]) = key.kind {
+                assert_eq!(["Off", "0", "True", "1"].map(load), [*no, no, yes, yes].map(load), "{}", key.path);
+            }
+            if let Kind::Duration { .. } = key.kind {
+                for (text, advice) in [("2M", "write 2m"), ("60", "unit is missing"), ("'5s'", "quotes")] {
+                    assert!(load(text).is_err_and(|why| why.contains(advice)), "{} = {text}", key.path);
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn every_key_takes_crlf_and_capitals_and_explains_a_bad_unit() {
+        check_every_key::<ManagerConfig>();
+        check_every_key::<ExecutorConfig>();
+        check_every_key::<GatewayConfig>();
+    }
+
+    #[test]
+    fn durations_that_are_clear_are_read() {
+        for (text, seconds) in [("0", 0), ("2m", 120), ("1m 30s\r", 90), ("1month", 2_630_016)] {
+            assert_eq!(duration(text), Ok(Duration::from_secs(seconds)), "{text}");
+        }
+    }
+
+    #[test]
+    fn a_store_that_exists_under_an_untrimmed_name_is_not_exchanged_for_an_empty_one() {
+        let folder = tempfile::tempdir().unwrap();
+        let url = format!("sqlite:{}/oplogs\r", folder.path().display());
+        assert_eq!(trimmed(&url), url.trim());
+        std::fs::create_dir(folder.path().join("oplogs\r")).unwrap();
+        assert_eq!(trimmed(&url), url);
+    }
+}
