@@ -1,5 +1,6 @@
 """K12: the database goes back under running processes."""
 
+import os
 import shutil
 import sqlite3
 import subprocess
@@ -8,10 +9,12 @@ from collections.abc import Callable
 from pathlib import Path
 
 import pytest
-from cluster import SHARDS, App, Cluster, Row, now_ms
+from cluster import SHARDS, App, Cluster, Row, note, now_ms
 from test_holder import Client
 
 from testbed.calls import answer
+from testbed.pages import block
+from testbed.processes import Child
 from testbed.stores.postgres import PROGRAMS, postgres_server
 from testbed.stores.sql import Sqlite
 from testbed.waiting import PATIENCE, wait_for
@@ -75,6 +78,35 @@ def test_k12_a_block_that_began_on_a_lost_state_stores_nothing(shared: Cluster) 
         reads(app, key, 1)
     assert answer(running).error == (409, "VERSION_CONFLICT")
     assert (app.change(key, add=10), shared.row(key)) == (11, Row(11, 2))
+
+
+def follow_guide(cluster: Cluster, words: str) -> Child:
+    variables = {"DATABASE_URL": cluster.store, "PATH": f"{PROGRAMS}{os.pathsep}{os.environ['PATH']}"}
+    return Child(cluster, f"guide-{next(cluster.numbers)}", ["sh", "-ec", block("docs/run/backup.md", words)], variables)
+
+
+@pytest.mark.only("rust", "postgres")
+def test_k12_the_guides_restore_succeeds_beside_a_statement_that_locks_in_another_order(fresh: Cluster) -> None:
+    app = fresh.boot()
+    app.run("a", note("kept"))
+    assert follow_guide(fresh, "--file=objects.dump").exit_code() == 0
+    app.run("a", note("lost"))
+    fresh.sql("BEGIN")
+    # Whoever looks for the deadlock first is its victim.
+    fresh.sql("SET LOCAL deadlock_timeout = '20s'")
+    fresh.sql("LOCK TABLE results IN ROW EXCLUSIVE MODE")
+    restore = follow_guide(fresh, "restore.sql objects.dump")
+    fresh.sql("""DO $$ BEGIN
+        WHILE NOT EXISTS (SELECT FROM pg_locks WHERE relation = 'results'::regclass AND NOT granted) LOOP
+            PERFORM pg_sleep(0.01);
+        END LOOP;
+        LOCK TABLE shards, objects, outcomes IN ROW EXCLUSIVE MODE;
+    EXCEPTION WHEN deadlock_detected THEN NULL; END $$""")
+    fresh.sql("COMMIT")
+    assert restore.exit_code() == 0, restore.log_tail()
+    wait_for("the owner to notice", lambda: app.metric("restores_total"), 0.1)
+    app.run("a", note("new"))
+    assert fresh.notes("a") == ["kept", "new"]
 
 
 @pytest.mark.only("rust")
