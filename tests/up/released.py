@@ -39,6 +39,7 @@ class Released(LocalUnits):
     """A stored cluster: under `up` if there is a `postgres` URL, and else under `dev`."""
 
     release: Path
+    kind_names: tuple[str, ...]
     # The secrets that its user was given.
     given: dict[str, Any]
     # If not, it shares only the objects of the folder that `dev` kept.
@@ -48,14 +49,14 @@ class Released(LocalUnits):
         super().__init__(folder, postgres or f"sqlite:{folder}/kept/objects.db", cluster["name"], cluster["shard_count"])
         self.is_up, self.cluster = bool(postgres), cluster
         self.program = runpy.run_path(str(self.release / "rooms.py"))
-        self.kinds = {it.name: it for it in self.program["KINDS"]}
+        self.kinds = dict(zip(self.kind_names, self.program["KINDS"], strict=True))
         reserved, self.manager_grpc = unused_address()
         self.resources.enter_context(reserved)
 
     def environment(self) -> dict[str, str]:
         return super().environment() | {"XDG_RUNTIME_DIR": str(self.folder)}
 
-    def unpack(self, name: str, age_ms: int) -> None:
+    def unpack(self, name: str, age_ms: int, *expiring: str) -> None:
         """The killed processes get an address at which nobody listens. What expires is made as young as it was."""
         if self.is_up:
             dump = gzip.decompress((self.release / f"{name}.sql.gz").read_bytes()).decode()
@@ -67,14 +68,13 @@ class Released(LocalUnits):
             commands.run("tar", "-xf", self.release / f"{name}.tar.xz", "-C", kept)
             commands.run(PYTHON, "-c", SQLITE, kept / "manager.db", f"UPDATE executors SET address = '{self.manager_grpc}'")
         age = f"interval '{age_ms // 1000} s'" if self.is_up else age_ms
-        for table in ("outcomes", "crash_marks"):
+        for table in expiring:
             self.rows(f"UPDATE {table} SET expires_at = expires_at + {age} RETURNING 1")
 
     def rows(self, statement: str) -> list[list[Any]]:
         if not self.is_up:
             return json.loads(commands.run(PYTHON, "-c", SQLITE, self.store.removeprefix("sqlite:"), statement))
-        path = "SET search_path = leasehold_objects, leasehold_partitions"
-        text = self.sql(f"{path}; WITH it AS ({statement}) SELECT json_agg(it) FROM it")
+        text = self.sql(f"SET search_path = leasehold_objects; WITH it AS ({statement}) SELECT json_agg(it) FROM it")
         return [list(row.values()) for row in json.loads(text.strip() or "[]")]
 
     def start(self, service: Path | None = None) -> None:
@@ -122,7 +122,7 @@ class Released(LocalUnits):
 class ReleasedCalls(Released):
     """One of the two clusters of 23515d3."""
 
-    release = RELEASE
+    release, kind_names = RELEASE, ("room", "Hall_v1.x-y", "inbox")
 
     def __init__(self, folder: str, postgres: str | None, cluster: dict[str, Any]) -> None:
         super().__init__(folder, postgres, cluster)
@@ -131,7 +131,7 @@ class ReleasedCalls(Released):
         self.given = self.stored["given"][f"{self.backend} {self.name}"]
 
     def restore(self) -> None:
-        self.unpack(f"{self.backend}-calls", int(time.time() * 1000) - self.stored["began_ms"])
+        self.unpack(f"{self.backend}-calls", int(time.time() * 1000) - self.stored["began_ms"], "outcomes", "crash_marks")
 
     def repeat_posted_call(self) -> str:
         """Sends a call whose id has an outcome, as a process of the release would."""

@@ -24,7 +24,7 @@ HOUR_MS = 3_600_000
 
 
 class ReleasedTasks(Released):
-    release = RELEASE
+    release, kind_names = RELEASE, ("room",)
 
     def __init__(self, folder: str, postgres: str | None, backend: str) -> None:
         super().__init__(folder, postgres, STORED["cluster"])
@@ -33,7 +33,7 @@ class ReleasedTasks(Released):
     def restore(self) -> None:
         """The hold is made as young as it was, and its pause outlasts the test."""
         age_ms = int(time.time() * 1000) - self.given["copied_ms"]
-        self.unpack(f"{self.backend}-tasks", age_ms)
+        self.unpack(f"{self.backend}-tasks", age_ms, "outcomes")
         [[text]] = self.rows("SELECT state FROM breakers WHERE method = 'fatal'")
         breaker = json.loads(text)
         breaker["crashed_at"] += age_ms
