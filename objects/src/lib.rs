@@ -71,7 +71,7 @@ pub use kind_options::KindOptions;
 pub use layer::{CallLayer, CallService};
 #[doc(inline)]
 pub use leasehold_objects_storage::{Encoded, Error, error::CursorLoss};
-pub use methods::{Args, AsyncHandler, Handler, Kind, Method, MethodError, MethodResult, Methods, TaskHandler};
+pub use methods::{Args, AsyncHandler, Handler, Kind, Method, MethodError, MethodResult, Methods, OrFail, TaskHandler};
 pub use objects::Objects;
 pub use page::Page;
 pub use records::Outline;

@@ -4,6 +4,7 @@ use crate::Error;
 use leasehold_shards::{NotMine, QuotaError};
 use std::any::{Any, type_name};
 use std::fmt::{self, Display};
+use std::ops::Deref;
 
 const MAX_TEXT_CHARS: usize = 2000;
 
@@ -15,6 +16,8 @@ pub type MethodResult<R = ()> = Result<R, MethodError>;
 /// `?` makes one of any error. The caller then gets [`Error::MethodError`], with the name of its type and its text. An
 /// [`Error`] of the turn itself, such as an entry that is too large, reaches the caller as it is. An error of ours
 /// that may pass, such as an exhausted quota, is not kept under an idempotency key: a retry runs the method.
+///
+/// For `anyhow::Error` and boxed errors, use [`OrFail`].
 #[derive(Debug)]
 pub struct MethodError(Error);
 
@@ -58,23 +61,45 @@ impl MethodError {
             Self::new(error.code(), error)
         }
     }
+
+    /// `None` unless `error` is one of ours with a meaning for the caller.
+    fn of_known(error: &(dyn std::error::Error + 'static)) -> Option<Self> {
+        if error.is::<NotMine>() || matches!(error.downcast_ref(), Some(QuotaError::NoLease { .. })) {
+            return Some(Self(Error::Unreachable(cut(error))));
+        }
+        if let Some(QuotaError::Exhausted { .. } | QuotaError::QueueFull { .. }) = error.downcast_ref() {
+            return Some(Self(Error::Overloaded(cut(error))));
+        }
+        error.downcast_ref().map(Self::of_library)
+    }
+
+    fn with_causes(name: &str, error: &(dyn std::error::Error + 'static)) -> Self {
+        Self::new(name, Vec::from_iter(chain(error).map(ToString::to_string)).join(": "))
+    }
 }
 
 impl<E: std::error::Error + 'static> From<E> for MethodError {
     fn from(error: E) -> Self {
-        let error: &dyn std::error::Error = &error;
-        if let Some(own) = error.downcast_ref() {
-            return Self::of_library(own);
-        }
-        if error.is::<NotMine>() || matches!(error.downcast_ref(), Some(QuotaError::NoLease { .. })) {
-            return Self(Error::Unreachable(cut(error)));
-        }
-        if let Some(QuotaError::Exhausted { .. } | QuotaError::QueueFull { .. }) = error.downcast_ref() {
-            return Self(Error::Overloaded(cut(error)));
-        }
         let name = type_name::<E>().split('<').next().and_then(|path| path.rsplit("::").next());
-        let causes = std::iter::successors(Some(error), |it| it.source()).take(MAX_TEXT_CHARS);
-        Self::new(name.unwrap_or_default(), Vec::from_iter(causes.map(ToString::to_string)).join(": "))
+        Self::of_known(&error).unwrap_or_else(|| Self::with_causes(name.unwrap_or_default(), &error))
+    }
+}
+
+/// Turns an `anyhow::Error` or a `Box<dyn Error + Send + Sync>` into a [`MethodError`], which `?` alone cannot.
+pub trait OrFail<T> {
+    /// The error gets the name `Error`, and its message has the chain of causes. If one of those is an error of ours,
+    /// such as a rejection or an exhausted quota, the result is that of `?` on that error.
+    ///
+    /// # Errors
+    /// `self` is an error.
+    fn or_fail(self) -> MethodResult<T>;
+}
+
+impl<T, E: Deref<Target = dyn std::error::Error + Send + Sync>> OrFail<T> for Result<T, E> {
+    fn or_fail(self) -> MethodResult<T> {
+        self.map_err(|error| {
+            chain(&*error).find_map(MethodError::of_known).unwrap_or_else(|| MethodError::with_causes("Error", &*error))
+        })
     }
 }
 
@@ -86,4 +111,36 @@ impl Display for MethodError {
 
 fn cut(text: impl Display) -> String {
     text.to_string().chars().take(MAX_TEXT_CHARS).collect()
+}
+
+/// `error` and its causes.
+fn chain<'a>(
+    error: &'a (dyn std::error::Error + 'static),
+) -> impl Iterator<Item = &'a (dyn std::error::Error + 'static)> {
+    std::iter::successors(Some(error), |it| it.source()).take(MAX_TEXT_CHARS)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use anyhow::{Context, anyhow};
+
+    #[test]
+    fn anyhow_and_boxed_errors_fail_a_method_with_their_causes() {
+        let charge = || Err::<(), _>(anyhow!("the bank is away")).context("cannot charge");
+        for failed in [charge().or_fail(), charge().map_err(tower::BoxError::from).or_fail()] {
+            let Error::MethodError { name, message } = failed.unwrap_err().into_error() else {
+                panic!("another error")
+            };
+            assert_eq!((&*name, &*message), ("Error", "cannot charge: the bank is away"));
+        }
+    }
+
+    #[test]
+    fn an_error_that_may_pass_stays_one_inside_anyhow() {
+        let busy = || Err::<(), _>(Error::Overloaded("busy".to_owned()));
+        for wrapped in [busy().map_err(anyhow::Error::from), busy().context("cannot charge")] {
+            assert!(matches!(wrapped.or_fail().unwrap_err().into_error(), Error::Overloaded(_)));
+        }
+    }
 }

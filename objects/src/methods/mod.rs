@@ -9,7 +9,7 @@ pub(crate) mod outcome;
 
 pub use args::Args;
 pub use definition::{Kind, Method};
-pub use error::{MethodError, MethodResult};
+pub use error::{MethodError, MethodResult, OrFail};
 pub use handler::{AsyncHandler, Handler, TaskHandler};
 
 use crate::objects::Declared;
