@@ -19,7 +19,6 @@ use serde_json::{Value, json};
 use std::env::{args, var};
 use std::num::NonZeroU32;
 use tokio::net::TcpListener;
-use tokio::signal::{ctrl_c, unix::SignalKind, unix::signal};
 
 #[derive(Serialize, Deserialize)]
 struct Account {
@@ -134,10 +133,5 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
         .route("/accounts/{key}/transfers", post(send))
         .route("/accounts/{key}/ledger", get(follow));
     let routes = routes.layer(store.layer()).layer(shards.layer()).with_state(store.client());
-    tokio::spawn(axum::serve(listener, routes).into_future());
-    let mut terminate = signal(SignalKind::terminate())?;
-    let stop = async {
-        tokio::select! { _ = terminate.recv() => {}, _ = ctrl_c() => {} }
-    };
-    Ok(shards.run_until(stop).await?)
+    Ok(shards.serve_until_signal(listener, routes).await?)
 }

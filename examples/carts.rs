@@ -6,7 +6,7 @@ use axum::extract::{Path, State};
 use axum::{Json, Router, http::StatusCode, response::Result, routing::get, routing::put};
 use leasehold_shards::{Entry, Handler, Lease, Lost, Refusal};
 use sqlx::{PgPool, Postgres, Row, postgres::PgArguments, query::Query};
-use std::{collections::BTreeSet, collections::HashMap, error::Error, time::Duration};
+use std::{collections::BTreeSet, collections::HashMap, error::Error};
 use tokio::{signal::unix::SignalKind, signal::unix::signal, sync::Mutex};
 
 const SCHEMA: &str = "SELECT pg_advisory_xact_lock(7470);
@@ -96,13 +96,7 @@ pub async fn serve(managers: &str, address: &str, database: &str, stop: impl Fut
     let routes = Router::new().route("/carts/{cart}", get(show)).route("/carts/{cart}/{item}", put(add));
     // The layer enters the cart's shard, so a hand-over waits for the call. Or it answers 421 with the owner, or 503.
     let routes = routes.layer(shards.layer().key_from("path:/carts/{key}")?);
-    let (close, closed) = tokio::sync::oneshot::channel::<()>();
-    let server = axum::serve(listener, routes.with_state(pool));
-    let server = tokio::spawn(server.with_graceful_shutdown(async { closed.await.unwrap_or(()) }).into_future());
-    shards.run_until(stop).await?; // hands every shard over while the server still answers
-    tokio::time::sleep(Duration::from_secs(1)).await; // redirects callers that still come here
-    drop(close);
-    Ok(tokio::time::timeout(Duration::from_secs(2), server).await???)
+    Ok(shards.serve_until(listener, routes.with_state(pool), stop).await?)
 }
 
 #[tokio::main]

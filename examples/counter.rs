@@ -7,7 +7,6 @@ use leasehold_objects::{Error, Objects, connect, connect_from_env};
 use leasehold_shards::{join, join_from_env};
 use std::env::{args, var};
 use tokio::net::TcpListener;
-use tokio::signal::{ctrl_c, unix::SignalKind, unix::signal};
 
 async fn visit(State(counters): State<Objects<u64>>, Path(name): Path<String>) -> Result<String, Error> {
     let turn = counters.open(&name, async |visits| {
@@ -33,10 +32,5 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let shards = cluster.start(()).await?;
     let counters = database.start(&shards).await?.objects("visits")?;
     let routes = axum::Router::new().route("/{name}", axum::routing::get(visit));
-    tokio::spawn(axum::serve(listener, routes.layer(shards.layer()).with_state(counters)).into_future());
-    let mut terminate = signal(SignalKind::terminate())?;
-    let stop = async {
-        tokio::select! { _ = terminate.recv() => {}, _ = ctrl_c() => {} }
-    };
-    Ok(shards.run_until(stop).await?)
+    Ok(shards.serve_until_signal(listener, routes.layer(shards.layer()).with_state(counters)).await?)
 }

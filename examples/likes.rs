@@ -9,7 +9,7 @@ use axum::{Json, Router, http::StatusCode, response::Result, routing::get, routi
 use leasehold_shards::{Entry, Handler, Lease, Lost, Refusal, Shards};
 use sqlx::{PgPool, Postgres, Row, postgres::PgArguments, query::Query};
 use std::{collections::BTreeSet, collections::HashMap, error::Error, time::Duration};
-use tokio::{signal::unix::SignalKind, signal::unix::signal, sync::Mutex, time::timeout};
+use tokio::{sync::Mutex, time::timeout};
 
 const SCHEMA: &str = "SELECT pg_advisory_xact_lock(7470);
     CREATE TABLE IF NOT EXISTS like_cluster (shard_count int NOT NULL, one bool PRIMARY KEY DEFAULT true);
@@ -166,10 +166,6 @@ async fn main() -> Result<(), Box<dyn Error>> {
     };
     let load_ms = std::env::var("LIKES_LOAD_MS").map_or(Ok(0), |text| text.parse());
     let load_time = Duration::from_millis(load_ms.map_err(|error| format!("LIKES_LOAD_MS: {error}"))?);
-    let (mut terminate, mut interrupt) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
-    let stop = async {
-        tokio::select! { _ = terminate.recv() => {}, _ = interrupt.recv() => {} }
-    };
     let pool = PgPool::connect(database).await?;
     sqlx::raw_sql(SCHEMA).execute(&pool).await?;
     let listener = tokio::net::TcpListener::bind(address).await?;
@@ -186,11 +182,5 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let routes = Router::new().route("/likes/{post}", get(show)).route("/likes/{post}/{fan}", put(add));
     // The layer enters the post's shard, so a hand-over waits for the call. Or it answers 421 with the owner, or 503.
     let routes = routes.route("/settled", get(settled)).layer(shards.layer().key_from("path:/likes/{key}")?);
-    let (close, closed) = tokio::sync::oneshot::channel::<()>();
-    let server = axum::serve(listener, routes.with_state(shards.clone()));
-    let server = tokio::spawn(server.with_graceful_shutdown(async { closed.await.unwrap_or(()) }).into_future());
-    shards.run_until(stop).await?; // drains, while the server still answers
-    tokio::time::sleep(Duration::from_secs(1)).await; // redirects callers that still come here
-    drop(close);
-    Ok(timeout(Duration::from_secs(2), server).await???)
+    Ok(shards.serve_until_signal(listener, routes.with_state(shards.clone())).await?)
 }

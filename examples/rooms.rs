@@ -184,8 +184,7 @@ pub async fn serve(managers: &str, address: &str, database: &str, stop: impl Fut
     let shards = leasehold_shards::join(managers).address(address).start(rooms).await?;
     // With a key, the layer would close the sockets itself, and wait only a second for a client's last messages.
     let routes = Router::new().route("/{*room}", get(accept)).layer(shards.layer()).with_state(shards.clone());
-    tokio::spawn(axum::serve(listener, routes).into_future());
-    shards.run_until(stop).await?;
+    shards.serve_until(listener, routes, stop).await?;
     if has_lost.load(Ordering::Relaxed) { Err("a shard was lost with its unsaved messages".into()) } else { Ok(()) }
 }
 

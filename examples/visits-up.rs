@@ -8,7 +8,6 @@ use leasehold_objects::{Error, Objects};
 use serde::Deserialize;
 use serde_json::{Value, json};
 use std::time::Duration;
-use tokio::signal::unix::{SignalKind, signal};
 
 #[derive(Deserialize)]
 struct Options {
@@ -31,12 +30,10 @@ async fn visit(
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    let mut terminate = signal(SignalKind::terminate())?;
     let database = leasehold_objects::connect_from_env().await?;
     let shards = leasehold_shards::join_from_env().start(()).await?;
     let store = database.start(&shards).await?;
     let routes = Router::new().route("/{name}", get(visit)).with_state(store.objects("visits")?);
     let listener = tokio::net::TcpListener::bind((std::env::var("HOST")?, std::env::var("PORT")?.parse()?)).await?;
-    tokio::spawn(axum::serve(listener, routes.layer(store.layer()).layer(shards.layer())).into_future());
-    Ok(shards.run_until(terminate.recv()).await?)
+    Ok(shards.serve_until_signal(listener, routes.layer(store.layer()).layer(shards.layer())).await?)
 }

@@ -2,7 +2,6 @@
 
 use leasehold_shards::{Entry, Handler, Lease, Lost, Refusal};
 use std::sync::atomic::{AtomicU64, Ordering};
-use tokio::signal::{ctrl_c, unix::SignalKind, unix::signal};
 
 struct Visits;
 
@@ -33,12 +32,6 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let [_, managers, address] = &arguments[..] else { return Err("usage: visits MANAGERS ADDRESS".into()) };
     let listener = tokio::net::TcpListener::bind(address).await?;
     let shards = leasehold_shards::join(managers).address(address).start(Visits).await?;
-    let mut terminate = signal(SignalKind::terminate())?;
     let routes = axum::Router::new().route("/{key}", axum::routing::get(visit));
-    tokio::spawn(axum::serve(listener, routes.layer(shards.layer().key_from("path:/{key}")?)).into_future());
-    Ok(shards
-        .run_until(async {
-            tokio::select! { _ = terminate.recv() => {}, _ = ctrl_c() => {} }
-        })
-        .await?)
+    Ok(shards.serve_until_signal(listener, routes.layer(shards.layer().key_from("path:/{key}")?)).await?)
 }

@@ -25,7 +25,7 @@ pub enum Error {
     /// The manager refused for good: another cluster, a wrong token or certificate, or a newer process with the same name.
     #[error("{0}")]
     Rejected(String),
-    /// The lease thread could not start, or stopped without handing over.
+    /// The lease thread could not start, or stopped without handing over. Or signals cannot be handled.
     #[error("{0}")]
     Failed(String),
 }

@@ -40,6 +40,7 @@
 //! | load a shard before it moves here | [`Handler::on_prepare`], [`Handler::on_promoted`] |
 //! | let a rollout wait | [`Shards::settled`] |
 //! | serve HTTP with axum, hyper or tower | [`Shards::layer`], [`ShardLayer`] |
+//! | run a server, and stop it in order | [`Shards::serve_until_signal`] |
 //! | invent an id that is served here | [`Shards::new_key`] |
 //! | serve a call, or redirect it | [`Shards::enter`], [`Entry`], [`NotMine`] |
 //! | serve without an open port | [`join_via`], [`Builder::start_tunnelled`] |
@@ -77,6 +78,7 @@ mod reporting;
 mod request_body;
 mod routing;
 mod scope;
+mod server;
 mod shards;
 mod slots;
 mod strays;

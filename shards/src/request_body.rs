@@ -8,7 +8,7 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 use tower::BoxError;
 
-/// The streamed body of a request that came through a tunnel or a [`ShardLayer`](crate::ShardLayer).
+/// The streamed body of a request that came through a tunnel, this crate's server or a [`ShardLayer`](crate::ShardLayer).
 #[derive(Debug)]
 pub struct RequestBody(pub(crate) Body);
 

@@ -226,7 +226,8 @@ impl<H: Handler> Shards<H> {
         text
     }
 
-    /// Waits for `signal`, then [leaves](Self::leave). Stop your server after this returns, so that it can redirect.
+    /// Waits for `signal`, then [leaves](Self::leave). Stop your server after this returns, so that it can redirect, and
+    /// wait for its running requests. [`serve_until_signal`](Self::serve_until_signal) does all of that.
     ///
     /// # Errors
     /// Returns early if the process cannot stay in the cluster. An unreachable manager is no such case.

@@ -5,7 +5,6 @@ use axum::{Json, Router, routing::get};
 use leasehold_objects::{Error, Kind, Method, MethodResult, Methods, Objects, Turn};
 use serde_json::{Value, json};
 use std::time::{Duration, SystemTime};
-use tokio::signal::unix::{SignalKind, signal};
 
 const VISITS: Kind<u64> = Kind::new("visits");
 const HANG: Method<u64, ()> = VISITS.method("hang");
@@ -41,7 +40,6 @@ async fn begin_to_hang(State(visits): State<Objects<u64>>, Path(how): Path<Strin
 
 #[tokio::main(worker_threads = 4)]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    let mut terminate = signal(SignalKind::terminate())?;
     let database = leasehold_objects::connect_from_env().await?;
     let shards = leasehold_shards::join_from_env().start(()).await?;
     let store = database.start(&shards).await?;
@@ -54,6 +52,5 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let routes = Router::new().route("/visits/{name}", get(visit)).route("/hang/{how}", get(begin_to_hang));
     let routes = routes.with_state(visits).layer(store.layer()).layer(shards.layer());
     let listener = tokio::net::TcpListener::bind((std::env::var("HOST")?, std::env::var("PORT")?.parse()?)).await?;
-    tokio::spawn(axum::serve(listener, routes).into_future());
-    Ok(shards.run_until(terminate.recv()).await?)
+    Ok(shards.serve_until_signal(listener, routes).await?)
 }

@@ -5,6 +5,7 @@ mod keys;
 mod kit;
 mod members;
 mod refusals;
+mod server;
 mod streams;
 mod vectors;
 mod websockets;
