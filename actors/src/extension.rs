@@ -4,6 +4,7 @@
 
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
+use leasehold_model::message::Owner;
 use leasehold_model::problem::Problem;
 use leasehold_model::timeline::Timeline;
 use leasehold_model::unit::{JoinOptions, ServiceTls, VARIABLE};
@@ -111,6 +112,12 @@ pub trait Membership<L, R>: Send + Sync {
 
     /// How this process is doing.
     fn health(&self) -> Health;
+
+    /// This process's registration, for as long as it waits for its unit to admit it.
+    fn awaiting_admission(&self) -> Option<Owner>;
+
+    /// Has the unit warn that a call keeps the service from listening.
+    fn report_early_call(&self);
 
     /// Waits until the process begins to leave. Returns for how long work that holds no shard may then go on.
     fn leaving(&self) -> BoxFuture<'static, Duration>;

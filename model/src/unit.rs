@@ -18,6 +18,9 @@ pub const VARIABLE: &str = "LEASEHOLD_JOIN";
 pub const ADMITTED: &str = "{\"admitted\":true}\n";
 /// Why it is unfit until then.
 pub const NOT_ADMITTED: &str = "it is starting, and its unit has not reached its port yet";
+/// What to do about a call that keeps its process from listening.
+pub const LISTEN_FIRST: &str = "listen on PORT before you await a call, or make the call in the background. A process \
+    gets shards only once it listens, so in a cold start nobody can answer";
 /// The most kinds in a report.
 pub const MAX_KINDS: usize = 1024;
 /// The sort of problem of an executor that can load and store no object.
@@ -111,6 +114,9 @@ pub struct Report {
     /// Whether it has the problem [`STORE_FAILING`].
     #[serde(default)]
     pub store_fails: bool,
+    /// Whether a call seems to have kept it from listening. The unit logs that, since a Rust service may have no logger.
+    #[serde(default)]
+    pub calls_early: bool,
 }
 
 /// The application's last sign of life. The unit measures the silence, because the executor may stand still too.

@@ -8,6 +8,7 @@ use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use futures::{FutureExt, StreamExt};
 use leasehold_actors::extension::{AnyEntry, Failure, Health, LeaseExt, Membership, OpenProblem, Reach, ShardsExt};
+use leasehold_model::message::Owner;
 use leasehold_model::problem::Problem;
 use leasehold_model::timeline::Timeline;
 use leasehold_model::unit::MAX_KINDS;
@@ -133,6 +134,15 @@ impl<H: Handler> Membership<Lease, NotMine> for Untyped<H> {
             has_failed: lock(&member.failed).is_some(),
             heartbeat: member.heartbeats.delegated(),
         }
+    }
+
+    fn awaiting_admission(&self) -> Option<Owner> {
+        let member = &self.0.host.member;
+        member.awaits_admission.load(Ordering::Acquire).then(|| member.as_owner())
+    }
+
+    fn report_early_call(&self) {
+        self.0.host.member.calls_early.set(()).ok();
     }
 
     fn leaving(&self) -> BoxFuture<'static, Duration> {

@@ -15,7 +15,7 @@ use leasehold_actors::quotas::QuotasExt;
 use leasehold_model::fence::Fence;
 use leasehold_model::holder::Identity;
 use leasehold_model::membership::Routing;
-use leasehold_model::message::Condition;
+use leasehold_model::message::{Condition, Owner};
 use leasehold_model::routing::Difference;
 use leasehold_model::timeline::Timeline;
 use leasehold_model::unit::NOT_ADMITTED;
@@ -51,6 +51,8 @@ pub(crate) struct Member {
     pub(crate) unfit: watch::Sender<Option<String>>,
     /// Whether it waits for its unit, and is unfit for that reason.
     pub(crate) awaits_admission: AtomicBool,
+    /// Set when a call seems to keep the service from listening.
+    pub(crate) calls_early: SetOnce<()>,
     pub(crate) heartbeats: Heartbeats,
     /// The kinds of object that the service has declared.
     pub(crate) kinds: Mutex<BTreeSet<String>>,
@@ -129,6 +131,7 @@ impl Member {
             changed: Notify::new(),
             unfit: watch::Sender::new(None),
             awaits_admission: AtomicBool::new(false),
+            calls_early: SetOnce::new(),
             heartbeats: Heartbeats::default(),
             kinds: Mutex::default(),
             failed: Mutex::default(),
@@ -153,6 +156,11 @@ impl Member {
             answered: Notify::new(),
             failures: Mutex::default(),
         }
+    }
+
+    /// Its present registration.
+    pub(crate) fn as_owner(&self) -> Owner {
+        Owner { executor: self.life.read(), name: self.identity.name.clone(), address: self.identity.address.clone() }
     }
 
     pub(crate) fn lease_left(&self) -> Duration {

@@ -3,7 +3,6 @@
 use crate::host::Host;
 use crate::member::Member;
 use crate::{Error, Handler, lock};
-use leasehold_model::message::Owner;
 use leasehold_model::unit::{ADMITTED, Announcement, Heartbeat, Report, STORE_FAILING, Service, announcement_socket};
 use std::convert::Infallible;
 use std::io::{self, ErrorKind, Write};
@@ -94,7 +93,7 @@ fn last_heartbeat<H: Handler>(host: &Host<H>) -> Heartbeat {
 async fn report<H: Handler>(mut writer: WriteHalf<'_>, host: &Host<H>, service: Service) -> io::Result<Infallible> {
     let member = &host.member;
     member.joined.wait().await;
-    let (identity, mut told) = (&member.identity, None);
+    let mut told = None;
     let (mut heartbeat, mut read_at) = (last_heartbeat(host), Instant::now());
     loop {
         if read_at.elapsed() >= BEAT_EVERY {
@@ -102,16 +101,13 @@ async fn report<H: Handler>(mut writer: WriteHalf<'_>, host: &Host<H>, service: 
         }
         let store_fails = lock(&member.problems).has(STORE_FAILING);
         let report = Report {
-            member: Owner {
-                executor: member.life.read(),
-                name: identity.name.clone(),
-                address: identity.address.clone(),
-            },
+            member: member.as_owner(),
             service: Service { kinds: lock(&member.kinds).clone(), ..service.clone() },
             ready: member.is_ready(),
             settled: member.settled.initialized(),
             heartbeat: Some(heartbeat),
             store_fails,
+            calls_early: member.calls_early.initialized(),
         };
         if told.as_ref() != Some(&report) {
             writer.write_all((serde_json::to_string(&report)? + "\n").as_bytes()).await?;

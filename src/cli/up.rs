@@ -83,7 +83,12 @@ fn shown(plan: &Plan) -> Vec<ShownValue> {
         ("up.address", plan.place.host.clone(), "--address, or found", "where other units reach this one"),
         ("up.application", plan.application_port().0.to_string(), "--cluster-port + 2", "its HOST and PORT"),
         ("up.copies", plan.options.copies.to_string(), "--copies", "further ones listen from --cluster-port + 4 on"),
-        ("up.hung_after", hung_after, "--hung-after", "the silence after which the application is killed"),
+        (
+            "up.hung_after",
+            hung_after,
+            "--hung-after",
+            "the silence after which the application is killed; by default 10m until it listens",
+        ),
         ("up.manager", plan.place.runs_manager().to_string(), "--peers", "whether this unit runs a manager"),
         time("up.stop_drain", drain, "how long the application serves on while its shards move"),
         time("up.grace", grace, "how long a hand-over waits for calls and flushes"),

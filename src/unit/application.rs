@@ -231,7 +231,8 @@ impl Supervisor {
         let (pid, processes) = (child.pid.as_raw_pid(), Recipients { child, status: self.status.subscribe() });
         tracing::info!(pid, "the application is started");
         self.status.send_modify(|it| {
-            (it.is_running, it.is_silent, it.has_announced, it.heartbeat) = (true, false, false, None)
+            (it.is_running, it.is_silent, it.heartbeat) = (true, false, None);
+            (it.has_announced, it.has_listened) = (false, false);
         });
         let life = async {
             let (order, exit) = tokio::select! {
@@ -264,6 +265,9 @@ impl Supervisor {
         while verdict != Verdict::Kill {
             let began = Instant::now();
             sleep(watchdog::STEP).await;
+            if self.status.borrow().has_listened {
+                watchdog.note_listening();
+            }
             verdict = watchdog.step(began.elapsed(), self.status.borrow().heartbeat);
             let is_silent = verdict != Verdict::Fine;
             self.status.send_if_modified(|status| std::mem::replace(&mut status.is_silent, is_silent) != is_silent);

@@ -6,7 +6,7 @@ use super::{ServiceCheck, Status, clearance};
 use crate::cli::{Exit, Failure};
 use leasehold_gateway::probe_service;
 use leasehold_model::message::Owner;
-use leasehold_model::unit::{ADMITTED, Report};
+use leasehold_model::unit::{ADMITTED, LISTEN_FIRST, Report};
 use leasehold_rpc::channel::Dialer;
 use std::convert::Infallible;
 use std::io;
@@ -75,6 +75,9 @@ impl Link {
         let (mut reader, mut line) = (BufReader::new(reader), String::new());
         while (&mut reader).take(MAX_LINE).read_line(&mut line).await? > 0 {
             let report: Report = serde_json::from_str(&std::mem::take(&mut line))?;
+            if report.calls_early && !self.status.borrow().report.as_ref().is_some_and(|last| last.calls_early) {
+                tracing::warn!("the application makes a call and does not listen yet: {LISTEN_FIRST}");
+            }
             self.status.send_modify(|status| (status.heartbeat, status.report) = (report.heartbeat, Some(report)));
         }
         Ok(())
@@ -93,6 +96,7 @@ impl Link {
     /// U4, U7: an executor that callers cannot reach, or that is another service, takes no shard.
     async fn admit(&self, mut writer: WriteHalf<'_>, refuse: impl Fn(Failure)) -> io::Result<Infallible> {
         self.reach().await;
+        self.status.send_modify(|status| status.has_listened = true);
         // Neither `dev` nor a restart waits for workers that may never come.
         let is_rollout = self.service.is_some() && !self.status.borrow().was_ready;
         outlast_other_workers(&self.status, is_rollout).await;

@@ -22,6 +22,8 @@ pub(crate) struct Status {
     pub heartbeat: Option<Heartbeat>,
     /// Whether that is too long ago.
     pub is_silent: bool,
+    /// Whether a probe has reached it in this life.
+    pub has_listened: bool,
     /// Whether it has been ready, in any life.
     pub was_ready: bool,
     /// Whether a process of this life has announced that it joins.

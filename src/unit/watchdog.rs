@@ -12,11 +12,13 @@ const LONGEST_STEP: Duration = Duration::from_millis(500);
 /// Heartbeats can be a second apart, and take a moment to arrive.
 const SHORTEST_SILENCE: Duration = Duration::from_secs(2);
 const SHORTEST_DEFAULT: Duration = Duration::from_secs(30);
+/// An application that has not listened yet has no shard, and may be loading.
+const SHORTEST_DEFAULT_AT_START: Duration = Duration::from_secs(600);
 
 /// `--hung-after`.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) enum HungAfter {
-    /// The longer of 30 s and twice the application's `stall_timeout`.
+    /// The longer of 30 s and twice the application's `stall_timeout`. At least ten minutes until it has listened.
     #[default]
     Derived,
     Time(Duration),
@@ -49,6 +51,7 @@ pub(super) enum Verdict {
 #[derive(Default)]
 pub(super) struct Watchdog {
     hung_after: HungAfter,
+    has_listened: bool,
     last: Option<Heartbeat>,
     /// The time since the last heartbeat.
     pub silence: Duration,
@@ -61,6 +64,13 @@ impl Watchdog {
         Self { hung_after, ..Self::default() }
     }
 
+    /// The application has answered a probe. The first answer ends its silence, since the next heartbeat may come later.
+    pub const fn note_listening(&mut self) {
+        if !self.has_listened {
+            (self.has_listened, self.silence) = (true, Duration::ZERO);
+        }
+    }
+
     /// U12. `passed` is the time since the last step, and `heard` is `None` until the application has joined.
     pub fn step(&mut self, passed: Duration, heard: Option<Heartbeat>) -> Verdict {
         let last = std::mem::replace(&mut self.last, heard);
@@ -70,7 +80,8 @@ impl Watchdog {
         self.report_age = aged(self.report_age, last == Some(heard));
         let stall_timeout = Duration::from_millis(heard.stall_timeout_ms);
         let hung_after = match self.hung_after {
-            HungAfter::Derived => SHORTEST_DEFAULT.max(2 * stall_timeout),
+            HungAfter::Derived if self.has_listened => SHORTEST_DEFAULT.max(2 * stall_timeout),
+            HungAfter::Derived => SHORTEST_DEFAULT_AT_START.max(2 * stall_timeout),
             HungAfter::Time(time) => time,
             HungAfter::Never => Duration::MAX,
         };
@@ -89,6 +100,10 @@ mod tests {
 
     const BEAT: Heartbeat = Heartbeat { number: 1, stall_timeout_ms: 10_000, keeps_shards_ms: 0 };
 
+    fn listening(hung_after: HungAfter) -> Watchdog {
+        Watchdog { has_listened: true, ..Watchdog::new(hung_after) }
+    }
+
     /// The seconds until `wanted`, within an hour in which nothing else is heard.
     fn until(watchdog: &mut Watchdog, heard: Option<Heartbeat>, wanted: Verdict) -> Option<u64> {
         (0..4 * 3600).find(|_| watchdog.step(STEP, heard) == wanted).map(|steps| (STEP * steps).as_secs())
@@ -105,22 +120,37 @@ mod tests {
         ] {
             let hung_after = flag.map_or(HungAfter::Derived, |flag| flag.parse().unwrap());
             let heard = Some(Heartbeat { stall_timeout_ms, ..BEAT });
-            let found = [Verdict::Unready, Verdict::Kill].map(|it| until(&mut Watchdog::new(hung_after), heard, it));
+            let found = [Verdict::Unready, Verdict::Kill].map(|it| until(&mut listening(hung_after), heard, it));
             assert_eq!(found, expected, "{flag:?}, {stall_timeout_ms}");
         }
     }
 
     #[test]
     fn u12_silence_counts_from_the_last_heartbeat_and_not_before_the_first() {
-        let mut watchdog = Watchdog::default();
+        let mut watchdog = listening(HungAfter::Derived);
         assert_eq!(until(&mut watchdog, None, Verdict::Unready), None);
         assert_eq!(until(&mut watchdog, Some(BEAT), Verdict::Unready), Some(10));
         assert_eq!(until(&mut watchdog, Some(Heartbeat { number: 2, ..BEAT }), Verdict::Kill), Some(30));
     }
 
     #[test]
-    fn u12_time_in_which_the_unit_stood_still_does_not_count() {
+    fn u12_a_start_may_be_silent_for_ten_minutes_unless_the_flag_says_otherwise() {
+        for (hung_after, expected) in [(HungAfter::Derived, 600), ("5s".parse().unwrap(), 5)] {
+            assert_eq!(until(&mut Watchdog::new(hung_after), Some(BEAT), Verdict::Kill), Some(expected));
+        }
+    }
+
+    #[test]
+    fn u12_the_silence_of_a_start_does_not_count_once_the_application_listens() {
         let mut watchdog = Watchdog::default();
+        assert!((0..4 * 60).all(|_| watchdog.step(STEP, Some(BEAT)) != Verdict::Kill));
+        watchdog.note_listening();
+        assert_eq!(until(&mut watchdog, Some(BEAT), Verdict::Kill), Some(29));
+    }
+
+    #[test]
+    fn u12_time_in_which_the_unit_stood_still_does_not_count() {
+        let mut watchdog = listening(HungAfter::Derived);
         watchdog.step(STEP, Some(BEAT));
         assert_eq!(watchdog.step(Duration::from_secs(3600), Some(BEAT)), Verdict::Fine);
         assert_eq!(until(&mut watchdog, Some(BEAT), Verdict::Kill), Some(29));
@@ -131,7 +161,7 @@ mod tests {
         let keeping = |keeps_shards_ms| Some(Heartbeat { keeps_shards_ms, ..BEAT });
         // The outage ends, or the executor freezes and its lease runs out.
         for (last, expected) in [(0, 0), (8000, 8)] {
-            let mut watchdog = Watchdog::default();
+            let mut watchdog = listening(HungAfter::Derived);
             assert!((9000..10_000).all(|left| watchdog.step(STEP, keeping(left)) == Verdict::Fine));
             assert_eq!(until(&mut watchdog, keeping(last), Verdict::Kill), Some(expected));
         }

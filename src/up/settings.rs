@@ -71,7 +71,8 @@ pub(crate) struct Options {
     /// How many processes of the application to run, such as one for each core
     #[arg(long, value_name = "N", env = "LEASEHOLD_COPIES", default_value_t = 1, value_parser = number::<u16>(1, 256))]
     pub(crate) copies: u16,
-    /// Kill an application that is silent for so long, or `never` [default: 30s, or twice its stall_timeout if longer]
+    /// Kill an application that is silent for so long, or `never` [default: 30s, or twice its stall_timeout if longer;
+    /// 10m until it has listened]
     #[arg(long, value_name = "TIME", env = "LEASEHOLD_HUNG_AFTER")]
     pub(crate) hung_after: Option<HungAfter>,
     /// Exit with 75 when the database refuses the password and this unit can serve nothing

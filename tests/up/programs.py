@@ -21,6 +21,12 @@ VISITS = {
 }
 # By language: a command that has `/visits/NAME` and `/hang/HOW`.
 HANGING = {"python": APP, "node": VISITS["node"][0], "rust": ("--", BIN / "examples/hanging-app")}
+# By language: the manual's recurring job.
+JOB = {
+    "python": ("--", PYTHON, SOURCE.with_name("job.py")),
+    "node": ("--", NODE, SOURCE.with_name("job.mjs")),
+    "rust": ("--", BIN / "examples/up-job"),
+}
 
 
 def listed(count):

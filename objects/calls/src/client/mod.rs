@@ -2,6 +2,7 @@
 
 mod attempts;
 mod bundles;
+mod early;
 mod network;
 mod post;
 mod tasks;
@@ -14,6 +15,7 @@ use crate::secret::{Secret, SecretSource};
 use crate::wire::{Answer, LONG_POLL, Operation, Query, Request, RunningTurn, Wants};
 use attempts::Attempts;
 use bundles::Bundles;
+use early::EarlyCalls;
 use futures::future::{BoxFuture, try_join_all};
 use leasehold_actors::extension::Reach;
 use leasehold_gateway::direct::Direct;
@@ -66,6 +68,7 @@ struct Shared {
     test_network: OnceLock<Arc<dyn TestNetwork>>,
     secret: Arc<Secret>,
     bundles: Bundles,
+    early: EarlyCalls,
     /// Each sort has places of its own, so that none can crowd another out.
     calls: Retrier,
     polls: Retrier,
@@ -90,7 +93,7 @@ impl Client {
         let polls = Retrier::new("followed and watched objects", &silent(MAX_CALLS));
         let heartbeats = Retrier::new("running tasks", &silent(crate::tasks::MAX_ATTEMPTS));
         let task_calls = Retrier::new("calls of tasks", &RouterSettings::with_calls(MAX_CALLS));
-        let (direct, test_network, bundles) = Default::default();
+        let (direct, test_network, bundles, early) = Default::default();
         Self(Arc::new(Shared {
             local,
             reach,
@@ -98,6 +101,7 @@ impl Client {
             test_network,
             secret,
             bundles,
+            early,
             calls,
             polls,
             task_calls,
@@ -263,7 +267,13 @@ impl Client {
         wants: Wants,
         timeout: Duration,
     ) -> BoxFuture<'a, Result<Answer, Error>> {
-        self.run(retrier, Request::new(to, wants, timeout), timeout)
+        let answer = self.run(retrier, Request::new(to, wants, timeout), timeout);
+        match (&self.0.local, &self.0.reach) {
+            (Some(owner), Some(reach)) if owner.shards.awaiting_admission().is_some() => {
+                Box::pin(self.0.early.watch(&owner.shards, &reach.services, answer, timeout))
+            }
+            _ => answer,
+        }
     }
 
     /// Boxed, or the types of its callers' futures would be too deep for the compiler.

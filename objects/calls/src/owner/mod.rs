@@ -52,7 +52,7 @@ const SHORTEST_WAIT: Duration = Duration::from_secs(1);
 pub(crate) struct Owner {
     pub storage: Arc<Storage>,
     pub watches: Arc<Watches>,
-    shards: AnyShards,
+    pub shards: AnyShards,
     pub runs: Runs,
     pub arguments: Arguments,
     twins: Twins,

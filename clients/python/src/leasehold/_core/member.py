@@ -96,7 +96,9 @@ class Member:
         """Why this object can never ask a holder, if that is so."""
         if self.forked:
             return "this process was forked from the one that joined; one member is one process, so join after the fork"
-        return None if self.started else "this process has not joined yet; use `async with` or ShardMiddleware"
+        if self.started:
+            return None
+        return "this process has not joined yet; use `async with` or ShardMiddleware, which joins after start-up code"
 
     def known_shard_count(self) -> int:
         """Raises `LeaseholdError` until the holder has told it."""
