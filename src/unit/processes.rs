@@ -4,6 +4,9 @@ use leasehold_rpc::platform::Platform;
 use rustix::process::{Pid, Signal, getpid};
 use std::fs;
 
+/// The kernel's flag `PF_FORKNOEXEC`.
+const FORKED_WITHOUT_EXEC: u32 = 0x40;
+
 /// One that has not ended. An id is `None` if it belongs to another PID namespace.
 pub(super) struct Process {
     pub pid: Pid,
@@ -11,6 +14,8 @@ pub(super) struct Process {
     pub group: Option<Pid>,
     pub session: Option<Pid>,
     pub name: String,
+    /// Whether it still runs the program that it was forked from, whatever its name.
+    pub is_fork: bool,
     /// A bit for each signal that it has a handler for.
     handlers: u64,
 }
@@ -19,10 +24,11 @@ impl Process {
     fn parse(stat: &str) -> Option<Self> {
         let ((pid, name), fields) = stat.rsplit_once(") ").and_then(|(it, rest)| Some((it.split_once(" (")?, rest)))?;
         let fields = Vec::from_iter(fields.split(' '));
-        let [state, parent, group, session, ..] = fields[..] else { return None };
+        let [state, parent, group, session, _, _, flags, ..] = fields[..] else { return None };
         let [pid, parent, group, session] = [pid, parent, group, session].map(|id| pid_of(id.parse().ok()?));
         let handlers = fields.get(31)?.parse().ok()?;
-        (state != "Z").then_some(Self { pid: pid?, parent, group, session, name: name.to_owned(), handlers })
+        let is_fork = flags.parse::<u32>().ok()? & FORKED_WITHOUT_EXEC != 0;
+        (state != "Z").then_some(Self { pid: pid?, parent, group, session, name: name.to_owned(), is_fork, handlers })
     }
 
     pub const fn handles(&self, signal: Signal) -> bool {

@@ -57,20 +57,25 @@ impl Recipients {
     /// Passes SIGUSR1 or SIGUSR2 on to the process that joined, or else to the first that handles it. It would end a wrapper.
     pub fn pass_on(&self, signal: Signal) {
         let (all, joined) = (Processes::list(), self.joined());
-        let is_worker = |it: &Process, server: &Process| it.name == server.name && joined.contains(&it.pid);
-        let recipients = match all.find(self.child.pid).filter(|child| all.children(child.pid).next().is_some()) {
+        // A server such as gunicorn has its own meaning for the signal, and tells its worker.
+        let recipient = |pid| self.server_of(pid, &all).filter(|it| it.handles(signal)).map_or(pid, |it| it.pid);
+        let mut recipients = match all.find(self.child.pid).filter(|child| all.children(child.pid).next().is_some()) {
             None if joined.is_empty() => vec![self.child.pid],
             Some(child) if joined.is_empty() => all.first_to_handle(child, signal),
-            // A server such as gunicorn has its own meaning for the signal, and tells its worker.
-            Some(child) if child.handles(signal) && all.children(child.pid).any(|it| is_worker(it, child)) => {
-                vec![child.pid]
-            }
-            Some(_) | None => joined,
+            Some(_) | None => joined.into_iter().map(recipient).collect(),
         };
+        recipients.dedup();
         if recipients.is_empty() {
             tracing::warn!(?signal, "no process of the application handles this signal, so it is not passed on");
         }
         recipients.into_iter().for_each(|pid| send(pid, signal));
+    }
+
+    /// The parent of `worker`, if it runs the same program. The executable would not tell `npm` from its script.
+    fn server_of<'a>(&self, worker: Pid, all: &'a Processes) -> Option<&'a Process> {
+        let worker = all.find(worker)?;
+        let parent = all.find(worker.parent.filter(|parent| *parent != getpid())?)?;
+        (worker.is_fork || (parent.pid == self.child.pid && parent.name == worker.name)).then_some(parent)
     }
 
     /// Waits until they have ended, and the executor has left.

@@ -4,12 +4,13 @@ import shlex
 import signal
 
 import pytest
-from programs import APP, HANGING
+from programs import APP, HANGING, JOB, SOURCE, about
 
 from testbed.calls import answer, send
 from testbed.clusters.units import LocalUnits
 from testbed.paths import PYTHON
 from testbed.processes import descendants
+from testbed.waiting import wait_for
 
 # Each is followed by `--` and a command.
 SHELL = ("--", "sh", "-c", '"$@"; echo the shell goes on')
@@ -26,6 +27,16 @@ signal.signal(signal.SIGTERM, lambda *_: stopping.release())
 print("a task runs", flush=True)
 task.join()
 print("the task ended with", task.exitcode, flush=True)
+"""
+# It renames the worker, as gunicorn does if setproctitle is installed. On SIGUSR2, a master starts its successor.
+GUNICORN_CONFIG = """
+import os, pathlib
+bind, worker_class = "{HOST}:{PORT}".format_map(os.environ), "uvicorn_worker.UvicornWorker"
+def post_fork(server, worker):
+    pathlib.Path("/proc/self/comm").write_text("gunicorn: worker")
+def pre_exec(server):
+    print("the master got SIGUSR2", flush=True)
+    os._exit(0)
 """
 
 
@@ -47,6 +58,14 @@ def test_u14_the_subprocess_of_a_request_gets_its_time(units: LocalUnits) -> Non
     unit.await_output("a subprocess has begun")
     units.stop("a")
     assert answer(under_way).value == 0
+
+
+def test_u14_a_rust_request_that_holds_no_shard_is_answered_after_the_hand_over(units: LocalUnits) -> None:
+    unit, _ = (units.up(name, *JOB["rust"]).await_ready() for name in "ab")
+    under_way = send(unit.public, "GET /slow")
+    unit.await_output("a slow request has begun")
+    units.stop("a")
+    assert answer(under_way).status == 200
 
 
 @pytest.mark.parametrize("language", HANGING)
@@ -81,3 +100,16 @@ def test_u14_sigusr2_reaches_the_application_and_does_not_end_its_shell(
     unit.signal(signal.SIGUSR2)
     unit.await_output("got SIGUSR2")
     assert not shell.has_ended(within=0.5)
+
+
+@pytest.mark.parametrize("wrapper", [(), SHELL], ids=["alone", "sh"])
+def test_u14_sigusr2_goes_to_gunicorns_master_though_its_worker_has_another_name(
+    units: LocalUnits, wrapper: tuple[str, ...]
+) -> None:
+    (config := units.folder / "config.py").write_text(GUNICORN_CONFIG)
+    command = (PYTHON, "-B", "-m", "gunicorn", "--config", config, "--pythonpath", SOURCE.parent, "app:build()")
+    unit = units.up("a", *wrapper, "--", *command).await_ready()
+    worker = units.adopt(about(unit)["pid"])
+    unit.signal(signal.SIGUSR2)
+    wait_for("the signal", lambda: "the master got SIGUSR2" in unit.output() or worker.has_ended())
+    assert not worker.has_ended()
