@@ -230,8 +230,8 @@ citus-folder:
 	@[ -n "$(CITUS)" ] && [ -f "$$("$(CITUS)/bin/pg_config" --sharedir)/extension/citus.control" ] || \
 	  { echo "CITUS must name the folder of a PostgreSQL installation that has bin/pg_config and the extension citus" >&2; exit 64; }
 
-test-citus: citus-folder tools build-tests test-partitions ## the same on Citus, where workers are also added, killed and frozen; CITUS=FOLDER names its installation
-	target/python/bin/python -B -m pytest -q tests/partitions/citus_nodes.py
+test-citus: citus-folder tools build-tests test-partitions ## the same on Citus, also through its commands, copies and failures of its nodes; CITUS=FOLDER names its installation
+	target/python/bin/python -B -m pytest -q tests/partitions/citus_*.py
 
 bench-citus: citus-folder protoc ## what a call costs on four workers, against one server; CITUS=FOLDER as above
 	@scripts/install.sh wrk:wrk

@@ -3,6 +3,7 @@
 import contextlib
 import itertools
 import json
+import signal
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -12,7 +13,9 @@ from xxhash import xxh3_64_intdigest
 
 from testbed.clusters.units import SHARDS, LocalUnits
 from testbed.paths import PYTHON
+from testbed.processes import descendants, signal_each
 from testbed.stores.postgres import postgres_url
+from testbed.stores.sql import Postgres
 from testbed.waiting import wait_for
 from testbed.workloads.bank_callers import Callers
 from testbed.workloads.bank_judge import Notes, Restart
@@ -62,9 +65,28 @@ class Shop(LocalUnits):
             callers.judge(self.store)
         self.check_jobs()
 
+    @contextlib.contextmanager
+    def paused(self, *workers):
+        """The coordinator of Citus blocks their writes."""
+        with contextlib.closing(Postgres(self.store)) as session:
+            session.sql("BEGIN")
+            for worker in workers:
+                session.sql("SELECT citus_pause_node_within_txn(nodeid) FROM pg_dist_node WHERE nodeport = $1", worker.port)
+            yield
+
     def kill_and_restart(self, name):
         self.kill_with_children(unit := self.units[name])
         self.await_start(self.up(name, *SERVICE, **unit.variables))
+
+
+@contextlib.contextmanager
+def frozen(process):
+    process.freeze()
+    signal_each(children := descendants(process.pid), signal.SIGSTOP)
+    try:
+        yield
+    finally:
+        signal_each([*children, process.pid], signal.SIGCONT)
 
 
 @contextlib.contextmanager

@@ -1,37 +1,25 @@
-"""Workers of Citus are added, drained, killed and frozen."""
+"""Workers of Citus are added, drained, paused, killed and frozen."""
 
 import contextlib
 import functools
 import os
 import random
 import re
-import signal
 import subprocess
 import time
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
-from bank_units import repeating
+from bank_units import frozen, repeating
 
 from testbed.calls import call
 from testbed.commands import run
 from testbed.paths import ROOT
-from testbed.processes import descendants, signal_each
 from testbed.stores.partitions import distribute, kill_conversion
 from testbed.stores.postgres import PROGRAMS, postgres_url
 from testbed.waiting import PATIENCE, wait_for
 
 OUTAGE_S = 60
-
-
-@contextlib.contextmanager
-def frozen(process):
-    process.freeze()
-    signal_each(children := descendants(process.pid), signal.SIGSTOP)
-    try:
-        yield
-    finally:
-        signal_each([*children, process.pid], signal.SIGCONT)
 
 
 @contextlib.contextmanager
@@ -99,12 +87,12 @@ def test_d5_no_call_fails_and_no_commit_is_lost_while_a_worker_is_drained(shop):
         assert call(shop.units["a"].public, f"POST /counters/{key}").value == counts[key]
 
     with repeating(*(functools.partial(count, key) for key in counts), pause=0):
-        move_data(shop, f"citus_drain_node('{worker.host}', {worker.port})")
+        move_data(shop, f"citus_drain_node({worker.address})")
     assert not shop.server.partitions_on(worker, shop.database)
     assert shop.sql("SELECT sum(version) FROM leasehold_objects.objects") == str(sum(counts.values()))
 
 
-@pytest.mark.parametrize("fault", FAULTS)
+@pytest.mark.parametrize("fault", [*FAULTS, "paused"])
 def test_d4_a_worker_that_is_away_for_a_minute_costs_only_its_partitions(shop, fault):
     distribute(shop.store)
     shop.start(*"abc")
@@ -132,7 +120,7 @@ def test_d4_a_worker_that_is_away_for_a_minute_costs_only_its_partitions(shop, f
 
     with repeating(run_a_job, run_a_job, send_to_the_absent, *[call_the_absent] * 4, pause=0.2):
         run_a_job()
-        with FAULTS[fault](shop.server.workers[0]):
+        with FAULTS.get(fault, shop.paused)(shop.server.workers[0]):
             end = time.monotonic() + OUTAGE_S
             wait_for("status to name the partitions", lambda: named() == away, 1)
             shop.start("d")

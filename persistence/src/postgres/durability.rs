@@ -17,6 +17,9 @@ pub(super) const WAIT_FOR_DISK: &str =
 pub(super) const WAIT_FOR_REPLICAS: &str = "SELECT set_config('synchronous_commit', \
     CASE WHEN setting IN ('local', 'off') THEN 'on' ELSE setting END, false) FROM current_setting('synchronous_commit') AS setting";
 
+const IGNORES_REPLICA: &str = "synchronous_commit is local, so commits do not wait for the synchronous replica and a failover can lose them; \
+    set synchronous_commit = on for this role";
+
 /// What a login gets from the server, its role, its database and its URL.
 pub(crate) struct Durability {
     /// The value of `synchronous_commit`.
@@ -32,13 +35,40 @@ pub(crate) struct Durability {
 impl Durability {
     /// Asks a session that is not set up yet.
     pub async fn of(connection: &mut PgConnection) -> sqlx::Result<Self> {
-        let ask = format!(
+        let row = raw_sql(sqlx::AssertSqlSafe(Self::query())).fetch_one(connection).await?;
+        FromRow::from_row(&row).map(Self::from_row)
+    }
+
+    /// SQL for the row of [`Self::from_row`].
+    pub fn query() -> String {
+        format!(
             "SELECT current_setting('synchronous_commit'), current_setting('synchronous_standby_names') <> '', \
              {WAITS_FOR_REPLICA}, current_setting('fsync')::boolean, current_setting('full_page_writes')::boolean"
-        );
-        let row = raw_sql(sqlx::AssertSqlSafe(ask)).fetch_one(connection).await?;
-        let (synchronous_commit, names_replicas, waits_for_replica, fsync, full_page_writes) = FromRow::from_row(&row)?;
-        Ok(Self { synchronous_commit, names_replicas, waits_for_replica, fsync, full_page_writes })
+        )
+    }
+
+    pub fn from_row(row: (String, bool, bool, bool, bool)) -> Self {
+        let (synchronous_commit, names_replicas, waits_for_replica, fsync, full_page_writes) = row;
+        Self { synchronous_commit, names_replicas, waits_for_replica, fsync, full_page_writes }
+    }
+
+    /// All that weakens the server's promises, in words.
+    pub fn messages(&self) -> Vec<String> {
+        let replica = self.ignores_replica().then(|| IGNORES_REPLICA.to_owned());
+        self.warnings().iter().map(Warning::to_string).chain(replica).collect()
+    }
+
+    fn ignores_replica(&self) -> bool {
+        self.names_replicas && self.synchronous_commit == "local"
+    }
+
+    fn warnings(&self) -> Vec<Warning> {
+        let warnings = [
+            (!self.fsync, Warning::PostgresUnsafe("fsync")),
+            (!self.full_page_writes, Warning::PostgresUnsafe("full_page_writes")),
+            (self.synchronous_commit == "off", Warning::PostgresAsynchronous),
+        ];
+        warnings.into_iter().filter_map(|(applies, warning)| applies.then_some(warning)).collect()
     }
 }
 
@@ -47,17 +77,8 @@ impl Durability {
 pub(crate) async fn check(server: &Server, connection: &mut PgConnection) -> Result<Vec<Warning>, Error> {
     let found = server.bounded(Durability::of(connection)).await;
     let found = found.map_err(|failed| server.unwritten(&server.place, &failed))?;
-    if found.names_replicas && found.synchronous_commit == "local" && !server.setup.always_replicate {
-        tracing::warn!(
-            place = server.place,
-            "synchronous_commit is local, so commits do not wait for the synchronous replica and a failover can lose them; \
-             set synchronous_commit = on for this role"
-        );
+    if found.ignores_replica() && !server.setup.always_replicate {
+        tracing::warn!(place = server.place, "{IGNORES_REPLICA}");
     }
-    let warnings = [
-        (!found.fsync, Warning::PostgresUnsafe("fsync")),
-        (!found.full_page_writes, Warning::PostgresUnsafe("full_page_writes")),
-        (found.synchronous_commit == "off", Warning::PostgresAsynchronous),
-    ];
-    Ok(warnings.into_iter().filter_map(|(applies, warning)| applies.then_some(warning)).collect())
+    Ok(found.warnings())
 }

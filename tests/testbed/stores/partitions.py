@@ -29,6 +29,17 @@ class Node(PostgresServer):
     def sql_in(self, database: str, statements: str) -> str:
         return psql([self.programs / "psql", postgres_url(self.port, database)], statements)
 
+    @property
+    def address(self) -> str:
+        """As the functions of Citus take it."""
+        return f"'{self.host}', {self.port}"
+
+    def start_replica(self, *settings: str) -> "Node":
+        replica = Node(self.group, *self.settings, *settings, name=f"replica-of-{self.name}")
+        replica.copy_from(self, "--write-recovery-conf")
+        replica.start()
+        return replica
+
 
 class Coordinator(Node):
     def __init__(self, group: Group, *settings: str) -> None:
@@ -43,12 +54,12 @@ class Coordinator(Node):
     def add(self, worker: Node, database: str) -> None:
         worker.sql(f"CREATE DATABASE {database}")
         worker.sql_in(database, "CREATE EXTENSION citus")
-        self.sql_in(database, f"SELECT citus_add_node('{worker.host}', {worker.port})")
+        self.sql_in(database, f"SELECT citus_add_node({worker.address})")
 
     def create_database(self) -> str:
         database = super().create_database()
         self.sql_in(database, "CREATE EXTENSION citus")
-        self.sql_in(database, f"SELECT citus_set_coordinator_host('{self.host}', {self.port})")
+        self.sql_in(database, f"SELECT citus_set_coordinator_host({self.address})")
         for worker in self.workers:
             self.add(worker, database)
         return database

@@ -20,7 +20,7 @@ impl Reader {
         let server = Arc::new(Server::new(url, None, setup)?);
         let mut first = server.connect_first().await?;
         // Citus cannot plan across nodes without the values of the parameters.
-        let has_partitions = Layout::usable_partitions(&server, &mut first.connection).await? > 0;
+        let has_partitions = Layout::usable(&server, &mut first.connection).await?.partitions > 0;
         let purpose = if has_partitions { Purpose::Reads } else { Purpose::Lookups };
         Ok(Self(Pool::open(&server, 1, purpose, first).await?))
     }

@@ -1,5 +1,6 @@
 //! Objects in PostgreSQL. Each call is one statement that commits by itself, so a frozen process keeps nothing locked.
 
+mod citus;
 pub mod distribute;
 mod effects;
 mod entries;
@@ -35,7 +36,7 @@ use sqlx::postgres::{PgArguments, PgRow};
 use sqlx::query::QueryAs;
 use sqlx::{FromRow, Postgres, query_as};
 use std::collections::{HashMap, HashSet};
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, AtomicI64};
 use std::sync::{Arc, LazyLock, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::runtime::Handle;
@@ -97,9 +98,12 @@ pub(super) struct PostgresObjectStore {
     lock_waits: LockWaits,
     /// Set in the store of a partition.
     route: Option<Route>,
+    /// On Citus, the start time of the server that has last passed [`Self::check_coordinator`].
+    checked_coordinator: AtomicI64,
     /// Each has sessions of its own, so that a node which hangs holds up no other.
     partitions: Vec<Arc<dyn ObjectStore>>,
     _promotions: Option<JoinSet<()>>,
+    _workers: Option<JoinSet<()>>,
 }
 
 impl PostgresObjectStore {
@@ -110,7 +114,7 @@ impl PostgresObjectStore {
         let server = Arc::new(Server::new(url, None, setup)?);
         let mut first = server.connect_first().await?;
         let warnings = durability::check(&server, &mut first.connection).await?;
-        let count = Layout::usable_partitions(&server, &mut first.connection).await?;
+        let Layout { partitions: count, is_on_citus, .. } = Layout::usable(&server, &mut first.connection).await?;
         let pools = Pool::open_elastic(&server, [WRITERS, READERS], Purpose::Lookups, first).await?;
         let newest_usable = if count > 0 { partitions::VERSION } else { TABLES.newest_usable };
         pools[0].prepare(&TableGroup { newest_usable, ..TABLES }).await?;
@@ -119,9 +123,12 @@ impl PostgresObjectStore {
             (server.host_count() > 1).then(|| promotions::watch(&server, &Handle::current(), promotions::EXECUTOR));
         let partition = |number| {
             let pools = Pool::elastic(&server, [WRITERS_OF_PARTITION, READERS], Purpose::Lookups, count);
-            Arc::new(Self { route: Some(Route::new(number)), ..Self::new(pools, true) }) as _
+            Arc::new(Self { route: Some(Route::new(number, is_on_citus)), ..Self::new(pools, true) })
         };
-        Ok(Self { partitions: (0..count).map(partition).collect(), _promotions, ..Self::new(pools, count > 0) })
+        let workers = citus::Workers { coordinator: pools[1].clone(), partitions: (0..count).map(partition).collect() };
+        let partitions = workers.partitions.iter().map(|it| Arc::clone(it) as _).collect();
+        let _workers = if is_on_citus { Some(workers.start(url).await?) } else { None };
+        Ok(Self { partitions, _promotions, _workers, ..Self::new(pools, count > 0) })
     }
 
     fn new([writers, readers]: [Pool; 2], has_all_tables: bool) -> Self {
@@ -137,8 +144,10 @@ impl PostgresObjectStore {
             floors: Floors::default(),
             lock_waits: LockWaits::default(),
             route: None,
+            checked_coordinator: 0.into(),
             partitions: Vec::new(),
             _promotions: None,
+            _workers: None,
         }
     }
 
@@ -200,16 +209,23 @@ impl PostgresObjectStore {
     /// The inner result is the server's answer.
     async fn execute<T: Columns>(
         &self,
-        mut lent: Lent,
+        lent: Lent,
         sessions: &Pool,
         statement: Statement<'_, T>,
         bytes: usize,
     ) -> Result<Result<Vec<T>, Failed>, Error> {
+        let checked = self.check_coordinator(lent, sessions).await?;
+        let mut lent = checked.ok_or_else(|| citus::other_coordinator(&sessions.server))?;
         let statement = match &self.route {
             Some(route) => route.wrap(statement)?,
             None => statement,
         };
         let answer = sessions.await_answer(lent.backend(), bytes, statement.fetch_all(lent.connection())).await;
+        Ok(self.give_back(lent, sessions, answer).await)
+    }
+
+    /// Ends the use of a session, and passes its answer on.
+    async fn give_back<T>(&self, lent: Lent, sessions: &Pool, answer: Result<T, Failed>) -> Result<T, Failed> {
         // A lost session may keep records locked, and it takes up a connection at the server.
         let lost = match sessions.give_back(lent, &answer) {
             Some(lost) if self.route.is_none() => Box::pin(sessions.bury(lost)).await,
@@ -218,7 +234,7 @@ impl PostgresObjectStore {
             lost => lost.map(Lost::replaceable),
         };
         lost.into_iter().for_each(|lost| self.unsettled.watch(&sessions.server, lost, HashSet::new()));
-        Ok(answer)
+        answer
     }
 
     fn failure(&self, failed: &Failed) -> Error {

@@ -31,32 +31,35 @@ pub(super) const TABLES: [&str; 11] = [
 ];
 
 /// How a database is divided.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, Default)]
 pub(super) struct Layout {
     pub partitions: u32,
     pub is_complete: bool,
+    pub is_on_citus: bool,
 }
 
 impl Layout {
     /// `None` unless a conversion has begun.
     pub async fn read(connection: &mut PgConnection) -> sqlx::Result<Option<Self>> {
         const EXISTS: &str = "SELECT FROM pg_tables WHERE (schemaname, tablename) = ('leasehold_objects', 'layout')";
+        const READ: &str = "SELECT partitions, is_complete, EXISTS (SELECT FROM pg_class, pg_extension \
+                 WHERE (relnamespace, relname, relkind, extname) = (to_regnamespace('leasehold_partitions'), 'objects', 'r', 'citus') \
+             ) FROM leasehold_objects.layout";
         if query(EXISTS).fetch_all(&mut *connection).await?.is_empty() {
             return Ok(None);
         }
-        let (partitions, is_complete): (i32, bool) =
-            query_as("SELECT partitions, is_complete FROM leasehold_objects.layout").fetch_one(connection).await?;
-        Ok(Some(Self { partitions: partitions.unsigned_abs(), is_complete }))
+        let (partitions, is_complete, is_on_citus): (i32, _, _) = query_as(READ).fetch_one(connection).await?;
+        Ok(Some(Self { partitions: partitions.unsigned_abs(), is_complete, is_on_citus }))
     }
 
-    /// How many partitions there are, or 0. Fails during a conversion.
-    pub async fn usable_partitions(server: &Server, connection: &mut PgConnection) -> Result<u32, Error> {
+    /// It has 0 partitions if the database is not divided. Fails during a conversion.
+    pub async fn usable(server: &Server, connection: &mut PgConnection) -> Result<Self, Error> {
         match server.bounded(Self::read(connection)).await.map_err(|failed| server.refused(&failed))? {
             Some(Self { is_complete: false, .. }) => Err(Error::Invalid(format!(
                 "{} is being divided into partitions; let `shard-manager objects distribute` finish, or run it again",
                 server.place
             ))),
-            layout => Ok(layout.map_or(0, |it| it.partitions)),
+            layout => Ok(layout.unwrap_or_default()),
         }
     }
 }
@@ -98,13 +101,14 @@ tuples!(A B C D E F G H I J K L M N O P);
 /// The way to one partition.
 pub(super) struct Route {
     partition: u32,
+    pub is_on_citus: bool,
     /// By the hash of the plain statement. Those are fixed texts.
     wrapped: Mutex<HashMap<u64, Arc<str>>>,
 }
 
 impl Route {
-    pub fn new(partition: u32) -> Self {
-        Self { partition, wrapped: Mutex::default() }
+    pub fn new(partition: u32, is_on_citus: bool) -> Self {
+        Self { partition, is_on_citus, wrapped: Mutex::default() }
     }
 
     pub fn wrap<'a, T: Columns>(&self, mut statement: Statement<'a, T>) -> Result<Statement<'a, T>, Error> {
@@ -115,17 +119,39 @@ impl Route {
 
     fn sql(&self, plain: &str, parameters: usize, types: fn() -> Vec<PgTypeInfo>) -> Arc<str> {
         let hash = xxh3_64(plain.as_bytes());
-        let wrap = || {
-            let Some(marked) = mark_tables(plain) else { return plain.into() };
-            let arguments = Vec::from_iter((1..=parameters).map(|number| format!("${number}::text"))).join(", ");
-            let columns = Vec::from_iter(types().iter().enumerate().map(|(at, it)| format!("c{at} {it}"))).join(", ");
-            Arc::from(format!(
-                "SELECT r.* FROM leasehold_partitions.partitions p, leasehold_partitions.run(p.partition, 's{hash:x}', \
-                 $sql${marked}$sql$, ARRAY[{arguments}]) r ({columns}) WHERE p.partition = {}",
-                self.partition
-            ))
+        let wrap = || match mark_tables(plain) {
+            Some(marked) => Arc::from(self.locks(&marked) + &self.at_node(&marked, parameters, &types())),
+            None => plain.into(),
         };
         Arc::clone(self.wrapped.lock().unwrap_or_else(PoisonError::into_inner).entry(hash).or_insert_with(wrap))
+    }
+
+    /// A query that runs `marked` at the partition's node.
+    pub fn at_node(&self, marked: &str, parameters: usize, types: &[PgTypeInfo]) -> String {
+        let arguments = Vec::from_iter((1..=parameters).map(|number| format!("${number}::text"))).join(", ");
+        let columns = Vec::from_iter(types.iter().enumerate().map(|(at, it)| format!("c{at} {it}"))).join(", ");
+        let (hash, partition) = (xxh3_64(marked.as_bytes()), self.partition);
+        format!(
+            "SELECT r.* FROM leasehold_partitions.partitions p, leasehold_partitions.run(p.partition, 's{hash:x}', \
+             $sql${marked}$sql$, ARRAY[{arguments}]) r ({columns}) WHERE p.partition = {partition}"
+        )
+    }
+
+    /// D7: a `WITH` that deletes no row from each table which `marked` writes. It makes the query an ordinary write for Citus.
+    /// So the coordinator locks the tables and the shard before it chooses the node, and until that has committed.
+    fn locks(&self, marked: &str) -> String {
+        let is_written = |table: &&str| {
+            ["INTO", "UPDATE", "DELETE FROM"].iter().any(|it| marked.contains(&format!("{it} @{table}@")))
+        };
+        // No row has this ctid. With a plain `false`, Citus would lock no shard.
+        let lock = |table| {
+            format!(
+                "leasehold_lock_{table} AS (DELETE FROM leasehold_partitions.{table} WHERE partition = {} AND ctid = '(0,0)')",
+                self.partition
+            )
+        };
+        let locks = Vec::from_iter(TABLES.into_iter().filter(is_written).map(lock)).join(", ");
+        if self.is_on_citus && !locks.is_empty() { format!("WITH {locks} ") } else { String::new() }
     }
 }
 
@@ -155,5 +181,20 @@ mod tests {
             "INSERT INTO @lives@ SELECT lives FROM lives_of, (SELECT FROM @shards@) ON CONFLICT (partition, a)";
         assert_eq!(marked.as_deref(), Some(expected));
         assert_eq!(mark_tables("INSERT INTO secrets VALUES (1) ON CONFLICT (a)"), None);
+    }
+
+    #[test]
+    fn d7_on_citus_a_statement_locks_each_table_that_it_writes() {
+        let locked = |is_on_citus, plain| {
+            let sql = Route::new(3, is_on_citus).sql(plain, 1, <()>::types);
+            Vec::from_iter(
+                TABLES.into_iter().filter(|it| sql.contains(&format!("DELETE FROM leasehold_partitions.{it} "))),
+            )
+        };
+        let write =
+            "WITH a AS (UPDATE shards SET b = 1), c AS (DELETE FROM lives) INSERT INTO inbox SELECT FROM objects";
+        assert_eq!(locked(true, write), ["shards", "lives", "inbox"]);
+        assert!(locked(true, "SELECT FROM objects").is_empty());
+        assert!(locked(false, write).is_empty());
     }
 }

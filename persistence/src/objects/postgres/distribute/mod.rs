@@ -27,6 +27,18 @@ pub const MAX_PARTITIONS: u32 = 128;
 /// A comparison reads a whole table.
 const STATEMENT_TIMEOUT: Duration = Duration::from_secs(6 * 3600);
 const LOCK_TIMEOUT: Duration = Duration::from_secs(20);
+const PATIENT: Timeouts = Timeouts {
+    statement: STATEMENT_TIMEOUT,
+    silence: STATEMENT_TIMEOUT,
+    lock: LOCK_TIMEOUT,
+    idle_transaction: LOCK_TIMEOUT,
+    ..TIMEOUTS
+};
+
+const GUARDS: &str = include_str!("guards.sql");
+/// It has a row if the database has [`GUARDS`].
+pub(super) const FIND_GUARDS: &str = "SELECT WHERE to_regclass('leasehold_partitions.rewrite_guard') IS NOT NULL";
+const PLACE_ON_CITUS: &str = concat!(include_str!("place_citus.sql"), include_str!("guards.sql"));
 
 /// What to make.
 #[derive(Debug, Clone, Copy)]
@@ -42,7 +54,7 @@ pub struct Options {
 /// # Errors
 /// [`Error::Invalid`] names what must be changed first. After any other, run it again.
 pub async fn run(url: &str, options: Options, tell: &(dyn Fn(&str) + Sync)) -> Result<u32, Error> {
-    let mut conversion = Conversion::connect(url, tell).await?;
+    let mut conversion = Conversion::connect(url, PATIENT, tell).await?;
     let layout = conversion.server.bounded(Layout::read(&mut conversion.connection)).await;
     let layout = layout.map_err(|failed| conversion.failure(&failed))?;
     let count = layout.map(|it| it.partitions).or(options.partitions).unwrap_or(DEFAULT_PARTITIONS);
@@ -50,13 +62,18 @@ pub async fn run(url: &str, options: Options, tell: &(dyn Fn(&str) + Sync)) -> R
         _ if options.partitions.is_some_and(|wanted| wanted != count) => {
             return Err(Error::Invalid(format!("--partitions: the database has {count}, which cannot be changed")));
         }
-        Some(Layout { is_complete: true, .. }) => return conversion.place_restored(count).await.map(|()| count),
+        Some(Layout { is_complete: true, .. }) => return conversion.repair(count).await.map(|()| count),
         Some(_) => tell("going on with an earlier conversion"),
         None => conversion.begin(count, options.without_citus).await?,
     }
     conversion.copy_and_compare(count).await?;
     conversion.change_schema(include_str!("finish.sql"), count).await?;
     Ok(count)
+}
+
+/// Adds [`GUARDS`] to a database on Citus. Fails with [`Error::Invalid`] unless the login owns its tables.
+pub(super) async fn add_guards(url: &str) -> Result<(), Error> {
+    Conversion::connect(url, TIMEOUTS, &|_| ()).await?.transact(GUARDS).await
 }
 
 struct Conversion<'a> {
@@ -66,14 +83,7 @@ struct Conversion<'a> {
 }
 
 impl<'a> Conversion<'a> {
-    async fn connect(url: &str, tell: &'a (dyn Fn(&str) + Sync)) -> Result<Self, Error> {
-        let timeouts = Timeouts {
-            statement: STATEMENT_TIMEOUT,
-            silence: STATEMENT_TIMEOUT,
-            lock: LOCK_TIMEOUT,
-            idle_transaction: LOCK_TIMEOUT,
-            ..TIMEOUTS
-        };
+    async fn connect(url: &str, timeouts: Timeouts, tell: &'a (dyn Fn(&str) + Sync)) -> Result<Self, Error> {
         let setup =
             Setup { application: "leasehold-operator".into(), schema: &SCHEMA, timeouts, always_replicate: false };
         let server = Server::new(url, None, setup)?;
@@ -92,7 +102,7 @@ impl<'a> Conversion<'a> {
         self.execute(&super::script()).await?;
         self.change_schema("DROP SCHEMA IF EXISTS leasehold_partitions CASCADE", count).await?;
         self.change_schema(include_str!("create.sql"), count).await?;
-        let placement = if without_citus { include_str!("place_plain.sql") } else { include_str!("place_citus.sql") };
+        let placement = if without_citus { include_str!("place_plain.sql") } else { PLACE_ON_CITUS };
         self.change_schema(placement, count).await?;
         let rest = concat!(include_str!("keys.sql"), include_str!("foreign_key.sql"), include_str!("run.sql"));
         self.change_schema(rest, count).await?;
@@ -101,26 +111,26 @@ impl<'a> Conversion<'a> {
     }
 
     /// A dump does not say that its tables were distributed, so its restore leaves them on the coordinator.
-    async fn place_restored(&mut self, count: u32) -> Result<(), Error> {
+    /// A conversion by 0.1.4 has made no guards.
+    async fn repair(&mut self, count: u32) -> Result<(), Error> {
         const OBJECTS: &str = "'leasehold_partitions.objects'::regclass";
         if self.holds(&format!("{OBJECTS} IN (SELECT partrelid FROM pg_partitioned_table)")).await? {
             return Ok(());
         }
         self.check_needs(false).await?;
         if self.holds(&format!("{OBJECTS} IN (SELECT logicalrelid FROM pg_dist_partition)")).await? {
-            return Ok(());
+            let has_guards = !self.rows(query(FIND_GUARDS)).await?.is_empty();
+            return if has_guards { Ok(()) } else { self.transact(GUARDS).await };
         }
         self.check_stopped().await?;
         (self.tell)("moving the restored tables to the nodes");
-        self.change_schema(concat!(include_str!("place_citus.sql"), include_str!("foreign_key.sql")), count).await
+        self.change_schema(&[PLACE_ON_CITUS, include_str!("foreign_key.sql")].concat(), count).await
     }
 
     /// Runs a script. It is one transaction, unless lines `-- #commit` divide it.
     async fn change_schema(&mut self, script: &str, count: u32) -> Result<(), Error> {
-        let script = script
-            .replace("{partitions}", &count.to_string())
-            .replace("{version}", &partitions::VERSION.to_string())
-            .replace("{tables}", &format!("'{{{}}}'::text[]", partitions::TABLES.join(",")));
+        let script =
+            script.replace("{partitions}", &count.to_string()).replace("{version}", &partitions::VERSION.to_string());
         for transaction in script.split("-- #commit") {
             self.transact(transaction).await?;
         }
@@ -129,6 +139,7 @@ impl<'a> Conversion<'a> {
 
     /// For some changes of a schema, Citus must use one connection to each node.
     async fn transact(&mut self, script: &str) -> Result<(), Error> {
+        let script = script.replace("{tables}", &format!("'{{{}}}'::text[]", partitions::TABLES.join(",")));
         self.execute("BEGIN; SET LOCAL citus.multi_shard_modify_mode = sequential").await?;
         // Citus passes the whole text of some commands on to its nodes, so each is sent alone.
         let mut command = String::new();

@@ -24,20 +24,3 @@ CREATE OR REPLACE FUNCTION leasehold_partitions.suffix(name TEXT, number INTEGER
 BEGIN
     RETURN get_shard_id_for_distribution_column(('leasehold_partitions.' || name)::regclass, number);
 END $$;
-
--- Takes the lock that every write of Citus takes, and for which a move waits before it switches over. That needs the owner's
--- rights. The copy that a move has left behind is refused. Returns a number that changes with the suffixes.
-CREATE OR REPLACE FUNCTION leasehold_partitions.hold_in_place(number INTEGER) RETURNS BIGINT
-LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
-DECLARE
-    share_lock CONSTANT INTEGER := 5;
-    shard CONSTANT BIGINT := get_shard_id_for_distribution_column('leasehold_partitions.partitions', number);
-BEGIN
-    PERFORM lock_shard_metadata(share_lock, ARRAY[shard]);
-    PERFORM FROM pg_dist_node WHERE hasmetadata AND groupid = (SELECT groupid FROM pg_dist_local_group)
-        AND groupid = (SELECT groupid FROM pg_dist_placement WHERE shardid = shard);
-    IF NOT FOUND THEN
-        RAISE object_not_in_prerequisite_state USING MESSAGE = format('partition %s has moved, or its node lacks metadata', number);
-    END IF;
-    RETURN shard;
-END $$;
