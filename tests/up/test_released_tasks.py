@@ -8,6 +8,7 @@ import asyncio
 import json
 import time
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 import pytest
@@ -61,12 +62,15 @@ def check_tasks(report: Any, expected: list[dict[str, Any]]) -> None:
 
 def check_commands_read_the_store(old: ReleasedTasks) -> None:
     in_partitions = STORED["in_partitions"] if old.backend == "partitions" else {}
-    for key, stored in OBJECTS.items():
-        messages = in_partitions.get(key, stored)["messages"]
-        if stored["tasks"] or stored["timers"] or messages:
-            check_tasks(report := old.shown(key), stored["tasks"])
-            assert [it["method"] for it in report["timers"]["items"]] == stored["timers"], key
-            assert [[it["method"], it["key"]] for it in report["messages"]["items"]] == [it[:2] for it in messages]
+    keys = [*in_partitions, *(key for key, it in OBJECTS.items() if it["tasks"] or it["timers"] or it["messages"])]
+    # Each command waits for a manager in vain.
+    with ThreadPoolExecutor(8) as commands:
+        reports = list(commands.map(old.shown, keys))
+    for key, report in zip(keys, reports, strict=True):
+        stored = OBJECTS[key] | in_partitions.get(key, {})
+        check_tasks(report, stored["tasks"])
+        assert [it["method"] for it in report["timers"]["items"]] == stored["timers"], key
+        assert [[it["method"], it["key"]] for it in report["messages"]["items"]] == [it[:2] for it in stored["messages"]]
 
 
 async def check_notes(old: ReleasedTasks, *parts: str) -> None:
