@@ -16,6 +16,10 @@ pub(crate) struct Encoding {
 }
 
 impl Encoding {
+    pub fn has_other_id(&self, other: &Self) -> bool {
+        self.snapshot().zip(other.snapshot()).is_some_and(|(one, other)| one.has_other_id(other))
+    }
+
     fn snapshot(&self) -> Option<Snapshot<'_>> {
         Some(Snapshot { text: json(&self.encoded)?, outline: self.outline.as_ref() })
     }

@@ -70,6 +70,17 @@ impl<'a> Tree<'a> {
         Some(parts[parts.binary_search_by_key(&key, |part| &self[*part].key).ok()?])
     }
 
+    /// The `id` of `record`, unless that is null. A record under that key of a map is only one of its entries.
+    pub fn id(&self, record: usize) -> Option<&'a str> {
+        let Node { text, form, .. } = self[self.part(record, "id")?];
+        (text != "null" && (form == Form::Plain || !self.is_map(record))).then_some(text)
+    }
+
+    /// A map has no name in its outline.
+    fn is_map(&self, node: usize) -> bool {
+        self[node].label == hash("")
+    }
+
     /// Where the closing brace of `record` is in the text.
     pub fn end_of(&self, record: usize) -> usize {
         self[record].text.as_ptr().addr() - self.text().as_ptr().addr() + self[record].text.len() - 1
@@ -88,8 +99,7 @@ impl<'a> Tree<'a> {
     /// The path without list indexes and map keys.
     pub fn pattern(&self, node: usize) -> String {
         let Some(parent) = self[node].parent else { return String::new() };
-        // A map has no name in its outline.
-        let is_item = self[parent].form == Form::List || self[parent].label == hash("");
+        let is_item = self[parent].form == Form::List || self.is_map(parent);
         format!("{}.{}", self.pattern(parent), if is_item { "*" } else { self[node].key.as_str() })
     }
 }

@@ -12,7 +12,7 @@ pub(crate) use json::fingerprint;
 pub use outline::Outline;
 
 use json::Tree;
-use pairing::Pairing;
+use pairing::{Pairing, ids_differ};
 use std::collections::BTreeMap;
 use unknown::Field;
 
@@ -24,6 +24,14 @@ const MAX_TRIALS: usize = 32;
 pub(crate) struct Snapshot<'a> {
     pub text: &'a str,
     pub outline: Option<&'a Outline>,
+}
+
+impl Snapshot<'_> {
+    /// Whether both have an id, and not the same.
+    pub fn has_other_id(self, other: Self) -> bool {
+        let [one, other] = [self, other].map(|it| Tree::parse(it.text, it.outline).id(0));
+        ids_differ(one, other)
+    }
 }
 
 /// Decodes a row and encodes it again. It returns the [`fingerprint`] of that, or `None` if the row is refused.
@@ -70,7 +78,8 @@ impl<'a> Unknown<'a> {
         let placed = placed.filter_map(|it| Some((pairing.successor(it.record)?, it)));
         let placed = placed.filter(|(record, it)| after.part(*record, &it.name).is_none());
         let trial = Trial::run(&after, placed.collect(), read);
-        let lost = self.fields.iter().filter(|it| it.value.is_none() || pairing.is_lost(it.record));
+        let is_unplaced = |it: &Field| it.value.is_none() && pairing.successor(it.record).is_some();
+        let lost = self.fields.iter().filter(|it| is_unplaced(it) || pairing.is_lost(it.record));
         let lost = lost.chain(trial.untried.iter().map(|(_, it)| *it));
         Carried { text: with_fields(&after, &trial.harmless), lost: lost.map(|it| self.paths(it)).collect() }
     }

@@ -18,6 +18,7 @@ pub(super) struct Pairing<'a> {
     is_new: Vec<bool>,
     /// The traits of the records that the turn has added.
     added: BTreeSet<u64>,
+    added_ids: BTreeSet<&'a str>,
     /// How many records had each trait before the turn.
     counts: BTreeMap<u64, usize>,
 }
@@ -25,9 +26,11 @@ pub(super) struct Pairing<'a> {
 impl<'a> Pairing<'a> {
     pub fn new(before: &'a Tree<'a>, after: &'a Tree<'a>) -> Self {
         let (fates, is_new) = (vec![Fate::Gone; before.nodes().len()], vec![true; after.nodes().len()]);
-        let mut pairing = Self { before, after, fates, is_new, added: BTreeSet::new(), counts: BTreeMap::new() };
+        let (added, added_ids, counts) = Default::default();
+        let mut pairing = Self { before, after, fates, is_new, added, added_ids, counts };
         pairing.pair(0, 0);
         let added = (0..after.nodes().len()).filter(|it| pairing.is_new[*it]);
+        pairing.added_ids = added.clone().filter_map(|it| after.id(it)).collect();
         pairing.added = added.flat_map(|it| traits(after, it)).collect();
         for found in (0..before.nodes().len()).flat_map(|it| traits(before, it)) {
             *pairing.counts.entry(found).or_default() += 1;
@@ -42,7 +45,12 @@ impl<'a> Pairing<'a> {
     /// A record that is gone counts as removed, unless a new one has its place or looks like its copy.
     pub fn is_lost(&self, record: usize) -> bool {
         let around = std::iter::successors(Some(record), |node| self.before[*node].parent);
-        let gone = Vec::from_iter(around.take_while(|node| self.successor(*node).is_none()));
+        let mut gone = Vec::from_iter(around.take_while(|node| self.successor(*node).is_none()));
+        // If new records have only other ids, it does not matter what has become of the containers around it.
+        let is_removed = |node: &usize| self.before.id(*node).is_some_and(|id| !self.added_ids.contains(id));
+        if let Some(at) = gone.iter().position(is_removed).filter(|_| !self.added_ids.is_empty()) {
+            gone.truncate(at + 1);
+        }
         let has_copy = |node: &usize| {
             let mut found = traits(self.before, *node).into_iter().enumerate();
             found.any(|(at, it)| self.added.contains(&it) && (at == 0 || self.counts.get(&it) == Some(&1)))
@@ -54,6 +62,9 @@ impl<'a> Pairing<'a> {
     fn pair(&mut self, old: usize, new: usize) {
         let (before, after) = (self.before, self.after);
         if self.fates[old] != Fate::Gone || !self.is_new[new] || after[new].form == Form::Plain {
+            return;
+        }
+        if ids_differ(before.id(old), after.id(new)) {
             return;
         }
         if (before[old].form, before[old].label) != (after[new].form, after[new].label) {
@@ -85,6 +96,7 @@ impl<'a> Pairing<'a> {
             let Some(&source) = changed.get(after[part].text) else { continue };
             let former = before.part(old, &after[part].key);
             if !former.is_some_and(|former| self.has_same_strings(former, part)) {
+                let former = former.filter(|it| !ids_differ(before.id(*it), after.id(part)));
                 former.into_iter().chain([source]).for_each(|it| self.fates[it] = Fate::Replaced);
             }
         }
@@ -100,10 +112,8 @@ impl<'a> Pairing<'a> {
 
     fn pair_items(&mut self, old: &[usize], new: &[usize]) {
         let (before, after) = (self.before, self.after);
-        for [olds, news] in self.groups(old, new, |tree, item| Some(tree[tree.part(item, "id")?].text)) {
-            if let ([one], [other]) = (&olds[..], &news[..])
-                && before.part(old[*one], "id").is_some_and(|id| before[id].text != "null")
-            {
+        for [olds, news] in self.groups(old, new, Tree::id) {
+            if let ([one], [other]) = (&olds[..], &news[..]) {
                 self.pair(old[*one], new[*other]);
             }
         }
@@ -120,13 +130,22 @@ impl<'a> Pairing<'a> {
                 olds.into_iter().zip(news).for_each(|(one, other)| self.pair(old[one], new[other]));
             }
         }
-        // An item is replaced if a new one has its place among those that stay.
-        let staying = |item: usize| (!self.is_new[item]).then_some(item);
-        let added = places(new, staying).into_iter().filter(|(item, _)| after[*item].form != Form::Plain);
-        let taken = BTreeSet::from_iter(added.map(|(_, place)| place));
-        let gone = places(old, |item| self.successor(item));
-        for (item, _) in gone.into_iter().filter(|(_, place)| taken.contains(place)) {
-            self.fates[item] = Fate::Replaced;
+        self.find_replaced_items(old, new);
+    }
+
+    /// An item is replaced if a new one has its place among those that stay, unless both have ids that differ.
+    fn find_replaced_items(&mut self, old: &[usize], new: &[usize]) {
+        let mut taken = BTreeMap::<_, BTreeSet<_>>::new();
+        for (item, place) in places(new, |item| (!self.is_new[item]).then_some(item)) {
+            if self.after[item].form != Form::Plain {
+                taken.entry(place).or_default().insert(self.after.id(item));
+            }
+        }
+        for (item, place) in places(old, |item| self.successor(item)) {
+            let id = self.before.id(item);
+            if taken.get(&place).is_some_and(|ids| id.is_none() || ids.contains(&None) || ids.contains(&id)) {
+                self.fates[item] = Fate::Replaced;
+            }
         }
     }
 
@@ -148,6 +167,11 @@ impl<'a> Pairing<'a> {
         }
         groups.into_values().collect()
     }
+}
+
+/// Whether two records both have an id, and not the same.
+pub(super) fn ids_differ(one: Option<&str>, other: Option<&str>) -> bool {
+    one.zip(other).is_some_and(|(one, other)| one != other)
 }
 
 /// A side, and the nearest item on it that stays, by its index after the turn.
@@ -175,8 +199,7 @@ fn traits(tree: &Tree, record: usize) -> Vec<u64> {
     if *form != Form::Record {
         return Vec::new();
     }
-    let id = tree.part(record, "id").map(|it| tree[it].text).filter(|it| *it != "null");
     let strings = parts.iter().map(|it| tree[*it].text).filter(|it| it.starts_with('"'));
-    let name = id.map_or_else(|| Vec::from_iter(strings), |id| vec![id]);
+    let name = tree.id(record).map_or_else(|| Vec::from_iter(strings), |id| vec![id]);
     std::iter::once(hash((label, text))).chain((!name.is_empty()).then(|| hash((label, &name)))).collect()
 }

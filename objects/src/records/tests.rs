@@ -4,6 +4,8 @@ use crate::objects::Declared;
 use crate::testkit::TestStore;
 use crate::{CodecError, Encoded, Error, KindOptions, Objects, State};
 use leasehold_shards::testkit::TestShards;
+use rand::rngs::StdRng;
+use rand::{Rng, SeedableRng};
 use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -211,6 +213,55 @@ async fn k11_a_record_that_has_come_to_equal_another_does_not_get_its_fields() {
         json!([row["lines"][0]["new"], row["saved"]["a"]["new"], row["saved"]["b"]["new"]]),
         json!([null, 1, 2])
     );
+}
+
+#[derive(Default, Serialize, Deserialize)]
+struct Guest {
+    id: Value,
+    home: Line,
+    work: Line,
+    partner: Option<Box<Self>>,
+    friends: Vec<Self>,
+    seats: HashMap<String, Self>,
+}
+
+/// A guest's row before and after a turn that gives some guests another id. All guests look alike.
+fn draw_guest(random: &mut StdRng, depth: u32, is_in_new: bool) -> [Value; 2] {
+    let (number, form, is_other) = (random.random::<u32>(), random.random_range(0..3), random.random_bool(0.3));
+    let is_new = is_in_new || is_other;
+    let mut inner = || if depth > 0 { draw_guest(random, depth - 1, is_new) } else { Default::default() };
+    let parts = [inner(), inner(), inner(), inner()];
+    [0, 1].map(|side| {
+        let id = u64::from(number) + u64::from(side == 1 && is_other);
+        let id = [json!(id), json!(id.to_string()), json!({"number": id})][form].clone();
+        let line = json!({"sku": "a", "count": 1});
+        let [partner, one, two, seated] = parts.each_ref().map(|it| &it[side]);
+        let mut row = json!({"id": id, "home": line, "work": line, "partner": partner, "friends": [], "seats": {}});
+        if depth > 0 {
+            (row["friends"], row["seats"]) = (json!([one, two]), json!({"id": seated}));
+        }
+        if side == 0 || !is_new {
+            (row["new"], row["home"]["new"]) = (number.into(), number.into());
+        }
+        row
+    })
+}
+
+#[tokio::test]
+async fn k11_a_record_with_another_id_inherits_nothing_wherever_it_stands() {
+    let bench = Bench::new(strict()).await;
+    for seed in 0..60 {
+        let [before, after] = draw_guest(&mut StdRng::seed_from_u64(seed), 2, false);
+        let stored = bench.change(before, |it: &mut Guest| *it = Guest::deserialize(&after).unwrap()).await;
+        assert_eq!(stored.map(|it| it.parse::<Value>().unwrap()), Ok(after), "seed {seed}");
+    }
+}
+
+#[tokio::test]
+async fn k11_another_id_within_an_item_that_has_none_is_no_loss() {
+    let bench = Bench::<Vec<(u32, Line)>>::new(strict()).await;
+    let stored = bench.change(json!([[0, {"id": 1, "new": 1}]]), |it| it[0].1.id = Some(2)).await;
+    assert_eq!(stored.unwrap(), r#"[[0,{"sku":"","count":0,"id":2}]]"#);
 }
 
 #[tokio::test]

@@ -8,7 +8,7 @@ use leasehold_objects_storage::entries::{Collection, Place};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use std::any::type_name;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 /// Rust's values have no identity, so an entry is known by where it was read, and as which type.
@@ -21,6 +21,8 @@ pub(super) struct Origins {
     read: BTreeMap<Location, BTreeMap<TypeName, (Encoded, Encoding)>>,
     /// By the fingerprint of the known fields: where such a value was read, and what a copy of it lacks.
     contents: BTreeMap<(TypeName, u64), (Location, Lost)>,
+    /// What is put here is a new entry, even if it looks like another.
+    deleted: BTreeSet<Location>,
 }
 
 fn content<V>(value: &Encoding) -> (TypeName, u64) {
@@ -51,12 +53,14 @@ impl Origins {
 
     /// The entry is deleted, and its unknown fields with it.
     pub fn forget(&mut self, of: &Collection, place: &Place) {
-        self.read.remove(&(of.clone(), place.clone()));
+        let location = (of.clone(), place.clone());
+        self.read.remove(&location);
+        self.deleted.insert(location);
     }
 
     /// What to store for `value` at `place`, and which fields that loses.
     pub fn next<V: Serialize + DeserializeOwned>(
-        &self,
+        &mut self,
         named: &Named,
         place: Place,
         value: &V,
@@ -64,11 +68,16 @@ impl Origins {
         let (format, location) = (Format::of_json(&named.migration), (named.of.clone(), place));
         let after = format.encode(value)?;
         let origin = self.read.get(&location).and_then(|types| types.get(type_name::<V>()));
+        let is_other = origin.is_some_and(|(_, before)| before.has_other_id(&after));
+        let origin = origin.filter(|_| !is_other);
         // It may be a new value that only looks the same, so the fields cannot go with it.
-        let original =
-            (origin.is_none() && !self.contents.is_empty()).then(|| self.contents.get(&content::<V>(&after)));
+        let may_be_copy = origin.is_none() && !self.contents.is_empty() && !self.deleted.contains(&location);
+        let original = may_be_copy.then(|| self.contents.get(&content::<V>(&after)));
         let left_behind = original.flatten().filter(|(from, _)| *from != location).map(|(_, lost)| lost.clone());
         let (encoded, lost) = format.next(origin.map(|(stored, before)| (stored, before)), after)?;
+        if is_other {
+            self.read.remove(&location);
+        }
         Ok((encoded, left_behind.unwrap_or(lost)))
     }
 }
