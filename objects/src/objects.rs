@@ -28,7 +28,8 @@ pub(crate) struct Declared {
     pub store_migration: fn(Base) -> Returned,
     has_callback: AtomicBool,
     callback_warning: Once,
-    deletion_warning: Once,
+    dropped_alarm_warning: Once,
+    dropped_timer_warning: Once,
 }
 
 impl Declared {
@@ -43,7 +44,8 @@ impl Declared {
             store_migration: migration::store::<T>,
             has_callback: false.into(),
             callback_warning: Once::new(),
-            deletion_warning: Once::new(),
+            dropped_alarm_warning: Once::new(),
+            dropped_timer_warning: Once::new(),
         }
     }
 
@@ -57,8 +59,14 @@ impl Declared {
     }
 
     pub fn warn_of_dropped_alarm(&self) {
-        self.deletion_warning.call_once(|| {
+        self.dropped_alarm_warning.call_once(|| {
             tracing::warn!(kind = &*self.name, "an alarm that a turn sets after delete() is not stored");
+        });
+    }
+
+    pub fn warn_of_dropped_timer(&self) {
+        self.dropped_timer_warning.call_once(|| {
+            tracing::warn!(kind = &*self.name, "a timer that a turn sets after delete() is not stored");
         });
     }
 

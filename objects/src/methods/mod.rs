@@ -12,6 +12,7 @@ pub use definition::{Kind, Method};
 pub use error::{MethodError, MethodResult, OrFail};
 pub use handler::{AsyncHandler, Handler, TaskHandler};
 
+use crate::format::Encoding;
 use crate::objects::Declared;
 use crate::tasks::{Attempts, ServedTask};
 use crate::turn::{Base, Changes, IN_TURN};
@@ -104,7 +105,7 @@ impl Methods {
             Bound::plain(move |base| {
                 let (mut turn, before) = Turn::begin(base)?;
                 let result = IN_TURN.sync_scope((), || handler.call(&mut turn, args))?;
-                returned(method, &result, turn.end(&before)?)
+                returned(method, &result, turn, &before)
             })
         })
     }
@@ -170,7 +171,7 @@ impl Methods {
                 let attempt = async move {
                     let (mut turn, before) = Turn::begin(base)?;
                     let result = shared.0.call(&mut turn, shared.1.clone(), args).await?;
-                    returned(method, &result, turn.end(&before)?)
+                    returned(method, &result, turn, &before)
                 };
                 let caught = AssertUnwindSafe(IN_TURN.scope((), attempt)).catch_unwind();
                 caught.map(|ended| ended.unwrap_or_else(|why| Err(MethodError::panic(&*why)))).boxed()
@@ -206,8 +207,13 @@ impl Methods {
     }
 }
 
-fn returned<T, A, R: Serialize + DeserializeOwned>(method: Method<T, A, R>, result: &R, changes: Changes) -> Returned {
-    Ok((method.encode_result(result)?, changes))
+/// Nobody reads the result of a message or a timer, so that is not encoded.
+fn returned<T: State, A, R>(method: Method<T, A, R>, result: &R, turn: Turn<T>, before: &Encoding) -> Returned
+where
+    R: Serialize + DeserializeOwned,
+{
+    let result = if turn.is_message() { "null".into() } else { method.encode_result(result)? };
+    Ok((result, turn.end(before)?))
 }
 
 impl fmt::Debug for Methods {

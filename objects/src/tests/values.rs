@@ -9,6 +9,8 @@ use futures::StreamExt;
 use leasehold_objects_calls::Operation;
 use leasehold_shards::QuotaError;
 use leasehold_shards::testkit::TestShards;
+use rand::rngs::StdRng;
+use rand::{Rng, SeedableRng};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use std::sync::{Arc, Mutex};
@@ -29,6 +31,11 @@ enum Booking {
 #[derive(Debug, Serialize, Deserialize)]
 struct Line {
     count: u32,
+}
+
+#[derive(Serialize, Deserialize)]
+struct Guest {
+    id: Option<u32>,
 }
 
 struct Bench {
@@ -196,13 +203,86 @@ async fn m6_what_a_deletion_would_throw_away_is_refused_or_logged_after_it() {
         it.delete();
         assert_refused(it.log("lines").append(&2), "delete()");
         assert_refused(it.map("lines").put("x", &2), "delete()");
-        assert_refused(it.schedule(Timer::after(HOUR), COUNT, "a", ()), "delete()");
         it.set_alarm(it.now());
         Ok(())
     });
     turn.await.unwrap();
     assert_eq!(bench.warnings_of("after delete()"), 1);
     assert_eq!(bench.turn(async |it| Ok((it.alarm(), it.log::<u32>("lines").last()))).await, Ok((None, 0)));
+}
+
+#[tokio::test(start_paused = true)]
+async fn m6_a_timer_after_a_deletion_is_dropped_with_one_warning() {
+    let bench = Bench::new(TILLS).await;
+    let count = |it: &mut Turn<u32>| Ok(std::mem::replace(&mut it.state, 1));
+    bench.test.store().serve(Methods::new().method(COUNT, count)).unwrap();
+    for _ in 0..2 {
+        bench.store(json!(1)).await;
+        let turn = bench.turn(async |it| {
+            it.delete();
+            it.schedule(Timer::after(HOUR), COUNT, "a", ())
+        });
+        turn.await.unwrap();
+    }
+    bench.test.advance(2 * HOUR).await;
+    assert_eq!((bench.tills.read("a").await, bench.warnings_of("after delete()")), (Ok(0), 1));
+}
+
+#[tokio::test(start_paused = true)]
+async fn m14_the_result_of_a_message_or_a_timer_is_not_checked() {
+    const IN: Booking = Booking::Deposit { amount: 1 };
+    let bench = Bench::new(TILLS).await;
+    let book = |it: &mut Turn<u32>, _: Booking| {
+        it.state += 1;
+        Ok(Booking::Withdrawal { amount: 1 })
+    };
+    bench.test.store().serve(Methods::new().method(BOOK, book)).unwrap();
+    let turn = bench.turn(async |it| it.send(BOOK, "b", (IN,)).and(it.schedule(Timer::after(HOUR), BOOK, "b", (IN,))));
+    turn.await.unwrap();
+    bench.test.advance(2 * HOUR).await;
+    assert_eq!(bench.tills.read("b").await, Ok(2));
+}
+
+#[tokio::test]
+async fn k11_an_entry_with_another_id_or_after_a_delete_inherits_nothing() {
+    let bench = Bench::new(TILLS.options(|| KindOptions::default().strict(true))).await;
+    for seed in 0..100 {
+        let mut random = StdRng::seed_from_u64(seed);
+        // The log and the map get equal entries, so each looks like a copy of the other.
+        bench.store(json!({"id": 1, "new": true})).await;
+        let (mut id, mut is_same) = (None, true);
+        let turn = bench.turn(async |it| {
+            let number = it.log::<Guest>("lines").last();
+            it.log::<Guest>("lines").get(number).await?;
+            it.map::<Guest>("lines").get("x").await?;
+            for _ in 0..random.random_range(1..4) {
+                let deletes = random.random_bool(0.3);
+                if deletes {
+                    it.log::<Guest>("lines").delete(number).and(it.map::<Guest>("lines").delete("x"))?;
+                }
+                id = [None, Some(2), Some(1)][random.random_range(0..if is_same || deletes { 3 } else { 2 })];
+                is_same &= !deletes && id != Some(2);
+                it.log("lines").put(number, &Guest { id }).and(it.map("lines").put("x", &Guest { id }))?;
+            }
+            Ok([it.log::<Value>("lines").get(number).await?, it.map("lines").get("x").await?])
+        });
+        let stored = turn.await;
+        let expected = Some(if is_same { json!({"id": id, "new": true}) } else { json!({"id": id}) });
+        assert_eq!(stored, Ok([expected.clone(), expected]), "seed {seed}");
+    }
+}
+
+#[tokio::test]
+async fn k11_an_entry_that_moves_onto_another_leaves_its_fields_behind_with_a_warning() {
+    let bench = Bench::new(TILLS).await;
+    bench.store(json!({"id": 1, "anns": true})).await;
+    let turn = bench.turn(async |it| {
+        it.map("lines").put("y", &json!({"id": 2, "bobs": true}))?;
+        let guests = it.map::<Guest>("lines").page(Page::first(2)).await?;
+        it.map("lines").put("x", &guests[1].1)
+    });
+    turn.await.unwrap();
+    assert_eq!((&bench.stored().await[1], bench.warnings_of("lines[*].bobs")), (&json!({"id": 2}), 1));
 }
 
 #[tokio::test]

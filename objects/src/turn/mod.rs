@@ -96,7 +96,7 @@ impl<T> Turn<T> {
     }
 
     /// Removes the row with its alarm, entries, timers and tasks, whatever else the turn changes. Stored results stay, and
-    /// messages are still sent. After it, a new entry, timer or task is refused, and a new alarm gets one warning
+    /// messages are still sent. After it, a new entry or task is refused, and a new alarm or timer gets one warning
     /// for the kind.
     pub const fn delete(&mut self) {
         self.is_deleted = true;
@@ -124,7 +124,7 @@ impl<T> Turn<T> {
     /// Like [`send`](Self::send), at the time of `timer`. Deleting this object cancels it.
     ///
     /// # Errors
-    /// As [`send`](Self::send), or the timer's name is invalid, or the turn has deleted the object.
+    /// As [`send`](Self::send), or the timer's name is invalid.
     pub fn schedule<U, A: Args, R>(
         &mut self,
         timer: Timer,
@@ -132,13 +132,16 @@ impl<T> Turn<T> {
         key: &str,
         args: A,
     ) -> Result<(), Error> {
+        if self.is_deleted {
+            self.base.kind.warn_of_dropped_timer();
+        }
         self.add_timed(timer, self.outgoing(method, key, &args)?)
     }
 
     /// Starts `task` on this object, if and only if this turn commits. Deleting the object cancels it.
     ///
     /// # Errors
-    /// As [`schedule`](Self::schedule), or the task is of another kind.
+    /// As [`schedule`](Self::schedule), or the task is of another kind, or the turn has deleted the object.
     pub fn start<A: Args, R>(&mut self, task: TaskDefinition<T, A, R>, args: A) -> Result<(), Error> {
         self.start_with(Timer::now(), task, args)
     }
@@ -154,6 +157,9 @@ impl<T> Turn<T> {
         args: A,
     ) -> Result<(), Error> {
         task.signature.check_kind("task", &self.base.object.id)?;
+        if self.is_deleted {
+            return Err(self.base.object.invalid("task", DELETED));
+        }
         self.add_timed(timer, Outgoing { task: true, ..self.outgoing(task.signature, &self.key(), &args)? })
     }
 
@@ -164,6 +170,10 @@ impl<T> Turn<T> {
     pub fn cancel(&mut self, name: &str) -> Result<(), Error> {
         limits::check_text("name", name, limits::MAX_TIMER_NAME_BYTES)?;
         self.draft.set_timer(name.into(), None).map_err(|why| self.base.object.invalid("cancel", why))
+    }
+
+    pub(crate) fn is_message(&self) -> bool {
+        self.base.is_message
     }
 
     fn outgoing<U, A: Args, R>(&self, method: Method<U, A, R>, key: &str, args: &A) -> Result<Outgoing, Error> {
@@ -181,9 +191,6 @@ impl<T> Turn<T> {
     }
 
     fn add_timed(&mut self, timer: Timer, send: Outgoing) -> Result<(), Error> {
-        if self.is_deleted {
-            return Err(self.base.object.invalid(if send.task { "task" } else { "timer" }, DELETED));
-        }
         let at = Some(timer.unix_ms(self.base.object.storage.now_ms()));
         self.add(Outgoing { at, name: timer.name, ..send })
     }
