@@ -1,6 +1,6 @@
-//! job.py in Rust. It has one thread, so a load silences it. `GET /slow` makes a call after four seconds.
+//! job.py in Rust. It has one thread, so a load silences it. `POST /slow` makes a call after four seconds.
 
-use axum::{Router, extract::State, routing::get};
+use axum::{Router, extract::State, routing::post};
 use leasehold_objects::{Client, Error, Kind, Method, MethodResult, Methods, Timer, Turn};
 use std::env::var;
 use std::time::{Duration, UNIX_EPOCH};
@@ -42,7 +42,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let database = leasehold_objects::connect_from_env().await?;
     let shards = leasehold_shards::join_from_env().start(()).await?;
     let store = database.start(&shards).await?;
-    let routes = Router::new().route("/slow", get(slow)).with_state(store.client());
+    let routes = Router::new().route("/slow", post(slow)).with_state(store.client());
     let routes = routes.layer(store.layer()).layer(shards.layer());
     if let Ok(seconds) = var("APP_LOADS_S") {
         std::thread::sleep(Duration::from_secs(seconds.parse()?));

@@ -62,7 +62,7 @@ def test_u14_the_subprocess_of_a_request_gets_its_time(units: LocalUnits) -> Non
 
 def test_u14_a_rust_request_that_holds_no_shard_is_answered_after_the_hand_over(units: LocalUnits) -> None:
     unit, _ = (units.up(name, *JOB["rust"]).await_ready() for name in "ab")
-    under_way = send(unit.public, "GET /slow")
+    under_way = send(unit.public, "POST /slow")  # The gateway would repeat a GET that was cut.
     unit.await_output("a slow request has begun")
     units.stop("a")
     assert answer(under_way).status == 200
