@@ -5,12 +5,13 @@ import signal
 from typing import Any
 
 import pytest
-from cluster import Cluster
+from cluster import SHARDS, Cluster
 from test_operators import FAILED, TRY_AGAIN, begin, objects, report
 from test_rollbacks import profile
 from test_secret import secret_of
 
 from testbed.calls import answer
+from testbed.commands import output
 from testbed.waiting import wait_for
 
 
@@ -46,6 +47,27 @@ def test_j11_migrate_stores_each_changed_state_once_and_goes_on_after_one_that_f
     assert "profile bad is not migrated" in first.stderr
     again = report(fresh, "migrate", "profile")
     assert (again["unchanged"], [it["key"] for it in again["failures"]], again["complete"]) == (261, ["bad"], True)
+    assert profiles(fresh) == expected
+
+
+def test_j11_migrate_fails_while_older_code_owns_a_key_and_succeeds_after_the_rollout(fresh: Cluster) -> None:
+    fresh.boot(release=2)
+    new = fresh.app(release=3)
+    new.holds(SHARDS // 2)
+    # Only the last row needs the migration. Together they are too large for one request.
+    for number in range(40):
+        fresh.insert(f"done-{number}", json.dumps(profile(0, 3) | {"email": '"' * 50_000}), "profile")
+    key = fresh.key(min(set(range(SHARDS)) - new.held().keys()))
+    fresh.insert(key, json.dumps(profile(0, 2)), "profile")
+    expected = profiles(fresh) | {key: (profile(0, 3), 2)}
+    early = objects(fresh, "migrate", "profile")
+    assert (early.returncode, "let the rollout finish" in early.stderr, "--after" in early.stderr) == (TRY_AGAIN, True, False)
+
+    fresh.admin("drain", fresh.owner.name)
+    new.holds(SHARDS)
+    # The same migration in another language is no rollout.
+    fresh.app({"python": "node", "node": "rust", "rust": "python"}[fresh.language], release=3).holds(SHARDS // 2)
+    assert output(objects(fresh, "migrate", "profile")) == "profile: 1 migrated, 40 unchanged, 0 failed\n"
     assert profiles(fresh) == expected
 
 

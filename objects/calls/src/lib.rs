@@ -26,7 +26,7 @@ mod wire;
 
 pub use client::{Call, Client, Posted, TestNetwork};
 pub use outcome::{NOT_FOUND_CODE, Outcome};
-pub use owner::{LONG_TURN, LongTurn, MAX_LONG_TURNS, MIGRATE_METHOD, Run, Runner, Successor};
+pub use owner::{LONG_TURN, LongTurn, MAX_LONG_TURNS, MIGRATE_METHOD, Run, Runner, Successor, WOULD_MIGRATE_METHOD};
 pub use secret::{SecretSource, stored_secret};
 pub use split::refuse_other_store;
 pub use tasks::{Attempt, StopReason, TaskDefinition, Tasks};

@@ -1,6 +1,7 @@
 //! How a method has ended. It travels, and is stored, as JSON text.
 
 use leasehold_objects_storage::Error;
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 /// A method that requires its object, and finds none, ends as rejected with this code. So callers of 0.1.3 can read it.
@@ -41,4 +42,11 @@ impl<R> Outcome<R> {
             Self::Error { name, message } => Err(Error::MethodError { name, message }),
         }
     }
+}
+
+/// The result of one of the methods that every kind has for its migration.
+pub(crate) fn of_migration<T: DeserializeOwned>(text: &str) -> Result<T, Error> {
+    let outcome =
+        serde_json::from_str::<Outcome<T>>(text).map_err(|why| Error::InvalidState(format!("outcome: {why}")))?;
+    outcome.into_result().map_err(|why| Error::InvalidState(why.to_string()))
 }

@@ -75,6 +75,8 @@ pub(crate) enum Wants {
     Collect(u64),
     Query(Query),
     Operation(Operation),
+    /// Which of these states the kind's `migrate` would change. The key only leads to an executor.
+    WouldMigrate(Arc<[String]>),
     /// The turn that has the object, if that is a long one.
     Turn,
     /// An operator's retry of a method of the kind, or of its alarms. The key only leads to an executor.

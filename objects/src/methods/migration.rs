@@ -1,15 +1,29 @@
-//! The method that every kind has for `shard-manager objects migrate` (J11).
+//! The methods that every kind has for `shard-manager objects migrate` (J11).
 
 use super::{Bound, Returned, Served};
-use crate::State;
 use crate::objects::Declared;
 use crate::turn::{Base, Changes};
+use crate::{Error, State};
 use leasehold_objects_storage::Change;
 use std::sync::Arc;
 
 pub(crate) fn served(kind: &Arc<Declared>) -> Arc<Served> {
     let method = kind.store_migration;
     Arc::new(Served { kind: Arc::clone(kind), must_exist: false, bind: Box::new(move |_| Ok(Bound::plain(method))) })
+}
+
+/// Its result says for each of the given states whether [`store`] would change it.
+pub(crate) fn dry_run(kind: &Arc<Declared>) -> Arc<Served> {
+    let bind = |args: &str| {
+        let (states,): (Vec<String>,) =
+            serde_json::from_str(args).map_err(|why| Error::InvalidArgument(format!("states: {why}")))?;
+        Ok(Bound::plain(move |Base { object, kind, .. }| {
+            let changes = states.iter().map(|state| kind.codec.options.migrate.apply(state).map(|it| it.is_some()));
+            let changes = serde_json::Result::<serde_json::Value>::from_iter(changes);
+            Ok((changes.map_err(|why| object.invalid("states", why))?.to_string().into(), Changes::none()))
+        }))
+    };
+    Arc::new(Served { kind: Arc::clone(kind), must_exist: false, bind: Box::new(bind) })
 }
 
 /// Its result says whether the state has changed. Fields that `T` does not know stay, since no `T` is encoded.

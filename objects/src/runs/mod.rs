@@ -13,7 +13,7 @@ use crate::methods::{Served, Table, migration};
 use crate::store::Kinds;
 use crate::{Error, Store, lock};
 use futures::FutureExt;
-use leasehold_objects_calls::{Calls, MIGRATE_METHOD, Run};
+use leasehold_objects_calls::{Calls, MIGRATE_METHOD, Run, WOULD_MIGRATE_METHOD};
 use leasehold_objects_storage::{AnyShards, Routine, error};
 use pending::{Ended, Pending};
 use std::collections::HashMap;
@@ -113,11 +113,15 @@ impl Queues {
 impl Shared {
     fn served(&self, kind: &str, method: &str) -> Result<Arc<Served>, Error> {
         let lacks = |what: String| Error::UnknownMethod(format!("the owner's release lacks the {what}"));
-        if method == MIGRATE_METHOD {
-            return lock(&self.kinds).get(kind).map(migration::served).ok_or_else(|| lacks(format!("kind {kind}")));
+        let declared = || lock(&self.kinds).get(kind).cloned().ok_or_else(|| lacks(format!("kind {kind}")));
+        match method {
+            MIGRATE_METHOD => Ok(migration::served(&declared()?)),
+            WOULD_MIGRATE_METHOD => Ok(migration::dry_run(&declared()?)),
+            _ => {
+                let served = self.methods.get(kind).and_then(|methods| methods.get(method));
+                served.cloned().ok_or_else(|| lacks(format!("method {kind}.{method}")))
+            }
         }
-        let served = self.methods.get(kind).and_then(|methods| methods.get(method));
-        served.cloned().ok_or_else(|| lacks(format!("method {kind}.{method}")))
     }
 
     /// Ends a run that has not begun.

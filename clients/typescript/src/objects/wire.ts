@@ -4,6 +4,8 @@ import type { Failure, Hello, WireInteger } from "../core/wire.js";
 
 /** The method of the run that stores a migration. */
 export const MIGRATE_METHOD = "#migrate";
+/** The method of the run that says which of some states a migration would change. */
+export const WOULD_MIGRATE_METHOD = "#would_migrate";
 /** The code of the rejection that says that an object does not exist. */
 export const NOT_FOUND_CODE = "LEASEHOLD_NOT_FOUND";
 

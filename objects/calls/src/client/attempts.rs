@@ -69,7 +69,9 @@ impl<'a> Attempts<'a> {
             _ if self.may_have_run && matches!(self.request.wants, Wants::Operation(_) | Wants::Retry { .. }) => {
                 Error::OutcomeUnknown(cause)
             }
-            _ if self.may_have_run && !matches!(self.request.wants, Wants::Query(_) | Wants::Turn) => {
+            _ if self.may_have_run
+                && !matches!(self.request.wants, Wants::Query(_) | Wants::Turn | Wants::WouldMigrate(_)) =>
+            {
                 Error::OutcomeUnknown(format!("{kind} {key:?}: the method may have run: {cause}"))
             }
             None if matches!(ended.last, Outcome::Refused(Refusal::Overloaded { .. })) => {
@@ -163,7 +165,7 @@ impl Call for Attempts<'_> {
     /// F2: a call that kills its owner must not go on to kill them all.
     fn repeats_after_unknown(&self) -> u32 {
         match self.request.wants {
-            Wants::Call { .. } => 1,
+            Wants::Call { .. } | Wants::WouldMigrate(_) => 1,
             // A second deletion could remove what a turn has stored after the first.
             Wants::Delivery(_) | Wants::Collect(_) | Wants::Operation(_) | Wants::Retry { .. } => 0,
             Wants::Query(_)

@@ -88,7 +88,12 @@ impl Shared {
         let is_quick = match &request.wants {
             Wants::Call { .. } | Wants::Delivery(_) | Wants::AttemptCall { .. } | Wants::AttemptEnd { .. } => true,
             Wants::Query(query) => !query.waits(),
-            Wants::Collect(_) | Wants::Operation(_) | Wants::Turn | Wants::Retry { .. } | Wants::Heartbeat(_) => false,
+            Wants::Collect(_)
+            | Wants::Operation(_)
+            | Wants::WouldMigrate(_)
+            | Wants::Turn
+            | Wants::Retry { .. }
+            | Wants::Heartbeat(_) => false,
         };
         let lane = (OwnerId::from(to), discriminant(&request.wants));
         let fits = is_quick && part.json.len() <= MAX_PART_BYTES && request.within_ms >= MIN_WITHIN_MS;

@@ -233,6 +233,35 @@ impl Client {
         Ok(has_any)
     }
 
+    /// Asks each owner in `table` which of the JSON `states` its `migrate` for `kind` would change.
+    /// One of 0.1.4 or earlier cannot tell, and gives `None`.
+    ///
+    /// # Errors
+    /// An owner has not answered, or its `migrate` has failed.
+    pub async fn would_migrate(
+        &self,
+        table: &RoutingTable,
+        kind: &str,
+        states: Arc<[String]>,
+        timeout: Duration,
+    ) -> Result<Vec<Option<Vec<bool>>>, Error> {
+        let timeout = checked(timeout)?;
+        let ask = async |key| {
+            let (to, wants) = (ObjectId { kind: kind.into(), key }, Wants::WouldMigrate(Arc::clone(&states)));
+            match self.send(&self.0.calls, to, wants, timeout).await {
+                Err(Error::UnknownMethod(_)) => Ok(None),
+                answer => {
+                    if let Answer::Outcome(it) = answer? {
+                        crate::outcome::of_migration(&it).map(Some)
+                    } else {
+                        Err(mixed_up())
+                    }
+                }
+            }
+        };
+        try_join_all(key_of_each_owner(table).into_values().map(&ask)).await
+    }
+
     /// Asks the owner of `object` for the turn that has it, if that is a long one.
     ///
     /// # Errors
@@ -292,14 +321,14 @@ impl Client {
     }
 }
 
-/// Requests find their way by key, so these reach each executor that has a shard.
+/// Requests find their way by key, so these reach each executor that has a shard. Objects are unlikely to have them.
 pub(crate) fn key_of_each_owner(table: &RoutingTable) -> BTreeMap<ExecutorId, Arc<str>> {
     /// So many keys for each shard leave none out, in all likelihood.
     const TRIES: u32 = 32;
     let mut keys = BTreeMap::new();
     let Ok(count) = ShardCount::new(u32::try_from(table.routes.len()).unwrap_or(0)) else { return keys };
     let owners = BTreeSet::from_iter(count.shards().filter_map(|shard| Some(table.owner(shard)?.0.executor)));
-    let mut candidates = (0..TRIES * count.get()).map(|number| number.to_string());
+    let mut candidates = (0..TRIES * count.get()).map(|number| format!("#owner-{number}"));
     while keys.len() < owners.len()
         && let Some(key) = candidates.next()
     {

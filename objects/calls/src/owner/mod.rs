@@ -15,7 +15,7 @@ mod watches;
 
 pub(crate) use deliveries::{MAX_SUCCESSORS, arguments_of};
 pub use long_turns::{LONG_TURN, LongTurn, MAX_LONG_TURNS};
-pub use operations::MIGRATE_METHOD;
+pub use operations::{MIGRATE_METHOD, WOULD_MIGRATE_METHOD};
 pub use runs::{Run, Runner, Successor};
 pub(crate) use watches::Watches;
 
@@ -137,6 +137,7 @@ impl Owner {
                     answer => answer,
                 }
             }
+            Wants::WouldMigrate(states) => self.would_migrate(lease, object, &states, deadline).boxed().await,
             Wants::Retry { method, messages } => {
                 self.retry(Routine { kind: object.kind.clone(), method }, messages, deadline).boxed().await
             }

@@ -5,7 +5,7 @@
 use super::runs::Completion;
 use super::{Owner, Run};
 use crate::wire::{Answer, Operation};
-use crate::{Calls, Outcome};
+use crate::{Calls, outcome};
 use leasehold_objects_storage::{Change, Commit, Error, ObjectId, Routine, Row, error};
 use leasehold_persistence::objects::messages::{MessageId, Note};
 use leasehold_shards::Lease;
@@ -15,6 +15,8 @@ use tokio::time::Instant;
 
 /// The method of a run that stores a migration. It returns whether the state has changed.
 pub const MIGRATE_METHOD: &str = "#migrate";
+/// The method of a run that gets a list of states as JSON texts, and returns for each whether a migration would change it.
+pub const WOULD_MIGRATE_METHOD: &str = "#would_migrate";
 
 /// How far an operation on a row is.
 pub(super) struct Progress {
@@ -67,14 +69,26 @@ impl Owner {
         Ok(Answer::Operated(has_any))
     }
 
-    /// J11: it runs as a message does, so callers go first.
     async fn migrate(&self, lease: Lease, object: ObjectId, deadline: Instant) -> Result<bool, Error> {
-        let ticket = self.runs.open(&object, Completion::Migration)?;
-        let run = Run { is_message: true, ..Run::new(lease, object, MIGRATE_METHOD.into(), "[]".into()) };
-        let outcome = ticket.run(run, deadline).await.ok_or_else(super::crashed)??;
-        let outcome = serde_json::from_str::<Outcome<bool>>(&outcome)
-            .map_err(|why| Error::InvalidState(format!("outcome: {why}")))?;
-        outcome.into_result().map_err(|why| Error::InvalidState(why.to_string()))
+        let run = Run::new(lease, object, MIGRATE_METHOD.into(), "[]".into());
+        outcome::of_migration(&self.run_migration(run, deadline).await?)
+    }
+
+    pub(super) async fn would_migrate(
+        &self,
+        lease: Lease,
+        object: ObjectId,
+        states: &[String],
+        deadline: Instant,
+    ) -> Result<Answer, Error> {
+        let run = Run::new(lease, object, WOULD_MIGRATE_METHOD.into(), serde_json::json!([states]).to_string().into());
+        self.run_migration(run, deadline).await.map(Answer::Outcome)
+    }
+
+    /// J11: it runs as a message does, so callers go first.
+    async fn run_migration(&self, run: Run, deadline: Instant) -> Result<Arc<str>, Error> {
+        let ticket = self.runs.open(&run.object, Completion::Migration)?;
+        ticket.run(Run { is_message: true, ..run }, deadline).await.ok_or_else(super::crashed)?
     }
 
     async fn in_turn(&self, lease: &Lease, object: &ObjectId, deletes: bool, deadline: Instant) -> Result<bool, Error> {

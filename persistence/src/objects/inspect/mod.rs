@@ -76,6 +76,15 @@ pub struct Summary {
     pub alarm: Option<i64>,
 }
 
+/// An object with its state.
+#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
+pub struct StoredState {
+    /// Its key.
+    pub key: String,
+    /// `None` if it has bytes, or is too large.
+    pub json: Option<String>,
+}
+
 #[derive(Deserialize)]
 struct Single<T> {
     value: T,
@@ -156,6 +165,18 @@ impl Inspector {
     pub async fn bare_keys(&self, namespace: &str, kind: &str, selection: Selection<'_>) -> Result<Vec<String>, Error> {
         let rows = self.objects::<Single<String>>("'value', key", namespace, kind, selection).await?;
         Ok(rows.into_iter().map(|row| row.value).collect())
+    }
+
+    /// Their states of up to `max_bytes`.
+    pub async fn states(
+        &self,
+        namespace: &str,
+        kind: &str,
+        selection: Selection<'_>,
+        max_bytes: usize,
+    ) -> Result<Vec<StoredState>, Error> {
+        let json = format!("CASE WHEN octet_length(CAST(state AS TEXT)) <= {max_bytes} THEN CAST(state AS TEXT) END");
+        self.objects(&format!("'key', key, 'json', {json}"), namespace, kind, selection).await
     }
 
     /// How many keys of `kind` come `after` one, up to [`MAX_COUNTED`].

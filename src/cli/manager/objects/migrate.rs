@@ -2,6 +2,7 @@
 
 use super::change::{self, MAX_REASON};
 use super::namespace::{HttpsArgs, Namespace, NamespaceArgs, unread};
+use super::rollout::RolloutCheck;
 use super::text::{count, line, quoted, tell};
 use super::usage;
 use crate::cli::config::ConfigOptions;
@@ -12,6 +13,7 @@ use leasehold_objects_storage::{Error, ObjectId, limits};
 use leasehold_persistence::objects::inspect::Selection;
 use serde::Serialize;
 use std::cell::RefCell;
+use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::time::Duration;
 use tokio::time::sleep;
@@ -156,14 +158,29 @@ impl Migration {
                 return report.borrow_mut().note("any".to_owned(), unknown);
             }
             let next = page.get(PAGE as usize - 1).cloned();
-            let visits = stream::iter(page).map(|key| async move { (self.visit(&key).await, key) });
-            let mut visits = visits.buffered(self.concurrency);
-            while let Some((answer, key)) = visits.next().await {
-                report.borrow_mut().note(key, answer)?;
-            }
+            self.visit_page(after, page, report).await?;
             let Some(next) = next else { return Ok(()) };
             after = next;
         }
+    }
+
+    async fn visit_page(&self, after: String, keys: Vec<String>, report: &RefCell<Report>) -> Result<(), Failure> {
+        let check = RolloutCheck::begin(&self.namespace, &self.owners, &self.kind).await?;
+        let visits = stream::iter(keys).map(|key| async move { (self.visit(&key).await, key) });
+        let (mut visits, mut done, resume_after) =
+            (visits.buffered(self.concurrency), BTreeSet::new(), report.borrow().after.clone());
+        while let Some((answer, key)) = visits.next().await {
+            done.extend(answer.is_ok().then(|| key.clone()));
+            report.borrow_mut().note(key, answer)?;
+        }
+        if check.finds_other_code(after, &done).await.inspect_err(|_| report.borrow_mut().after = resume_after)? {
+            // Earlier pages may have met only the older code.
+            report.borrow_mut().after = None;
+            let why = "the executors run different code, so some objects may not be migrated; \
+                 let the rollout finish, and run the command again from the start";
+            return Err(Failure::new(Exit::TryAgain, why));
+        }
+        Ok(())
     }
 
     /// An unknown outcome is not repeated, since this state may be what has ended its owner.

@@ -7,6 +7,7 @@ mod list;
 mod migrate;
 mod namespace;
 mod retry;
+mod rollout;
 mod show;
 mod text;
 

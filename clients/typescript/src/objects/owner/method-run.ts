@@ -7,7 +7,15 @@ import { NotMine } from "../../responses/not-mine.js";
 import type { MethodDefinition } from "../definitions/definition.js";
 import { hasCode, ObjectError, type Reason, Rejected } from "../errors.js";
 import { type RunTrace, traceRun } from "../traces.js";
-import { MIGRATE_METHOD, NOT_FOUND_CODE, type Refusal, type RunLine, type Verdict } from "../wire.js";
+import { encoded } from "../values/encoding.js";
+import {
+  MIGRATE_METHOD,
+  NOT_FOUND_CODE,
+  type Refusal,
+  type RunLine,
+  type Verdict,
+  WOULD_MIGRATE_METHOD,
+} from "../wire.js";
 import type { Access } from "./access.js";
 import { type Cause, Draft, type Effect } from "./draft.js";
 import type { LocalKind } from "./local.js";
@@ -75,7 +83,7 @@ export class MethodRun {
 
   /** Whether it has a stored message or timer, which only a commit removes. Nobody reads its result. */
   get consumesMessage(): boolean {
-    return Boolean(this.line.message) && this.line.method !== MIGRATE_METHOD;
+    return Boolean(this.line.message) && this.method !== this.method.kind.migration;
   }
 
   /** They end before the first that cannot share a commit. */
@@ -136,6 +144,7 @@ export class MethodRun {
       const args = this.#args ?? method.decodeArguments(line.args);
       this.#args = undefined;
       if (line.method === MIGRATE_METHOD) return migrate(access, this.kind, row);
+      if (line.method === WOULD_MIGRATE_METHOD) return wouldMigrate(this.kind, row, args[0] as string[]);
       if (method.mustExist && !row.state) throw notFound(line);
       draft = new Draft(access, this.kind, row, cause);
       const { held } = access.object.shard;
@@ -193,4 +202,10 @@ function migrate({ object }: Access, { encoding }: LocalKind<unknown>, row: Row)
   const state = row.state && encoding.afterMigration(row.state);
   const effect = { next: { ...row, state }, writes: undefined, alarmAssigned: false, deletes: false };
   return { effect, verdict: returned(String(state !== row.state)) };
+}
+
+function wouldMigrate({ encoding }: LocalKind<unknown>, row: Row, states: string[]): Execution {
+  const changes = states.map((text) => encoding.afterMigration(encoded("json", text)).text !== text);
+  const effect = { next: row, writes: undefined, alarmAssigned: false, deletes: false };
+  return { effect, verdict: returned(JSON.stringify(changes)) };
 }

@@ -5,7 +5,14 @@ import { InFlight } from "../../core/waiting.js";
 import type { KindDefinition } from "../definitions/definition.js";
 import { hasCode, NotRun } from "../errors.js";
 import { traceRun } from "../traces.js";
-import { MIGRATE_METHOD, type OperationLine, type Refusal, type RunLine, type Verdict } from "../wire.js";
+import {
+  MIGRATE_METHOD,
+  type OperationLine,
+  type Refusal,
+  type RunLine,
+  type Verdict,
+  WOULD_MIGRATE_METHOD,
+} from "../wire.js";
 import { Batch } from "./batch.js";
 import type { OwnerContext } from "./context.js";
 import { type LocalKind, queueFor } from "./local.js";
@@ -33,7 +40,8 @@ export class RunIntake {
     const { definition, kind } = this.#kinds.get(line.kind) ?? {};
     const trace = traceRun(line);
     try {
-      const method = line.method === MIGRATE_METHOD ? definition?.migration : definition?.methods.get(line.method);
+      const migrates = line.method === MIGRATE_METHOD || line.method === WOULD_MIGRATE_METHOD;
+      const method = migrates ? definition?.migration : definition?.methods.get(line.method);
       if (!kind || !method) throw unknownMethod(line, definition);
       const run = new MethodRun(line, {
         kind,

@@ -16,7 +16,7 @@ from ..errors import NOT_FOUND_CODE, NotRun, ObjectError, Rejected
 from ..tracing import RunTrace
 from .block import Base, Block, TurnAccess
 from .change import Change
-from .migration import MIGRATE_METHOD
+from .migration import MIGRATION_METHODS
 from .outcomes import error_outcome, result_outcome
 from .turn import Turn, begin_turn, change_of
 
@@ -59,7 +59,7 @@ class Run:
     @property
     def consumes_message(self) -> bool:
         """Whether it has a stored message or timer, which only a commit removes. Nobody reads its result."""
-        return bool(self.line.get("message")) and self.line["method"] != MIGRATE_METHOD
+        return bool(self.line.get("message")) and self.line["method"] not in MIGRATION_METHODS
 
     def successors(self, kind: Definition) -> Iterator[Run]:
         """They end before the first that cannot share a commit. If that is invalid, its own delivery says so."""

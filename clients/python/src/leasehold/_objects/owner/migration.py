@@ -1,11 +1,10 @@
-"""J11: the method that `objects migrate` runs. Every kind has it."""
+"""J11: the methods that `objects migrate` runs. Every kind has them."""
 
+from collections.abc import Callable
 from typing import Any
 
 from .change import Change
 from .turn import Turn
-
-MIGRATE_METHOD = "#migrate"
 
 
 def store_migration(turn: Turn[Any]) -> bool:
@@ -14,3 +13,13 @@ def store_migration(turn: Turn[Any]) -> bool:
     row = block.access.cached.kind.migrated(turn.key, block.base.data)
     block.only_change = Change(data=row)
     return row is not None
+
+
+def would_migrate(turn: Turn[Any], rows: list[str]) -> list[bool]:
+    """Returns the same for each of `rows`, and stores nothing."""
+    block = turn._block
+    block.only_change = Change(data=None)
+    return [block.access.cached.kind.migrated(turn.key, row) is not None for row in rows]
+
+
+MIGRATION_METHODS: dict[str, Callable[..., Any]] = {"#migrate": store_migration, "#would_migrate": would_migrate}

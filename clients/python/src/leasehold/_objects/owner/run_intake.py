@@ -17,7 +17,7 @@ from ..errors import ObjectError
 from .batch import Batch, not_here
 from .block import MAX_WAITING_TURNS
 from .method_run import Run
-from .migration import MIGRATE_METHOD, store_migration
+from .migration import MIGRATION_METHODS
 from .operation import Operation
 from .outcomes import refusal_fields
 
@@ -31,7 +31,7 @@ class RunIntake:
         # The runs of this connection that have no answer yet.
         self._open: dict[int, tuple[Run | Operation, Batch | Operation]] = {}
         self._tasks: set[asyncio.Task[None]] = set()
-        self._migrations: dict[Definition, Method[*tuple[Any, ...], Any]] = {}
+        self._migrations: dict[tuple[Definition, str], Method[*tuple[Any, ...], Any]] = {}
 
     def receive(self, line: Message) -> None:
         try:
@@ -64,11 +64,11 @@ class RunIntake:
         self._open[line["run"]] = (run, batch)
 
     def _method(self, kind: Definition, name: str) -> Method[*tuple[Any, ...], Any] | None:
-        if name != MIGRATE_METHOD:
+        if name not in MIGRATION_METHODS:
             return kind.methods.get(name)
-        if kind not in self._migrations:
-            self._migrations[kind] = Method(kind, "migrate", store_migration, lambda: self._store.requests)
-        return self._migrations[kind]
+        if (kind, name) not in self._migrations:
+            self._migrations[kind, name] = Method(kind, name[1:], MIGRATION_METHODS[name], lambda: self._store.requests)
+        return self._migrations[kind, name]
 
     def receive_operation(self, line: Message) -> None:
         try:

@@ -1,0 +1,78 @@
+//! Notices that `objects migrate` runs during a rollout.
+//!
+//! An owner with older code finds nothing to change, and no process knows which code is newer. So every owner gets the stored
+//! states, and says which ones its own `migrate` would change.
+
+use super::change::MAX_REASON;
+use super::namespace::{Namespace, unread};
+use super::text::line;
+use crate::cli::{Exit, Failure};
+use leasehold_model::message::RoutingTable;
+use leasehold_model::{ExecutorId, ShardId};
+use leasehold_objects_calls::Client;
+use leasehold_persistence::objects::inspect::Selection;
+use leasehold_rpc::manager::Manager;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+/// How many states are read at a time.
+const PAGE: u32 = 32;
+/// The states of one request. A larger state is left out.
+const MAX_BYTES: usize = 1 << 20;
+
+/// The check of some objects. It begins before they are migrated.
+pub(super) struct RolloutCheck<'a> {
+    namespace: &'a Namespace,
+    client: &'a Client,
+    kind: &'a str,
+    first_owners: BTreeSet<ExecutorId>,
+}
+
+async fn routing_table(Namespace { ask, .. }: &Namespace) -> Result<Arc<RoutingTable>, Failure> {
+    Ok(ask.answer(ask.manager().routing()).await?.table)
+}
+
+fn owners(table: &RoutingTable) -> BTreeSet<ExecutorId> {
+    (0..).take(table.routes.len()).filter_map(|shard| Some(table.owner(ShardId(shard))?.0.executor)).collect()
+}
+
+impl<'a> RolloutCheck<'a> {
+    pub async fn begin(namespace: &'a Namespace, client: &'a Client, kind: &'a str) -> Result<Self, Failure> {
+        let table = routing_table(namespace).await?;
+        Ok(Self { namespace, client, kind, first_owners: owners(&table) })
+    }
+
+    /// Whether other code than that of their owners would change the objects of `keys`, which all come `after` that key.
+    pub async fn finds_other_code(&self, mut after: String, keys: &BTreeSet<String>) -> Result<bool, Failure> {
+        let (Namespace { name, inspector, .. }, table) = (self.namespace, routing_table(self.namespace).await?);
+        if self.first_owners.union(&owners(&table)).count() < 2 {
+            return Ok(false);
+        }
+        let mut batch = Vec::new();
+        while keys.last().is_some_and(|last| after < *last) {
+            let selection = Selection { prefix: "", after: &after, limit: PAGE };
+            let page = inspector.states(name, self.kind, selection, MAX_BYTES).await.map_err(unread)?;
+            let Some(last) = page.last() else { break };
+            after.clone_from(&last.key);
+            for state in page.into_iter().filter(|it| keys.contains(&it.key)).filter_map(|it| it.json) {
+                let is_full = batch.iter().chain([&state]).map(String::len).sum::<usize>() > MAX_BYTES;
+                if is_full && self.owners_differ(&table, std::mem::take(&mut batch)).await? {
+                    return Ok(true);
+                }
+                batch.push(state);
+            }
+        }
+        Ok(!batch.is_empty() && self.owners_differ(&table, batch).await?)
+    }
+
+    /// A state that all would change is no sign of a rollout, since a turn may have stored it since. It is if an owner has left.
+    async fn owners_differ(&self, table: &RoutingTable, states: Vec<String>) -> Result<bool, Failure> {
+        let answers = self.client.would_migrate(table, self.kind, states.into(), self.namespace.ask.timeout).await;
+        let answers = BTreeSet::from_iter(answers.map_err(|error| {
+            let why = line(&error.to_string(), MAX_REASON);
+            Failure::new(Exit::TryAgain, format!("an executor has not confirmed the migrated states: {why}"))
+        })?);
+        let would_change = answers.iter().flatten().any(|changes| changes.contains(&true));
+        Ok(answers.len() > 1 || (would_change && !self.first_owners.is_subset(&owners(table))))
+    }
+}
