@@ -31,6 +31,10 @@ mod records;
 #[allow(clippy::all, reason = "frozen with its release")]
 #[path = "../compat/b796a97/program.rs"]
 mod shards_program;
+#[rustfmt::skip]
+#[allow(clippy::all, clippy::wildcard_enum_match_arm, reason = "frozen with its release")]
+#[path = "../compat/6d41bc3/program.rs"]
+mod tasks_program;
 mod usage;
 mod witnesses;
 
@@ -316,5 +320,15 @@ mod release_23515d3 {
     #[test]
     fn its_program_builds_and_runs() {
         super::calls_program::main();
+    }
+}
+
+/// `tests/up` opens its tasks, bytes and partitions. It stores all else as 23515d3 does.
+mod release_6d41bc3 {
+    release!("6d41bc3": sample_configurations_are_accepted);
+
+    #[test]
+    fn its_program_builds_and_runs() {
+        super::tasks_program::main();
     }
 }
