@@ -200,7 +200,7 @@ demo-bank: $(if $(BIN),,protoc) ## three languages move money between objects th
 .PHONY: test-up demo-up soak
 test-up: $(if $(BIN),,protoc) ## `up` and `dev` with real applications (root); SHORT=1 needs no root, and is part of `make test`
 	@scripts/install.sh $(POSTGRES) pgbouncer:/usr/sbin/pgbouncer iproute2:ip $(if $(SHORT),,haproxy:/usr/sbin/haproxy) && scripts/python-env.sh && scripts/node-env.sh
-	$(if $(BIN),,$(BUILD) $(if $(SHORT),,--example visits-up --example hanging-app --example up-job --example up-worker --example bank --example counter))
+	$(if $(BIN),,$(BUILD) $(if $(SHORT),,--example visits-up --example up-crowd --example hanging-app --example up-job --example up-worker --example bank --example counter))
 	$(PYTEST_SHARED) tests/up $(if $(SHORT),-m short)
 
 demo-up: $(if $(BIN),,protoc) ## three units behind HAProxy: replaced, killed, hung, flooded, copied and failed over (root, 45 minutes); ROWS="NAME …" for some, SHORT=1 for one, JOBS=2 for two at once
@@ -238,6 +238,15 @@ bench-citus: citus-folder protoc ## what a call costs on four workers, against o
 	@scripts/python-env.sh && scripts/python-env.sh target/python-bench tests/bench/objects/requirements.txt
 	$(if $(BIN),,$(COMPILE) build --locked --profile $(PROFILE) --bins --example bench-batches)
 	BIN=$(or $(BIN),$(or $(CARGO_TARGET_DIR),target)/$(PROFILE)) target/python/bin/python -B tests/bench/objects/citus.py
+
+.PHONY: test-task-crowds test-pacing
+test-task-crowds: ## no task fails in seeded crowds, stops, moves and outages, in three languages; SEED="1 2" for others; part of `make test-up`
+	CROWD_SEEDS="$(SEED)" PYTEST_ADDOPTS="-k test_task_crowds" $(MAKE) --no-print-directory test-up WORKERS=0
+
+test-pacing: ## paced tasks, messages and alarms lose no item and no cancellation; part of `make test`
+	@scripts/python-env.sh
+	target/python/bin/python -B -m pytest --quiet clients/python/tests/test_pacing.py
+	$(NODE_TEST) clients/typescript/build/test/objects-pacing.test.js
 
 .PHONY: test-sessions
 test-sessions: ## units on a role with few connections: under load, and replaced with a surge; part of `make test-up`

@@ -122,7 +122,7 @@ pub trait Membership<L, R>: Send + Sync {
     /// Waits until the process begins to leave. Returns for how long work that holds no shard may then go on.
     fn leaving(&self) -> BoxFuture<'static, Duration>;
 
-    /// `Shards::leave` returns only after the result is dropped. The shards are handed over as usual.
+    /// `Shards::leave` returns only after the result is dropped, and quotas last until then. The shards are handed over as usual.
     fn delay_leave(&self) -> Box<dyn Send>;
 
     /// Waits until the process has left the cluster.

@@ -10,5 +10,6 @@ pub mod lease_key;
 pub mod manager;
 pub mod quotas;
 pub mod shard_log;
+pub mod stopwatch;
 pub mod succession;
 pub mod throttle;

@@ -26,10 +26,10 @@ impl Asks {
     /// Begins the request of the line `to`, whose answer goes to `replies`.
     pub fn begin(&mut self, to: u64, ask: Ask, replies: Option<mpsc::WeakSender<Reply>>) -> Result<(), Error> {
         self.check_room()?;
-        let (client, only_reads) = (self.client.clone(), !matches!(ask, Ask::Call(_)));
+        let (client, only_reads) = (self.client.clone(), !matches!(ask, Ask::Call(..)));
         let task = self.tasks.spawn(async move {
             let answer = match ask {
-                Ask::Call(call) => client.call(call).await.map(Answer::Outcome),
+                Ask::Call(call, _) => client.call(call).await.map(Answer::Outcome),
                 Ask::Keys { kind, after, limit, timeout } => {
                     client.keys(kind, after, limit, timeout).await.map(Answer::Keys)
                 }
@@ -83,9 +83,13 @@ fn reply(to: u64, answer: Answer) -> Reply {
         Answer::Entries(entries) => Reply::Entries { to, entries },
         Answer::Appended(appended) => Reply::Appended { to, appended },
         Answer::Keys(keys) => Reply::Keys { to, keys },
-        Answer::Heard | Answer::Delivered | Answer::DeliveredWith(_) | Answer::Operated(_) | Answer::Turn(_) => {
-            Reply::refusal(to, "UNREACHABLE", "the owner has answered another request")
-        }
+        Answer::TimedOutcome(..)
+        | Answer::MethodTime(_)
+        | Answer::Heard
+        | Answer::Delivered
+        | Answer::DeliveredWith(_)
+        | Answer::Operated(_)
+        | Answer::Turn(_) => Reply::refusal(to, "UNREACHABLE", "the owner has answered another request"),
     }
 }
 

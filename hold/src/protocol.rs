@@ -9,8 +9,18 @@ use std::sync::Arc;
 
 pub(crate) const VERSION: u32 = 1;
 /// An older holder ignores the fields and lines of these, so a client checks that they are listed.
-pub(crate) const FEATURES: &[&str] =
-    &["entries", "calls", "messages", "follow", "operations", "strict_idempotency", "ends_at_commit", "tasks", "keys"];
+pub(crate) const FEATURES: &[&str] = &[
+    "entries",
+    "calls",
+    "messages",
+    "follow",
+    "operations",
+    "strict_idempotency",
+    "ends_at_commit",
+    "tasks",
+    "keys",
+    "stopwatches",
+];
 /// Bytes of one line without its end. A claim of 65,536 shards takes about half.
 pub(crate) const MAX_LINE: usize = 8 * 1024 * 1024;
 /// Bytes of a complaint. The parser's own quote the input.
@@ -57,6 +67,9 @@ pub struct Hello {
     /// Whether a run may end with its commit, before its `ran`.
     #[serde(default)]
     pub(crate) ends_at_commit: bool,
+    /// Whether it reports the time that attempts and their calls use.
+    #[serde(default)]
+    pub(crate) stopwatches: bool,
     #[serde(default)]
     pub(crate) options: serde_json::Map<String, serde_json::Value>,
 }
@@ -125,6 +138,9 @@ pub struct Reserve {
     pub(crate) quota: String,
     pub(crate) amount: u64,
     pub(crate) wait_ms: Option<u64>,
+    /// Whether a task asks.
+    #[serde(default)]
+    pub(crate) task: bool,
 }
 
 /// See [`Request::Settle`].
@@ -340,6 +356,8 @@ pub(crate) struct RunLine {
     pub(crate) message: bool,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(crate) holds: bool,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) timed: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) due: Option<i64>,
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -23,7 +23,7 @@ impl Reservations {
     pub(crate) fn reserve(
         &mut self,
         quotas: &Quotas,
-        Reserve { line, quota, amount, wait_ms }: Reserve,
+        Reserve { line, quota, amount, wait_ms, task }: Reserve,
     ) -> Option<Reply> {
         if self.held.contains_key(&line) || self.waiting.contains_key(&line) {
             return Some(Reply::refusal(line, "INVALID_FIELD", "line: another reservation has this number"));
@@ -32,7 +32,12 @@ impl Reservations {
             return Some(Reply::refusal(line, "OVERLOADED", format!("{MAX_OPEN} reservations are open; end some")));
         }
         let (quotas, patience) = (quotas.clone(), wait_ms.map_or(Duration::MAX, Duration::from_millis));
-        let wait = self.waits.spawn(async move { (line, quotas.reserve_within(&quota, amount, patience).await) });
+        let wait = self.waits.spawn(async move {
+            match task && wait_ms.is_none() {
+                true => (line, quotas.reserve_unless_spent(&quota, amount).await),
+                false => (line, quotas.reserve_within(&quota, amount, patience).await),
+            }
+        });
         self.waiting.insert(line, wait);
         None
     }

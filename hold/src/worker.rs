@@ -40,7 +40,8 @@ pub(crate) async fn serve(Greeted { mut connection, hello, .. }: Greeted) {
             | Request::LongTurns(_)
             | Request::Task(_)
             | Request::AttemptCall { .. }
-            | Request::AttemptDone(..)
+            | Request::AttemptDone { .. }
+            | Request::TimeUsed { .. }
             | Request::Peeked(..)
             | Request::Ran(..) => Err(Error::InvalidField("type: a worker holds no shards".to_owned())),
         });

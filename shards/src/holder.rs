@@ -40,6 +40,8 @@ use tokio::task::LocalSet;
 use tokio::time::{Instant, sleep, timeout};
 
 const SAMPLE_EVERY: Duration = Duration::from_secs(1);
+/// How long tasks get to stop, after their time is over.
+const LAST_WORK_SLACK: Duration = Duration::from_secs(2);
 /// The most shards that one message reports as released.
 const CLEARED_BATCH: usize = 1024;
 
@@ -138,7 +140,11 @@ impl<H: Handler> LeaseThread<H> {
                 _ = isolate::spawn(&host.runtime, sample(Arc::clone(&host))) => {}
             }
             identity_file.iter().for_each(|file| file.mark_leaving());
+            holder.do_send(FromHost(HostEvent::NeedsQuotas(member.leaving.initialized() && member.quotas.has_any())));
             holder.do_send(Shutdown);
+            // It ends in time by itself, unless the service's runtime hangs.
+            timeout(member.last_work_time.saturating_add(LAST_WORK_SLACK), member.last_work.join()).await.ok();
+            holder.do_send(FromHost(HostEvent::NeedsQuotas(false)));
         };
         let exit = tokio::select! {
             exit = exit.ended() => exit,

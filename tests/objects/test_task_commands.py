@@ -143,3 +143,18 @@ def test_j8_a_task_for_the_year_9999_shows_as_waiting(shared: Cluster) -> None:
     shared.sql("UPDATE messages SET method = 'task:single' WHERE key = $1", key)
     assert [(it["state"], it["next_ms"]) for it in tasks(shared, key)] == [("waiting", last_day_ms)]
     shared.owner.run(key, ["delete"])
+
+
+@pytest.mark.only("postgres")
+def test_j8_retry_with_running_replaces_an_attempt_in_any_process_and_uses_no_try(shared: Cluster) -> None:
+    former, key = shared.owner, shared.key()
+    with shared.holding(key):
+        former.begin_task(key)
+        owner = shared.move()
+        refused = objects(shared, "retry", "room", key)
+        assert (refused.returncode, "add --running" in refused.stderr) == (USAGE, True)
+        wait_for("the owner to know the attempt", lambda: not objects(shared, "retry", "room", key, "--running").returncode)
+        former.logs("signalled", key)
+        owner.logs("attempt", key)
+    assert shared.final_notes(key) == ended_by(2)
+    assert objects(shared, "retry", "room", key, "--running").returncode == FAILED

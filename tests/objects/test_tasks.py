@@ -187,6 +187,24 @@ def test_j6_tasks_beyond_the_limit_wait_delay_no_other_task_and_each_runs_once(s
     assert [shared.final_notes(key) for key in keys] == [ended_by(1)] * len(keys)
 
 
+@pytest.mark.only("postgres", "rust")  # The holder runs the same code.
+def test_j5_status_names_the_suspects_that_wait_and_all_run_after_a_quiet_period(fresh: Cluster) -> None:
+    app = fresh.boot(lease=LEASE)
+    with fresh.holding("a", "b"):
+        for key in "ab":
+            app.begin_task(key)
+        for _ in range(2):
+            for key in "ab":
+                app.logs("attempt", key)
+            fresh.kill_with_children(app)
+            app = fresh.app()
+        fresh.says("task waiting", "status")
+        for key in "ab":
+            app.logs("attempt", key)
+        fresh.shows()
+    assert [fresh.final_notes(key)[-1] for key in "ab"] == ["result 3"] * 2
+
+
 @pytest.mark.only("postgres", "rust", "python")
 def test_j5_a_task_that_ends_processes_is_stopped_by_name_and_those_beside_it_end(fresh: Cluster) -> None:
     app, healthy = fresh.boot(lease=T), ["a", "b", "c"]

@@ -2,7 +2,7 @@
 
 use super::lane::Lanes;
 use super::state::Shared;
-use super::{QuotaError, Quotas};
+use super::{QuotaError, Quotas, Reservation};
 use crate::clock::SharedClock;
 use leasehold_model::quota::Limit;
 use prometheus_client::registry::Registry;
@@ -22,6 +22,16 @@ pub trait QuotasExt {
 
     /// Whether `amount` can never be reserved, because the capacity `name` is spent and does not renew.
     fn is_spent(&self, name: &str, amount: u64) -> bool;
+
+    /// Whether this process has heard of any resource.
+    fn has_any(&self) -> bool;
+
+    /// For a task in another language: like [`Quotas::reserve`], but a budget that is spent refuses.
+    fn reserve_unless_spent(
+        &self,
+        name: &str,
+        amount: u64,
+    ) -> impl Future<Output = Result<Reservation, QuotaError>> + Send;
 
     /// Shows the metrics in `registry`.
     fn register_metrics(&self, registry: &mut Registry);
@@ -44,6 +54,14 @@ impl QuotasExt for Quotas {
     fn is_spent(&self, name: &str, amount: u64) -> bool {
         let (state, now) = self.shared.lock();
         state.accounts.get(name).is_some_and(|account| account.retry_after(now, amount).is_none())
+    }
+
+    fn has_any(&self) -> bool {
+        self.shared.lock().0.accounts.iter_mut().next().is_some()
+    }
+
+    async fn reserve_unless_spent(&self, name: &str, amount: u64) -> Result<Reservation, QuotaError> {
+        self.wait_unless_spent(name, amount).await.inspect_err(|error| self.count(error))
     }
 
     fn register_metrics(&self, registry: &mut Registry) {

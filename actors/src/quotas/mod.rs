@@ -4,6 +4,7 @@
 //! lock, and the waking of callers. The `LeaseHolder` carries reports and grants in its renewals.
 
 mod extension;
+mod in_task;
 mod keeper;
 mod lane;
 mod metrics;
@@ -20,6 +21,7 @@ pub use reservation::Reservation;
 pub use test_manager::TestManager;
 
 use crate::clock::SharedClock;
+use crate::stopwatch::Stopwatch;
 use lane::{Lane, Lanes};
 use leasehold_model::Tick;
 use leasehold_model::quota::account::{Account, Reserved, WaitId};
@@ -42,10 +44,13 @@ impl Quotas {
     /// Reserves `amount` of the resource `name`. If this process has too little, it asks the manager. If the cluster has too
     /// little, it waits in line or is refused, as the resource's `when_exhausted` says. An amount of 0 never waits.
     ///
+    /// In a task of an object, it also waits through an outage, and is refused if a budget is spent. The task's timeout
+    /// pauses meanwhile, unless the task holds another reservation.
+    ///
     /// Cancel safe: dropping the future leaves the line.
     ///
     /// # Errors
-    /// See [`QuotaError`]. A wait ends with the lease at the latest.
+    /// See [`QuotaError`]. Outside a task, a wait ends with the lease at the latest.
     #[inline]
     pub fn reserve(&self, name: &str, amount: u64) -> impl Future<Output = Result<Reservation, QuotaError>> + Send {
         self.reserve_within(name, amount, Duration::MAX)
@@ -61,10 +66,14 @@ impl Quotas {
             return self.try_reserve(name, amount);
         }
         let now = self.clock.now();
-        match self.lanes.reserve(now, name, amount) {
-            Some((lane, ticket)) => Ok(Reservation::new(lane, ticket)),
-            None => self.reserve_in_line(name, amount, now.plus(patience)).await.inspect_err(|error| self.count(error)),
+        if let Some((lane, ticket)) = self.lanes.reserve(now, name, amount) {
+            return Ok(Reservation::new(lane, ticket));
         }
+        let reserved = match Stopwatch::current() {
+            Some(stopwatch) => Box::pin(self.reserve_in_task(&stopwatch, (name, amount), now.plus(patience))).await,
+            None => self.reserve_in_line(name, amount, now.plus(patience)).await,
+        };
+        reserved.inspect_err(|error| self.count(error))
     }
 
     /// Reserves only from what this process holds now. A refusal asks the manager for more, for later calls.

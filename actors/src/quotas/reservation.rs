@@ -3,6 +3,7 @@
 use super::QuotaError;
 use super::lane::Lane;
 use crate::holder::lease_holder::nap;
+use crate::stopwatch::Stopwatch;
 use leasehold_model::Tick;
 use leasehold_model::quota::Kind;
 use leasehold_model::quota::account::Ticket;
@@ -15,12 +16,15 @@ pub struct Reservation {
     lane: Arc<Lane>,
     ticket: Ticket,
     used: u64,
+    /// That of the task which has reserved it.
+    stopwatch: Option<Stopwatch>,
 }
 
 impl Reservation {
     #[inline]
     pub(super) fn new(lane: &Arc<Lane>, ticket: Ticket) -> Self {
-        Self { lane: Arc::clone(lane), ticket, used: ticket.amount }
+        let stopwatch = Stopwatch::current().inspect(|it| it.count_reservations(1));
+        Self { lane: Arc::clone(lane), ticket, used: ticket.amount, stopwatch }
     }
 
     /// Ends the reservation with `amount` spent, and returns the rest. Slots are freed whatever `amount` is.
@@ -120,6 +124,10 @@ fn still_held(lane: &Lane, ticket: Ticket) -> Option<(Tick, Tick)> {
 impl Drop for Reservation {
     #[inline]
     fn drop(&mut self) {
+        if let Some(stopwatch) = &self.stopwatch {
+            stopwatch.count_reservations(-1);
+            self.is_lost().then(|| stopwatch.note_disruption());
+        }
         if !self.lane.settle(self.ticket, self.used) {
             self.settle_under_lock();
         }

@@ -13,6 +13,7 @@ use futures::FutureExt;
 use hop::{Destination, FAILURE, Hops};
 use http::{Request, Response};
 use leasehold_model::error::CallError;
+use leasehold_model::message::Route;
 use leasehold_model::{Address, ClusterName, ExecutorId};
 use leasehold_rpc::channel::Dialer;
 use leasehold_rpc::managers::Managers;
@@ -156,6 +157,12 @@ impl Course<'_> {
     #[must_use]
     pub fn finds_nobody(&self) -> bool {
         self.owners().is_some_and(|owners| owners.routing.table.owners.is_empty())
+    }
+
+    /// Whether the table gives no shard to any executor.
+    #[must_use]
+    pub fn finds_no_routes(&self) -> bool {
+        self.owners().is_some_and(|owners| owners.routing.table.routes.iter().all(|it| *it == Route::Unassigned))
     }
 
     /// Asks a manager for the table, and does not wait for it.

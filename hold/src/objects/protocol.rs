@@ -56,16 +56,31 @@ pub(crate) enum Request {
         trace: Option<Arc<str>>,
     },
     /// How the function of that attempt has ended.
-    AttemptDone(u64, Result<Arc<str>, Error>),
+    AttemptDone {
+        attempt: u64,
+        ended: Result<Arc<str>, Error>,
+        has_lost_slots: bool,
+    },
+    /// The milliseconds that attempts and runs have used since the last such line, by their numbers.
+    TimeUsed {
+        attempts: Vec<(u64, u64)>,
+        runs: Vec<(u64, u64)>,
+    },
     /// From a later version of a client.
     Unknown,
 }
 
 #[derive(Debug)]
 pub(crate) enum Ask {
-    Call(MethodCall),
+    /// With the number of the attempt that makes it.
+    Call(MethodCall, Option<u64>),
     Query(ObjectId, Query, Duration),
-    Keys { kind: Arc<str>, after: Option<Arc<str>>, limit: u32, timeout: Duration },
+    Keys {
+        kind: Arc<str>,
+        after: Option<Arc<str>>,
+        limit: u32,
+        timeout: Duration,
+    },
 }
 
 #[derive(Debug)]
@@ -120,6 +135,7 @@ enum Type {
     Task,
     AttemptCall,
     AttemptDone,
+    TimeUsed,
     #[serde(other)]
     Unknown,
 }
@@ -186,6 +202,12 @@ struct Fields {
     then: Option<Arc<str>>,
     on_failure: Option<Arc<str>>,
     attempt: Option<u64>,
+    #[serde(default)]
+    lost_slots: bool,
+    #[serde(default)]
+    attempt_ms: Vec<(u64, u64)>,
+    #[serde(default)]
+    run_ms: Vec<(u64, u64)>,
 }
 
 /// Tells `null` from a field that is left out.
@@ -218,7 +240,7 @@ impl Fields {
             }
             Type::CacheDropped => return Ok(Request::CacheDropped(required("drop", self.drop)?)),
             Type::Unknown => return Ok(Request::Unknown),
-            Type::Call => return Ok(Request::Ask(Ask::Call(self.call(id?, timeout?)?))),
+            Type::Call => return Ok(Request::Ask(self.call(id?, timeout?)?)),
             Type::Read => {
                 return Ok(Request::Ask(Ask::Query(
                     id?,
@@ -247,7 +269,11 @@ impl Fields {
                 let attempt = required("attempt", self.attempt)?;
                 return line.and(Ok(Request::AttemptCall { attempt, method, args, trace: self.trace }));
             }
-            Type::AttemptDone => return Ok(Request::AttemptDone(required("attempt", self.attempt)?, self.ended()?)),
+            Type::AttemptDone => {
+                let (attempt, has_lost_slots) = (required("attempt", self.attempt)?, self.lost_slots);
+                return Ok(Request::AttemptDone { attempt, ended: self.ended()?, has_lost_slots });
+            }
+            Type::TimeUsed => return Ok(Request::TimeUsed { attempts: self.attempt_ms, runs: self.run_ms }),
             Type::Entries => {
                 let (range, changed) = (self.range(), self.changes.unwrap_or_default());
                 let changed = range.checked().and_then(|span| changes(&span.of, changed));
@@ -267,10 +293,13 @@ impl Fields {
         line.and(Ok(Request::Call(id?, epoch?, call)))
     }
 
-    fn call(self, to: ObjectId, timeout: Duration) -> Result<MethodCall, String> {
+    fn call(self, to: ObjectId, timeout: Duration) -> Result<Ask, String> {
         let (method, args) = (required("method", self.method)?, required("args", self.args)?);
         let (idempotency_key, holds, trace) = (self.idempotency_key, self.holds.unwrap_or(false), self.trace);
-        Ok(MethodCall { to, method, args, idempotency_key, timeout, holds, trace })
+        Ok(Ask::Call(
+            MethodCall { to, method, args, idempotency_key, timeout, holds, trace, stopwatch: None },
+            self.attempt,
+        ))
     }
 
     fn ended(self) -> Result<Result<Arc<str>, Error>, String> {

@@ -13,6 +13,7 @@ pub(crate) struct Takes {
     runs: bool,
     operations: bool,
     peeks: bool,
+    stopwatches: bool,
     pub ends_at_commit: bool,
 }
 
@@ -22,6 +23,7 @@ impl From<&Hello> for Takes {
             runs: hello.runs,
             operations: hello.operations,
             peeks: hello.peeks,
+            stopwatches: hello.stopwatches,
             ends_at_commit: hello.ends_at_commit,
         }
     }
@@ -45,6 +47,10 @@ impl Runner for Lines {
         true
     }
 
+    fn keeps_time(&self) -> bool {
+        self.takes.stopwatches
+    }
+
     fn operate(&self, number: u64, lease: &Lease, ObjectId { kind, key }: &ObjectId) -> Result<(), Error> {
         if !self.takes.operations {
             return Err(Error::UnknownMethod(
@@ -56,7 +62,7 @@ impl Runner for Lines {
 
     fn run(
         &self,
-        Run { number, lease, object, method, args, keep, is_message, due, holds, trace, successors }: Run,
+        Run { number, lease, object, method, args, keep, is_message, due, holds, trace, successors, stopwatch }: Run,
     ) -> Result<(), Error> {
         if !self.takes.runs {
             return Err(Error::UnknownMethod("the owner's package runs no methods; upgrade it".to_owned()));
@@ -72,6 +78,7 @@ impl Runner for Lines {
             keep,
             message: is_message,
             holds,
+            timed: stopwatch.is_some(),
             due,
             trace,
             successors,
@@ -86,7 +93,10 @@ impl Runner for Lines {
         self.send(Reply::Peek { run: number, kind: kind.clone(), key: key.clone(), epoch: lease.epoch() })
     }
 
-    fn attempt(&self, Attempt { number, object, task, args, id, name, count, trace }: Attempt) -> Result<(), Error> {
+    fn attempt(
+        &self,
+        Attempt { number, object, task, args, id, name, count, trace, .. }: Attempt,
+    ) -> Result<(), Error> {
         let (ObjectId { kind, key }, id) = (object, id.to_string());
         self.send(Reply::Attempt(Box::new(AttemptLine {
             attempt: number,

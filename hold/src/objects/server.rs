@@ -2,7 +2,7 @@
 
 use super::drops::{CacheDrop, SpeakingTime};
 use super::order::Order;
-use super::protocol::{self, Call, MAX_LINE, Request};
+use super::protocol::{self, Ask, Call, MAX_LINE, Request};
 use super::runs::{Lines, Takes};
 use crate::calls::{Asks, refusal, send};
 use crate::connection::Connection;
@@ -15,6 +15,7 @@ use leasehold_shards::Lease;
 use std::collections::{HashMap, HashSet};
 use std::os::unix::net::UnixStream;
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
@@ -181,7 +182,7 @@ impl Server {
                 self.cache_drop.take_if(|asked| asked.is_confirmed_by(number));
                 Ok(())
             }
-            Request::Ask(ask) => self.asks.begin(to, ask, self.replies()),
+            Request::Ask(ask) => self.ask(to, ask),
             Request::Abandon(line) => {
                 self.asks.abandon(line);
                 Ok(())
@@ -216,7 +217,12 @@ impl Server {
                     );
                 })
             }
-            Request::AttemptDone(attempt, ended) => {
+            Request::TimeUsed { attempts, runs } => {
+                self.count_time(attempts, runs);
+                Ok(())
+            }
+            Request::AttemptDone { attempt, ended, has_lost_slots } => {
+                self.calls.tasks().stopwatch(attempt).filter(|_| has_lost_slots).inspect(|it| it.note_disruption());
                 self.calls.tasks().ended(attempt, ended);
                 Ok(())
             }
@@ -230,6 +236,20 @@ impl Server {
             }
         });
         begun.unwrap_or_else(|error| self.refuse(line, &error));
+    }
+
+    fn ask(&mut self, to: u64, mut ask: Ask) -> Result<(), Error> {
+        if let Ask::Call(call, Some(attempt)) = &mut ask {
+            call.stopwatch = self.calls.tasks().stopwatch(*attempt);
+        }
+        self.asks.begin(to, ask, self.replies())
+    }
+
+    fn count_time(&self, attempts: Vec<(u64, u64)>, runs: Vec<(u64, u64)>) {
+        let attempts =
+            attempts.into_iter().filter_map(|(number, ms)| Some((self.calls.tasks().stopwatch(number)?, ms)));
+        let runs = runs.into_iter().filter_map(|(number, ms)| Some((self.calls.stopwatch_of_run(number)?, ms)));
+        attempts.chain(runs).for_each(|(stopwatch, ms)| stopwatch.add(Duration::from_millis(ms)));
     }
 
     fn begin(&mut self, to: u64, id: ObjectId, epoch: u64, call: Call) -> Result<(), Error> {

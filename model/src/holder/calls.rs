@@ -319,7 +319,7 @@ impl Holder {
         self.shards.assign(&Holdings::default());
         if let Phase::Leaving(leaving) = &mut self.phase {
             leaving.deregister = false;
-            return self.finish(now, out);
+            return;
         }
         if self.is_stopping() {
             return self.leave(now, super::stopping::asked_to_stop(), Manner::at_once(false), out);

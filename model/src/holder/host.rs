@@ -39,6 +39,9 @@ pub enum HostEvent {
     Unfit(String),
     /// The host can serve again.
     Fit,
+    /// Whether the host has work that holds no shard, and may use quotas. An orderly stop keeps the lease until that has
+    /// ended, so the host must bound it.
+    NeedsQuotas(bool),
 }
 
 impl Holder {
@@ -69,6 +72,7 @@ impl Holder {
                 return self.ask_for_higher_epoch(now, shard, (epoch, Some(epoch)), out);
             }
             HostEvent::Unfit(reason) => self.report.unfit.replace(valid_reason(&reason)) != self.report.unfit,
+            HostEvent::NeedsQuotas(needs) => return self.needs_quotas = needs,
             HostEvent::Fit => self.report.unfit.take().is_some(),
         };
         if changed {

@@ -67,13 +67,18 @@ impl Holder {
         self.lose(grace, |_, _| Some(Loss::Leaving), out);
         self.shards.assign(&Holdings::default());
         self.wait_until(now.plus(grace).plus(SWEEP_SLACK), out);
-        self.finish(now, out);
+    }
+
+    /// Whether it stays registered for the host's last work. If nobody can take its shards, the whole service is stopping.
+    pub(super) fn keeps_quotas(&self) -> bool {
+        let is_orderly = matches!(self.phase, Phase::Leaving(Leaving { deregister: true, renewing: true, .. }));
+        is_orderly && self.needs_quotas && self.live && self.advice.as_ref().is_some_and(|advice| !advice.no_taker)
     }
 
     /// Goes on once everything is swept. Whatever call is in flight is not waited for (R17).
     pub(super) fn finish(&mut self, now: Tick, out: &mut Vec<Effect>) {
         let Phase::Leaving(leaving) = &self.phase else { return };
-        if self.shards.is_draining() {
+        if self.shards.is_draining() || self.keeps_quotas() {
             return;
         }
         let Leaving { exit, deregister, .. } = leaving.clone();
@@ -150,6 +155,8 @@ impl Holder {
             return;
         }
         match &self.phase {
+            // It only keeps its quotas.
+            Phase::Leaving(_) if !self.shards.is_draining() => {}
             Phase::Leaving(Leaving { exit, .. }) => {
                 let left = self.shards.draining().len();
                 let why = format!("{}; {left} shards were not let go of in time and are not given back", exit.why);
@@ -177,7 +184,7 @@ impl Holder {
 
     /// Nothing can be swept or recovered any more: the fence closes and stays closed, and what was held is given back,
     /// for storage to fence what still runs (S6).
-    pub(super) fn host_gone(&mut self, now: Tick, out: &mut Vec<Effect>) {
+    pub(super) fn host_gone(&mut self, out: &mut Vec<Effect>) {
         if matches!(self.phase, Phase::Deregistering(_) | Phase::Gone) {
             return;
         }
@@ -189,7 +196,6 @@ impl Holder {
         };
         let exit = Exit { code: 1, why: "the agents' host is gone".to_owned() };
         self.phase = Phase::Leaving(Leaving { exit, deregister, renewing: false });
-        self.finish(now, out);
     }
 
     pub(super) fn exit(&mut self, exit: Exit, out: &mut Vec<Effect>) {

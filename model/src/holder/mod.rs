@@ -123,6 +123,8 @@ pub struct Holder {
     /// From the newest grant. `None` if that manager gives none.
     advice: Option<Advice>,
     stopping: Option<stopping::Stopping>,
+    /// See [`HostEvent::NeedsQuotas`].
+    needs_quotas: bool,
     /// The call in flight: at most one.
     call: Option<Attempt>,
     attempts: u64,
@@ -176,6 +178,7 @@ impl Holder {
             report: HostReport::default(),
             advice: None,
             stopping: None,
+            needs_quotas: false,
             call: None,
             attempts: 0,
             failures: 0,
@@ -224,10 +227,11 @@ impl Holder {
             Event::StreamEnded => self.look_for_leader(now, out),
             Event::RenewNow => self.call_at_once(now, out),
             Event::NewIdentity(life) => self.reborn(now, life, out),
-            Event::HostGone => self.host_gone(now, out),
+            Event::HostGone => self.host_gone(out),
             Event::Shutdown => self.shutdown(now, out),
         }
         self.end_drain_if_over(now, out);
+        self.finish(now, out);
         self.ask_for_unused_epochs(now, out);
         self.shards.check();
     }

@@ -66,7 +66,7 @@ impl Holder {
         if !proven {
             return Err(Ignored::Unproven);
         }
-        if self.is_leaving() {
+        if self.is_leaving() && !self.keeps_quotas() {
             return Err(Ignored::Leaving);
         }
         let following = self.following.ok_or(Ignored::TooEarly)?;
@@ -174,9 +174,9 @@ impl Holder {
     fn let_go(&mut self, now: Tick, swept: &[(ShardId, ShardEpoch)], out: &mut Vec<Effect>) {
         out.extend(swept.iter().map(|&(shard, epoch)| Effect::Note(Note::ShardSwept { shard, epoch })));
         self.open_waiting(out);
-        if self.is_leaving() {
-            self.finish(now, out);
-        } else if self.following.is_some()
+        // A process that is about to deregister need not tell.
+        if self.following.is_some()
+            && (!self.is_leaving() || self.keeps_quotas())
             && swept.iter().any(|&(shard, epoch)| self.shards.assigned(shard) != Some(epoch))
         {
             self.call_at_once(now, out);

@@ -21,10 +21,15 @@ impl Shortage {
     /// The leader is still looking for more.
     pub const BRIEF: Self = Self { available: 0, returnable: u64::MAX, refill: None };
 
+    /// Whether a capacity has too little for `amount`, even if all reservations come back.
+    pub const fn is_spent(self, amount: u64) -> bool {
+        amount > self.available.saturating_add(self.returnable)
+    }
+
     /// When to ask for `amount` again. `None` if only an operator can help.
     pub fn retry_after(self, kind: Kind, amount: u64) -> Option<Duration> {
         match kind {
-            Kind::Capacity if amount > self.available.saturating_add(self.returnable) => self.refill,
+            Kind::Capacity if self.is_spent(amount) => self.refill,
             Kind::Capacity | Kind::Concurrency => Some(DEFAULT_RETRY),
             Kind::Rate => Some(self.refill.unwrap_or(DEFAULT_RETRY)),
         }

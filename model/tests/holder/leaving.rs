@@ -2,7 +2,8 @@
 
 use super::bench::*;
 use leasehold_model::error::{CallError, Refusal};
-use leasehold_model::holder::{DEREGISTER_LIMIT, Effect, Event, Purpose, Request, SWEEP_SLACK};
+use leasehold_model::holder::{DEREGISTER_LIMIT, Effect, Event, HostEvent, Purpose, Request, SWEEP_SLACK};
+use leasehold_model::progress::Advice;
 use leasehold_model::refusal::Credential;
 use leasehold_model::{ShardId, Tick};
 
@@ -263,4 +264,37 @@ fn whoever_is_superseded_in_the_middle_of_a_handoff_waits_for_no_grace_and_dereg
     assert_eq!(bench.swept(), [], "it was asked for again");
     bench.swept();
     assert!(matches!(bench.call, Some((_, Request::Deregister(_), _))));
+}
+
+/// It has no shard left, and its host still needs quotas.
+fn stopping_with_last_work(advice: Advice) -> Bench {
+    let (mut bench, mut advised) = (Bench::holding(&[]), grant(2, set(M1, 11, &[])));
+    advised.advice = Some(advice);
+    bench.fire(Purpose::Call);
+    bench.answer(Ok(advised));
+    bench.step(Event::Host(HostEvent::NeedsQuotas(true)));
+    bench.step(Event::Shutdown);
+    bench
+}
+
+fn deregisters(bench: &Bench) -> bool {
+    matches!(bench.call, Some((_, Request::Deregister(_), _)))
+}
+
+#[test]
+fn j12_a_stop_keeps_its_lease_and_opens_no_shard_until_the_host_needs_no_quotas() {
+    let mut bench = stopping_with_last_work(Advice::default());
+    assert_eq!(admission(&bench.push(set(M1, 12, &[(1, 7)])).1), []);
+    bench.step(Event::RenewNow);
+    assert_eq!(bench.renewal().claim, claim(M1, 12, &[]));
+    bench.step(Event::Host(HostEvent::NeedsQuotas(false)));
+    assert!(deregisters(&bench));
+}
+
+#[test]
+fn a_stop_keeps_no_quotas_without_a_lease_or_another_executor() {
+    assert!(deregisters(&stopping_with_last_work(Advice { no_taker: true, ..Advice::default() })));
+    let mut bench = stopping_with_last_work(Advice::default());
+    bench.fire(Purpose::Lapse);
+    assert!(deregisters(&bench));
 }

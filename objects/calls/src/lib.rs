@@ -34,6 +34,7 @@ pub use wire::{Answer, Appended, CONTENT_TYPE, Follow, MAX_REQUEST_BYTES, Operat
 
 use futures::FutureExt;
 use http::StatusCode;
+use leasehold_actors::stopwatch::Stopwatch;
 use leasehold_objects_storage::{
     AnyShards, Change, Commit, Draft, Encoded, Error, ObjectId, Row, Stamp, Storage, unix_ms,
 };
@@ -69,7 +70,7 @@ impl Calls {
         metrics.register(&mut shards.metrics());
         let owner = Arc::new(Owner::new(storage, shards.clone(), &metrics));
         let client = Client::new(Some(Arc::clone(&owner)), shards.reach(), Arc::clone(&secret), metrics.clone());
-        let tasks = Tasks::start(storage, shards, client.clone(), Arc::clone(&owner.watches), metrics.clone());
+        let tasks = Tasks::start(storage, shards, client.clone(), &owner, metrics.clone());
         let outbox = Outbox::new(storage, client.clone(), (Arc::clone(&tasks), &owner.watches), metrics);
         let listen = Arc::clone(&owner.watches).listen();
         let work = futures::future::join3(Arc::clone(&outbox).run(), Arc::clone(&owner).wake_after_restores(), listen);
@@ -104,6 +105,12 @@ impl Calls {
     /// Ends a run: with its outcome as JSON text, which is durable if it was committed, or with why it has stored nothing.
     pub fn ran(&self, number: u64, ended: Result<Arc<str>, Error>) {
         self.owner.runs.end(number, ended);
+    }
+
+    /// The [stopwatch](Run::stopwatch) of a run that is open.
+    #[must_use]
+    pub fn stopwatch_of_run(&self, number: u64) -> Option<Stopwatch> {
+        self.owner.runs.stopwatch(number)
     }
 
     /// Answers [`Runner::peek`] with the committed state, if the object has a row.

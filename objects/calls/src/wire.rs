@@ -40,6 +40,9 @@ pub(crate) struct Request {
     /// The shard that has the row of a delivery. Senders before 0.1.4 do not say it, and know no partitions.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sender_shard: Option<u32>,
+    /// Set if a task calls: the owner measures the method under this random number. Owners before 0.1.5 do not.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub timing: Option<u64>,
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -62,6 +65,8 @@ pub(crate) enum Wants {
         is_repeat: bool,
         trace: Option<Arc<str>>,
     },
+    /// How long the method of the call with this [`Request::timing`] has run so far.
+    MethodTime(u64),
     /// The attempt lives.
     Heartbeat(AttemptId),
     /// The attempt has stored its end.
@@ -124,6 +129,8 @@ pub enum Operation {
     DropAlarm,
     /// Removes the message, timer or task with this id, which the object has sent.
     DropMessage(i64),
+    /// Replaces the running attempts of its tasks. That uses no try.
+    RestartTasks,
     /// Stores what its kind's `migrate` makes of its state, if that differs.
     Migrate,
 }
@@ -184,6 +191,10 @@ pub struct Follow {
 pub enum Answer {
     /// Of a call: the text of an [`Outcome`](crate::Outcome).
     Outcome(Arc<str>),
+    /// Of a task's call: the same, with the time of the method itself.
+    TimedOutcome(Arc<str>, Duration),
+    /// That time, of a call that is under way.
+    MethodTime(Duration),
     /// The message has been consumed, now or earlier.
     Delivered,
     /// So have its successors, which were sent at these times.
@@ -268,6 +279,7 @@ impl Request {
             wants,
             successors: None,
             sender_shard: None,
+            timing: None,
         }
     }
 

@@ -73,9 +73,10 @@ impl Pending {
 
     /// Runs the method on `row`. A plain one does not wait. It has changes only if it has returned a result.
     pub async fn attempt(&mut self, object: &Arc<Object>, row: Row) -> (Ended, Option<Changes>) {
-        match self.pass.take() {
-            Some(pass) => pass.run(self.run_method(object, row)).await,
-            None => self.run_method(object, row).await,
+        match (self.pass.take(), self.run.stopwatch.clone()) {
+            (Some(pass), _) => pass.run(self.run_method(object, row)).await,
+            (None, Some(stopwatch)) => stopwatch.time(Box::pin(self.run_method(object, row))).await,
+            (None, None) => self.run_method(object, row).await,
         }
     }
 

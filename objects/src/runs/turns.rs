@@ -41,6 +41,10 @@ impl Runner for Turns {
         self.attempts.is_some()
     }
 
+    fn keeps_time(&self) -> bool {
+        true
+    }
+
     fn operate(&self, number: u64, lease: &Lease, id: &ObjectId) -> Result<(), Error> {
         let (shards, cache, withdrawals) =
             (self.shards.clone(), Arc::clone(&self.cache), Arc::clone(&self.withdrawals));

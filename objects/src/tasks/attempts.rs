@@ -122,7 +122,7 @@ async fn run(
         let (routine, (admit, admitted)) = (Routine { kind: attempt.object.kind.clone(), method }, oneshot::channel());
         cache.background.queue(routine, cache.storage.now_ms(), |pass| drop(admit.send(pass)));
         let pass = admitted.await.map_err(|_| Error::Unreachable("the process is ending".to_owned()))?;
-        let function = bind(Arc::clone(&cache.calls), Arc::clone(&attempt))?;
+        let function = attempt.stopwatch.time(bind(Arc::clone(&cache.calls), Arc::clone(&attempt))?);
         Ok::<_, Error>(futures::future::join(pass.run(function), async { drop(begin) }).await.0)
     };
     let until_stopped = async {

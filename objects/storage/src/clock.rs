@@ -1,8 +1,9 @@
 //! The time of alarms, timers and tasks. A testkit can stop and move it.
 
 use crate::{Storage, unix_ms};
-use std::sync::OnceLock;
+use leasehold_actors::stopwatch::Uptime;
 use std::sync::atomic::{AtomicI64, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, SystemTime};
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout};
@@ -15,8 +16,19 @@ pub(super) struct Clock {
 }
 
 impl Clock {
-    pub fn start() -> Self {
-        Self { started: Instant::now(), stopped: OnceLock::new(), offset_ms: 0.into(), moved: Notify::new() }
+    pub fn start() -> Arc<Self> {
+        Arc::new(Self { started: Instant::now(), stopped: OnceLock::new(), offset_ms: 0.into(), moved: Notify::new() })
+    }
+}
+
+impl Uptime for Clock {
+    fn uptime(&self) -> Duration {
+        let offset = Duration::from_millis(self.offset_ms.load(Ordering::Acquire).max(0).cast_unsigned());
+        self.stopped.get().map_or_else(Instant::now, |(_, instant)| *instant) - self.started + offset
+    }
+
+    fn is_stopped(&self) -> bool {
+        self.stopped.get().is_some()
     }
 }
 
@@ -29,9 +41,12 @@ impl Storage {
 
     /// How long this storage has existed. It does not jump with the machine's clock.
     pub fn uptime(&self) -> Duration {
-        let Clock { started, stopped, offset_ms, .. } = &self.clock;
-        let offset = Duration::from_millis(offset_ms.load(Ordering::Acquire).max(0).cast_unsigned());
-        stopped.get().map_or_else(Instant::now, |(_, instant)| *instant) - *started + offset
+        self.clock.uptime()
+    }
+
+    /// The source of that time.
+    pub fn clock(&self) -> Arc<dyn Uptime> {
+        self.clock.clone()
     }
 
     /// Waits until [`uptime`](Self::uptime) is `until`.

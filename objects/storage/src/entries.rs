@@ -4,6 +4,7 @@ use crate::batches::{Answers, Call};
 use crate::limits::{self, MAX_ENTRY_CHANGES, MAX_KEY_BYTES, MAX_PAGE_ENTRIES};
 use crate::request::Request;
 use crate::{Error, ObjectId, Storage};
+use leasehold_actors::stopwatch::Stopwatch;
 use leasehold_persistence::objects::ObjectStore;
 use leasehold_persistence::objects::entries::PageRead;
 pub use leasehold_persistence::objects::entries::{Collection, Entry, EntryChanges, Logs, Page, Place};
@@ -166,6 +167,7 @@ impl Storage {
         deadline: Instant,
     ) -> Result<Listing, Error> {
         limits::check_keys(id, None)?;
+        let _pause = Stopwatch::current().map(|it| it.pause());
         let (mut span, mut request) = (range.checked()?, Request::new(self, lease, id, 0, deadline)?);
         crate::lock(&self.shard(lease).kinds_with_entries).insert(id.kind.clone());
         let wanted = span.limit as usize;

@@ -108,7 +108,7 @@ pub struct Storage {
     failing_alarms: FailingAlarms,
     /// Held while keys are listed, so that loads keep a session.
     listing: tokio::sync::Mutex<()>,
-    clock: clock::Clock,
+    clock: Arc<clock::Clock>,
     metrics: StorageMetrics,
 }
 

@@ -1,12 +1,18 @@
 /** Reservations from the limits that the manager defines for the whole cluster. */
 
+import { setTimeout as sleep } from "node:timers/promises";
 import { checkCount, QuotaError } from "./errors.js";
 import { ASK_WITHIN_MS, notReady, type Requests } from "./requests.js";
+import { currentStopwatch } from "./scope.js";
 import type { Awaitable } from "./service.js";
+import type { Stopwatch } from "./stopwatch.js";
 import { unlessAborted } from "./waiting.js";
 
 const MAX_OPEN = 65_536;
 const NO_LEASE = "this process holds no live lease";
+/** A task asks again after these refusals, this often. */
+const TRANSIENT = ["SHARDING_NOT_READY", "OVERLOADED"];
+const RETRY_MS = 250;
 
 /** The options of {@link Quotas.reserve}. */
 export interface ReserveOptions {
@@ -20,6 +26,9 @@ export interface ReserveOptions {
 export interface Quotas {
   /**
    * Reserves a part of the quota `name`. It needs the executor's lease, but no shard.
+   *
+   * In a task, it also waits through an outage, and is refused if a budget is spent. The task's timeout pauses meanwhile,
+   * unless the task holds another reservation.
    * @param amount The most units or slots that the work can use. Default: 1.
    * @throws QuotaError
    */
@@ -43,6 +52,13 @@ export interface Reservation extends Disposable {
 interface Open {
   readonly lost: AbortController;
   kind: "waiting" | "slots" | "amount";
+  /** That of the task which holds it. */
+  stopwatch?: Stopwatch;
+}
+
+interface Wanted extends ReserveOptions {
+  readonly name: string;
+  readonly amount: number;
 }
 
 /** @internal */
@@ -60,19 +76,47 @@ export class Reservations implements Quotas {
     if (typeof name !== "string" || name.length > 1024) throw new TypeError("name: expected the name of a quota");
     checkCount("amount", amount);
     if (timeoutMs !== undefined) checkCount("timeoutMs", timeoutMs);
-    signal?.throwIfAborted();
+    const [wanted, stopwatch] = [{ name, amount, timeoutMs, signal }, currentStopwatch()];
+    if (!stopwatch) return this.#ask(wanted);
+    // Two tasks that each hold what the other wants must time out.
+    if (stopwatch.reservations > 0) return this.#reserveInTask(wanted, stopwatch);
+    stopwatch.quotaWaits++;
+    return stopwatch.pausedFor(this.#reserveInTask(wanted, stopwatch)).finally(() => stopwatch.quotaWaits--);
+  }
+
+  /** It waits through an outage, until its own deadline or the end of the attempt. */
+  async #reserveInTask(wanted: Wanted, stopwatch: Stopwatch): Promise<Reservation> {
+    const deadline = performance.now() + (wanted.timeoutMs ?? Number.POSITIVE_INFINITY);
+    const leftMs = (): number => Math.max(0, Math.ceil(deadline - performance.now()));
+    for (;;) {
+      try {
+        return await this.#ask({ ...wanted, timeoutMs: wanted.timeoutMs && leftMs() }, stopwatch);
+      } catch (error) {
+        const isTransient = error instanceof QuotaError && TRANSIENT.includes(error.code);
+        if (!isTransient || leftMs() === 0 || wanted.signal?.aborted) throw error;
+        await stopwatch.pausedFor(sleep(Math.min(RETRY_MS, leftMs())));
+        if (stopwatch.isOver) throw error;
+      }
+    }
+  }
+
+  async #ask({ name, amount, timeoutMs, signal }: Wanted, stopwatch?: Stopwatch): Promise<Reservation> {
+    const signals = [signal, stopwatch?.attempt?.signal].filter((it): it is AbortSignal => Boolean(it));
+    for (const it of signals) it.throwIfAborted();
     if (this.#open.size >= MAX_OPEN) throw new QuotaError("OVERLOADED", `${MAX_OPEN} reservations are open`, 200);
     if (!this.#isValid()) throw new QuotaError("SHARDING_NOT_READY", NO_LEASE, 50);
-    const id = this.#requests.send({ type: "reserve", quota: name, amount, wait_ms: timeoutMs });
+    const id = this.#requests.send({ type: "reserve", quota: name, amount, wait_ms: timeoutMs, task: stopwatch && true });
     if (id === undefined) throw new QuotaError("SHARDING_NOT_READY", "the holder cannot be reached", 50);
     const open: Open = { lost: new AbortController(), kind: "waiting" };
     this.#open.set(id, open);
     try {
       const pending = this.#requests.response(id, timeoutMs === undefined ? undefined : timeoutMs + ASK_WITHIN_MS);
-      const response = await (signal ? unlessAborted(signal, pending) : pending);
+      const response = await signals.reduce((wait, it) => unlessAborted(it, wait), pending);
       if (response.type === "error") throw new QuotaError(response.code, response.message, response.retry_after_ms);
       if (open.lost.signal.aborted || !this.#isValid()) throw new QuotaError("SHARDING_NOT_READY", NO_LEASE, 50);
       open.kind = response.type === "reserved" && response.slots ? "slots" : "amount";
+      open.stopwatch = stopwatch;
+      if (stopwatch) stopwatch.reservations++;
       return this.#reservation(id, open);
     } catch (error) {
       this.#stopWaiting(id);
@@ -88,7 +132,9 @@ export class Reservations implements Quotas {
   lose(ids: readonly number[]): void {
     for (const id of ids) {
       this.#stopWaiting(id);
-      this.#open.get(id)?.lost.abort(new QuotaError("QUOTA_LOST", "the reservation was lost with the lease"));
+      const open = this.#open.get(id);
+      if (open?.stopwatch) open.stopwatch.hasLostSlots = true;
+      open?.lost.abort(new QuotaError("QUOTA_LOST", "the reservation was lost with the lease"));
     }
   }
 
@@ -108,6 +154,8 @@ export class Reservations implements Quotas {
 
   /** If the line cannot be sent, the next claim ends the reservation as spent. */
   #settle(id: number, used?: number): void {
+    const stopwatch = this.#open.get(id)?.stopwatch;
+    if (stopwatch) stopwatch.reservations--;
     if (this.#open.delete(id)) this.#requests.send({ type: "settle", reservation: id, used });
   }
 

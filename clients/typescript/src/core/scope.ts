@@ -3,6 +3,7 @@
 import { AsyncLocalStorage } from "node:async_hooks";
 import type { ErrorWithResponse } from "./errors.js";
 import type { Awaitable } from "./service.js";
+import type { Stopwatch } from "./stopwatch.js";
 
 /** How long the work of a refused request stays out. A timer or a pooled connection may keep its scope for ever. */
 const BARRED_MS = 30_000;
@@ -11,6 +12,10 @@ interface Context {
   readonly scope: Scope | undefined;
   /** Set while the block of a turn runs. */
   blockAssignment?: object;
+  /** Set in a task, and in a method that a task has called. */
+  readonly stopwatch?: Stopwatch;
+  /** Set in a task: the shared context that it would have without its stopwatch. */
+  readonly base?: Context;
 }
 
 /** Requests and turns share one storage, because each further one slows every promise down. */
@@ -139,7 +144,8 @@ export function noteCall(scope: Scope | undefined): void {
 }
 
 function isBackground(context: Context | undefined): boolean {
-  return context === BACKGROUND || context === HOLDING;
+  const base = context?.base ?? context;
+  return base === BACKGROUND || base === HOLDING;
 }
 
 /** Notes that `refusal` is about to be thrown. */
@@ -151,7 +157,7 @@ export function noteRefusal(refusal: ErrorWithResponse): void {
 
 /** Runs a turn's block. The work that it starts counts as inside the turn until the block ends (K9). */
 export function inBlock<T>(assignment: object, block: () => Awaitable<T>): T | Promise<T> {
-  const context: Context = { scope: currentScope(), blockAssignment: assignment };
+  const context: Context = { scope: currentScope(), blockAssignment: assignment, stopwatch: currentStopwatch() };
   const end = (): void => {
     context.blockAssignment = undefined;
   };
@@ -175,17 +181,33 @@ export function blockAssignment(): object | undefined {
 export function holding<T>(work: () => T): T {
   const context = contexts.getStore();
   if (context?.scope || context?.blockAssignment) return work();
+  if (context?.stopwatch) return contexts.run({ ...context, base: HOLDING }, work);
   return contexts.run(isBackground(context) ? HOLDING : STRAY_HOLDING, work);
 }
 
 /** Whether a hand-over may be waiting for the caller. */
 export function holdsShard(): boolean {
   const context = contexts.getStore();
-  return context === HOLDING || context === STRAY_HOLDING || Boolean(context?.scope?.holdsAny);
+  return (context?.base ?? context) === HOLDING || context === STRAY_HOLDING || Boolean(context?.scope?.holdsAny);
 }
 
 /** Callbacks and tasks belong to no request or turn, even if one caused them. */
 export function unscoped<T>(work: () => T): T {
   // A process without requests does not pay for the storage.
   return latest.tick > 0 || contexts.getStore() ? contexts.run(BACKGROUND, work) : work();
+}
+
+/** Runs background work. For it, and for what it starts, `stopwatch` is the current one. */
+export function withStopwatch<T>(stopwatch: Stopwatch, work: () => T): T {
+  return contexts.run({ scope: undefined, stopwatch, base: BACKGROUND }, work);
+}
+
+export function currentStopwatch(): Stopwatch | undefined {
+  const stopwatch = contexts.getStore()?.stopwatch;
+  return stopwatch?.isOver ? undefined : stopwatch;
+}
+
+/** Waits for Leasehold. */
+export function heldBack<T>(wait: Promise<T>): Promise<T> {
+  return currentStopwatch()?.pausedFor(wait) ?? wait;
 }

@@ -88,7 +88,7 @@ export interface Claim extends Holdings {
 
 export type Request =
   | { type: "locate"; shard: number }
-  | { type: "reserve"; quota: string; amount: number; wait_ms?: number }
+  | { type: "reserve"; quota: string; amount: number; wait_ms?: number; task?: true }
   | { type: "settle"; reservation: number; used?: number }
   | { type: "metrics" };
 

@@ -15,6 +15,7 @@ import { LongTurns } from "./owner/long-turns.js";
 import type { Metrics } from "./owner/metrics.js";
 import { onPeek } from "./owner/peeks.js";
 import { RunIntake } from "./owner/run-intake.js";
+import type { Stopwatches } from "./owner/stopwatches.js";
 import { Tasks } from "./owner/tasks.js";
 import type { Store, Write } from "./store.js";
 import type { Feature, Greeting, Incoming } from "./wire.js";
@@ -23,6 +24,7 @@ export class ObjectsLayer implements Endpoint {
   readonly store: Store;
   readonly cache: Cache;
   readonly metrics: Metrics;
+  readonly stopwatches: Stopwatches;
   /** Whether a `Kind` is bound, through which the service may call methods. */
   makesCalls = false;
   readonly #context: OwnerContext;
@@ -41,6 +43,7 @@ export class ObjectsLayer implements Endpoint {
     this.store = context.store;
     this.cache = context.cache;
     this.metrics = context.metrics;
+    this.stopwatches = context.stopwatches;
     this.#context = context;
     this.#onDeclared = onDeclared;
     this.#alarms = new Alarms(context);
@@ -99,6 +102,7 @@ export class ObjectsLayer implements Endpoint {
     this.#longTurns.stop();
     this.#runs.onDisconnected();
     this.#tasks.onDisconnected();
+    this.stopwatches.forgetAll();
   }
 
   /** No connection will follow. */

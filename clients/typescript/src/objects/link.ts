@@ -8,7 +8,7 @@ import { Channel } from "./channel.js";
 import type { ObjectsLayer } from "./layer.js";
 
 const RECONNECT_AFTER_MS = 20;
-const ABILITIES = { runs: true, operations: true, peeks: true, ends_at_commit: true };
+const ABILITIES = { runs: true, operations: true, peeks: true, ends_at_commit: true, stopwatches: true };
 
 export class ObjectsLink implements SecondConnection {
   readonly #objects: ObjectsLayer;

@@ -1,6 +1,6 @@
 /** Asks the holder for work on objects, and matches its answers. A connection drives it, or the testkit does. */
 
-import { unscoped } from "../core/scope.js";
+import { heldBack, unscoped } from "../core/scope.js";
 import type { Logger } from "../core/service.js";
 import { Changes, InFlight } from "../core/waiting.js";
 import type { Failure } from "../core/wire.js";
@@ -111,7 +111,7 @@ export class Store {
   ask<Q extends Question>(question: Q, abandon?: AbortSignal): Promise<Answers[Q["type"]]> {
     abandon?.throwIfAborted();
     const line = ++this.#line;
-    const answer = new Promise<Answer>((resolve, reject) => {
+    const asked = new Promise<Answer>((resolve, reject) => {
       this.#send(question, line);
       const withinMs = this.#timeoutOf(question) + ANSWER_MARGIN_MS;
       const lastTick = this.#ticks + Math.ceil(withinMs / TICK_MS);
@@ -119,6 +119,7 @@ export class Store {
       this.#requestsLike(question).set(line, pending);
       this.#timer ??= unscoped(() => setInterval(() => this.#tick(), TICK_MS).unref());
     }) as Promise<Answers[Q["type"]]>;
+    const answer = isPoll(question) ? asked : heldBack(asked);
     if (!abandon) return answer;
     const giveUp = (): void => {
       this.#pending.get(line)?.reject(abandon.reason);

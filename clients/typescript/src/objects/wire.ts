@@ -10,7 +10,7 @@ export const WOULD_MIGRATE_METHOD = "#would_migrate";
 export const NOT_FOUND_CODE = "LEASEHOLD_NOT_FOUND";
 
 /** What a holder can do beyond rows and alarms. */
-export type Feature = "entries" | "calls" | "messages" | "follow" | "operations" | "ends_at_commit" | "tasks" | "keys";
+export type Feature = "entries" | "calls" | "messages" | "follow" | "operations" | "ends_at_commit" | "tasks" | "keys" | "stopwatches";
 export type Greeting = Omit<Hello, "features"> & { features?: Feature[] };
 
 export interface Address {
@@ -95,6 +95,8 @@ export interface Call extends Target {
   args: string;
   idempotency_key?: string;
   holds?: true;
+  /** The attempt that calls. The holder adds the method's time to its own. */
+  attempt?: number;
   trace?: string;
 }
 
@@ -123,6 +125,9 @@ export type Outcome =
 export type Refusal = { code: string; message: string };
 export type Verdict = { outcome: string } | Refusal;
 
+/** The milliseconds that attempts and runs have used since the last such line, by their numbers. */
+export type TimeUsed = { type: "time_used" } & Record<"attempt_ms" | "run_ms", [number: number, ms: number][]>;
+
 /** A line that gets no answer. */
 export type Notice =
   | { type: "alarms"; kind: string; max: number }
@@ -131,7 +136,8 @@ export type Notice =
   | ({ type: "ran"; run: number } & Verdict)
   | ({ type: "peeked"; run: number } & WireState)
   | TaskLine
-  | ({ type: "attempt_done"; attempt: number } & Verdict)
+  | TimeUsed
+  | ({ type: "attempt_done"; attempt: number; lost_slots?: true } & Verdict)
   | { type: "abandon"; request: number }
   | { type: "long_turns"; turns: LongTurn[] };
 export interface LongTurn extends Address {
@@ -181,6 +187,8 @@ export interface RunLine extends Address {
   message?: boolean;
   due?: number;
   holds?: boolean;
+  /** Whether a task has called it. */
+  timed?: boolean;
   trace?: string;
   /** The pair's next messages, which may share this one's commit. */
   successors?: { method: string; args: string; trace?: string }[];

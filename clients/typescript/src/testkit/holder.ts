@@ -139,6 +139,8 @@ export class TestHolder {
   #receive(line: Outgoing): void {
     const to = line.line;
     if (line.type === "cache_dropped" || line.type === "long_turns" || line.type === "peeked") return;
+    // Its timeouts go by the clock that the test moves.
+    if (line.type === "time_used") return;
     if (line.type === "alarms") this.#alarms.addSlots(line.kind, line.max);
     else if (line.type === "alarm_done") this.#alarms.onDone(line);
     else if (line.type === "task") this.tasks.define(line);

@@ -88,7 +88,15 @@ export class TestQuotas {
     if (this.#waiting.size > 0) this.#timer = setTimeout(() => this.#serve(), RETRY_MS);
   }
 
-  #decide({ line: to, quota: name, amount }: Reserve, behind: boolean, late: boolean): Reply | Failure | undefined {
+  /** Whether a budget has too little, even if all open reservations come back. */
+  #isSpent(account: Account, amount: number): boolean {
+    const open = [...this.#granted.values()].filter((it) => it.account === account);
+    const spent = open.reduce((taken, it) => taken - it.amount, account.taken);
+    return "capacity" in account.quota && spent + amount > account.quota.capacity;
+  }
+
+  #decide(request: Reserve, behind: boolean, late: boolean): Reply | Failure | undefined {
+    const { line: to, quota: name, amount } = request;
     const account = this.#accounts.get(name);
     if (!account) return { type: "error", to, code: "QUOTA_UNKNOWN", message: `there is no quota ${name}` };
     const { quota } = account;
@@ -104,7 +112,8 @@ export class TestQuotas {
       this.#granted.set(to, { account, amount });
       return { type: "reserved", to, slots: "concurrency" in quota };
     }
-    if (!late && quota.whenExhausted !== "reject") return undefined;
+    const isHopeless = request.task && request.wait_ms === undefined && this.#isSpent(account, amount);
+    if (!late && !isHopeless && quota.whenExhausted !== "reject") return undefined;
     return { type: "error", to, code: "QUOTA_EXHAUSTED", message: `${name} is exhausted`, retry_after_ms: 1000 };
   }
 }

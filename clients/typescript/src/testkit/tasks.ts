@@ -102,13 +102,15 @@ export class Tasks {
   }
 
   nextTime(): number {
-    const timed = [...this.#current.values()].filter((attempt) => !this.#waitsForOwner(attempt));
+    const heldBack = this.#heldBack();
+    const timed = [...this.#current.values()].filter((attempt) => !heldBack.has(attempt));
     return timed.reduce((next, { deadline }) => Math.min(next, deadline), this.#timetable.nextTime());
   }
 
   onClockMoved(ms: number): void {
+    const heldBack = this.#heldBack();
     for (const attempt of this.#current.values()) {
-      if (this.#waitsForOwner(attempt)) attempt.deadline += ms;
+      if (heldBack.has(attempt)) attempt.deadline += ms;
       else if (attempt.deadline <= this.#setup.database.now) {
         this.#stop(attempt, "timeout");
         this.#useTry(attempt, "Timeout", `it has not ended within ${attempt.definition.timeout_ms} ms`);
@@ -202,6 +204,11 @@ export class Tasks {
     this.#attempts.delete(attempt.number);
     attempt.definition.usedSlots--;
     this.#setup.wake();
+  }
+
+  #heldBack(): Set<Attempt> {
+    const waiting = this.#setup.objects.stopwatches.waitingForQuotas();
+    return new Set([...this.#current.values()].filter((it) => waiting.has(it.number) || this.#waitsForOwner(it)));
   }
 
   #waitsForOwner({ calls, task }: Attempt): boolean {

@@ -170,13 +170,22 @@ impl Account {
             let millis = u128::from(debt) * u128::from(rate.seconds()) * 1000 / u128::from(rate.amount.max(1));
             refill = refill.max(Some(Duration::from_millis(u64::try_from(millis).unwrap_or(u64::MAX))));
         }
-        let shortage = match self.terms.supply {
+        self.shortage(now, refill).retry_after(self.kind(), amount)
+    }
+
+    /// Whether this is a capacity that cannot serve `amount` until it renews or is credited. A capacity of 0 only pauses.
+    #[must_use]
+    pub fn is_budget_spent(&self, now: Tick, amount: u64) -> bool {
+        self.kind() == Kind::Capacity && self.limit() > 0 && self.shortage(now, None).is_spent(amount)
+    }
+
+    fn shortage(&self, now: Tick, refill: Option<Duration>) -> Shortage {
+        match self.terms.supply {
             // A period that is over is about to be followed by the next.
             Supply::Exhausted { available, .. } if self.terms.retry_at.is_none_or(|at| now < at) => {
                 Shortage { available, returnable: self.terms.returnable, refill }
             }
             Supply::Exhausted { .. } | Supply::Open | Supply::Pending { .. } => Shortage { refill, ..Shortage::BRIEF },
-        };
-        shortage.retry_after(self.kind(), amount)
+        }
     }
 }

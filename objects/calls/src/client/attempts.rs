@@ -170,6 +170,7 @@ impl Call for Attempts<'_> {
             Wants::Delivery(_) | Wants::Collect(_) | Wants::Operation(_) | Wants::Retry { .. } => 0,
             Wants::Query(_)
             | Wants::Turn
+            | Wants::MethodTime(_)
             | Wants::AttemptCall { .. }
             | Wants::Heartbeat(_)
             | Wants::AttemptEnd { .. } => u32::MAX,

@@ -86,7 +86,11 @@ impl Shared {
         part: &Arc<Part>,
     ) -> Option<impl Future<Output = Result<Response, Outcome>> + use<>> {
         let is_quick = match &request.wants {
-            Wants::Call { .. } | Wants::Delivery(_) | Wants::AttemptCall { .. } | Wants::AttemptEnd { .. } => true,
+            Wants::MethodTime(_)
+            | Wants::Call { .. }
+            | Wants::Delivery(_)
+            | Wants::AttemptCall { .. }
+            | Wants::AttemptEnd { .. } => true,
             Wants::Query(query) => !query.waits(),
             Wants::Collect(_)
             | Wants::Operation(_)

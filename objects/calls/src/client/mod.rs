@@ -6,6 +6,7 @@ mod early;
 mod network;
 mod post;
 mod tasks;
+mod timing;
 
 pub use network::{Posted, TestNetwork};
 
@@ -18,6 +19,7 @@ use bundles::Bundles;
 use early::EarlyCalls;
 use futures::future::{BoxFuture, try_join_all};
 use leasehold_actors::extension::Reach;
+use leasehold_actors::stopwatch::Stopwatch;
 use leasehold_gateway::direct::Direct;
 use leasehold_gateway::retry::{Deadline, Retrier};
 use leasehold_gateway::router::{RouterSettings, WITHIN_MOST};
@@ -29,6 +31,7 @@ use leasehold_rpc::managers::Managers;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
+use timing::Timing;
 use tokio::time::Instant;
 
 /// Calls and reads under way in one process. It may have as many long polls beside them.
@@ -52,6 +55,8 @@ pub struct Call {
     pub holds: bool,
     /// A W3C `traceparent`.
     pub trace: Option<Arc<str>>,
+    /// That of the task which makes the call.
+    pub stopwatch: Option<Stopwatch>,
 }
 
 /// Clones share everything.
@@ -74,6 +79,7 @@ struct Shared {
     polls: Retrier,
     task_calls: Retrier,
     heartbeats: Retrier,
+    method_times: Retrier,
     metrics: Metrics,
 }
 
@@ -93,6 +99,7 @@ impl Client {
         let polls = Retrier::new("followed and watched objects", &silent(MAX_CALLS));
         let heartbeats = Retrier::new("running tasks", &silent(crate::tasks::MAX_ATTEMPTS));
         let task_calls = Retrier::new("calls of tasks", &RouterSettings::with_calls(MAX_CALLS));
+        let method_times = Retrier::new("slow calls of tasks", &silent(MAX_CALLS));
         let (direct, test_network, bundles, early) = Default::default();
         Self(Arc::new(Shared {
             local,
@@ -106,6 +113,7 @@ impl Client {
             polls,
             task_calls,
             heartbeats,
+            method_times,
             metrics,
         }))
     }
@@ -137,22 +145,20 @@ impl Client {
     /// # Errors
     /// [`Error::OutcomeUnknown`] if it may have run. After any other, it has not, and never will.
     pub async fn call(&self, call: Call) -> Result<Arc<str>, Error> {
-        let (Call { to, method, args, idempotency_key, timeout, holds, trace }, began) = (call, Instant::now());
+        let (Call { to, method, args, idempotency_key, timeout, holds, trace, stopwatch }, began) =
+            (call, Instant::now());
         limits::check_call(&to, &method, &args, trace.as_deref())?;
         limits::check_keys(&to, idempotency_key.as_deref())?;
         let wants = Wants::Call { method, args, idempotency_key, is_repeat: false, holds, trace };
-        let outcome = self.send(&self.0.calls, to, wants, checked(timeout)?).await.and_then(|answer| match answer {
-            Answer::Outcome(outcome) => Ok(outcome),
-            Answer::Delivered
-            | Answer::DeliveredWith(_)
-            | Answer::State(_)
-            | Answer::Entries(_)
-            | Answer::Appended(_)
-            | Answer::Operated(_)
-            | Answer::Keys(_)
-            | Answer::Heard
-            | Answer::Turn(_) => Err(mixed_up()),
-        });
+        let request = Request::new(to, wants, checked(timeout)?);
+        let answer = match stopwatch.as_ref().map(Timing::begin) {
+            Some(timing) => {
+                let (to, request) = (request.object(), Request { timing: Some(timing.number), ..request });
+                Box::pin(timing.follow((self, &to), self.run(&self.0.calls, request, timeout))).await
+            }
+            None => self.run(&self.0.calls, request, timeout).await,
+        };
+        let outcome = answer.and_then(outcome_in);
         let label = match &outcome {
             Ok(_) => "answered",
             Err(Error::OutcomeUnknown(_)) => "unknown",
@@ -169,6 +175,7 @@ impl Client {
     /// The query is invalid, or no owner has answered it.
     pub async fn query(&self, object: ObjectId, query: Query, timeout: Duration) -> Result<Answer, Error> {
         limits::check_keys(&object, None)?;
+        let _pause = Stopwatch::current().filter(|_| !query.waits()).map(|it| it.pause());
         let (retrier, longer) =
             if query.waits() { (&self.0.polls, LONG_POLL) } else { (&self.0.calls, Duration::ZERO) };
         self.send(retrier, object, Wants::Query(query), checked(timeout)? + longer).await
@@ -188,6 +195,7 @@ impl Client {
         /// During a rollout, some executors cannot list.
         const TRIES: u32 = 32;
         limits::check_listing(&kind, after.as_deref(), limit)?;
+        let _pause = Stopwatch::current().map(|it| it.pause());
         let (deadline, mut tries) = (Instant::now() + checked(timeout)?, 1);
         if let Some(owner) = &self.0.local {
             return owner.storage.keys(&kind, after.as_deref(), limit, deadline).await;
@@ -335,6 +343,10 @@ pub(crate) fn key_of_each_owner(table: &RoutingTable) -> BTreeMap<ExecutorId, Ar
         keys.extend(table.owner(shard_of_key(&key, count)).map(|(owner, _)| (owner.executor, key.into())));
     }
     keys
+}
+
+fn outcome_in(answer: Answer) -> Result<Arc<str>, Error> {
+    if let Answer::Outcome(outcome) = answer { Ok(outcome) } else { Err(mixed_up()) }
 }
 
 fn mixed_up() -> Error {

@@ -1,9 +1,11 @@
 //! What an attempt of a task asks of the owner of its object.
 
 use super::attempts::Attempts;
-use super::{Client, mixed_up};
+use super::timing::Timing;
+use super::{Client, outcome_in};
 use crate::wire::{Answer, AttemptId, CLOCK_MARGIN, Remainder, Request, Wants};
 use futures::future::BoxFuture;
+use leasehold_actors::stopwatch::Stopwatch;
 use leasehold_gateway::retry::Deadline;
 use leasehold_model::backoff::jittered;
 use leasehold_objects_storage::{Error, ObjectId, limits};
@@ -21,7 +23,7 @@ impl Client {
     /// expire.
     pub(crate) fn call_for_attempt<'a>(
         &'a self,
-        (object, attempt): (&'a ObjectId, AttemptId),
+        (object, attempt, stopwatch): (&'a ObjectId, AttemptId, &'a Stopwatch),
         method: Arc<str>,
         args: Arc<str>,
         trace: Option<Arc<str>>,
@@ -31,26 +33,29 @@ impl Client {
                 return Some(Err(invalid));
             }
             let wants = Wants::AttemptCall { attempt, method, args, is_repeat: false, trace };
-            let anew = || {
-                (
-                    Attempts::new(&self.0, &object.key, Request::new(object.clone(), wants.clone(), ROUND)),
-                    Instant::now(),
-                )
-            };
-            let (mut attempts, mut began) = anew();
-            while began.elapsed() < CLOCK_MARGIN / 2 {
-                match self.0.task_calls.run(&mut attempts, &Deadline::after(ROUND)).await {
-                    Ok(Answer::Outcome(outcome)) => return Some(Ok(outcome)),
-                    Ok(_) => return Some(Err(mixed_up())),
-                    Err(ended) if !attempts.may_succeed_later() => return Some(Err(attempts.error(&ended, ROUND))),
-                    Err(_) => sleep(jittered(ROUND_PAUSE, rand::random())).await,
-                }
-                if !attempts.may_have_run {
-                    (attempts, began) = anew();
-                }
-            }
-            None
+            let timing = Timing::begin(stopwatch);
+            let call = self.call_in_rounds(object, wants, timing.number);
+            timing.follow((self, object), call).await.map_or_else(|error| error.map(Err), |it| Some(outcome_in(it)))
         })
+    }
+
+    async fn call_in_rounds(&self, object: &ObjectId, wants: Wants, timing: u64) -> Result<Answer, Option<Error>> {
+        let anew = || {
+            let request = Request { timing: Some(timing), ..Request::new(object.clone(), wants.clone(), ROUND) };
+            (Attempts::new(&self.0, &object.key, request), Instant::now())
+        };
+        let (mut attempts, mut began) = anew();
+        while began.elapsed() < CLOCK_MARGIN / 2 {
+            match self.0.task_calls.run(&mut attempts, &Deadline::after(ROUND)).await {
+                Ok(answer) => return Ok(answer),
+                Err(ended) if !attempts.may_succeed_later() => return Err(Some(attempts.error(&ended, ROUND))),
+                Err(_) => sleep(jittered(ROUND_PAUSE, rand::random())).await,
+            }
+            if !attempts.may_have_run {
+                (attempts, began) = anew();
+            }
+        }
+        Err(None)
     }
 
     /// The owner holds it back for a while, unless the attempt has ended.
@@ -73,6 +78,12 @@ impl Client {
         self.send(&self.0.heartbeats, object.clone(), Wants::AttemptEnd { attempt, remainder }, REPORT_WITHIN)
             .await
             .map(drop)
+    }
+
+    /// Whether no shard of the cluster has an owner.
+    pub(crate) fn finds_no_routes(&self, key: &str) -> bool {
+        let course = self.0.direct().map(|direct| direct.course(key, true));
+        course.is_some_and(|mut course| course.locate().1.is_err() && course.finds_no_routes())
     }
 
     /// Whether there is no executor that could own `key`.

@@ -47,9 +47,14 @@ impl Outbox {
                 work.shares.push(first);
                 return self.begin_deliveries(work);
             }
-            Ok(Some(first)) => self.leave_to_index(&first).await,
+            Ok(Some(first)) if self.leave_to_index(&first).await => {
+                let mut work = self.work();
+                work.serving.remove(&pair);
+                work.take_due(&Waiting { retry_at: Some(first.time()), ..first }, false);
+                return self.begin_deliveries(work);
+            }
             Ok(None) => true,
-            Err(_) => false,
+            Ok(Some(_)) | Err(_) => false,
         };
         if !is_done {
             sleep(STORE_PAUSE).await;

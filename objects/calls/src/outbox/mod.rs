@@ -149,6 +149,7 @@ impl Outbox {
             self.serve_timed(),
             self.report_failing(),
             self.report_late(),
+            self.tasks.report_waiting(),
             self.widen_windows(),
             self.fill_slots(),
             reread

@@ -4,7 +4,7 @@ use crate::tasks::Tasks;
 use leasehold_gateway::retry::Retrier;
 use leasehold_gateway::router::RouterSettings;
 use leasehold_objects_storage::{Backlog, Routine, Timetable};
-use leasehold_persistence::objects::messages::{TimedRead, Waiting};
+use leasehold_persistence::objects::messages::{MessageId, TimedRead, Waiting};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,10 +18,15 @@ const FIRST_WINDOW: usize = 32;
 pub(super) const WINDOW_STEP: Duration = Duration::from_millis(20);
 /// Due messages and timers of one method in memory. The others wait in the index of times.
 const MAX_QUEUED: usize = 4096;
+/// So many of those others, the ones that fell due last, are in memory too.
+const MAX_LATEST: usize = 512;
 
 /// The work of one method.
 struct Share {
     queue: Backlog<Waiting>,
+    /// It takes turns with `queue`, so that no backlog hides what falls due now.
+    latest: BTreeMap<(i64, MessageId), Waiting>,
+    took_latest: bool,
     running: usize,
     /// When its burst began, and how many deliveries it may have apart from the time since.
     window: (Instant, usize),
@@ -36,6 +41,8 @@ impl Default for Share {
         let retrier = Arc::new(Retrier::new("deliveries", &RouterSettings::with_calls(MAX_RUNNING / 2)));
         Self {
             queue: Backlog::default(),
+            latest: BTreeMap::new(),
+            took_latest: false,
             running: 0,
             window: (Instant::now(), FIRST_WINDOW),
             retrier,
@@ -45,9 +52,18 @@ impl Default for Share {
 }
 
 impl Share {
+    fn is_empty(&self) -> bool {
+        self.queue.is_empty() && self.latest.is_empty()
+    }
+
+    fn pop(&mut self) -> Option<Waiting> {
+        self.took_latest = self.queue.is_empty() || (!self.took_latest && !self.latest.is_empty());
+        if self.took_latest { self.latest.pop_last().map(|(_, it)| it) } else { self.queue.pop() }
+    }
+
     /// Tasks that wait for a slot do not count.
     fn has_waiting(&self, routine: &Routine, tasks: &Tasks) -> bool {
-        !self.queue.is_empty() && tasks.has_room_for(routine, self.running)
+        !self.is_empty() && tasks.has_room_for(routine, self.running)
     }
 
     fn is_window_open(&self) -> bool {
@@ -84,6 +100,18 @@ impl Shares {
         share.queue.push(message.due, message);
     }
 
+    /// Takes a row of the index of times. Returns one that must wait there instead.
+    pub fn push_indexed(&mut self, row: Waiting, is_refill: bool) -> Option<Waiting> {
+        let share = self.all.entry(row.routine()).or_default();
+        // Free places belong to those that have overflowed, or they could wait for ever.
+        if share.queue.iter().len() < MAX_QUEUED && (is_refill || !share.has_overflow()) {
+            self.push(row);
+            return None;
+        }
+        share.latest.insert((row.due, row.id), row);
+        (share.latest.len() > MAX_LATEST).then(|| share.latest.pop_first())?.map(|(_, it)| it)
+    }
+
     /// The index of times has due work of `routine` in `shard`, from `time` on.
     pub fn note_overflow(&mut self, routine: Routine, shard: u32, time: i64) {
         self.all.entry(routine).or_default().overflow.note(shard, time);
@@ -94,7 +122,7 @@ impl Shares {
         let ready =
             self.all.iter_mut().filter(|(routine, share)| share.has_waiting(routine, tasks) && share.is_window_open());
         let (_, share) = ready.min_by_key(|(_, share)| share.running)?;
-        let message = (share.running < MAX_RUNNING - self.running).then(|| share.queue.pop())??;
+        let message = (share.running < MAX_RUNNING - self.running).then(|| share.pop())??;
         (share.running, self.running) = (share.running + 1, self.running + 1);
         Some((message, Arc::clone(&share.retrier)))
     }
@@ -131,7 +159,7 @@ impl Shares {
     }
 
     fn forget_idle(&mut self) {
-        self.all.retain(|_, share| share.running > 0 || !share.queue.is_empty() || share.has_overflow());
+        self.all.retain(|_, share| share.running > 0 || !share.is_empty() || share.has_overflow());
     }
 
     /// Of each method, the oldest that waits and has not failed.

@@ -29,7 +29,7 @@ impl Work {
 
     fn take_page(&mut self, read: &TimedRead, rows: &[Waiting], now: i64) {
         let (due, later) = rows.split_at(rows.partition_point(|row| row.time() <= now));
-        due.iter().for_each(|row| self.take_due(row));
+        due.iter().for_each(|row| self.take_due(row, read.only.is_some()));
         match (later.first(), due.get(read.limit as usize - 1).map(Waiting::time)) {
             (Some(next), _) => _ = self.times.note(read.shard, next.time()),
             // More have one time than a page holds. Each method reads its own.
@@ -45,22 +45,27 @@ impl Work {
         }
     }
 
-    fn take_due(&mut self, row: &Waiting) {
+    /// Takes a row of the index of times.
+    pub(super) fn take_due(&mut self, row: &Waiting, is_refill: bool) {
         if self.timers.contains_key(&row.id) || self.ended.as_ref().is_some_and(|ended| ended.contains(&row.id)) {
             return;
         }
         match self.serving.get_mut(&row.pair).filter(|_| !row.is_timer) {
             Some(has_news) => return *has_news = true,
-            None if !self.shares.has_room_for(row) => {
-                return self.shares.note_overflow(row.routine(), row.pair.shard, row.time());
-            }
             None if row.is_timer => _ = self.timers.insert(row.id, None),
             None => {
                 self.ready.remove(&row.pair);
                 self.serving.insert(row.pair.clone(), true);
             }
         }
-        self.shares.push(row.clone());
+        let Some(left) = self.shares.push_indexed(row.clone(), is_refill) else { return };
+        if let Some(Some(next)) = self.timers.remove(&left.id) {
+            self.times.note(left.pair.shard, next);
+        }
+        if !left.is_timer {
+            self.serving.remove(&left.pair);
+        }
+        self.shares.note_overflow(left.routine(), left.pair.shard, left.time());
     }
 }
 

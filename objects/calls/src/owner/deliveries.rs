@@ -44,6 +44,7 @@ impl Admitted {
     fn run(&self, lease: &Lease, successors: &[Self]) -> Run {
         let Message { pair, method, due, is_timer, trace, .. } = self.message.clone();
         Run {
+            stopwatch: None,
             number: 0,
             lease: lease.clone(),
             object: pair.to,

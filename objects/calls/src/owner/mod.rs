@@ -9,6 +9,7 @@ mod long_turns;
 mod operations;
 mod reads;
 mod runs;
+mod timings;
 mod twins;
 mod waits;
 mod watches;
@@ -26,6 +27,7 @@ use bundles::Uncollected;
 use deliveries::Delivery;
 use futures::FutureExt;
 use futures::future::BoxFuture;
+use leasehold_actors::stopwatch::Stopwatches;
 use leasehold_gateway::router::WITHIN_MOST;
 use leasehold_objects_storage::{AnyShards, Commit, Error, Routine, Storage, limits};
 use leasehold_persistence::objects::RESULTS_KEPT_MS;
@@ -36,6 +38,7 @@ use long_turns::LongTurns;
 use runs::{Completion, Runs};
 use std::sync::Arc;
 use std::time::Duration;
+use timings::Timings;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 use twins::Twins;
@@ -55,6 +58,8 @@ pub(crate) struct Owner {
     pub shards: AnyShards,
     pub runs: Runs,
     pub arguments: Arguments,
+    pub stopwatches: Arc<Stopwatches>,
+    timings: Timings,
     twins: Twins,
     waits: Waits,
     long_turns: LongTurns,
@@ -74,6 +79,8 @@ impl Owner {
             shards,
             runs,
             arguments,
+            stopwatches: Stopwatches::new(storage.clock()),
+            timings: Timings::default(),
             twins,
             waits,
             long_turns,
@@ -96,7 +103,7 @@ impl Owner {
     /// [`Error::Unreachable`] says "not here, or not now". A method goes on when this is dropped.
     pub async fn execute(self: &Arc<Self>, request: Request) -> Result<Answer, Error> {
         let (object, within) = (request.object(), Duration::from_millis(request.within_ms).min(WITHIN_MOST));
-        let (deadline, Request { id, expires, wants, successors, sender_shard, .. }) =
+        let (deadline, Request { id, expires, wants, successors, sender_shard, timing, .. }) =
             (Instant::now() + within, request);
         if matches!(wants, Wants::Collect(_)) {
             return Err(Error::OutcomeUnknown("the owner has not kept its response".to_owned()));
@@ -111,6 +118,7 @@ impl Owner {
             Wants::Query(query) => self.read(&lease, &object, &query, deadline).boxed().await,
             Wants::Collect(_) => unreachable!("it is answered above"),
             Wants::Turn => Ok(Answer::Turn(self.long_turns.of(&object, &lease))),
+            Wants::MethodTime(number) => Ok(Answer::MethodTime(self.timings.used(number))),
             Wants::Heartbeat(attempt) => {
                 self.watches.heartbeat(&lease, &object, attempt, deadline).boxed().await.map(|()| Answer::Heard)
             }
@@ -150,18 +158,17 @@ impl Owner {
                     None => (format!("{CALL_PREFIX}{id}"), Expiry::At(expires)),
                 };
                 let run = Run { keep, holds, trace, ..Run::new(lease, object, method, args) };
-                self.detached(async move { own.call(run, (id.into(), expiry), None, deadline).await }.boxed()).await
+                self.detached(async move { own.call((run, timing), (id.into(), expiry), None, deadline).await }.boxed())
+                    .await
             }
             Wants::AttemptCall { attempt, method, args, is_repeat, trace } => {
                 limits::check_call(&object, &method, &args, trace.as_deref())?;
                 let run = Run { keep: is_repeat, trace, ..Run::new(lease, object, method, args) };
                 let id = (format!("{CALL_PREFIX}{id}").into(), Expiry::At(expires));
-                self.detached(own.call_for_attempt(run, id, attempt, deadline).boxed()).await
+                self.detached(own.call_for_attempt((run, timing), id, attempt, deadline).boxed()).await
             }
         };
-        let may_repeat =
-            |error: &Error| matches!(error, Error::NotMine(_) | Error::TurnCancelled(_) | Error::VersionConflict(_));
-        answer.map_err(|error| if may_repeat(&error) { Error::Unreachable(error.to_string()) } else { error })
+        answer.map_err(repeatable)
     }
 
     /// Twins and crash marks must outlast a caller that leaves.
@@ -175,11 +182,13 @@ impl Owner {
     /// M2: the commit stores the outcome under `id`, and is refused if that has one.
     async fn call(
         &self,
-        run: Run,
+        (mut run, timing): (Run, Option<u64>),
         (id, expiry): (Arc<str>, Expiry),
         attempt: Option<Current>,
         deadline: Instant,
     ) -> Result<Answer, Error> {
+        let timing = timing.filter(|_| self.runs.keeps_time()).map(|it| self.timings.open(it, &self.stopwatches));
+        run.stopwatch = timing.as_ref().map(|it| it.stopwatch.clone());
         let (lease, object) = (&run.lease, &run.object);
         let twin = self.twins.enter(object, &id, deadline).await?;
         if (run.keep || twin.has_waited)
@@ -191,18 +200,22 @@ impl Owner {
                 ));
             }
             self.arguments.compare(&self.storage, &run, &id).boxed().await?;
-            return Ok(Answer::Outcome(outcome));
+            return Ok(timings::answer(outcome, timing));
         }
         let ticket = self
             .runs
             .open(object, Completion::Call { arguments: arguments::record(&id, &run.args), id, expiry, attempt })?;
-        ticket.run(run, deadline).await.unwrap_or_else(|| Err(crashed())).map(Answer::Outcome)
+        ticket
+            .run(run, deadline)
+            .await
+            .unwrap_or_else(|| Err(crashed()))
+            .map(|outcome| timings::answer(outcome, timing))
     }
 
     /// J2: the commit is also refused unless `attempt` is the recorded one.
     async fn call_for_attempt(
         self: Arc<Self>,
-        run: Run,
+        (run, timing): (Run, Option<u64>),
         id: (Arc<str>, Expiry),
         attempt: AttemptId,
         deadline: Instant,
@@ -210,7 +223,7 @@ impl Owner {
         let watch = self.watches.open(&run.lease, &run.object, attempt, None)?;
         let current = watch.current(&run.lease, deadline).await?;
         // The commit may have found another record. If so, the repeat of the call hears that.
-        self.call(run, id, Some(current), deadline).await.inspect_err(|_| watch.doubt())
+        self.call((run, timing), id, Some(current), deadline).await.inspect_err(|_| watch.doubt())
     }
 
     /// `commit` is stored, or may be.
@@ -228,6 +241,12 @@ impl Owner {
             self.watches.doubt_all();
         }
     }
+}
+
+/// Turns the errors that another try can mend into "not here, or not now".
+fn repeatable(error: Error) -> Error {
+    let may_repeat = matches!(error, Error::NotMine(_) | Error::TurnCancelled(_) | Error::VersionConflict(_));
+    if may_repeat { Error::Unreachable(error.to_string()) } else { error }
 }
 
 fn crashed() -> Error {

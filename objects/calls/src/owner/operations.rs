@@ -46,6 +46,7 @@ impl Owner {
             Operation::Migrate => return self.migrate(lease, object, deadline).await.map(Answer::Operated),
             Operation::Delete => self.in_turn(&lease, &object, true, deadline).await,
             Operation::DropAlarm => self.in_turn(&lease, &object, false, deadline).await,
+            Operation::RestartTasks => self.watches.restart(&lease, &object, deadline).await,
             Operation::DropMessage(id) => self.drop_message(&lease, &object, id).await,
         };
         let (kind, key) = (&*object.kind, &*object.key);

@@ -3,6 +3,7 @@
 use super::operations::Progress;
 use super::watches::Current;
 use crate::tasks::{Attempt, StopReason};
+use leasehold_actors::stopwatch::Stopwatch;
 use leasehold_objects_storage::{Change, Commit, Encoded, Error, Incoming, ObjectId, lock};
 use leasehold_persistence::objects::effects::{CallOutcome, Effects, Expiry};
 use leasehold_shards::Lease;
@@ -37,6 +38,8 @@ pub struct Run {
     /// The next messages of its pair. Each may run directly after the one before it, in the same commit, if both are plain and
     /// that one has not failed. They get no answer of their own.
     pub successors: Vec<Successor>,
+    /// Set if a task has called it. The runner measures the method with it.
+    pub stopwatch: Option<Stopwatch>,
 }
 
 impl Run {
@@ -54,6 +57,7 @@ impl Run {
             holds: false,
             trace: None,
             successors: Vec::new(),
+            stopwatch: None,
         }
     }
 }
@@ -74,6 +78,9 @@ pub struct Successor {
 pub trait Runner: Send + Sync {
     /// Whether it takes runs. Until it does, callers wait.
     fn takes_runs(&self) -> bool;
+
+    /// Whether it measures attempts and runs with their stopwatches.
+    fn keeps_time(&self) -> bool;
 
     /// Queues an operation, which is numbered with the runs. In the object's turn it goes to
     /// [`Calls::operate`](crate::Calls::operate), and then it ends as a run does.
@@ -140,6 +147,7 @@ struct Open {
     object: ObjectId,
     completion: Completion,
     ended: oneshot::Sender<Ended>,
+    stopwatch: Option<Stopwatch>,
 }
 
 /// How far a delivery is, as far as cancelled timers go (M10).
@@ -211,8 +219,16 @@ impl Runs {
             let reading = Delivery::Reading { names: HashSet::new(), all: false };
             state.deliveries.entry(object.clone()).or_default().insert(number, reading);
         }
-        state.open.insert(number, Open { object: object.clone(), completion, ended });
+        state.open.insert(number, Open { object: object.clone(), completion, ended, stopwatch: None });
         Ok(Ticket { runs: self, number, runner, receiver: is_delivery.then(|| object.clone()), ended: receiver })
+    }
+
+    pub(super) fn keeps_time(&self) -> bool {
+        lock(&self.0).runner.as_ref().is_some_and(|runner| runner.keeps_time())
+    }
+
+    pub fn stopwatch(&self, number: u64) -> Option<Stopwatch> {
+        lock(&self.0).open.get(&number)?.stopwatch.clone()
     }
 
     pub fn end(&self, number: u64, ended: Ended) {
@@ -336,9 +352,8 @@ impl Ticket<'_> {
     /// Under the lock, so that no withdrawal overtakes the run.
     fn begin(&self, run: Run) -> Result<(), Error> {
         let mut state = lock(&self.runs.0);
-        if !state.open.contains_key(&self.number) {
-            return Err(Error::Unreachable("the owner's application has lost its holder".to_owned()));
-        }
+        let lost = || Error::Unreachable("the owner's application has lost its holder".to_owned());
+        state.open.get_mut(&self.number).ok_or_else(lost)?.stopwatch.clone_from(&run.stopwatch);
         match self.receiver.as_ref().and_then(|object| state.delivery(object, self.number)) {
             Some(Delivery::Cancelled) => {
                 return Err(Error::Unreachable("the timer may have been cancelled".to_owned()));

@@ -3,9 +3,10 @@
 //! A watch only saves time: it tells an attempt to stop, and finds a silent one. The commit decides who may write.
 
 use super::listening::{Listening, TICK};
-use crate::tasks::crashed;
+use crate::tasks::{crashed, given_back};
 use crate::wire::{AttemptId, Remainder};
 use futures::FutureExt;
+use futures::future::try_join_all;
 use leasehold_objects_storage::{AnyShards, Change, Commit, Error, ObjectId, Storage, lock};
 use leasehold_persistence::objects::messages::MessageId;
 use leasehold_persistence::objects::tasks::{TaskRecord, TaskSwap};
@@ -170,6 +171,25 @@ impl Watches {
             watch.learn(Known::Ended);
         }
         self.observer.get().inspect(|observer| observer(lease.shard(), attempt.task, remainder));
+    }
+
+    /// For an operator: replaces the running attempts of `object`. Returns whether it had any.
+    pub(super) async fn restart(&self, lease: &Lease, object: &ObjectId, deadline: Instant) -> Result<bool, Error> {
+        let restart = |AttemptId { task: id, token }| async move {
+            let old = self.storage.task(lease.shard(), id, false).await?.and_then(|task| task.record);
+            let record = TaskRecord::read(old.as_deref());
+            let swap = TaskSwap { id, old, change: given_back(&record, self.storage.now_ms()) };
+            let is_running = record.running.is_some_and(|it| it.token == token);
+            Ok::<_, Error>(is_running && self.storage.swap_task(lease.shard(), &swap).await?)
+        };
+        let watched = Vec::from_iter(lock(&self.state).all.get(object).into_iter().flatten().map(|((_, id), _)| *id));
+        let restarted = timeout_at(deadline, try_join_all(watched.into_iter().map(restart))).await;
+        self.doubt(object, |_| true);
+        match restarted {
+            Ok(Ok(each)) => Ok(each.contains(&true)),
+            Ok(Err(error)) => Err(Error::OutcomeUnknown(error.to_string())),
+            Err(_) => Err(Error::OutcomeUnknown("the database has not answered".to_owned())),
+        }
     }
 
     /// `commit` is stored, or may be.

@@ -2,11 +2,12 @@
 
 use super::begin::Slot;
 use super::rules::{End, Recorded};
+use super::suspects::note_company;
 use super::{Attempt, StopReason};
 use crate::wire::Remainder;
 use futures::FutureExt;
 use leasehold_objects_storage::{Ending, Error, Trial};
-use leasehold_persistence::objects::tasks::TaskSwap;
+use leasehold_persistence::objects::tasks::{TaskChange, TaskRecord, TaskSwap};
 use leasehold_shards::{Lease, Over};
 use std::convert::Infallible;
 use std::time::Duration;
@@ -14,6 +15,10 @@ use tokio::time::{sleep, timeout};
 
 /// The pause after a heartbeat that no owner has taken.
 const HEARTBEAT_PAUSE: Duration = Duration::from_millis(500);
+/// A database that takes longer for one read is taken to be away.
+const DATABASE_PATIENCE: Duration = Duration::from_secs(2);
+/// Only so many attempts are excused by a disruption. A task may cause it itself, by blocking its process.
+const MAX_DISRUPTED: u32 = 20;
 /// A function that ignores its signal keeps its slot this long.
 const STOP_PATIENCE: Duration = Duration::from_secs(10);
 
@@ -22,7 +27,9 @@ impl Slot {
     pub fn run(self, mut recorded: Recorded, trial: Option<(Trial, Lease)>) {
         let Self { tasks, runner, progress, .. } = &self;
         let attempt = Attempt { args: std::mem::take(&mut recorded.attempt.args), ..recorded.attempt.clone() };
-        progress.timeout.start(tasks.storage.uptime() + Duration::from_millis(recorded.definition.timeout_ms));
+        if !runner.keeps_time() {
+            progress.stopwatch.start();
+        }
         if tasks.state().is_stopping || progress.end.initialized() {
             progress.end_function(End::Stopped(StopReason::GivenBack));
         } else if let Err(refusal) = runner.attempt(attempt) {
@@ -32,7 +39,7 @@ impl Slot {
             tokio::select! {
                 biased;
                 _ = self.tasks.stopped.wait() => {}
-                _ = futures::future::join(self.settle(&recorded), self.end_trial(trial)) => {}
+                _ = futures::future::join(self.settle(&mut recorded), self.end_trial(trial)) => {}
             }
             self.progress.settled.set(()).ok();
             if timeout(STOP_PATIENCE, self.progress.returned.wait()).await.is_err() {
@@ -43,11 +50,15 @@ impl Slot {
         });
     }
 
-    async fn settle(&self, recorded: &Recorded) {
+    async fn settle(&self, recorded: &mut Recorded) {
+        let store_end = async {
+            let (end, ()) = tokio::join!(self.ended(), self.record_company(&mut recorded.record));
+            self.store(recorded, end).await
+        };
         let remainder = tokio::select! {
             biased;
-            remainder = async { self.store(recorded, self.ended(recorded).await).await } => remainder,
-            never = self.keep_in_touch(recorded) => match never {},
+            remainder = store_end => remainder,
+            never = self.keep_in_touch() => match never {},
             never = self.make_room_in_outage() => match never {},
         };
         if let Some(remainder) = remainder
@@ -65,25 +76,68 @@ impl Slot {
         std::future::pending().await
     }
 
-    async fn ended(&self, recorded: &Recorded) -> &End {
+    /// A crash is blamed on a suspect whose record says that it runs alone. So that changes before another joins it.
+    async fn record_company(&self, record: &mut TaskRecord) {
+        tokio::select! {
+            biased;
+            _ = self.progress.end.wait() => return,
+            _ = self.progress.gets_company.wait() => {}
+        }
+        let (id, mut new) = (self.progress.id.task, record.clone());
+        note_company(&mut new);
+        let time = new.running.as_ref().map_or(0, |it| it.since);
+        let change = TaskChange::Record { record: new.text(), time, failures: 0, error: None };
+        match self.tasks.storage.swap_task(self.shard, &TaskSwap { id, old: Some(record.text()), change }).await {
+            Ok(true) => {
+                *record = new;
+                self.tasks.state().suspects.allow_company(self.number);
+            }
+            Ok(false) => drop(self.progress.end(End::Stopped(StopReason::Replaced))),
+            Err(error) => tracing::error!(id, %error, "the record of a task cannot be stored, so it runs on alone"),
+        }
+    }
+
+    async fn timed_out(&self) {
+        let Self { tasks, progress, .. } = self;
+        while !progress.has_timed_out() {
+            let earliest = progress.stopwatch.reaches(progress.timeout);
+            tokio::select! {
+                biased;
+                () = progress.stopwatch.changed() => {}
+                () = tasks.storage.sleep_until(earliest.unwrap_or_default()), if earliest.is_some() => {}
+            }
+        }
+    }
+
+    async fn ended(&self) -> &End {
         let Self { tasks, runner, progress, .. } = self;
         tokio::select! {
             biased;
             _ = progress.end.wait() => {}
-            () = progress.timeout.passed(&tasks.storage) => drop(progress.end(End::Stopped(StopReason::Timeout))),
+            () = self.timed_out() => drop(progress.end(End::Stopped(StopReason::Timeout))),
         }
         let end = progress.end.wait().await;
         if let (End::Stopped(why), false) = (end, progress.returned.initialized()) {
-            runner.stop_attempt(recorded.attempt.number, *why);
+            runner.stop_attempt(self.number, *why);
         }
         tasks.metrics.task_attempts.get_or_create(&[("outcome", end.label())]).inc();
         end
     }
 
+    /// J12: whether this process lacks its lease, a leader or the database, or has disrupted the attempt number `count`.
+    async fn is_in_outage(&self, count: u32) -> bool {
+        let (Self { tasks, progress, .. }, health) = (self, self.tasks.shards.health());
+        let read = timeout(DATABASE_PATIENCE, tasks.storage.task(self.shard, progress.id.task, false));
+        let is_disrupted = progress.stopwatch.is_disrupted() && count <= MAX_DISRUPTED;
+        is_disrupted || health.valid_for.is_zero() || !health.has_leader || !matches!(read.await, Ok(Ok(_)))
+    }
+
     /// Offers the end until it is stored or the attempt is replaced. Returns what to tell the owner.
     async fn store(&self, recorded: &Recorded, end: &End) -> Option<Remainder> {
-        let stored = match self.offer(recorded, end).await {
-            Err(refusal) => self.offer(recorded, &End::invalid(&refusal.to_string())).await,
+        let in_outage = (end.is_error() || *end == End::Stopped(StopReason::Timeout))
+            && self.is_in_outage(recorded.attempt.count).await;
+        let stored = match self.offer(recorded, end, in_outage).await {
+            Err(refusal) => self.offer(recorded, &End::invalid(&refusal.to_string()), false).await,
             stored => stored,
         };
         stored.unwrap_or_else(|error| {
@@ -92,9 +146,9 @@ impl Slot {
         })
     }
 
-    async fn offer(&self, recorded: &Recorded, end: &End) -> Result<Option<Remainder>, Error> {
+    async fn offer(&self, recorded: &Recorded, end: &End, in_outage: bool) -> Result<Option<Remainder>, Error> {
         let (storage, Attempt { object, task, id, count, .. }) = (&self.tasks.storage, &recorded.attempt);
-        let Some((change, error)) = recorded.after(end, storage.now_ms()) else { return Ok(None) };
+        let Some((change, error)) = recorded.after(end, in_outage, storage.now_ms()) else { return Ok(None) };
         let swap = TaskSwap { id: *id, old: Some(recorded.record.text()), change };
         let is_stored = storage.swap_task(self.shard, &swap).await?;
         if let Some(why) = error.filter(|_| is_stored) {
@@ -106,7 +160,7 @@ impl Slot {
     }
 
     /// J4: shows each owner of the key that the attempt lives, and learns when it is replaced.
-    async fn keep_in_touch(&self, recorded: &Recorded) -> Infallible {
+    async fn keep_in_touch(&self) -> Infallible {
         let Self { tasks, progress, .. } = self;
         loop {
             if !tasks.shards.health().has_failed {
@@ -118,7 +172,9 @@ impl Slot {
             }
             let read = timeout(HEARTBEAT_PAUSE, tasks.storage.task(self.shard, progress.id.task, false));
             if let (Ok(Ok(task)), ()) = tokio::join!(read, sleep(HEARTBEAT_PAUSE))
-                && task.and_then(|it| it.record) != Some(recorded.record.text())
+                && task
+                    .and_then(|it| TaskRecord::read(it.record.as_deref()).running)
+                    .is_none_or(|it| it.token != progress.id.token)
             {
                 break;
             }
@@ -127,13 +183,14 @@ impl Slot {
         std::future::pending().await
     }
 
-    /// The breaker takes a trial that outlasts its shard for a crash, so a hand-over ends it.
+    /// The breaker takes a trial that outlasts its shard for a crash, so a hand-over ends it. So does another suspect.
     async fn end_trial(&self, trial: Option<(Trial, Lease)>) {
         let Some((trial, lease)) = trial else { return };
         let end = tokio::select! {
             biased;
             end = self.progress.end.wait() => Some(end),
             () = lease.ending() => None,
+            _ = self.progress.gets_company.wait() => None,
         };
         let has_failed =
             self.tasks.shards.health().has_failed || matches!(lease.over().now_or_never(), Some(Over::Lost(_)));

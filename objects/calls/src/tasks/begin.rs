@@ -1,14 +1,16 @@
 //! What the owner does with a task that is due: it records an attempt, or watches the one that runs.
 
 use super::rules::{self, End, Recorded};
+use super::suspects::Admission;
 use super::{Attempt, Progress, TaskDefinition, Tasks};
 use crate::Runner;
 use crate::wire::AttemptId;
-use leasehold_objects_storage::{Ending, Error, Routine, lock, random_id};
+use leasehold_objects_storage::{Ending, Error, random_id};
 use leasehold_persistence::objects::messages::Waiting;
 use leasehold_persistence::objects::tasks::{Running, Task, TaskChange, TaskRecord, TaskSwap};
 use leasehold_shards::Lease;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 /// For so long after a runner has come, a task that it lacks is no failure.
@@ -20,17 +22,19 @@ pub(super) struct Slot {
     pub runner: Arc<dyn Runner>,
     pub progress: Arc<Progress>,
     pub shard: u32,
-    number: u64,
-    /// Taken when it stops counting against the limit of this task.
-    routine: Mutex<Option<Routine>>,
+    pub number: u64,
+    /// Whether it counts against the limit of its task.
+    is_counted: AtomicBool,
 }
 
 impl Slot {
     /// Lets another attempt begin. Only the bound of all tasks still counts this one.
     pub fn make_room(&self) {
-        let Some(routine) = lock(&self.routine).take() else { return };
+        if !self.is_counted.swap(false, Ordering::AcqRel) {
+            return;
+        }
         let mut state = self.tasks.state();
-        state.counts.get_mut(&routine).into_iter().for_each(|count| *count -= 1);
+        state.counts.get_mut(&self.progress.routine).into_iter().for_each(|count| *count -= 1);
         state.suspects.end(self.number, matches!(self.progress.end.get(), Some(End::Finished(_))));
         self.tasks.has_room.notify_one();
     }
@@ -82,7 +86,7 @@ impl Tasks {
         mut record: TaskRecord,
     ) -> Result<Option<i64>, Error> {
         let args = crate::owner::arguments_of(&timer)?;
-        let (slot, definition) = self.take_slot(due, &record)?;
+        let (slot, definition) = self.take_slot(lease, due, &mut record)?;
         // For the breaker, only a task that runs alone is a suspect.
         let marks = (record.crashes > 0).then_some(1 + u32::from(record.suspect_slots == Some(1)));
         let trial = self.storage.ask_breaker(lease, &timer, marks, self.storage.deadline()).await?;
@@ -107,6 +111,7 @@ impl Tasks {
             name: timer.name,
             count: record.attempts,
             trace: timer.trace,
+            stopwatch: slot.progress.stopwatch.clone(),
         };
         slot.run(Recorded { definition, attempt, record }, trial.map(|trial| (trial, lease.clone())));
         Ok(watched.is_err().then_some(time))
@@ -126,7 +131,13 @@ impl Tasks {
         }
     }
 
-    fn take_slot(self: &Arc<Self>, due: &Waiting, record: &TaskRecord) -> Result<(Slot, TaskDefinition), Error> {
+    /// Notes in `record` whether a suspect runs alone.
+    fn take_slot(
+        self: &Arc<Self>,
+        lease: &Lease,
+        due: &Waiting,
+        record: &mut TaskRecord,
+    ) -> Result<(Slot, TaskDefinition), Error> {
         let (mut state, routine) = (self.state(), due.routine());
         let not_yet = || Error::Unreachable("the owner runs no tasks yet".to_owned());
         let runner = state.runner.clone().filter(|it| it.takes_runs()).ok_or_else(not_yet)?;
@@ -136,23 +147,40 @@ impl Tasks {
         };
         let (definition, number) =
             (state.definitions.get(&routine).cloned().ok_or_else(unknown)?, state.last_number + 1);
-        if record.crashes == 1 {
-            state.suspects.note_crash();
+        let no_slot = || Err(Error::Overloaded("the task waits for a slot".to_owned()));
+        if !state.has_room(&routine, 0) {
+            return no_slot();
         }
-        if !state.has_room(&routine, 0)
-            || record.suspect_slots.is_some_and(|slots| !state.suspects.admit(number, slots))
-        {
-            return Err(Error::Overloaded("the task waits for a slot".to_owned()));
+        match state.suspects.admit(self.storage.uptime(), number, record) {
+            Admission::Admitted => {}
+            Admission::After(lone) => {
+                state.attempts.get(&lone).map(|it| it.gets_company.set(()));
+                return no_slot();
+            }
+            Admission::Refused => {
+                state.refused_suspects.insert(routine, (lease.clone(), due.pair.to.clone()));
+                return no_slot();
+            }
         }
-        let (object, id) = (due.pair.to.clone(), AttemptId { task: due.id, token: random_id() });
-        let (timeout, end, returned, settled) = Default::default();
-        let progress =
-            Arc::new(Progress { object, id, was_in_crash: record.crashes > 0, timeout, end, returned, settled });
+        let (gets_company, end, returned, settled) = Default::default();
+        let progress = Arc::new(Progress {
+            object: due.pair.to.clone(),
+            id: AttemptId { task: due.id, token: random_id() },
+            routine: routine.clone(),
+            lease: lease.clone(),
+            was_in_crash: record.crashes > 0,
+            stopwatch: self.stopwatches.create(),
+            timeout: Duration::from_millis(definition.timeout_ms),
+            gets_company,
+            end,
+            returned,
+            settled,
+        });
         state.last_number = number;
         state.attempts.insert(number, Arc::clone(&progress));
-        *state.counts.entry(routine.clone()).or_default() += 1;
+        *state.counts.entry(routine).or_default() += 1;
         self.metrics.tasks_running.inc();
-        let routine = Mutex::new(Some(routine));
-        Ok((Slot { tasks: Arc::clone(self), runner, progress, shard: due.pair.shard, number, routine }, definition))
+        let is_counted = true.into();
+        Ok((Slot { tasks: Arc::clone(self), runner, progress, shard: due.pair.shard, number, is_counted }, definition))
     }
 }

@@ -1,5 +1,6 @@
 //! What an application says of its tasks, and what it is given to run.
 
+use leasehold_actors::stopwatch::Stopwatch;
 use leasehold_objects_storage::limits::{check_count, check_name};
 use leasehold_objects_storage::{Error, ObjectId, Routine};
 use leasehold_persistence::objects::tasks::METHOD_PREFIX;
@@ -68,6 +69,8 @@ pub struct Attempt {
     pub count: u32,
     /// The W3C `traceparent` of its turn.
     pub trace: Option<Arc<str>>,
+    /// Measures its function, for the timeout.
+    pub stopwatch: Stopwatch,
 }
 
 /// Why a function is told to stop.

@@ -10,6 +10,7 @@
 //! | --- | --- |
 //! | a write of the record has no answer | It is repeated. It applies once. |
 //! | the database is away, or the owner is of 0.1.3 | Calls and the end wait, and the timeout stands still. |
+//! | the function fails or times out in an outage | The outage may be the cause, so it uses no try. |
 //! | no owner answers a heartbeat | The attempt reads its record, to learn whether it is still the current one. |
 //! | the application hangs | Heartbeats pause, so the owner counts a crash. |
 //! | the notice is lost | The owner finds the end after a lease of silence. |
@@ -20,33 +21,31 @@ mod definition;
 mod rules;
 mod stop;
 mod suspects;
-mod timeout;
+mod waiting;
 
 pub use definition::{Attempt, StopReason, TaskDefinition};
-pub(crate) use rules::crashed;
+pub(crate) use rules::{crashed, given_back};
 
 use crate::metrics::Metrics;
-use crate::owner::Watches;
+use crate::owner::{Owner, Watches};
 use crate::wire::AttemptId;
 use crate::{Client, Runner};
 use futures::FutureExt;
+use leasehold_actors::stopwatch::{Stopwatch, Stopwatches};
 use leasehold_objects_storage::{AnyShards, Error, ObjectId, Routine, Storage, lock};
 use leasehold_persistence::objects::tasks::task_of;
+use leasehold_shards::Lease;
 use rules::End;
 use std::collections::HashMap;
-use std::pin::pin;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 use suspects::Suspects;
-use timeout::Timeout;
 use tokio::sync::{Notify, SetOnce};
 use tokio::time::Instant;
 
 const MAX_DEFINITIONS: usize = 1024;
 /// Of all tasks together.
 pub(crate) const MAX_ATTEMPTS: usize = 16_384;
-/// A call that has waited this long holds the timeout of its attempt.
-const SLOW_CALL: Duration = Duration::from_secs(1);
 
 /// See the module.
 pub struct Tasks {
@@ -54,6 +53,7 @@ pub struct Tasks {
     shards: AnyShards,
     client: Client,
     watches: Arc<Watches>,
+    stopwatches: Arc<Stopwatches>,
     state: Mutex<State>,
     /// More attempts may begin.
     pub(crate) has_room: Notify,
@@ -72,6 +72,8 @@ struct State {
     attempts: HashMap<u64, Arc<Progress>>,
     counts: HashMap<Routine, usize>,
     suspects: Suspects,
+    /// For each task, a suspect that has found no room since the last look.
+    refused_suspects: HashMap<Routine, (Lease, ObjectId)>,
     last_number: u64,
     is_stopping: bool,
 }
@@ -80,8 +82,14 @@ struct State {
 struct Progress {
     object: ObjectId,
     id: AttemptId,
+    routine: Routine,
+    /// The one under which it began. It may be over.
+    lease: Lease,
     was_in_crash: bool,
-    timeout: Timeout,
+    stopwatch: Stopwatch,
+    timeout: Duration,
+    /// Set if it runs as the only suspect, and another may join it.
+    gets_company: SetOnce<()>,
     end: SetOnce<End>,
     /// Set when the function has ended, or its application has gone.
     returned: SetOnce<()>,
@@ -93,6 +101,10 @@ impl Progress {
     /// The first end counts. Returns whether this is it.
     fn end(&self, end: End) -> bool {
         self.end.set(end).is_ok()
+    }
+
+    fn has_timed_out(&self) -> bool {
+        self.stopwatch.used() >= self.timeout
     }
 
     fn end_function(&self, end: End) {
@@ -111,7 +123,6 @@ impl State {
     fn end_in_crash(&mut self) {
         let together = self.attempts.values().filter(|it| it.was_in_crash).count().try_into().unwrap_or(u32::MAX);
         self.attempts.values().for_each(|it| it.end_function(End::Crashed(together)));
-        self.suspects.note_crash();
     }
 }
 
@@ -120,12 +131,13 @@ impl Tasks {
         storage: &Arc<Storage>,
         shards: &AnyShards,
         client: Client,
-        watches: Arc<Watches>,
+        owner: &Owner,
         metrics: Metrics,
     ) -> Arc<Self> {
         let (state, has_room, stopped) = Default::default();
         let (storage, delay, shards) = (Arc::clone(storage), shards.delay_leave(), shards.clone());
-        let tasks = Arc::new(Self { storage, shards, client, watches, state, has_room, stopped, metrics });
+        let (watches, stopwatches) = (Arc::clone(&owner.watches), Arc::clone(&owner.stopwatches));
+        let tasks = Arc::new(Self { storage, shards, client, watches, stopwatches, state, has_room, stopped, metrics });
         tokio::spawn(Arc::clone(&tasks).stop_with_process(delay));
         tasks
     }
@@ -175,8 +187,13 @@ impl Tasks {
         let is_excused = end.is_error() && tokio::task::unconstrained(self.shards.left()).now_or_never().is_some();
         let end = if is_excused { End::Stopped(StopReason::GivenBack) } else { end };
         if let Some(progress) = self.state().attempts.get(&number) {
-            progress.end_function(end);
+            progress.end_function(if progress.has_timed_out() { End::Stopped(StopReason::Timeout) } else { end });
         }
+    }
+
+    /// The [stopwatch](Attempt::stopwatch) of an attempt that has a slot.
+    pub fn stopwatch(&self, number: u64) -> Option<Stopwatch> {
+        Some(self.state().attempts.get(&number)?.stopwatch.clone())
     }
 
     /// Runs a method of an attempt's object, and returns the text of its [`Outcome`](crate::Outcome). It waits through outages.
@@ -193,14 +210,8 @@ impl Tasks {
         let ended =
             || Error::AttemptEnded("this attempt of the task has ended, or was cancelled or replaced".to_owned());
         let progress = self.state().attempts.get(&number).cloned().ok_or_else(ended)?;
-        let call = async {
-            let mut call = pin!(self.client.call_for_attempt((&progress.object, progress.id), method, args, trace));
-            if let Ok(answer) = tokio::time::timeout(SLOW_CALL, &mut call).await {
-                return answer;
-            }
-            let _pause = progress.timeout.pause(&self.storage);
-            call.await
-        };
+        let call =
+            self.client.call_for_attempt((&progress.object, progress.id, &progress.stopwatch), method, args, trace);
         let why = tokio::select! {
             biased;
             _ = progress.end.wait() => return Err(ended()),
@@ -230,7 +241,7 @@ impl Tasks {
             .attempts
             .values()
             .filter(|it| !it.end.initialized())
-            .filter_map(|it| it.timeout.deadline())
+            .filter_map(|it| it.stopwatch.reaches(it.timeout))
             .min()?;
         let left_ms = first.saturating_sub(self.storage.uptime()).as_nanos().div_ceil(1_000_000);
         Some(self.storage.now_ms().saturating_add(left_ms.try_into().unwrap_or(i64::MAX)))
@@ -240,7 +251,7 @@ impl Tasks {
     pub(crate) fn is_busy(&self) -> bool {
         let is_ending = |it: &Arc<Progress>| match it.end.initialized() {
             true => it.returned.initialized() || !it.settled.initialized(),
-            false => it.timeout.deadline().is_some_and(|deadline| deadline <= self.storage.uptime()),
+            false => it.has_timed_out(),
         };
         self.watches.is_busy() || self.state().attempts.values().any(is_ending)
     }

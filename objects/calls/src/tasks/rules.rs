@@ -4,6 +4,7 @@
 //! | --- | --- | --- |
 //! | has returned | | never: the result goes to `then` |
 //! | has failed, or timed out | a try | after a doubling pause; without a try left, the error goes to `on_failure` |
+//! | has done so in an outage | | after a doubling pause |
 //! | has rejected | all tries | never |
 //! | could not begin | | after a doubling pause |
 //! | was given back | | at once |
@@ -22,7 +23,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// After so many crashes a task is a suspect, and after so many lone ones it is stopped.
-const SUSPECT_CRASHES: u32 = 2;
+pub(super) const SUSPECT_CRASHES: u32 = 2;
 const LONE_CRASHES: u32 = 2;
 const FIRST_STOP: Duration = Duration::from_secs(60);
 const LONGEST_STOP: Duration = Duration::from_secs(3600);
@@ -98,28 +99,35 @@ pub(super) struct Recorded {
 
 impl Recorded {
     /// What to store after `end`, and the error if it is one. A replaced attempt stores nothing.
-    pub fn after(&self, end: &End, now: i64) -> Option<(TaskChange, Option<String>)> {
+    pub fn after(&self, end: &End, in_outage: bool, now: i64) -> Option<(TaskChange, Option<String>)> {
         let Self { definition, record, .. } = self;
+        let failed = |failure: &Failure| match in_outage {
+            true => {
+                self.postponed(format!("in an outage, which uses no try: {}: {}", failure.error, failure.message), now)
+            }
+            false => self.failed(failure, now),
+        };
         Some(match end {
             End::Finished(Ok(result)) => {
                 (definition.then.as_ref().map_or(TaskChange::Remove, |then| finish(then, result, now)), None)
             }
-            End::Finished(Err(failure)) => self.failed(failure, now),
+            End::Finished(Err(failure)) => failed(failure),
             End::Stopped(StopReason::Timeout) => {
                 let message = format!("it has not ended within {} ms", definition.timeout_ms);
-                self.failed(&Failure::new("Timeout", &message, None), now)
+                failed(&Failure::new("Timeout", &message, None))
             }
-            End::Stopped(StopReason::GivenBack) => (waits(record, now, None), None),
+            End::Stopped(StopReason::GivenBack) => (given_back(record, now), None),
             End::Stopped(StopReason::Replaced) => return None,
             End::NotBegun(Error::Unreachable(_) | Error::Overloaded(_)) => {
                 (waits(record, later(now, retry_pause(0)), None), None)
             }
-            End::NotBegun(error) => {
-                let why = error.to_string();
-                (waits(record, later(now, retry_pause(record.attempts - 1)), Some(&why)), Some(why))
-            }
+            End::NotBegun(error) => self.postponed(error.to_string(), now),
             End::Crashed(together) => (crashed(record, *together, now), None),
         })
+    }
+
+    fn postponed(&self, why: String, now: i64) -> (TaskChange, Option<String>) {
+        (waits(&self.record, later(now, retry_pause(self.record.attempts - 1)), Some(&why)), Some(why))
     }
 
     fn failed(&self, Failure { error, message, code }: &Failure, now: i64) -> (TaskChange, Option<String>) {
@@ -139,6 +147,11 @@ impl Recorded {
         };
         (change, Some(why))
     }
+}
+
+/// The attempt of `record` was interrupted on purpose.
+pub(crate) fn given_back(record: &TaskRecord, now: i64) -> TaskChange {
+    waits(record, now, None)
 }
 
 /// The attempt of `record` was one of `together` whose process has ended or gone silent.

@@ -5,10 +5,14 @@ use super::{StopReason, Tasks};
 use leasehold_objects_storage::ObjectId;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 /// How long giving back may take. After that, the owners find the attempts silent.
 const GIVE_BACK_WITHIN: Duration = Duration::from_secs(2);
+/// How long a function that was told to stop may still use its quotas.
+const RETURN_WITHIN: Duration = Duration::from_millis(500);
+/// All shards may be without an owner for this long, on their way to the next.
+const LONGEST_MOVE: Duration = Duration::from_secs(1);
 const LOOK_EVERY: Duration = Duration::from_millis(100);
 
 impl Tasks {
@@ -42,15 +46,20 @@ impl Tasks {
         if let tasks @ 1.. = running.iter().filter(|it| it.end(End::Stopped(StopReason::GivenBack))).count() {
             tracing::warn!(tasks, "running tasks are given back, and begin again elsewhere");
         }
-        if timeout(GIVE_BACK_WITHIN, all_settled()).await.is_err() {
+        let all_returned = futures::future::join_all(running.iter().map(|it| it.returned.wait()));
+        if tokio::join!(timeout(GIVE_BACK_WITHIN, all_settled()), timeout(RETURN_WITHIN, all_returned)).0.is_err() {
             tracing::warn!("the ends of some tasks are not confirmed; their owners look at them after a lease");
         }
     }
 
+    /// Executors that only keep their quotas are still registered, and take no shard.
     async fn no_executor_left(&self, object: &ObjectId) {
-        self.shards.left().await;
-        while !self.client.finds_nobody(&object.key) {
+        let mut had_routes_at = Instant::now();
+        while !self.client.finds_nobody(&object.key) && had_routes_at.elapsed() < LONGEST_MOVE {
             sleep(LOOK_EVERY).await;
+            if !self.client.finds_no_routes(&object.key) {
+                had_routes_at = Instant::now();
+            }
         }
     }
 }

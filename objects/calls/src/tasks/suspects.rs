@@ -1,36 +1,81 @@
 //! The slots of tasks that were in several crashes (J5). They are apart from those of messages, which must not wait so long.
+//!
+//! Each crash halves the slots in a suspect's record. Each success in this process doubles them, and so does each quiet
+//! period. Nothing here does I/O, reads a clock or awaits.
 
+use super::rules::SUSPECT_CRASHES;
+use leasehold_model::backoff::doubled;
+use leasehold_persistence::objects::tasks::TaskRecord;
 use std::collections::HashMap;
+use std::time::Duration;
 
-/// So many successes lift every limit.
+/// So many doublings lift every limit.
 const MAX_DOUBLINGS: u32 = 16;
+/// The quiet period of a new suspect. Each further crash doubles it, so a task that crashes late runs alone in the end.
+const FIRST_QUIET: Duration = Duration::from_secs(10);
+const LONGEST_QUIET: Duration = Duration::from_secs(7 * 24 * 3600);
+
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Admission {
+    Admitted,
+    /// The record of this attempt says that it runs alone, and must change first.
+    After(u64),
+    Refused,
+}
 
 #[derive(Default)]
 pub(super) struct Suspects {
-    /// For each attempt, the slots that its record allows.
-    running: HashMap<u64, u32>,
-    doublings: u32,
+    /// The slots and the crashes of each attempt, when it was admitted.
+    running: HashMap<u64, (u32, u32)>,
+    /// The attempt that is to blame if the process ends.
+    lone: Option<u64>,
+    successes: u32,
+    /// Since when suspects have been running.
+    quiet_since: Duration,
+    /// The most crashes that a suspect has come with. One with more shows a new crash.
+    most_crashes: u32,
+}
+
+/// Has `record` say that other suspects may run beside it, so that a crash is not blamed on it alone.
+pub(super) fn note_company(record: &mut TaskRecord) {
+    record.suspect_slots = record.suspect_slots.map(|slots| slots.max(2));
 }
 
 impl Suspects {
-    /// One that must run alone always does, so that the blame for a crash is certain.
-    pub fn admit(&mut self, number: u64, slots: u32) -> bool {
-        let fewest = self.running.values().fold(slots, |fewest, it| fewest.min(*it));
-        let has_room = self.running.is_empty()
-            || (fewest > 1 && (self.running.len() as u64) < u64::from(fewest) << self.doublings);
-        self.running.extend(has_room.then_some((number, slots)));
-        has_room
+    /// Decides on the attempt `number` of any task. If it is admitted, `record` says whether it is a lone suspect.
+    pub fn admit(&mut self, now: Duration, number: u64, record: &mut TaskRecord) -> Admission {
+        if record.crashes == 1 || record.crashes > self.most_crashes {
+            (self.successes, self.quiet_since, self.most_crashes) = (0, now, record.crashes);
+        }
+        let Some(slots) = record.suspect_slots else { return Admission::Admitted };
+        if self.running.is_empty() {
+            self.quiet_since = now;
+        }
+        let own = (slots.max(1), record.crashes);
+        let (fewest, crashes) = self.running.values().fold(own, |all, it| (all.0.min(it.0), all.1.max(it.1)));
+        let quiet = doubled(FIRST_QUIET, crashes.saturating_sub(SUSPECT_CRASHES), LONGEST_QUIET);
+        let periods = now.saturating_sub(self.quiet_since).div_duration_f64(quiet) as u32;
+        let room = u64::from(fewest) << self.successes.saturating_add(periods).min(MAX_DOUBLINGS);
+        match self.lone {
+            _ if self.running.len() as u64 >= room => return Admission::Refused,
+            Some(lone) => return Admission::After(lone),
+            None if slots == 1 && self.running.is_empty() => self.lone = Some(number),
+            None => note_company(record),
+        }
+        self.running.insert(number, own);
+        Admission::Admitted
+    }
+
+    /// The stored record of this attempt does not say that it runs alone.
+    pub fn allow_company(&mut self, number: u64) {
+        self.lone.take_if(|lone| *lone == number);
     }
 
     pub fn end(&mut self, number: u64, has_finished: bool) {
+        self.allow_company(number);
         if self.running.remove(&number).is_some() && has_finished {
-            self.doublings = (self.doublings + 1).min(MAX_DOUBLINGS);
+            self.successes = self.successes.saturating_add(1);
         }
-    }
-
-    /// Earlier successes say nothing of the suspects of a new crash.
-    pub const fn note_crash(&mut self) {
-        self.doublings = 0;
     }
 }
 
@@ -38,14 +83,42 @@ impl Suspects {
 mod tests {
     use super::*;
 
+    fn suspect(slots: u32, crashes: u32) -> TaskRecord {
+        TaskRecord { crashes, suspect_slots: Some(slots), ..TaskRecord::default() }
+    }
+
+    /// How many run, once as many as may have begun.
+    fn fill(suspects: &mut Suspects, second: u64, record: &TaskRecord) -> usize {
+        for number in 100 * second..100 * (second + 1) {
+            suspects.admit(Duration::from_secs(second), number, &mut record.clone());
+        }
+        suspects.running.len()
+    }
+
     #[test]
     fn j5_each_success_doubles_the_suspects_that_run_together() {
         let mut suspects = Suspects::default();
-        assert_eq!((0..10).filter(|number| suspects.admit(*number, 2)).count(), 2);
+        assert_eq!(fill(&mut suspects, 0, &suspect(2, 2)), 2);
         suspects.end(0, false);
         suspects.end(1, true);
-        assert!(suspects.admit(10, 1) && !suspects.admit(11, 2));
-        suspects.end(10, false);
-        assert_eq!((20..30).filter(|number| suspects.admit(*number, 2)).count(), 4);
+        assert_eq!(fill(&mut suspects, 1, &suspect(2, 2)), 4);
+    }
+
+    #[test]
+    fn j5_each_quiet_period_doubles_the_suspects_and_each_crash_doubles_that_period() {
+        for (crashes, expected) in [(2, [2, 2, 4, 8, 32]), (3, [2, 2, 2, 4, 8]), (4, [2, 2, 2, 2, 4])] {
+            let mut suspects = Suspects::default();
+            assert_eq!([0, 9, 10, 20, 40].map(|second| fill(&mut suspects, second, &suspect(2, crashes))), expected);
+        }
+    }
+
+    #[test]
+    fn j5_no_suspect_runs_beside_one_whose_record_says_that_it_is_alone() {
+        let (mut suspects, mut first, mut second) = (Suspects::default(), suspect(1, 2), suspect(1, 2));
+        assert_eq!(suspects.admit(Duration::ZERO, 1, &mut first), Admission::Admitted);
+        assert_eq!(suspects.admit(FIRST_QUIET, 2, &mut second), Admission::After(1));
+        suspects.allow_company(1);
+        assert_eq!(suspects.admit(FIRST_QUIET, 2, &mut second), Admission::Admitted);
+        assert_eq!((first.suspect_slots, second.suspect_slots), (Some(1), Some(2)));
     }
 }

@@ -262,16 +262,37 @@ async fn j5_case_100_a_task_with_one_try_begins_again_at_once_after_each_of_thre
 fn j5_each_crash_halves_the_suspects_that_run_together_and_uses_no_try() {
     let (service, mut attempts) = service();
     killed_after(Cluster::with_tasks(&service, 4), async |_| attempts.all(SECOND).await);
-    let together =
-        [(); 4].map(|()| killed_after(Cluster::start(&service), async |_| attempts.all(3 * LEASE).await).len());
-    // Each half has a crash of its own.
-    assert_eq!(together, [4, 2, 2, 1]);
+    let together = [(); 2].map(|()| {
+        killed_after(Cluster::start(&service), async |_| {
+            let (_first, others) = (attempts.next(2 * LEASE).await, attempts.all(5 * SECOND).await);
+            1 + others.len()
+        })
+    });
+    assert_eq!(together, [4, 2]);
     killed_after(Cluster::start(&service), async |cluster| {
         for _ in 0..4 {
             attempts.next(HOUR).await.finish();
         }
         assert_eq!(cluster.notes().await, ["then"; 4]);
     });
+}
+
+#[test]
+fn j5_long_suspects_all_run_after_quiet_periods_and_no_crash_in_company_counts_as_lone() {
+    let (service, mut attempts) = service();
+    killed_after(Cluster::with_tasks(&service, 2), async |_| attempts.all(SECOND).await);
+    let quiet_s = [(); 4].map(|()| {
+        killed_after(Cluster::start(&service), async |_| {
+            // Two lone crashes would stop a task for a minute, and show it as failing.
+            let (first, began) = (attempts.next(2 * LEASE).await, Instant::now());
+            assert_eq!(service.rows.failed_messages(), []);
+            let (second, waited) = (attempts.next(LEASE).await, began.elapsed());
+            first.note("its record has changed").await.unwrap();
+            (waited.as_secs() / 10 * 10, first, second)
+        })
+        .0
+    });
+    assert_eq!(quiet_s, [0, 10, 20, 40]);
 }
 
 #[test]
@@ -300,4 +321,26 @@ async fn j6_the_limit_holds_for_each_process_and_the_rest_wait_in_the_database()
     second.into_iter().for_each(Attempt::finish);
     attempts.next(SECOND).await.finish();
     assert_eq!(cluster.notes().await, ["then"; 2 * LIMIT + 1]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn m15_new_tasks_take_turns_with_a_backlog_that_does_not_fit_into_memory() {
+    let (service, mut attempts) = service();
+    let cluster = Cluster::with_tasks(&service, 0).await;
+    let mut keys = (0..).map(|it: u32| it.to_string()).filter(|it| cluster.executors[0].store.shards.shard_of(it) == 0);
+    for key in keys.by_ref().take(50) {
+        cluster.client().call(START, &key, (100,)).await.unwrap();
+        sleep(TICK).await;
+    }
+    let mut others = Vec::from_iter(keys.take(10));
+    for key in &others {
+        cluster.client().call(START, key, (1,)).await.unwrap();
+    }
+    sleep(SECOND).await;
+    for _ in 0..LIMIT + 2 * 10 {
+        let attempt = attempts.next(LEASE).await;
+        others.retain(|key| key != attempt.task.key());
+        attempt.finish();
+    }
+    assert_eq!(others, [""; 0]);
 }

@@ -1,4 +1,4 @@
-//! `shard-manager objects delete` and `drop`. The object's owner carries them out.
+//! `shard-manager objects delete`, `drop` and `retry --running`. The object's owner carries them out.
 
 use super::ObjectArgs;
 use super::namespace::{HttpsArgs, Namespace, owners};
@@ -6,7 +6,7 @@ use super::text::line;
 use crate::cli::config::ConfigOptions;
 use crate::cli::{Exit, Failure, show};
 use leasehold_objects_calls::{Client, Operation, SecretSource};
-use leasehold_objects_storage::{Error, Settings, problems};
+use leasehold_objects_storage::{Error, ObjectId, Settings, problems};
 use serde_json::json;
 
 /// The characters that are shown of what an owner says.
@@ -14,28 +14,37 @@ pub(super) const MAX_REASON: usize = 1000;
 
 pub(super) async fn run(object: ObjectArgs, operation: Operation, options: &ConfigOptions) -> Result<Exit, Failure> {
     let (id, https) = (object.id()?, object.https);
-    let (name, namespace) = (problems::name(&id), object.namespace.open(options).await?);
-    let (owners, ask) = (reach_owners(&namespace, https).await?, &namespace.ask);
-    let what = match operation {
-        Operation::Delete | Operation::Migrate => name.to_string(),
-        Operation::DropAlarm => format!("the alarm of {name}"),
-        Operation::DropMessage(id) => format!("message {id} of {name}"),
+    operate(&object.namespace.open(options).await?, https, id, operation).await
+}
+
+pub(super) async fn operate(
+    namespace: &Namespace,
+    https: HttpsArgs,
+    id: ObjectId,
+    operation: Operation,
+) -> Result<Exit, Failure> {
+    let (name, owners, ask) = (problems::name(&id), reach_owners(namespace, https).await?, &namespace.ask);
+    let (what, done) = match operation {
+        Operation::Delete => (name.to_string(), "deleted"),
+        Operation::Migrate => (name.to_string(), "migrated"),
+        Operation::DropAlarm => (format!("the alarm of {name}"), "dropped"),
+        Operation::DropMessage(id) => (format!("message {id} of {name}"), "dropped"),
+        Operation::RestartTasks => (format!("each running task of {name}"), "retried"),
     };
-    let deletes = operation == Operation::Delete;
-    let done = if deletes { "deleted" } else { "dropped" };
     let found = owners.operate(id, operation, ask.timeout).await.map_err(|error| failure(&what, done, &error))?;
     show(&json!({ "kind": name.kind, "key": name.key, "found": found }), namespace.ask.json, || {
         match (found, operation) {
             (true, _) => format!("{what} is {done}"),
             (false, Operation::Delete) => format!("{what} had no row; any stored results are deleted"),
             (false, Operation::Migrate) => format!("{what} is unchanged"),
+            (false, Operation::RestartTasks) => format!("{name} has no running task"),
             (false, Operation::DropAlarm) => format!("{name} has no alarm"),
             (false, Operation::DropMessage(id)) => {
                 format!("{name} has no message {id}: it has run or is gone, or another object has sent it")
             }
         }
     })?;
-    Ok(if found || deletes { Exit::Fine } else { Exit::Failed })
+    Ok(if found || operation == Operation::Delete { Exit::Fine } else { Exit::Failed })
 }
 
 /// It makes the namespace's secret if there is none.

@@ -7,6 +7,7 @@ use crate::cli::manager::{Asked, Change};
 use crate::cli::{Exit, Failure, show};
 use leasehold_model::problem::ObjectName;
 use leasehold_model::status::Detail;
+use leasehold_objects_calls::Operation;
 use leasehold_objects_storage::{Error, Routine, limits};
 use leasehold_persistence::objects::tasks::METHOD_PREFIX;
 use leasehold_rpc::manager::Manager;
@@ -25,6 +26,9 @@ pub(in crate::cli::manager) struct RetryArgs {
     /// The object's key
     #[arg(group = "retried")]
     key: Option<String>,
+    /// With a key: interrupt its running tasks, and begin them again
+    #[arg(long, conflicts_with_all = ["method", "task", "alarms"])]
+    running: bool,
     /// All messages and timers for this method of the kind
     #[arg(long, value_name = "NAME", group = "retried")]
     method: Option<String>,
@@ -34,8 +38,8 @@ pub(in crate::cli::manager) struct RetryArgs {
     /// The held alarms of the kind
     #[arg(long, group = "retried")]
     alarms: bool,
-    /// Without a key: the namespace of the objects [default: --name, or the only one in the database]
-    #[arg(long, conflicts_with = "key")]
+    /// Without a key, or with --running: the namespace of the objects [default: --name, or the only one in the database]
+    #[arg(long)]
     namespace: Option<String>,
     #[command(flatten)]
     https: HttpsArgs,
@@ -44,9 +48,16 @@ pub(in crate::cli::manager) struct RetryArgs {
 }
 
 pub(super) async fn run(args: RetryArgs, options: &ConfigOptions) -> Result<Exit, Failure> {
-    let RetryArgs { kind, key, method, task, alarms: _, namespace, https, ask } = args;
+    let RetryArgs { kind, key, running, method, task, alarms: _, namespace, https, ask } = args;
     if let Some(key) = key {
-        object_id(&kind, &key)?;
+        let id = object_id(&kind, &key)?;
+        if running {
+            let namespace = Namespace::open(ask.find(options).await?, namespace).await?;
+            return change::operate(&namespace, https, id, Operation::RestartTasks).await;
+        }
+        if namespace.is_some() {
+            return Err(Failure::new(Exit::Usage, "--namespace: with a key, it needs --running"));
+        }
         return retry_object(&ObjectName { kind, key }, &ask.find(options).await?).await.map(|()| Exit::Fine);
     }
     limits::check_name("kind", &kind).map_err(usage)?;
@@ -75,7 +86,7 @@ async fn retry_object(object: &ObjectName, ask: &Asked) -> Result<(), Failure> {
     let leader = ask.answer(manager.status(Detail::Brief)).await?.manager;
     ask.answer(manager.retry_object(object.clone())).await.map_err(|mut failure| {
         if failure.exit == Exit::Usage {
-            failure.message = format!("key: {object} {NOTHING_TO_RETRY}; for a message or a timer, give its sender");
+            failure.message = format!("key: {object} {NOTHING_TO_RETRY}; for a message or a timer, give its sender; for a task that hangs, add --running");
         }
         failure
     })?;

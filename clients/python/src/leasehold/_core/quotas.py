@@ -2,19 +2,25 @@
 
 from __future__ import annotations
 
+import asyncio
+import math
 from collections.abc import Awaitable, Callable, Generator, Iterable
 from typing import TYPE_CHECKING, Any, Self, TypeVar
 from weakref import WeakValueDictionary
 
 from .channel import ASK_TIMEOUT_S, Message, failure
+from .clock import now
 from .errors import QuotaError, milliseconds, whole_number
 from .scope import Scope
+from .stopwatch import Stopwatch, current_stopwatch
 
 if TYPE_CHECKING:
     from .member import Member
 
 T = TypeVar("T")
 NO_LEASE = "this process holds no live lease"
+# A task asks again after these refusals, this often.
+TRANSIENT, RETRY_S = ("SHARDING_NOT_READY", "OVERLOADED"), 0.25
 
 
 class _Hold(Scope):
@@ -25,6 +31,8 @@ class _Hold(Scope):
         self.member, self.line = member, line
         self.slots: bool | None = None
         self.lost = False
+        # That of the task which holds it.
+        self.stopwatch: Stopwatch | None = None
 
     def alive(self) -> bool:
         return (self.member.check_time() or not self.slots) and not self.ended
@@ -48,6 +56,9 @@ class Ledger:
         if self.open.pop(hold.line, None) is not None:
             self._unsent.append({"type": "settle", "reservation": hold.line} | ({} if used is None else {"used": used}))
             self.send_settlements()
+        if hold.stopwatch is not None:
+            hold.stopwatch.reservations.discard(hold)
+            hold.stopwatch.has_lost_slots |= hold.lost
         hold.close()
 
     def send_settlements(self) -> None:
@@ -118,12 +129,43 @@ class PendingReservation:
         self._member, self._request, self._timeout = member, request, timeout
 
     async def _reserve(self) -> Reservation:
+        if (stopwatch := current_stopwatch()) is None:
+            return Reservation(await self._ask(self._request, self._timeout))
+        # Two tasks that each hold what the other wants must time out.
+        if stopwatch.reservations:
+            return await self._reserve_in_task(stopwatch)
+        stopwatch.quota_waits += 1
+        try:
+            with stopwatch.paused():
+                return await self._reserve_in_task(stopwatch)
+        finally:
+            stopwatch.quota_waits -= 1
+
+    async def _reserve_in_task(self, stopwatch: Stopwatch) -> Reservation:
+        """It waits through an outage, until its own deadline or the end of the attempt."""
+        request, left = self._request | {"task": True}, self._timeout
+        deadline = math.inf if left is None else now() + left
+        while True:
+            try:
+                hold = await self._ask(request, left)
+            except QuotaError as error:
+                if error.code not in TRANSIENT or now() >= deadline or stopwatch.is_over or self._member.ended:
+                    raise
+            else:
+                hold.stopwatch = stopwatch
+                stopwatch.reservations.add(hold)
+                return Reservation(hold)
+            with stopwatch.paused():
+                await asyncio.sleep(min(RETRY_S, deadline - now()))
+            if left is not None:
+                left = max(0.0, deadline - now())
+                request["wait_ms"] = round(left * 1000)
+
+    async def _ask(self, request: Message, timeout: float | None) -> _Hold:
         member = self._member
         if not member.check_time() or member.channel.write is None:
             raise QuotaError("SHARDING_NOT_READY", member.unusable() or NO_LEASE)
-        line, pending = member.channel.ask(
-            self._request, None if self._timeout is None else self._timeout + ASK_TIMEOUT_S
-        )
+        line, pending = member.channel.ask(request, None if timeout is None else timeout + ASK_TIMEOUT_S)
         hold = member.ledger.open[line] = _Hold(member, line)
         try:
             answer = await pending
@@ -137,7 +179,7 @@ class PendingReservation:
             member.ledger.settle(hold, 0)
             raise
         hold.slots = bool(answer.get("slots"))
-        return Reservation(hold)
+        return hold
 
     def __await__(self) -> Generator[Any, None, Reservation]:
         return self._reserve().__await__()
@@ -158,6 +200,9 @@ class Quotas:
 
     def reserve(self, name: str, amount: int = 1, timeout: float | None = None) -> PendingReservation:
         """Reserves `amount` of the quota `name`, or raises `QuotaError`. Use it with `await` or `async with`.
+
+        In a task, it also waits through an outage, and is refused if a budget is spent. The task's timeout pauses
+        meanwhile, unless the task holds another reservation.
 
         Args:
             name: A quota that the manager defines.

@@ -20,7 +20,7 @@ MAX_LINE_BYTES = 32 * 1024 * 1024
 MAX_UNSENT_BYTES = 3 * MAX_OPEN_BYTES
 READ_BYTES = 256 * 1024
 HELLO_TIMEOUT_S = 10.0
-ABILITIES = {"runs": True, "operations": True, "peeks": True, "ends_at_commit": True}
+ABILITIES = {"runs": True, "operations": True, "peeks": True, "ends_at_commit": True, "stopwatches": True}
 MIN_PAUSE_S, MAX_PAUSE_S = 0.01, 0.25
 
 

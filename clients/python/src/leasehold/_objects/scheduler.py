@@ -14,6 +14,8 @@ from typing import Any, NamedTuple, TypeVar
 
 from .._core.caller import Latest
 from .._core.clock import now
+from .._core.stopwatch import held_back
+from .late_cancels import Wakeup, cancel_again
 
 T = TypeVar("T")
 
@@ -49,7 +51,7 @@ class Waiter(NamedTuple):
     tie_break: int
     # When it fell due, if it has not begun.
     due: int | None
-    chosen: asyncio.Future[bool]
+    chosen: Wakeup
 
 
 @dataclass(slots=True, eq=False)
@@ -95,9 +97,9 @@ class Scheduler:
     def has_room(self, *, is_chosen: bool) -> bool:
         return (is_chosen or not self._waiting) and self._slice_used_s < SLICE_S and self._pause_end - now() < SLICE_S
 
-    def enqueue(self, lane: Lane, ticket: int, due: int | None, *, is_preferred: bool) -> asyncio.Future[bool]:
+    def enqueue(self, lane: Lane, ticket: int, due: int | None, *, is_preferred: bool) -> Wakeup:
         """The future becomes true when a slice is offered."""
-        chosen: asyncio.Future[bool] = asyncio.get_running_loop().create_future()
+        chosen = Wakeup()
         if not lane.waiting:
             lane.was_empty_at_ms = self.unix_ms()
         heapq.heappush(lane.waiting, Waiter(not is_preferred, ticket, next(self.tickets), due, chosen))
@@ -152,18 +154,21 @@ class Job:
         # Whether it is within `run`, and whether a slice was offered to it.
         self.is_running = self._is_chosen = False
         self._ticket = self._steps = 0
-        self._chosen: asyncio.Future[bool] | None = None
+        self._chosen: Wakeup | None = None
 
     def may_run(self) -> bool:
         return self._scheduler.has_room(is_chosen=self._is_chosen)
 
-    async def wait(self) -> None:
+    async def wait(self, *, holds_result: bool = False) -> Wakeup:
         """It may return early. The job keeps its place until it has run."""
         self._ticket = self._ticket or next(self._scheduler.tickets)
         is_preferred = self.is_running and self._steps < PREFERRED_STEPS
         due = None if self._steps else self._due
         self._chosen = self._scheduler.enqueue(self._lane, self._ticket, due, is_preferred=is_preferred)
-        self._is_chosen = await self._chosen
+        self._chosen.holds_result = holds_result
+        with held_back():
+            self._is_chosen = await self._chosen
+        return self._chosen
 
     def wake(self) -> None:
         if self._chosen is not None and not self._chosen.done():
@@ -187,6 +192,7 @@ class Job:
         """Awaits `work`, whose first step may run now. Each later one waits for a slice, since any of them may block."""
         steps = work.__await__()
         thrown: BaseException | None = None
+        cancelled: Wakeup | None = None
         self.is_running = True
         _job.set(self)
         try:
@@ -195,25 +201,33 @@ class Job:
                 try:
                     awaited = steps.send(None) if thrown is None else steps.throw(thrown)
                 except StopIteration as stop:
+                    if cancelled and (owed := cancelled.owed_cancellation()):
+                        raise owed from None
                     result: T = stop.value
                     return result
                 finally:
                     if not isinstance(thrown, GeneratorExit):  # The event loop may be gone.
                         self.charge(began)
-                thrown = yield from self._between_steps(awaited)
+                if cancelled and (owed := cancelled.owed_cancellation()):
+                    cancel_again(owed)
+                thrown, cancelled = yield from self._between_steps(awaited)
         finally:
             self.is_running = False
 
-    def _between_steps(self, awaited: object) -> Generator[Any, None, BaseException | None]:
-        """Returns what must be raised in the work. A cancellation waits for no slice."""
+    def _between_steps(self, awaited: object) -> Generator[Any, None, tuple[BaseException | None, Wakeup | None]]:
+        """Returns what must be raised in the work, and a cancellation that must follow it.
+
+        Work that is being cancelled waits for no slice.
+        """
         failure = None
         try:
             try:
                 yield awaited
             except Exception as error:  # noqa: BLE001 - thrown into the work
                 failure = error
-            while not self.may_run():
-                yield from self.wait().__await__()
+            while not self.may_run() and not ((task := asyncio.current_task()) and task.cancelling()):
+                if (wakeup := (yield from self.wait(holds_result=True).__await__())).was_cancelled:
+                    return failure, wakeup
         except BaseException as error:  # noqa: BLE001 - thrown into the work
-            return error
-        return failure
+            return error, None
+        return failure, None

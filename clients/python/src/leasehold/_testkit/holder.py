@@ -231,12 +231,22 @@ class PretendHolder:
         blocked = set()
         for line, request in list(self._waiting.items()):
             quota = self._quotas[request["quota"]]
+            if "task" in request and "wait_ms" not in request and self._is_spent(request):
+                self._member.loop.call_soon(self._give_up, line)
             if request["quota"] in blocked or quota.taken + request["amount"] > quota.limit:
                 blocked.add(request["quota"])
                 continue
             quota.taken += request["amount"]
             self._granted[line] = self._waiting.pop(line)
             self._reply(line, {"type": "reserved", "slots": quota.slots})
+
+    def _is_spent(self, request: Message) -> bool:
+        """Whether a budget has too little, even if all open reservations come back."""
+        quota = self._quotas[request["quota"]]
+        if quota.slots or quota.taken + request["amount"] <= quota.limit:
+            return False
+        reserved = sum(it["amount"] for it in self._granted.values() if it["quota"] == request["quota"])
+        return bool(quota.taken - reserved + request["amount"] > quota.limit)
 
     def _settle(self, line: int, used: int | None) -> None:
         self._waiting.pop(line, None)

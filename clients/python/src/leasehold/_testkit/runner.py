@@ -48,6 +48,10 @@ class Runner:
         assignment = self.held(key)
         return None if assignment and assignment.admits else f"shard {self._store.membership.shard_of(key)}"
 
+    def waits_for_quota(self, attempt: int) -> bool:
+        stopwatch = self._store.stopwatches.of_attempt(attempt)
+        return stopwatch is not None and stopwatch.quota_waits > 0
+
     def epoch_of(self, key: str) -> int:
         return self._member.assignments[self._store.membership.shard_of(key)].epoch
 

@@ -111,12 +111,12 @@ class Tasks:
         return next((task for task, it in self._current.items() if not self._waits_for_owner(it)), None)
 
     def next_time(self) -> int | None:
-        deadlines = (it.deadline for it in self._current.values() if not self._waits_for_owner(it))
+        deadlines = (it.deadline for it in self._current.values() if not self._is_held_back(it))
         return min((it for it in (self._timetable.next_time(), *deadlines) if it is not None), default=None)
 
     def clock_moved(self, by: int) -> None:
         for attempt in list(self._current.values()):
-            if self._waits_for_owner(attempt):
+            if self._is_held_back(attempt):
                 attempt.deadline += by
             elif attempt.deadline <= self._tables.unix_ms:
                 self._stop(attempt, "timeout")
@@ -206,6 +206,9 @@ class Tasks:
         self._used_slots[attempt.task.routine] -= 1
         if timer := self._signalled.pop(attempt, None):
             timer.cancel()
+
+    def _is_held_back(self, attempt: Attempt) -> bool:
+        return self._waits_for_owner(attempt) or self._runner.waits_for_quota(attempt.number)
 
     def _waits_for_owner(self, attempt: Attempt) -> bool:
         return bool(attempt.calls and self._runner.missing_shard(attempt.task.send["key"]))

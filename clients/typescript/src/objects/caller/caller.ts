@@ -1,7 +1,7 @@
 /** Reaches objects wherever they are. The holder finds the owner and repeats; this only asks it. Workers have one too. */
 
 import { describe } from "../../core/errors.js";
-import { blockAssignment, currentScope, holdsShard, noteCall } from "../../core/scope.js";
+import { blockAssignment, currentScope, currentStopwatch, holdsShard, noteCall } from "../../core/scope.js";
 import { callOptionsIn, checkKey, checkName } from "../checks.js";
 import type { CallOptions, KeysOptions } from "../definitions/api.js";
 import { encodeArguments, type MethodDefinition } from "../definitions/definition.js";
@@ -46,6 +46,8 @@ export class Caller {
       const line: Call = { type: "call", kind, key, method: name, args: text, timeout_ms: timeoutMs };
       if (idempotencyKey) line.idempotency_key = idempotencyKey;
       if (holdsShard()) line.holds = true;
+      const attempt = currentStopwatch()?.attempt;
+      if (attempt) line.attempt = attempt.number;
       enterCall();
       return await traceCall(line, async (trace) => {
         line.trace = trace;

@@ -1,6 +1,7 @@
 /** One attempt of a task, from its `attempt` line to the verdict for `attempt_done`. The holder keeps the rules. */
 
 import { inspect } from "node:util";
+import type { Stopwatch } from "../../core/stopwatch.js";
 import { Deferred, sharedController, within } from "../../core/waiting.js";
 import { enterCall, resultOf } from "../caller/caller.js";
 import type { TaskFunction } from "../definitions/definition.js";
@@ -29,6 +30,7 @@ export class Attempt {
   /** Fulfilled when the scheduler admits it, or when it is stopped. */
   readonly #waited = new Deferred();
   #hasReturned = false;
+  #stopwatch: Stopwatch | undefined;
 
   constructor(line: AttemptLine, taskFunction: TaskFunction, kind: LocalKind<unknown>) {
     this.#line = line;
@@ -38,11 +40,11 @@ export class Attempt {
   }
 
   /** Returns when the function has ended, or cannot begin. */
-  async run(): Promise<Verdict> {
+  async run(): Promise<Verdict & { lost_slots?: true }> {
     const { verdict, failure } = await this.#begin().catch((error): Ending => ({ verdict: refusalFor(error) }));
     this.#trace?.end(verdict, failure);
     if (failure) this.#kind.context.logger.error(`leasehold: ${this} failed: ${inspect(failure.error)}`);
-    return verdict;
+    return this.#stopwatch?.hasLostSlots ? { ...verdict, lost_slots: true } : verdict;
   }
 
   stop(why: string): void {
@@ -63,7 +65,9 @@ export class Attempt {
       this.#controller.signal.throwIfAborted();
       let running!: Promise<Ending>;
       const early = await job.run(true, () => {
-        running = this.#execute(this.#function.decodeArguments(this.#line.args));
+        const args = this.#function.decodeArguments(this.#line.args);
+        const attempt = { number: this.#line.attempt, signal: this.#controller.signal };
+        running = this.#kind.context.stopwatches.time(attempt, true, (stopwatch) => this.#execute(args, stopwatch));
         return within(BEGINNING_MS, running);
       });
       return early ?? running;
@@ -72,10 +76,11 @@ export class Attempt {
     }
   }
 
-  async #execute(args: unknown[]): Promise<Ending> {
+  async #execute(args: unknown[], stopwatch: Stopwatch): Promise<Ending> {
+    this.#stopwatch = stopwatch;
     const { signal } = this.#controller;
     const { id, key, name = null, count } = this.#line;
-    const call = this.#call.bind(this) as Task["call"];
+    const call = ((method: Method, ...values: unknown[]) => stopwatch.pausedFor(this.#call(method, values))) as Task["call"];
     const task: Task = { id, key, name, attempt: count, mayHaveBegun: count > 1, signal, call };
     const body = (): unknown => this.#function.body(task, ...args);
     try {
@@ -92,7 +97,7 @@ export class Attempt {
     }
   }
 
-  async #call(method: Method, ...values: unknown[]): Promise<unknown> {
+  async #call(method: Method, values: unknown[]): Promise<unknown> {
     const { store, pacer } = this.#kind.context;
     const { attempt, kind, key } = this.#line;
     try {

@@ -10,6 +10,7 @@ import { Cache } from "./cache.js";
 import { Metrics } from "./metrics.js";
 import { Scheduler } from "./scheduler.js";
 import { ShardObjects } from "./shard.js";
+import { Stopwatches } from "./stopwatches.js";
 
 export interface ObjectsSetup extends CacheOptions {
   readonly storeTimeoutMs?: number;
@@ -28,6 +29,7 @@ export class OwnerContext {
   readonly metrics: Metrics;
   readonly pacer = new Pacer();
   readonly scheduler: Scheduler;
+  readonly stopwatches: Stopwatches;
   readonly wallClock: () => number;
   readonly steadyClock: Clock;
   /** The assignments that have had objects, until their leases are over. */
@@ -41,6 +43,7 @@ export class OwnerContext {
     this.cache = new Cache(setup, setup.steadyClock);
     this.metrics = new Metrics(this.cache);
     this.scheduler = new Scheduler(setup);
+    this.stopwatches = new Stopwatches(this.store);
     this.wallClock = setup.wallClock;
     this.steadyClock = setup.steadyClock;
   }

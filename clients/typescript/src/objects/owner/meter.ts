@@ -12,10 +12,16 @@ export class Meter {
   /** The meter whose work is running, and since when. */
   static #current: Meter | undefined;
   static #since = 0;
+  /** The meter that is within `follow`. */
+  static #following: Meter | undefined;
   #report: ((ms: number) => void) | undefined;
+  readonly #onStep: (() => void) | undefined;
+  /** The meter whose work has made this one, and which gets its steps too. */
+  readonly #outer = Meter.#following;
 
-  /** `report` gets the length of each step between two awaits. One `close` must follow. */
-  constructor(report: (ms: number) => void) {
+  /** `report` gets the length of each step between two awaits, and `onStep` comes before it. One `close` must follow. */
+  constructor(report: (ms: number) => void, onStep?: () => void) {
+    this.#onStep = onStep;
     this.#report = report;
     // Bun has no such hooks.
     if (Meter.#open++ === 0 && !process.versions.bun) Meter.#installHooks();
@@ -24,11 +30,12 @@ export class Meter {
   /** Runs `work`, and follows the promises that it makes. */
   follow<T>(work: () => T): T {
     const outer = Meter.#current;
-    Meter.#current = this;
+    Meter.#current = Meter.#following = this;
     try {
       return work();
     } finally {
       Meter.#current = outer;
+      Meter.#following = this.#outer;
     }
   }
 
@@ -46,12 +53,14 @@ export class Meter {
       },
       before(promise: Tagged) {
         Meter.#current = promise[METER];
-        if (Meter.#current) Meter.#since = performance.now();
+        if (!Meter.#current) return;
+        Meter.#since = performance.now();
+        if (Meter.#current.#report) Meter.#current.#onStep?.();
       },
       after() {
-        const meter = Meter.#current;
+        let meter = Meter.#current;
         Meter.#current = undefined;
-        if (meter) meter.#report?.(performance.now() - Meter.#since);
+        for (; meter; meter = meter.#outer) meter.#report?.(performance.now() - Meter.#since);
       },
     }) as () => void;
   }

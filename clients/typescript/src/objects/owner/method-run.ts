@@ -125,7 +125,9 @@ export class MethodRun {
 
   /** Runs the method on its own copy of `row`. Only an async method gives a promise. */
   execute(access: Access, row: Row): Execution | Promise<Execution> {
-    return this.job ? this.job.run(this.method.isAsync, () => this.#execute(access, row)) : this.#execute(access, row);
+    const { job, line, method, kind } = this;
+    if (line.timed) return kind.context.stopwatches.time(line.run, method.isAsync, () => this.#execute(access, row));
+    return job ? job.run(method.isAsync, () => this.#execute(access, row)) : this.#execute(access, row);
   }
 
   #execute(access: Access, row: Row): Execution | Promise<Execution> {

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any, Protocol
 from ..._core.caller import current, noted
 from ..._core.channel import Message
 from ..._core.clock import now
+from ..._core.stopwatch import current_stopwatch, held_back
 from ..channel import ANSWER_MARGIN_S, WRITES, StoreChannel
 from ..errors import NotRun, remote_error
 from ..pacer import Pacer
@@ -150,6 +151,9 @@ class Requests:
             if self._is_stopping or self.is_closed():
                 return ENDED
             self._polls.add(answered)
+        elif line["type"] == "call" and (stopwatch := current_stopwatch()):
+            # The holder adds the method's time to that of this attempt.
+            line["attempt"] = stopwatch.attempt
         pending = self._channel.ask(
             line,
             lambda answer: None if answered.done() else answered.set_result(answer),
@@ -158,7 +162,10 @@ class Requests:
             timeout=line.get("timeout_ms", math.inf) / 1000 + (LONG_POLL_S if waits else 0),
         )
         try:
-            return await answered
+            if waits:
+                return await answered
+            with held_back():
+                return await answered
         finally:
             self._polls.discard(answered)
             self._channel.abandon(pending)

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
+from contextlib import AbstractContextManager, nullcontext
 from typing import TypeVar, TypeVarTuple
 
 from ..._core.caller import noted
@@ -22,6 +24,8 @@ class Task:
         self._requests, self._number, self._kind = requests, line["attempt"], line["kind"]
         self._definition = line["task"]
         self._why_ended: str | None = None
+        # Set when its function begins. A call from a thread of the service lacks the context that would name it.
+        self._held_back: Callable[[], AbstractContextManager[None]] = nullcontext
         self.id: str = line["id"]
         """The same in each attempt, so it suits as an idempotency key for other services."""
         self.key: str = line["key"]
@@ -76,7 +80,8 @@ class Task:
         if self._why_ended is not None:
             return failure("ATTEMPT_ENDED", self._why_ended)
         line = {name: value for name, value in call.items() if name not in ("kind", "key")}
-        return await self._requests.exchange(line | {"attempt": self._number})
+        with self._held_back():
+            return await self._requests.exchange(line | {"attempt": self._number})
 
     def _end(self, why: str) -> None:
         self._why_ended = self._why_ended or f"{self} has ended: {why}"

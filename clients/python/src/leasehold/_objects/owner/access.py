@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any
 from ..._core.channel import Message
 from ..._core.clock import now
 from ..._core.interface import HeldShard
+from ..._core.stopwatch import held_back
 from ..definitions.definition import Definition
 from ..errors import ObjectError, object_error
 from ..scheduler import Job
@@ -253,7 +254,9 @@ class Access:
         """Reads entries for a block that runs. Several reads may be under way."""
         answered: asyncio.Future[Message] = self.store.membership.loop.create_future()
         self._ask("entries", fields, lambda answer: None if answered.done() else answered.set_result(answer), "entries")
-        if (answer := await answered)["type"] == "error":
+        with held_back():
+            answer = await answered
+        if answer["type"] == "error":
             raise self._error(answer)
         found: list[list[Any]] = answer["entries"]
         return found

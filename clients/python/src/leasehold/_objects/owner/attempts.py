@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import asyncio
+import inspect
 import logging
+from collections import defaultdict
+from collections.abc import Awaitable, Callable
 from contextvars import Context
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from ..._core.callbacks import call
 from ..._core.caller import without_caller
 from ..._core.channel import Message
 from ..._core.tasks import start_task
@@ -18,6 +20,7 @@ from ..errors import AttemptEnded, ObjectError, Rejected
 from ..scheduler import Job
 from ..tracing import attempt_span
 from .outcomes import error_outcome, refusal_fields, result_outcome
+from .threads import Threads
 
 if TYPE_CHECKING:
     from ..definitions.task import TaskDefinition
@@ -42,6 +45,7 @@ class Attempts:
         # Also those of earlier connections.
         self.running: set[asyncio.Task[Message]] = set()
         self._context = Context()
+        self._threads: defaultdict[object, Threads] = defaultdict(Threads)
 
     def connected(self) -> None:
         # The context in which the process joined. A line may be read in that of the turn which has caused it.
@@ -84,7 +88,15 @@ class Attempts:
         job = Job(self._store.scheduler, definition, None)
         while not job.may_run():
             await job.wait()
-        return await job.run(_run(definition, task, line))
+        with self._store.stopwatches.running("attempt_ms", line["attempt"]) as stopwatch:
+            task._held_back = stopwatch.paused
+
+            def in_thread(*arguments: object) -> Awaitable[Any]:
+                return self._threads[definition].run(partial(definition.function, *arguments), stopwatch)
+
+            function = definition.function if inspect.iscoroutinefunction(definition.function) else in_thread
+            fields = await job.run(stopwatch.time(_run(definition, function, task, line)))
+        return fields | {"lost_slots": True} if stopwatch.has_lost_slots else fields
 
     def _answer(self, number: int, task: Task, work: asyncio.Task[Message]) -> None:
         self.running.discard(work)
@@ -99,7 +111,9 @@ class Attempts:
             self._store.channel.tell({"type": "attempt_done", "attempt": number} | fields)
 
 
-async def _run(definition: TaskDefinition[*tuple[Any, ...]], task: Task, line: Message) -> Message:
+async def _run(
+    definition: TaskDefinition[*tuple[Any, ...]], function: Callable[..., Any], task: Task, line: Message
+) -> Message:
     """Returns the fields of `attempt_done`."""
     try:
         arguments = definition._signature.arguments(task.key, line["args"], is_stored=True)
@@ -107,11 +121,14 @@ async def _run(definition: TaskDefinition[*tuple[Any, ...]], task: Task, line: M
         return refusal_fields(refusal)
     try:
         with attempt_span(line):
-            result = await call(definition.function, task, *arguments)
+            result = await function(task, *arguments)
             return {"outcome": result_outcome(definition._encode_result(task.key, result))}
-    except (SystemExit, KeyboardInterrupt, GeneratorExit):
+    except GeneratorExit:
         raise
     except BaseException as raised:
+        # In a thread, these end only that thread.
+        if isinstance(raised, SystemExit | KeyboardInterrupt) and function is definition.function:
+            raise
         error = _sole_error(raised)
         is_signal = task.has_ended and isinstance(error, asyncio.CancelledError)
         if not is_signal and not isinstance(error, Rejected | AttemptEnded):

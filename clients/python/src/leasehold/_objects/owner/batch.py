@@ -182,7 +182,11 @@ class Batch(TurnAccess):
             if self._is_async:
                 begun.append(self._waiting.popitem()[1])
                 attempt = begun[0].attempt_async(self, self._load)
-                await (attempt if self.job is None else self.job.run(attempt))
+                if "timed" in begun[0].line:
+                    with self.store.stopwatches.running("run_ms", begun[0].line["run"]) as stopwatch:
+                        await stopwatch.time(attempt)
+                else:
+                    await (attempt if self.job is None else self.job.run(attempt))
                 base.add(begun[0])
             else:
                 self._run_plain(base, begun)
@@ -214,7 +218,11 @@ class Batch(TurnAccess):
         self._count_sharing()
 
     def _add_if_it_fits(self, run: Run, base: Uncommitted) -> bool:
-        run.attempt(self, base, self._load)
+        if "timed" in run.line:
+            with self.store.stopwatches.running("run_ms", run.line["run"]) as stopwatch, stopwatch.computing():
+                run.attempt(self, base, self._load)
+        else:
+            run.attempt(self, base, self._load)
         if not (run.is_successor and run.has_failed):
             with suppress(OverflowError):
                 base.add(run)

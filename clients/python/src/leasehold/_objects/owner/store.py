@@ -21,6 +21,7 @@ from .cache import Cache
 from .long_turns import LongTurns
 from .peeks import answer_peek
 from .run_intake import RunIntake
+from .stopwatches import Stopwatches
 
 DEFAULTS = {
     "store_timeout_ms": 10_000,
@@ -49,6 +50,7 @@ class Store:
             options["store_timeout_ms"] / 1000, membership.defer_after_stall, lambda: membership.ended
         )
         self.scheduler = Scheduler(lambda: self.unix_ms())
+        self.stopwatches = Stopwatches(self.channel)
         self.alarms = Alarms(self)
         self.attempts = Attempts(self)
         self.runs = RunIntake(self)
@@ -74,6 +76,7 @@ class Store:
         self.attempts.disconnected()
         self.channel.disconnect()
         self.runs.forget_all()
+        self.stopwatches.forget_all()
         self.long_turns.stop()
 
     def receive(self, message: Message) -> None:

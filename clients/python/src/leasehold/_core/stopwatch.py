@@ -1,0 +1,110 @@
+"""J12: measures the time that a task uses itself, which is what its timeout limits.
+
+A stopwatch runs while its work computes, or waits for something of its own. It stands still while the work waits for
+Leasehold, and while other work keeps it from running. A method that a task has called has one too.
+"""
+
+from __future__ import annotations
+
+import threading
+import types
+from collections.abc import Awaitable, Callable, Generator, Iterator
+from contextlib import AbstractContextManager, contextmanager, nullcontext
+from contextvars import ContextVar
+from typing import Any, TypeVar
+from weakref import WeakSet
+
+from .clock import now
+
+T = TypeVar("T")
+
+_current: ContextVar[Stopwatch | None] = ContextVar("leasehold.stopwatch", default=None)
+_NO_PAUSE = nullcontext()
+
+
+class Stopwatch:
+    """Any thread may use it."""
+
+    def __init__(self, lag: Callable[[], float], attempt: int | None) -> None:
+        """`lag` gives the seconds for which others have delayed the work so far. A method has no `attempt`."""
+        self.attempt, self._lag, self._lock = attempt, lag, threading.RLock()
+        self.is_over = self.has_lost_slots = False
+        # The reservations that the work holds, and for how many it waits with the stopwatch paused.
+        self.reservations: WeakSet[object] = WeakSet()
+        self.quota_waits = 0
+        self._unreported_s, self._counted = 0.0, (now(), lag())
+        self._pauses = self._steps = 0
+
+    def _update(self, *, pauses: int = 0, steps: int = 0) -> None:
+        """Counts the time up to now, and then applies the change."""
+        with self._lock:
+            (since, lag_before), (time, lag) = self._counted, (now(), self._lag())
+            if self._steps:
+                self._unreported_s += time - since
+            elif not self._pauses:
+                self._unreported_s += max(0.0, time - since - max(0.0, lag - lag_before))
+            self._counted, self._pauses, self._steps = (time, lag), self._pauses + pauses, self._steps + steps
+
+    def take_ms(self) -> int:
+        """The time that it has counted since the last call."""
+        self._update()
+        with self._lock:
+            ms = int(self._unreported_s * 1000)
+            self._unreported_s -= ms / 1000
+        return ms
+
+    def set_lag(self, lag: Callable[[], float]) -> None:
+        """For work that moves to another thread."""
+        self._update()
+        with self._lock:
+            self._lag, self._counted = lag, (now(), lag())
+
+    @contextmanager
+    def paused(self) -> Iterator[None]:
+        self._update(pauses=1)
+        try:
+            yield
+        finally:
+            self._update(pauses=-1)
+
+    @contextmanager
+    def computing(self) -> Iterator[None]:
+        self._update(steps=1)
+        try:
+            yield
+        finally:
+            self._update(steps=-1)
+
+    async def time(self, work: Awaitable[T]) -> T:
+        """Awaits `work`. For it, and for what it starts, this is the current stopwatch."""
+        _current.set(self)
+        return await self._time_steps(work)
+
+    @types.coroutine
+    def _time_steps(self, work: Awaitable[T]) -> Generator[Any, None, T]:
+        steps = work.__await__()
+        thrown: BaseException | None = None
+        while True:
+            self._update(steps=1)
+            try:
+                awaited = steps.send(None) if thrown is None else steps.throw(thrown)
+            except StopIteration as stop:
+                result: T = stop.value
+                return result
+            finally:
+                self._update(steps=-1)
+            try:
+                thrown = None
+                yield awaited
+            except BaseException as error:  # noqa: BLE001 - thrown into the work
+                thrown = error
+
+
+def current_stopwatch() -> Stopwatch | None:
+    stopwatch = _current.get()
+    return None if stopwatch is None or stopwatch.is_over else stopwatch
+
+
+def held_back() -> AbstractContextManager[None]:
+    """Surrounds a wait for Leasehold."""
+    return _NO_PAUSE if (stopwatch := current_stopwatch()) is None else stopwatch.paused()

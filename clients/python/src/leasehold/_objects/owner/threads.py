@@ -1,0 +1,106 @@
+"""Starts the threads of a plain `def` task no faster than the interpreter can run them.
+
+Each thread that computes takes the GIL in turn with the event loop, and nothing can pause it once it has begun.
+"""
+
+import asyncio
+import sys
+import threading
+import time
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Any
+
+from ..._core.callbacks import call
+from ..._core.clock import now
+from ..._core.scope import Changes
+from ..._core.stopwatch import Stopwatch
+
+# So many threads of one task always run, so that a long one does not hold up all others.
+MIN_THREADS = 2
+# Threads count as computing if they use this share of a core together, over this long.
+BUSY_SHARE, LOOK_S = 0.05, 0.25
+# The CPU time that an attempt is expected to need before one has ended, and at most.
+UNKNOWN_COST_S, MAX_COST_S = 0.05, 1.0
+
+
+class ThreadClock:
+    """The CPU time of one thread, which other threads can read. Where the platform cannot tell, that of the process."""
+
+    def __init__(self) -> None:
+        self._id: int | None = None
+        self._began = self._used = self._lag = self._process_s = 0.0
+        self._seen = (0.0, 0.0)
+
+    def start(self) -> None:
+        """Call it in that thread."""
+        find = getattr(time, "pthread_getcpuclockid", lambda _: time.CLOCK_PROCESS_CPUTIME_ID)
+        clock = find(threading.get_ident())
+        self._began, self._seen, self._id = time.clock_gettime(clock), (0.0, now()), clock
+        self._process_s = time.process_time()
+
+    def used(self) -> float:
+        if self._id is not None:
+            with suppress(OSError):  # The thread has ended, so the last reading stands.
+                self._used = time.clock_gettime(self._id) - self._began
+        return self._used
+
+    def lag(self) -> float:
+        """How long it has waited for the GIL so far: the CPU time of other threads, while it was awake itself."""
+        (used, time_now), process_s = (self.used(), now()), time.process_time()
+        if own := used - self._seen[0]:
+            self._lag += max(0.0, min(process_s - self._process_s, time_now - self._seen[1]) - own)
+        self._seen, self._process_s = (used, time_now), process_s
+        return self._lag
+
+
+class Threads:
+    """Those of one task."""
+
+    def __init__(self) -> None:
+        self._running: set[ThreadClock] = set()
+        self._queue, self._ended = asyncio.Lock(), Changes()
+        self._cost_s, self._last_start = UNKNOWN_COST_S, 0.0
+
+    async def run(self, function: Callable[[], Any], stopwatch: Stopwatch) -> Any:
+        clock = ThreadClock()
+
+        def timed() -> Any:
+            clock.start()
+            stopwatch.set_lag(clock.lag)
+            try:
+                return function()
+            finally:
+                self._cost_s = min(clock.used(), MAX_COST_S)
+
+        with stopwatch.paused():
+            async with self._queue:
+                await self._wait_for_room()
+        self._running.add(clock)
+        self._last_start = now()
+        try:
+            return await call(timed)
+        finally:
+            self._running.remove(clock)
+            self._ended.notify()
+
+    async def _wait_for_room(self) -> None:
+        if (count := len(self._running)) < MIN_THREADS:
+            return
+        # A thread may first wait for its input, and compute later.
+        await self._ended.until(lambda: len(self._running) < count, self._last_start + self._cost_s - now())
+        if _is_gil_contended():
+            while len(self._running) >= MIN_THREADS and await self._are_computing():
+                pass
+
+    async def _are_computing(self) -> bool:
+        before = {clock: clock.used() for clock in self._running}
+        await self._ended.until(lambda: len(self._running) < MIN_THREADS, LOOK_S)
+        return sum(clock.used() - used for clock, used in before.items()) > BUSY_SHARE * LOOK_S
+
+
+def _is_gil_contended() -> bool:
+    """Gives the GIL up, and sees how long it takes to come back. Code that computes without it delays nobody."""
+    began = now()
+    time.sleep(0.0001)
+    return now() - began >= sys.getswitchinterval()
