@@ -49,7 +49,11 @@ async function play(task, steps) {
 }
 
 const define = (name, timeoutMs, limit) => jobs.task(name, { tries: 1, timeoutMs, limit, then, onFailure }, play);
-const tasks = { wide: define("wide", 3000, 256), narrow: define("narrow", 3000, 3), long: define("long", 300_000, 256) };
+const tasks = {
+  wide: define("wide", 3000, 256),
+  narrow: define("narrow", 3000, 3),
+  long: define("long", 300_000, 256),
+};
 const order = jobs.method("order", (job, task, steps) => tasks[task].start(job, steps));
 
 const shards = await join({ kinds: [jobs] });

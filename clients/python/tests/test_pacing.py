@@ -147,7 +147,7 @@ async def read_anyio_stream(source):
                 with anyio.move_on_after(2 * TIMEOUT_S):
                     item = await receive.receive()
                     with anyio.CancelScope(shield=True):
-                        await anyio.sleep(0)
+                        await anyio.lowlevel.checkpoint()
                         items.append(item)
     return items
 

@@ -105,7 +105,13 @@ export class Reservations implements Quotas {
     for (const it of signals) it.throwIfAborted();
     if (this.#open.size >= MAX_OPEN) throw new QuotaError("OVERLOADED", `${MAX_OPEN} reservations are open`, 200);
     if (!this.#isValid()) throw new QuotaError("SHARDING_NOT_READY", NO_LEASE, 50);
-    const id = this.#requests.send({ type: "reserve", quota: name, amount, wait_ms: timeoutMs, task: stopwatch && true });
+    const id = this.#requests.send({
+      type: "reserve",
+      quota: name,
+      amount,
+      wait_ms: timeoutMs,
+      task: stopwatch && true,
+    });
     if (id === undefined) throw new QuotaError("SHARDING_NOT_READY", "the holder cannot be reached", 50);
     const open: Open = { lost: new AbortController(), kind: "waiting" };
     this.#open.set(id, open);

@@ -10,7 +10,8 @@ export const WOULD_MIGRATE_METHOD = "#would_migrate";
 export const NOT_FOUND_CODE = "LEASEHOLD_NOT_FOUND";
 
 /** What a holder can do beyond rows and alarms. */
-export type Feature = "entries" | "calls" | "messages" | "follow" | "operations" | "ends_at_commit" | "tasks" | "keys" | "stopwatches";
+export type Feature =
+  "entries" | "calls" | "messages" | "follow" | "operations" | "ends_at_commit" | "tasks" | "keys" | "stopwatches";
 export type Greeting = Omit<Hello, "features"> & { features?: Feature[] };
 
 export interface Address {

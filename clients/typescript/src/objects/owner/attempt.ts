@@ -80,7 +80,8 @@ export class Attempt {
     this.#stopwatch = stopwatch;
     const { signal } = this.#controller;
     const { id, key, name = null, count } = this.#line;
-    const call = ((method: Method, ...values: unknown[]) => stopwatch.pausedFor(this.#call(method, values))) as Task["call"];
+    const call = ((method: Method, ...values: unknown[]) =>
+      stopwatch.pausedFor(this.#call(method, values))) as Task["call"];
     const task: Task = { id, key, name, attempt: count, mayHaveBegun: count > 1, signal, call };
     const body = (): unknown => this.#function.body(task, ...args);
     try {
