@@ -58,8 +58,11 @@ def test_j2_an_attempt_in_another_process_is_told_of_its_end_and_stores_nothing(
 
 
 @pytest.mark.only("postgres")
-def test_j5_a_stop_hands_the_shards_over_and_waits_for_the_attempt(fresh: Cluster) -> None:
-    former = fresh.boot()
+@pytest.mark.parametrize("keeps_quotas", [False, True], ids=["plain", "with a quota and no drain"])
+def test_j5_a_stop_hands_the_shards_over_and_waits_for_the_attempt(fresh: Cluster, keeps_quotas: bool) -> None:
+    former = fresh.boot(stop_drain=0) if keeps_quotas else fresh.boot()
+    if keeps_quotas:
+        fresh.admin("quota", "set", "slots", "--concurrency", 1)
     with fresh.holding("a"):
         former.begin_task("a")
         fresh.owner = fresh.app()

@@ -150,13 +150,13 @@ impl Client {
         limits::check_call(&to, &method, &args, trace.as_deref())?;
         limits::check_keys(&to, idempotency_key.as_deref())?;
         let wants = Wants::Call { method, args, idempotency_key, is_repeat: false, holds, trace };
-        let request = Request::new(to, wants, checked(timeout)?);
+        let timeout = checked(timeout)?;
         let answer = match stopwatch.as_ref().map(Timing::begin) {
             Some(timing) => {
-                let (to, request) = (request.object(), Request { timing: Some(timing.number), ..request });
+                let request = Request { timing: Some(timing.number), ..Request::new(to.clone(), wants, timeout) };
                 Box::pin(timing.follow((self, &to), self.run(&self.0.calls, request, timeout))).await
             }
-            None => self.run(&self.0.calls, request, timeout).await,
+            None => self.send(&self.0.calls, to, wants, timeout).await,
         };
         let outcome = answer.and_then(outcome_in);
         let label = match &outcome {
