@@ -258,13 +258,7 @@ impl Client {
             let (to, wants) = (ObjectId { kind: kind.into(), key }, Wants::WouldMigrate(Arc::clone(&states)));
             match self.send(&self.0.calls, to, wants, timeout).await {
                 Err(Error::UnknownMethod(_)) => Ok(None),
-                answer => {
-                    if let Answer::Outcome(it) = answer? {
-                        crate::outcome::of_migration(&it).map(Some)
-                    } else {
-                        Err(mixed_up())
-                    }
-                }
+                answer => crate::outcome::of_migration(&outcome_in(answer?)?).map(Some),
             }
         };
         try_join_all(key_of_each_owner(table).into_values().map(&ask)).await
