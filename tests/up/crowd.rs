@@ -90,7 +90,8 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let database = leasehold_objects::connect_from_env().await?;
     let shards = leasehold_shards::join_from_env().start(()).await?;
     let store = database.start(&shards).await?;
-    let mut methods = Methods::new().method(DONE, done).method(FAILED, failed).method(SLOW, slow).method(ORDER, order);
+    let mut methods =
+        Methods::new().method(DONE, done).method(FAILED, failed).async_method(SLOW, slow).method(ORDER, order);
     for (_, task) in TASKS {
         let handles = (store.client(), shards.quotas().clone());
         methods = methods.task(task, move |task, steps| play(task, steps, handles.clone()));

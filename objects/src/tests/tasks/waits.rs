@@ -49,7 +49,8 @@ impl Tasks {
         cluster.define_quota("q", quota);
         cluster.assign(0).await.unwrap();
         let (test, quotas) = (TestStore::start(&cluster.shards()).await, cluster.shards().quotas().clone());
-        let methods = Methods::new().method(START, start).method(SLOW, slow).method(DONE, done).method(FAILED, failed);
+        let methods =
+            Methods::new().method(START, start).async_method(SLOW, slow).method(DONE, done).method(FAILED, failed);
         test.store().serve(methods.task(WORK, move |task| work(task, quotas.clone()))).unwrap();
         for _ in 0..count {
             test.store().client().call(START, "a", ()).await.unwrap();
