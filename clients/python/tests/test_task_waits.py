@@ -93,3 +93,22 @@ async def m15_threads_that_wait_all_run_together():
         await start(20)
         await test.deliver()
         assert ends == ["done"] * 20
+
+
+async def m15_threads_that_compute_beyond_their_timeout_hold_up_no_later_task():
+    begun, may_end = [], threading.Event()
+
+    def work(task):
+        begun.append(task)
+        while task in begun[:2] and not may_end.is_set():
+            pass
+
+    async with tasks_of(work) as (test, start, ends):
+        try:
+            await start(2)
+            await until(lambda: len(begun) == 2)
+            await test.advance(5, wait_for_tasks=False)
+            await start()
+            await until(lambda: "done" in ends)
+        finally:
+            may_end.set()

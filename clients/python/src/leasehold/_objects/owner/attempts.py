@@ -92,7 +92,7 @@ class Attempts:
             task._held_back = stopwatch.paused
 
             def in_thread(*arguments: object) -> Awaitable[Any]:
-                return self._threads[definition].run(partial(definition.function, *arguments), stopwatch)
+                return self._threads[definition].run(task, partial(definition.function, *arguments), stopwatch)
 
             function = definition.function if inspect.iscoroutinefunction(definition.function) else in_thread
             fields = await job.run(stopwatch.time(_run(definition, function, task, line)))

@@ -15,6 +15,7 @@ from ..._core.callbacks import call
 from ..._core.clock import now
 from ..._core.scope import Changes
 from ..._core.stopwatch import Stopwatch
+from ..caller.task import Task
 
 # So many threads of one task always run, so that a long one does not hold up all others.
 MIN_THREADS = 2
@@ -58,11 +59,11 @@ class Threads:
     """Those of one task."""
 
     def __init__(self) -> None:
-        self._running: set[ThreadClock] = set()
+        self._running: dict[ThreadClock, Task] = {}
         self._queue, self._ended = asyncio.Lock(), Changes()
         self._cost_s, self._last_start = UNKNOWN_COST_S, 0.0
 
-    async def run(self, function: Callable[[], Any], stopwatch: Stopwatch) -> Any:
+    async def run(self, task: Task, function: Callable[[], Any], stopwatch: Stopwatch) -> Any:
         clock = ThreadClock()
 
         def timed() -> Any:
@@ -76,12 +77,12 @@ class Threads:
         with stopwatch.paused():
             async with self._queue:
                 await self._wait_for_room()
-        self._running.add(clock)
+        self._running[clock] = task
         self._last_start = now()
         try:
             return await call(timed)
         finally:
-            self._running.remove(clock)
+            del self._running[clock]
             self._ended.notify()
 
     async def _wait_for_room(self) -> None:
@@ -94,7 +95,8 @@ class Threads:
                 pass
 
     async def _are_computing(self) -> bool:
-        before = {clock: clock.used() for clock in self._running}
+        # A thread that ignores the end of its attempt must not hold up the others for ever.
+        before = {clock: clock.used() for clock, task in self._running.items() if not task.has_ended}
         await self._ended.until(lambda: len(self._running) < MIN_THREADS, LOOK_S)
         return sum(clock.used() - used for clock, used in before.items()) > BUSY_SHARE * LOOK_S
 
