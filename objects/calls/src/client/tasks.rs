@@ -13,8 +13,9 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
-/// A call that waits through an outage is made in rounds of this length, with a pause between them.
-const ROUND: Duration = Duration::from_secs(30);
+/// A call that waits through an outage is made in rounds of this length, with a pause between them. A method that
+/// outlasts a round may run again, so they are as long as the call's id allows for two.
+const ROUND: Duration = Duration::from_secs(140);
 const ROUND_PAUSE: Duration = Duration::from_millis(250);
 const REPORT_WITHIN: Duration = Duration::from_secs(5);
 

@@ -11,6 +11,7 @@
 //! | the pairs of a new shard, or those that did not fit the list | a scan, which jumps from pair to pair |
 //! | what did not fit its method's queue | the index of times, read for that method when the queue is short |
 
+mod bypass;
 mod delivery;
 mod late;
 mod offers;

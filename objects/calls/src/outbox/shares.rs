@@ -1,10 +1,11 @@
 //! Shares the deliveries of a process between methods (M15). Nothing here does I/O or awaits.
 
+use super::bypass::Bypass;
 use crate::tasks::Tasks;
 use leasehold_gateway::retry::Retrier;
 use leasehold_gateway::router::RouterSettings;
 use leasehold_objects_storage::{Backlog, Routine, Timetable};
-use leasehold_persistence::objects::messages::{MessageId, TimedRead, Waiting};
+use leasehold_persistence::objects::messages::{TimedRead, Waiting};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,15 +19,15 @@ const FIRST_WINDOW: usize = 32;
 pub(super) const WINDOW_STEP: Duration = Duration::from_millis(20);
 /// Due messages and timers of one method in memory. The others wait in the index of times.
 const MAX_QUEUED: usize = 4096;
-/// So many of those others, the ones that fell due last, are in memory too.
-const MAX_LATEST: usize = 512;
+/// Tasks are slow, so this many are a backlog already.
+const MANY_TASKS: usize = 64;
 
 /// The work of one method.
 struct Share {
     queue: Backlog<Waiting>,
     /// It takes turns with `queue`, so that no backlog hides what falls due now.
-    latest: BTreeMap<(i64, MessageId), Waiting>,
-    took_latest: bool,
+    bypass: Bypass,
+    took_bypass: bool,
     running: usize,
     /// When its burst began, and how many deliveries it may have apart from the time since.
     window: (Instant, usize),
@@ -41,8 +42,8 @@ impl Default for Share {
         let retrier = Arc::new(Retrier::new("deliveries", &RouterSettings::with_calls(MAX_RUNNING / 2)));
         Self {
             queue: Backlog::default(),
-            latest: BTreeMap::new(),
-            took_latest: false,
+            bypass: Bypass::default(),
+            took_bypass: false,
             running: 0,
             window: (Instant::now(), FIRST_WINDOW),
             retrier,
@@ -53,12 +54,12 @@ impl Default for Share {
 
 impl Share {
     fn is_empty(&self) -> bool {
-        self.queue.is_empty() && self.latest.is_empty()
+        self.queue.is_empty() && self.bypass.is_empty()
     }
 
     fn pop(&mut self) -> Option<Waiting> {
-        self.took_latest = self.queue.is_empty() || (!self.took_latest && !self.latest.is_empty());
-        if self.took_latest { self.latest.pop_last().map(|(_, it)| it) } else { self.queue.pop() }
+        self.took_bypass = self.queue.is_empty() || (!self.took_bypass && !self.bypass.is_empty());
+        if self.took_bypass { self.bypass.pop() } else { self.queue.pop() }
     }
 
     /// Tasks that wait for a slot do not count.
@@ -103,13 +104,16 @@ impl Shares {
     /// Takes a row of the index of times. Returns one that must wait there instead.
     pub fn push_indexed(&mut self, row: Waiting, is_refill: bool) -> Option<Waiting> {
         let share = self.all.entry(row.routine()).or_default();
+        let queued = share.queue.iter().len();
         // Free places belong to those that have overflowed, or they could wait for ever.
-        if share.queue.iter().len() < MAX_QUEUED && (is_refill || !share.has_overflow()) {
-            self.push(row);
-            return None;
+        let has_room = queued < MAX_QUEUED && (is_refill || !share.has_overflow());
+        let may_bypass = !is_refill && (!has_room || (row.is_task() && queued >= MANY_TASKS));
+        let row = if may_bypass { share.bypass.push(row)? } else { row };
+        if !has_room {
+            return Some(row);
         }
-        share.latest.insert((row.due, row.id), row);
-        (share.latest.len() > MAX_LATEST).then(|| share.latest.pop_first())?.map(|(_, it)| it)
+        self.push(row);
+        None
     }
 
     /// The index of times has due work of `routine` in `shard`, from `time` on.

@@ -16,6 +16,7 @@ const SECOND: Duration = Duration::from_secs(1);
 
 const JOBS: Kind<Notes> = Kind::new("job");
 const START: Method<Notes, (usize,)> = JOBS.method("start");
+const START_UNNAMED: Method<Notes, (usize,)> = JOBS.method("start_unnamed");
 const CANCEL: Method<Notes> = JOBS.method("cancel");
 const NOTE: Method<Notes, (String,)> = JOBS.method("note");
 const WORK: TaskDefinition<Notes, (), String> =
@@ -23,6 +24,10 @@ const WORK: TaskDefinition<Notes, (), String> =
 
 fn start(job: &mut Turn<Notes>, tasks: usize) -> MethodResult {
     Ok((0..tasks).try_for_each(|name| job.start_with(Timer::now().name(name.to_string()), WORK, ()))?)
+}
+
+fn start_unnamed(job: &mut Turn<Notes>, tasks: usize) -> MethodResult {
+    Ok((0..tasks).try_for_each(|_| job.start(WORK, ()))?)
 }
 
 fn cancel(job: &mut Turn<Notes>) -> MethodResult {
@@ -78,7 +83,12 @@ fn service() -> (Arc<Service>, Attempts) {
             begun.send(Attempt { task, process, result }).unwrap();
             async { MethodResult::Ok(returned.await?) }
         };
-        Methods::new().method(START, start).method(CANCEL, cancel).method(NOTE, note).task(WORK, work)
+        Methods::new()
+            .method(START, start)
+            .method(START_UNNAMED, start_unnamed)
+            .method(CANCEL, cancel)
+            .method(NOTE, note)
+            .task(WORK, work)
     };
     (Service::new(methods), Attempts(attempts))
 }
@@ -332,12 +342,39 @@ async fn m15_new_tasks_take_turns_with_a_backlog_that_does_not_fit_into_memory()
         cluster.client().call(START, &key, (100,)).await.unwrap();
         sleep(TICK).await;
     }
+    ten_others_begin(&cluster, &mut attempts, keys, async {}).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn m15_an_object_that_keeps_starting_tasks_buries_those_of_no_other() {
+    let (service, mut attempts) = service();
+    let cluster = Cluster::with_tasks(&service, 0).await;
+    let flood = async || {
+        for _ in 0..6 {
+            sleep(2 * TICK).await;
+            cluster.client().call(START_UNNAMED, KEY, (100,)).await.unwrap();
+        }
+    };
+    flood().await;
+    let keys = (0..).map(|it: u32| it.to_string());
+    let keys = keys.filter(|it| cluster.executors[0].store.shards.shard_of(it) == cluster.shard());
+    ten_others_begin(&cluster, &mut attempts, keys, flood()).await;
+}
+
+/// Starts a task for each of ten keys, and awaits `then`. They must be among the next 60 that begin.
+async fn ten_others_begin(
+    cluster: &Cluster,
+    attempts: &mut Attempts,
+    keys: impl Iterator<Item = String>,
+    then: impl Future,
+) {
     let mut others = Vec::from_iter(keys.take(10));
     for key in &others {
         cluster.client().call(START, key, (1,)).await.unwrap();
     }
+    then.await;
     sleep(SECOND).await;
-    for _ in 0..LIMIT + 2 * 10 {
+    for _ in 0..60 {
         let attempt = attempts.next(LEASE).await;
         others.retain(|key| key != attempt.task.key());
         attempt.finish();

@@ -15,6 +15,7 @@ const START: Method<Ends> = JOBS.method("start");
 const SLOW: Method<Ends, (u64,)> = JOBS.method("slow");
 const DONE: Method<Ends, ((),)> = JOBS.method("done");
 const FAILED: Method<Ends, (TaskFailure,)> = JOBS.method("failed");
+const LONG: TaskDefinition<Ends, (), ()> = JOBS.task("long").tries(1).then(DONE).on_failure(FAILED);
 const WORK: TaskDefinition<Ends, (), ()> =
     JOBS.task("work").tries(1).timeout(Duration::from_secs(3)).then(DONE).on_failure(FAILED);
 
@@ -49,9 +50,10 @@ impl Tasks {
         cluster.define_quota("q", quota);
         cluster.assign(0).await.unwrap();
         let (test, quotas) = (TestStore::start(&cluster.shards()).await, cluster.shards().quotas().clone());
+        let long = |task: Task<Ends>| async move { MethodResult::Ok(task.call(SLOW, (45_000,)).await?) };
         let methods =
             Methods::new().method(START, start).async_method(SLOW, slow).method(DONE, done).method(FAILED, failed);
-        test.store().serve(methods.task(WORK, move |task| work(task, quotas.clone()))).unwrap();
+        test.store().serve(methods.task(LONG, long).task(WORK, move |task| work(task, quotas.clone()))).unwrap();
         for _ in 0..count {
             test.store().client().call(START, "a", ()).await.unwrap();
         }
@@ -113,4 +115,11 @@ async fn j12_the_time_of_a_called_method_counts_and_the_wait_for_its_turn_does_n
     assert_eq!(Tasks::start(1, unused, call::<1, 20_000>).await.ends().await, ["Timeout"]);
     assert_eq!(Tasks::start(1, unused, call::<100, 100>).await.ends().await, ["Timeout"]);
     assert_eq!(Tasks::start(10, unused, call::<5, 400>).await.ends().await, ["done"; 10]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_method_that_a_task_calls_may_outlast_the_deadline_of_an_ordinary_call() {
+    let tasks = Tasks::start(0, Quota::concurrency(1), in_slot).await;
+    tasks.1.store().kind(JOBS).unwrap().open("a", async |job| job.start(LONG, ())).await.unwrap();
+    assert_eq!(tasks.ends().await, ["done"]);
 }
