@@ -101,9 +101,11 @@ impl Recorded {
     /// What to store after `end`, and the error if it is one. A replaced attempt stores nothing.
     pub fn after(&self, end: &End, in_outage: bool, now: i64) -> Option<(TaskChange, Option<String>)> {
         let Self { definition, record, .. } = self;
+        let after_pause = later(now, retry_pause(record.attempts - 1));
         let failed = |failure: &Failure| match in_outage {
             true => {
-                self.postponed(format!("in an outage, which uses no try: {}: {}", failure.error, failure.message), now)
+                let why = format!("in an outage, which uses no try: {}: {}", failure.error, failure.message);
+                (waits(record, after_pause, None), Some(why))
             }
             false => self.failed(failure, now),
         };
@@ -121,13 +123,9 @@ impl Recorded {
             End::NotBegun(Error::Unreachable(_) | Error::Overloaded(_)) => {
                 (waits(record, later(now, retry_pause(0)), None), None)
             }
-            End::NotBegun(error) => self.postponed(error.to_string(), now),
+            End::NotBegun(error) => (waits(record, after_pause, Some(&error.to_string())), Some(error.to_string())),
             End::Crashed(together) => (crashed(record, *together, now), None),
         })
-    }
-
-    fn postponed(&self, why: String, now: i64) -> (TaskChange, Option<String>) {
-        (waits(&self.record, later(now, retry_pause(self.record.attempts - 1)), Some(&why)), Some(why))
     }
 
     fn failed(&self, Failure { error, message, code }: &Failure, now: i64) -> (TaskChange, Option<String>) {
