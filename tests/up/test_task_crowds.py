@@ -137,7 +137,7 @@ def test_j12_a_tasks_own_time_a_rejection_a_spent_budget_and_its_own_deadline_ea
         "computes": [("compute", 20), ("sleep", 20)] * 1000,
         "calls slowly": [("call", 5000)],
         "calls often": [("call", 300)] * 1000,
-        "calls another object": [("call other", 3_600_000)],
+        "calls another object": [("call other", 10_000)],
         "waits for its own slot": [("keep single", 0)] * 2,
     }
     refusals = {"rejected": [("keep rejecting", 0)], "spent": [("keep budget", 0)], "late": [("keep closed", 500)]}

@@ -52,6 +52,7 @@ async def only_a_member_with_a_store_opens_a_second_connection():
             "operations": True,
             "peeks": True,
             "ends_at_commit": True,
+            "stopwatches": True,
         }
         assert (options["store"], options["store_timeout_ms"]) == (f"sqlite:{os.getcwd()}/x.db", 600_000)
         assert options["namespace"] == "shop" and "cache" not in str(list(options))
