@@ -199,7 +199,7 @@ demo-bank: $(if $(BIN),,protoc) ## three languages move money between objects th
 
 .PHONY: test-up demo-up soak
 test-up: $(if $(BIN),,protoc) ## `up` and `dev` with real applications (root); SHORT=1 needs no root, and is part of `make test`
-	@scripts/install.sh $(POSTGRES) pgbouncer:/usr/sbin/pgbouncer iproute2:ip $(if $(SHORT),,haproxy:/usr/sbin/haproxy) && scripts/python-env.sh && scripts/node-env.sh
+	@scripts/install.sh $(POSTGRES) pgbouncer:/usr/sbin/pgbouncer iproute2:ip $(if $(SHORT),,faketime:faketime haproxy:/usr/sbin/haproxy) && scripts/python-env.sh && scripts/node-env.sh
 	$(if $(BIN),,$(BUILD) $(if $(SHORT),,--example visits-up --example up-crowd --example hanging-app --example up-job --example up-worker --example bank --example counter))
 	$(PYTEST_SHARED) tests/up $(if $(SHORT),-m short)
 
@@ -207,6 +207,18 @@ demo-up: $(if $(BIN),,protoc) ## three units behind HAProxy: replaced, killed, h
 	@scripts/install.sh $(POSTGRES) haproxy:/usr/sbin/haproxy iproute2:ip iptables:iptables && scripts/python-env.sh && scripts/node-env.sh
 	$(if $(BIN),,$(BUILD))
 	target/python/bin/python -B tests/demos/demo_up.py --bin "$(BINARIES)" $(if $(JOBS),--jobs $(JOBS)) $(if $(SHORT),short,$(ROWS))
+
+.PHONY: demo-links demo-links-intact
+LINK_ROWS = $(if $(SHORT),short,$(or $(ROWS),broken))
+demo-links: $(if $(BIN),,protoc) ## links between units and to the database break; one group serves, and the rest steps aside (root); ROWS="NAME …" for some, SHORT=1 for one, JOBS=5 for five at once
+	@scripts/install.sh $(POSTGRES) haproxy:/usr/sbin/haproxy iproute2:ip iptables:iptables && scripts/python-env.sh && scripts/node-env.sh
+	$(if $(BIN),,$(BUILD))
+	old=$(if $(findstring rollout,$(LINK_ROWS))$(findstring intact,$(LINK_ROWS)),$(or $(OLD_BIN),$$(tests/upgrade/build-release.sh $(LAST_RELEASE)))) && \
+	  target/python/bin/python -B tests/demos/demo_links.py --bin "$(BINARIES)" --old-bin "$$old" --old-commit $(LAST_RELEASE) \
+	  $(if $(JOBS),--jobs $(JOBS)) $(LINK_ROWS)
+
+demo-links-intact: ## no unit steps aside in a rollout, a database outage, a failover or overload (root); takes ROWS and JOBS
+	$(MAKE) --no-print-directory demo-links SHORT= ROWS="$(or $(ROWS),intact)"
 
 .PHONY: demo-tasks
 # The last release without tasks. OLD_BIN names a folder with its binaries.
@@ -253,7 +265,7 @@ test-sessions: ## units on a role with few connections: under load, and replaced
 	PYTEST_ADDOPTS="-k test_sessions" $(MAKE) --no-print-directory test-up WORKERS=0
 
 MINUTES ?= 20
-soak: $(if $(BIN),,protoc) ## the faults of demo-up, two at a time for MINUTES (20), between an upgrade and a rollback (root); SEED="1 2 3" runs three at once
+soak: $(if $(BIN),,protoc) ## the faults of demo-up and broken links, two at a time for MINUTES (20), between an upgrade and a rollback (root); SEED="1 2 3" runs three at once
 	@scripts/install.sh $(POSTGRES) haproxy:/usr/sbin/haproxy iproute2:ip iptables:iptables && scripts/python-env.sh && scripts/node-env.sh
 	$(if $(BIN),,$(BUILD))
 	old=$(or $(OLD_BIN),$$(tests/upgrade/build-release.sh $(LAST_RELEASE))) && \

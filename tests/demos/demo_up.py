@@ -8,6 +8,7 @@ are kept. Needs root, ip, iptables, HAProxy, PostgreSQL 15, and the Python and N
 
 import argparse
 import sys
+from collections.abc import Iterable
 from functools import partial
 
 import ledger_rows
@@ -36,13 +37,17 @@ def play(options: argparse.Namespace, row: str, folder: str, findings: list[Find
         trial.finish()
 
 
-def parse_rows(parser: argparse.ArgumentParser, titles: dict[str, str]) -> tuple[argparse.Namespace, dict[str, str]]:
-    """Returns the options, and the titles of the rows to play."""
+def parse_rows(
+    parser: argparse.ArgumentParser, titles: dict[str, str], **sets: Iterable[str]
+) -> tuple[argparse.Namespace, dict[str, str]]:
+    """Returns the options, and the titles of the rows to play. The name of a set stands for its rows."""
     parser.epilog = "rows:\n" + "\n".join(f"  {row:22} {title}" for row, title in titles.items())
+    parser.epilog += "".join(f"\n  {name:22} All of {', '.join(rows)}." for name, rows in sets.items())
     parser.add_argument("rows", nargs="*", help="by default all but `short`")
     parser.add_argument("--jobs", type=int, default=1, help="how many rows run at once")
     options = parser.parse_args()
-    rows = " ".join(options.rows).replace(",", " ").split() or [row for row in titles if row != "short"]
+    names = " ".join(options.rows).replace(",", " ").split() or [row for row in titles if row != "short"]
+    rows = [row for name in names for row in sets.get(name, [name])]
     if unknown := [row for row in rows if row not in titles]:
         parser.error(f"there is no row {unknown[0]}; choose from {', '.join(titles)}")
     return options, {row: titles[row] for row in rows}

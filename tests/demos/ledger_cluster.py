@@ -90,6 +90,15 @@ class Ledger(Site):
             variables |= {"LEASEHOLD_STORE": self.database.url, "PGPASSWORD": self.database.password}
         slot.unit = self.launch(machine or slot.unit.name, *words, binaries=slot.release.bin, **variables)
 
+    def add(self, style: str, **settings: str) -> Slot:
+        self.start(slot := Slot(style, self.release, settings), self.free_machines.popleft())
+        self.slots = [*self.slots, slot]
+        return slot
+
+    def remove(self, *slots: Slot) -> None:
+        self.slots = [it for it in self.slots if it not in slots]
+        self.terminate(*(it.unit for it in slots))
+
     def terminate(self, *units: Unit) -> None:
         """SIGTERM, and later SIGKILL for all that is left."""
         running = [it for it in units if not it.has_ended()]
@@ -136,6 +145,12 @@ class Ledger(Site):
     def leading_slot(self) -> Slot:
         """The first, if none leads."""
         return next((it for it in self.slots if it.unit.leads()), self.slots[0])
+
+    def machines(self, first: Unit) -> list[str]:
+        return sorted((it.unit.name for it in self.slots), key=lambda it: it != first.name)
+
+    def key_of_each_shard(self) -> list[str]:
+        return list({self.shard_of(key := f"probe-{number}"): key for number in range(20 * self.shards)}.values())
 
     def roles(self, unit: Unit) -> dict[int, str]:
         """What each process on its machine is, by its id."""

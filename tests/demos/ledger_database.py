@@ -31,6 +31,11 @@ def admin_url(server: PostgresServer, database: str = DATABASE) -> str:
     return f"postgres://{ROLE}@{server.host}:{server.port}/{database}"
 
 
+def login_url(*servers: PostgresServer) -> str:
+    hosts = ",".join(f"{it.host}:{it.port}" for it in servers)
+    return f"postgres://{LOGIN}@{hosts}/{DATABASE}"
+
+
 def read_rows(server: PostgresServer, database: str = DATABASE) -> tuple[list[Entry], dict[str, int]]:
     """All entries, and the checksum in each state. It works while the server is cut off."""
     client = [*server.group.on_host(server.name), PROGRAMS / "psql", admin_url(server, database)]
@@ -43,8 +48,7 @@ class Database:
         self.network, self.passfile = site.network, site.folder / "passfile"
         # They change places at each promotion.
         self.primary, self.other = (PostgresServer(site, *SETTINGS, name=name) for name in SERVERS)
-        hosts = ",".join(f"{it.host}:{it.port}" for it in (self.primary, self.other))
-        self.url = f"postgres://{LOGIN}@{hosts}/{DATABASE}"
+        self.url = login_url(self.primary, self.other)
         # The one that units were last given.
         self.password = "first"
         # The entries that failovers have lost, and those that the last promoted server began with.
@@ -75,18 +79,25 @@ class Database:
         self.primary.process.signal(signal.SIGINT)
         expect(self.primary.process.exit_code() == 0, f"{self.primary.name} did not shut down in order")
 
-    def start_lagging_replica(self) -> None:
-        """From now on, the primary commits what the replica will never get."""
+    def start_replica(self) -> None:
         self.other.copy_from(self.primary, "--write-recovery-conf")
         self.other.start()
         streams = "SELECT state FROM pg_stat_replication"
         wait_for("the replica to stream", lambda: self.primary.sql(streams) == "streaming", POLL_S)
+
+    def start_lagging_replica(self) -> None:
+        """From now on, the primary commits what the replica will never get."""
+        self.start_replica()
         self.network.separate(self.other.name, [self.primary.name])
 
     def promote(self) -> None:
+        """Of a lagging replica."""
         self.replicated = set(read_rows(self.other)[0])
+        self.switch_over()
+        self.network.heal(self.primary.name, any)
+
+    def switch_over(self) -> None:
         expect(self.other.sql("SELECT pg_promote()") == "t", f"{self.other.name} was not promoted")
-        self.network.heal(self.other.name, any)
         self.primary, self.other = self.other, self.primary
 
     def write_off_former_primary(self) -> None:
@@ -99,6 +110,11 @@ class Database:
 
     def work_due_by(self, unix_time: float) -> list[str]:
         return self.primary.sql(WORK_DUE_BY.format(unix_time)).splitlines()
+
+    def recent_clients(self) -> set[str]:
+        """The addresses of the units that have lately sent the primary a statement."""
+        recent = f"usename = '{LOGIN}' AND query_start > now() - interval '10 s'"
+        return set(self.primary.sql(f"SELECT host(client_addr) FROM pg_stat_activity WHERE {recent}").split())
 
     def sessions(self) -> int:
         """Without the short ones, by which processes check the servers."""

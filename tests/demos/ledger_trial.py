@@ -71,7 +71,7 @@ class LedgerTrial(SiteTrial):
         raise Failed(f"waited in vain for {what}")
 
     def start(self, peers: bool = False, units: int = 3, release: Release | None = None, **settings: str) -> list[Slot]:
-        slots = [Slot(style, release or self.site.release, settings) for style in STYLES[:units]]
+        slots = [Slot(STYLES[it % len(STYLES)], release or self.site.release, settings) for it in range(units)]
         self.site.open(slots, peers)
         self.until("the units to start", self.all_ready, RETURN_S)
         self.site.await_balance(sum(len(self.site.applications(it.unit)) for it in slots))
@@ -122,8 +122,8 @@ class LedgerTrial(SiteTrial):
         """From now: all units are ready, and each account and each shard has stored a post. A late return is measured."""
         since, patience = time.monotonic(), bound + RETURN_S / 2
         self.until("all units to be ready", self.all_ready, patience)
-        probes = {self.site.shard_of(key := f"probe-{number}"): key for number in range(20 * self.site.shards)}
-        self.insist(map(self.callers.draft, (*ACCOUNTS, *probes.values())), since + patience - time.monotonic())
+        keys = (*ACCOUNTS, *self.site.key_of_each_shard())
+        self.insist(map(self.callers.draft, keys), since + patience - time.monotonic())
         self.until("all units to be ready", self.all_ready, since + patience - time.monotonic())
         self.expect_within(what, time.monotonic() - since, bound)
 

@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Run the ledger on three units, through the faults of `make demo-up`, two at a time.
+"""Run the ledger on three units, through the faults of `make demo-up` and broken links, two at a time.
 
 It begins with an upgrade from the last release, and ends with a rollback. After each round of faults, service must return
 in time, the books must be exact, and memory and sessions flat. Several seeds run at once. Exit code 0: all held.

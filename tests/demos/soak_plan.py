@@ -3,9 +3,11 @@
 import random
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager
+from functools import partial
 from typing import NamedTuple
 
 import ledger_database_faults as database
+import ledger_links as links
 import ledger_unit_faults as units
 from ledger_cluster import EXIT_ON_PASSWORD, THREE_COPIES, Slot
 from ledger_release import STYLES
@@ -14,7 +16,9 @@ from ledger_trial import LedgerTrial
 # Two faults that use the same of these are never drawn together. Witnesses forget the timeline if all units stop at
 # once, so the manual promises nothing about a former primary then.
 DATABASE, ROLLOUT, TIMELINE, CRASH, LAPTOP = "database", "rollout", "timeline", "crash", "laptop"
-UPGRADE, ROLLBACK = "upgrade", "rollback"
+# The units' packet filters, which a vanished unit clears when it returns.
+FILTERS = "filters"
+UPGRADE, ROLLBACK, BROKEN_LINKS = "upgrade", "rollback", "broken-links"
 LATEST_START_S, SHORTEST_S, LONGEST_S = 8, 10, 35
 MOST_ROUNDS = 10_000
 
@@ -22,11 +26,13 @@ MOST_ROUNDS = 10_000
 class Fault(NamedTuple):
     """`cause` gets the unit that was drawn. It returns a block for the time of the fault, unless that is an event."""
 
-    cause: Callable[[LedgerTrial, Slot], object]
+    cause: Callable[..., object]
     uses: tuple[str, ...] = ()
     needs_peers: bool = False
-    # Added to its drawn time, so that work which ends processes can get stopped.
+    # Added to its drawn time, so that work which ends processes can get stopped, or a unit can step aside.
     extra_s: int = 0
+    # Whether `cause` also gets a seed, which is the same when the round is played again.
+    needs_seed: bool = False
 
 
 def of_cluster(cause: Callable[..., object], *words: object, **named: object) -> Callable[[LedgerTrial, Slot], object]:
@@ -54,6 +60,12 @@ def laptop_at_election(trial: LedgerTrial, reaches_units: bool) -> Iterator[None
         yield
 
 
+def broken_links(trial: LedgerTrial, slot: Slot, seed: str, database: bool = True) -> AbstractContextManager[None]:
+    drawn = links.draw(seed, trial.site.machines(first=slot.unit), bool(trial.site.peers), database)
+    trial.say(", ".join(map(str, drawn)))
+    return links.broken(trial.site, drawn)
+
+
 # All that an upgrade and a rollback meet.
 MILD = {
     "application-killed": Fault(units.kill_application),
@@ -62,7 +74,9 @@ MILD = {
     "database-restarted": Fault(of_cluster(database.restarted), (DATABASE,)),
 }
 FAULTS = MILD | {
-    "unit-vanishes": Fault(units.vanished),
+    "unit-vanishes": Fault(units.vanished, (FILTERS,)),
+    BROKEN_LINKS: Fault(broken_links, (FILTERS, DATABASE), extra_s=30, needs_seed=True),
+    "broken-unit-links": Fault(partial(broken_links, database=False), (FILTERS,), extra_s=30, needs_seed=True),
     "replace": Fault(of_cluster(units.roll), (ROLLOUT,)),
     "scale": Fault(of_cluster(units.further_unit)),
     "all-stopped": Fault(lambda trial, _: units.stopped(trial, *trial.site.slots), (TIMELINE,)),
@@ -118,7 +132,8 @@ class Draw(NamedTuple):
         trial.pause(self.after_s)
         slot = trial.site.leading_slot() if self.target == "leader" else trial.site.slots[STYLES.index(self.target)]
         trial.say(f"{self.name} begins; if it needs a unit, that is {slot.unit.log.stem}")
-        if isinstance(block := fault.cause(trial, slot), AbstractContextManager):
+        seed = [str(self)] if fault.needs_seed else []
+        if isinstance(block := fault.cause(trial, slot, *seed), AbstractContextManager):
             with block:
                 trial.pause(self.for_s + fault.extra_s)
         trial.say(f"{self.name} ends")
@@ -142,9 +157,9 @@ class Plan:
         )
 
     def rounds(self) -> Iterator[Round]:
-        """Deals from shuffled decks, so that every fault comes up."""
+        """Deals from shuffled decks, so that every fault comes up. Even the shortest run breaks links."""
         names = [name for name, it in FAULTS.items() if self.peers or not it.needs_peers]
-        deck: list[str] = []
+        deck = [BROKEN_LINKS]
         for _ in range(MOST_ROUNDS):
             if len(deck) < len(names):
                 deck += self.random.sample(names, len(names))

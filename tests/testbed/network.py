@@ -3,6 +3,7 @@
 import contextlib
 import ctypes
 import os
+from collections.abc import Iterator
 
 from testbed.checks import Failed
 from testbed.commands import attempt, run
@@ -93,6 +94,20 @@ class Network:
         addresses = ",".join(map(self.address, others))
         self.drop(host, "INPUT", "-s", addresses)
         self.drop(host, "OUTPUT", "-d", addresses)
+
+    @contextlib.contextmanager
+    def blocked(self, source: str, target: str, port: int, refused: bool) -> Iterator[None]:
+        """Resets one host's connections to a port of another, or drops their packets. That includes open ones."""
+        inbound = ("INPUT", "-p", "tcp", "-s", self.address(source), "--dport", port, "-j")
+        outbound = ("OUTPUT", "-p", "tcp", "-d", self.address(source), "--sport", port, "-j")
+        rules = [(*inbound, "REJECT", "--reject-with=tcp-reset")] if refused else [(*inbound, "DROP"), (*outbound, "DROP")]
+        for rule in rules:
+            self.rules(target, "-A", *rule)
+        try:
+            yield
+        finally:
+            for rule in rules:
+                self.rules(target, "-D", *rule)
 
     def unplug(self, hosts):
         """Takes hosts off the switch for good, all at the same moment."""

@@ -6,7 +6,7 @@ import multiprocessing
 import shutil
 import tempfile
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from multiprocessing.connection import Connection, wait
 from typing import NamedTuple
 
@@ -77,12 +77,14 @@ def run_row(row: str, title: str, play: Play, results: Connection) -> None:
     results.send(findings)
 
 
-def run_rows(titles: dict[str, str], play: Play, jobs: int) -> int:
-    """Plays the rows, so many at once, and prints the table. Returns the exit code."""
+def run_rows(titles: dict[str, str], play: Play, jobs: int, alone: Collection[str] = ()) -> int:
+    """Plays the rows, so many at once except for those that run `alone`, and prints the table. Returns the exit code."""
     context, waiting, running = multiprocessing.get_context("fork"), list(titles), {}
     results = {row: [Finding("the row reports a result", "no", "yes", False)] for row in titles}
     while waiting or running:
         while waiting and len(running) < jobs:
+            if any(row in alone or waiting[0] in alone for row, _ in running.values()):
+                break
             reader, writer = context.Pipe(duplex=False)
             row = waiting.pop(0)
             # When this process exits, it sends SIGTERM to its daemons and waits for them.
