@@ -4,6 +4,7 @@
 //! A database row never leaves this crate. Nothing here decides: a store applies a write under its
 //! condition, refuses it, or says that it does not know.
 
+pub mod cause;
 pub mod cluster;
 #[cfg(feature = "conformance")]
 pub mod conformance;

@@ -242,13 +242,21 @@ impl Asked {
         Managers::dial(self.dialer.clone(), &self.managers).deadline(self.timeout.min(WITHIN_MOST))
     }
 
+    /// What keeps the managers from using the database of `--store`, if that is PostgreSQL and shows it.
+    async fn diagnose(&self) -> Option<String> {
+        let store = self.store.as_ref().filter(|url| !url.starts_with("sqlite:"))?;
+        crate::up::secret::values(store, self.cluster.as_ref()?).ok()?.diagnose().await
+    }
+
     /// Awaits the managers' answer; says of whom it was asked, and whether there can be a manager at all, when there is none.
     async fn answer<T>(&self, call: impl Future<Output = Result<T, CallError>>) -> Result<T, Failure> {
         if let (Some(name), NO_UNIT) = (&self.cluster, self.managers[0].as_str()) {
-            let why = format!(
-                "no unit of {name} runs, as far as the database knows; start one, or give --manager. \
-                 If units do run, look for \"password refused\" in their log"
-            );
+            let why = self.diagnose().await.unwrap_or_else(|| {
+                format!(
+                    "no unit of {name} runs, as far as the database knows; start one, or give --manager. \
+                     If units do run, look for \"password refused\" or \"database full\" in their log"
+                )
+            });
             return Err(Failure::new(Exit::NobodyAnswers, why));
         }
         let began = Instant::now();
@@ -262,7 +270,11 @@ impl Asked {
             CallError::Unknown(_) => self.managers.len() > 1 || began.elapsed() < self.timeout,
             CallError::Unreachable(_) => self.managers.len() > 1,
         };
-        let failure = Failure::from(error).about(&named(&self.managers));
+        let is_explained = matches!(error, CallError::Refused(_));
+        let mut failure = Failure::from(error).about(&named(&self.managers));
+        if !is_explained && let Some(cause) = self.diagnose().await {
+            failure.message += &format!("; {cause}");
+        }
         Err(if looks { wrong_port::explained(failure, &self.managers, Wanted::Manager).await } else { failure })
     }
 }

@@ -53,6 +53,11 @@ pub trait Call {
     /// Resolves when the next attempt would go elsewhere. That ends a pause.
     fn rerouted(&self) -> impl Future<Output = ()>;
 
+    /// How long before its deadline it gives up, if it has surely not run.
+    fn head_start(&self, _deadline: &Deadline) -> Duration {
+        Duration::ZERO
+    }
+
     /// Another attempt follows `outcome`.
     fn repeating(&mut self, _outcome: &Outcome) {}
 }
@@ -109,6 +114,8 @@ pub struct Retrier {
 /// What the attempts of one call have shown so far.
 #[derive(Default)]
 struct History {
+    /// See [`Call::head_start`].
+    head_start: Duration,
     attempts: Attempts,
     unknown_outcomes: u32,
     pauses: u32,
@@ -134,7 +141,7 @@ impl Retrier {
     pub async fn run<C: Call>(&self, call: &mut C, deadline: &Deadline) -> Result<C::Answer, Unanswered> {
         let (mut target, mut way) = call.locate();
         let mut place = self.places.take(&target).map_err(|full| Unanswered::overloaded(full, Attempts::default()))?;
-        let mut history = History::default();
+        let mut history = History { head_start: call.head_start(deadline), ..History::default() };
         loop {
             let began = Instant::now();
             let last = match async { call.attempt(way?, deadline).await }.await {
@@ -188,7 +195,9 @@ impl Retrier {
         let margin = if history.attempts.may_have_run { Duration::ZERO } else { history.slowest + slack };
         // An owner that waited before it refused has made the pause already.
         let waited = if history.was_refused { history.took } else { Duration::ZERO };
-        let (wish, remaining) = (back_off.saturating_sub(waited).max(least), deadline.remaining());
+        let head_start = if history.attempts.may_have_run { Duration::ZERO } else { history.head_start };
+        let (wish, remaining) =
+            (back_off.saturating_sub(waited).max(least), deadline.remaining().saturating_sub(head_start));
         let pause = policy::pause(wish, remaining.saturating_sub(margin), self.first_pause);
         // The caller keeps the same deadline, and must still hear the refusal.
         let last_wait = remaining.saturating_sub(self.first_pause);

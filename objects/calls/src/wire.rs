@@ -287,7 +287,8 @@ impl Request {
         let unknown = |why| Error::UnknownMethod(format!("the owner's release does not understand the request: {why}"));
         let request: Self = serde_json::from_slice(body).map_err(unknown)?;
         if request.expires < unix_ms(SystemTime::now()) {
-            return Err(Error::InvalidField(
+            // Callers of every release answer this with 503, and do not repeat it.
+            return Err(Error::StoreUnavailable(
                 "the request has expired by the owner's clock; set the clocks right".to_owned(),
             ));
         }

@@ -19,6 +19,8 @@ const MIN_LINGER: Duration = Duration::from_millis(2);
 const MAX_LINGER: Duration = Duration::from_millis(8);
 /// The pause after a batch that failed, so that a database that is away is not dialled for every call.
 const PAUSE: Duration = Duration::from_millis(50);
+/// The most time that is kept free for a slow refusal, such as a lock timeout.
+const MAX_REFUSAL_TIME: Duration = Duration::from_secs(3);
 
 pub(super) type Answers<'a, T> = BoxFuture<'a, Result<Vec<T>, Error>>;
 
@@ -106,6 +108,7 @@ impl Call for Write {
 struct Job<C: Call> {
     call: C,
     lease: Option<Lease>,
+    deadline: Instant,
     /// Whether it goes to the store. The batch and the caller's deadline race to set this.
     is_sent: Arc<OnceLock<bool>>,
     reply: oneshot::Sender<Result<C::Answer, Error>>,
@@ -143,7 +146,7 @@ impl<C: Call> Batches<C> {
         deadline: Instant,
     ) -> Result<C::Answer, Error> {
         let (is_sent, (reply, answer)) = (Arc::new(OnceLock::new()), oneshot::channel());
-        let job = Job { call, lease: lease.cloned(), is_sent: Arc::clone(&is_sent), reply };
+        let job = Job { call, lease: lease.cloned(), deadline, is_sent: Arc::clone(&is_sent), reply };
         let jobs = partitions::of_shard(&self.0, shard);
         let answer = async { if jobs.send(job).await { answer.await.ok() } else { None } };
         match timeout_at(deadline, answer).await {
@@ -154,9 +157,36 @@ impl<C: Call> Batches<C> {
     }
 }
 
+/// How the last batch has failed.
+struct Failure {
+    error: Error,
+    /// When the next batch would have failed in the same way.
+    next_by: Instant,
+}
+
+impl Failure {
+    /// Refuses the calls that would run into their deadline. Once they are sent, their outcome would be unknown.
+    async fn hold_back<C: Call>(&self, store: &dyn ObjectStore, batch: &mut Vec<Job<C>>) {
+        if matches!(self.error, Error::Unavailable(_)) {
+            fail(batch.extract_if(.., |job| job.deadline < self.next_by), &self.error);
+        }
+        if let Err(error) = store.reach().await {
+            fail(batch.drain(..), &error);
+            sleep(PAUSE).await;
+        }
+    }
+}
+
+fn fail<C: Call>(jobs: impl IntoIterator<Item = Job<C>>, error: &Error) {
+    jobs.into_iter().for_each(|job| drop(job.reply.send(Err(error.clone()))));
+}
+
 async fn run<C: Call>(store: Arc<dyn ObjectStore>, namespace: Arc<str>, mut queue: Queue<Job<C>>) {
-    let mut is_failing = false;
+    let mut failure: Option<Failure> = None;
     while let Some(mut batch) = queue.next_batch().await {
+        if let Some(failure) = &failure {
+            failure.hold_back(&*store, &mut batch).await;
+        }
         let is_wanted =
             |job: &Job<C>| !job.reply.is_closed() && job.lease.as_ref().is_none_or(|it| !it.valid_for().is_zero());
         batch.retain(|job| *job.is_sent.get_or_init(|| is_wanted(job)));
@@ -173,15 +203,17 @@ async fn run<C: Call>(store: Arc<dyn ObjectStore>, namespace: Arc<str>, mut queu
                 // K2: halving finds the call whose value the database refuses, or that waits for a lock.
                 _ if may_be_one_call && part.len() > 1 => parts.extend([part.split_off(part.len() / 2), part]),
                 Ok(answers) => {
-                    is_failing = false;
+                    failure = None;
                     part.into_iter().zip(answers).for_each(|(job, answer)| drop(job.reply.send(Ok(answer))));
                 }
                 Err(error) => {
-                    part.into_iter().for_each(|job| drop(job.reply.send(Err(error.clone()))));
+                    fail(part, &error);
                     if !matches!(error, Error::Invalid(_)) {
-                        if !std::mem::replace(&mut is_failing, true) {
+                        if failure.is_none() {
                             tracing::warn!(%error, "the store of objects fails; calls are tried again until their deadlines");
                         }
+                        let next_by = Instant::now() + (began.elapsed() * 3 / 2).min(MAX_REFUSAL_TIME);
+                        failure = Some(Failure { error, next_by });
                         sleep(PAUSE).await;
                     }
                 }

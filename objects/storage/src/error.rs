@@ -19,7 +19,7 @@ pub enum Error {
     /// Too much waits for this key, or for the database.
     #[error("{0}")]
     Overloaded(String),
-    /// The database was away, or the row was locked, until the deadline.
+    /// The database was away, or the row was locked, until the deadline. Or a clock is wrong by minutes.
     #[error("{0}")]
     StoreUnavailable(String),
     /// The block outlasted half the grace of a hand-over, or the lease.

@@ -17,6 +17,7 @@ mod alarms;
 mod backlog;
 mod batches;
 mod breaker;
+mod causes;
 mod clock;
 mod connect;
 mod draft;
@@ -150,6 +151,7 @@ impl Storage {
             tokio::select! {
                 () = loaded.for_each(serve) => {}
                 () = own.report_failing_alarms() => {}
+                () = own.report_causes() => {}
                 () = own.sweep() => {}
             }
         });

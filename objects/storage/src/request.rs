@@ -129,8 +129,8 @@ impl<'a> Request<'a> {
                     self.pause_commit("another transaction has the row locked").await?
                 }
                 Ok(Written::Expired) => {
-                    let why = "the call's id has expired by the database's clock; set the caller's clock right";
-                    return Err(Error::InvalidField(self.about(why)));
+                    let why = "the call's id has expired by the database's clock; set the clocks right";
+                    return Err(Error::StoreUnavailable(self.about(why)));
                 }
                 Ok(Written::Backlog(at)) => return Err(self.backlog_full(commit, at)),
                 Ok(Written::OtherFence) => self.acquire_again(&fence).await?,

@@ -77,7 +77,7 @@ impl PostgresClusterStore {
     /// between; [`Error::Corrupt`] when the tables are not as we made them; [`Error::Unavailable`] otherwise.
     pub async fn open(url: &str, cluster: &ClusterName, options: Options) -> Result<Self, Error> {
         let server = Arc::new(setup::server(url, cluster, &options)?);
-        let (holder, second) = server.connect_pair().await?;
+        let (holder, second) = (server.connect_first().await?, server.connect_first().await?);
         let (mut holder, mut second) = (holder.connection, second.connection);
         durability::check(&server, &mut holder).await?;
         setup::session(&server, &mut holder).await?;

@@ -25,6 +25,7 @@ pub use memory::{Fault, MemoryObjectStore};
 pub use postgres::{distribute, script as postgres_script};
 pub use stamp::Stamp;
 
+use crate::cause::Cause;
 use async_trait::async_trait;
 use effects::Effects;
 use leasehold_model::timeline::Timeline;
@@ -372,6 +373,21 @@ pub trait ObjectStore:
     /// Whether the last login failed for its password, and another does so now.
     async fn refuses_password(&self) -> bool {
         false
+    }
+
+    /// Why calls have kept failing lately, as far as that has a name. It asks nobody.
+    fn causes(&self) -> Vec<Cause> {
+        Vec::new()
+    }
+
+    /// The time in Unix milliseconds, if the database has a clock of its own.
+    async fn now_ms(&self) -> Result<Option<i64>, Error> {
+        Ok(None)
+    }
+
+    /// Connects, unless it is connected. It writes nothing.
+    async fn reach(&self) -> Result<(), Error> {
+        Ok(())
     }
 
     /// Records fences of different shards. It may be repeated.

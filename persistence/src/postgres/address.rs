@@ -3,7 +3,7 @@
 use super::Error;
 use super::host::Host;
 use super::parameters::{ENCODE, Parameters};
-use super::relay::{ChannelBinding, Relay};
+use super::relay::{ChannelBinding, Relay, socket_folder};
 use leasehold_credentials::{File, Reread};
 use leasehold_model::ClusterName;
 use leasehold_model::secret::keyword_password;
@@ -30,6 +30,8 @@ pub(crate) struct Address {
     pub tls: String,
     /// How long connecting to one host may take, if the URL says.
     pub connect_timeout: Option<Duration>,
+    /// The most sessions that objects keep, if the URL says.
+    pub max_sessions: Option<usize>,
     application_name: Option<String>,
 }
 
@@ -75,14 +77,14 @@ fn for_driver(base: &str, parameters: &Parameters) -> String {
     format!("{scheme}:///{database}?{}{}", String::from_iter(moved), parameters.for_driver())
 }
 
-/// The host of `driver`, with the relay if it needs that.
+/// The host of `driver`.
 fn host(driver: PgConnectOptions, relay: Relay) -> Result<Host, String> {
-    let is_tcp = driver.get_socket().is_none() && !driver.get_host().starts_with('/');
+    let is_tcp = socket_folder(&driver).is_none();
     if relay.binding == ChannelBinding::Require && (!is_tcp || matches!(relay.tls.mode, PgSslMode::Disable)) {
         return Err("channel_binding=require needs TLS, so neither sslmode=disable nor a Unix socket".to_owned());
     }
     let driver = relay.tls.apply(driver).password(&relay.password);
-    Ok(Host { driver, relay: (is_tcp && relay.is_needed()).then_some(relay) })
+    Ok(Host { driver, relay, claim: None })
 }
 
 impl Address {
@@ -157,6 +159,7 @@ impl Address {
             password_advice,
             tls: told,
             connect_timeout,
+            max_sessions: parameters.max_sessions()?,
             application_name: parameters.text("application_name")?,
         })
     }

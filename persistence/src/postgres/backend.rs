@@ -32,12 +32,28 @@ pub(crate) enum Fate {
 impl Backend {
     /// The backend of `connection`.
     pub async fn of(connection: &mut PgConnection) -> sqlx::Result<Self> {
+        Self::running(connection, "").await
+    }
+
+    /// Runs `sql`, and returns the backend that has run it.
+    pub async fn running(connection: &mut PgConnection, sql: &str) -> sqlx::Result<Self> {
         let own = format!(
             "SELECT pid, {BEGAN}, (extract(epoch FROM pg_postmaster_start_time()) * 1000000)::bigint \
-             FROM pg_stat_activity WHERE pid = pg_backend_pid()"
+             FROM pg_stat_activity WHERE pid = pg_backend_pid(); {sql}"
         );
         let (process, began, started) = fetch_as_login(connection, &own).await?.ok_or(sqlx::Error::RowNotFound)?;
         Ok(Self { process, began, started })
+    }
+
+    /// SQL that ends those of `backends` that nobody else uses now. The one that runs it comes last.
+    pub fn end_idle(backends: &[Self]) -> String {
+        let listed =
+            backends.iter().map(|Self { process, began, .. }| format!(" OR (pid, {BEGAN}) = ({process}, {began})"));
+        format!(
+            "SET LOCAL role = none; SELECT pg_terminate_backend(pid) FROM pg_stat_activity \
+             WHERE (state = 'idle' OR pid = pg_backend_pid()) AND (false{}) ORDER BY pid = pg_backend_pid()",
+            String::from_iter(listed)
+        )
     }
 
     /// Whether it is working on a statement, as the session `other` sees it.

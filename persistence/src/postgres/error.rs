@@ -1,5 +1,7 @@
 //! Why a call failed, and what that says of its write and of its session.
 
+use super::causes::cause_of;
+use crate::cause::Cause;
 use leasehold_credentials::explain_refusal;
 use leasehold_model::unit::PASSWORD_REFUSED;
 use sqlx::postgres::{PgDatabaseError, PgSeverity};
@@ -14,7 +16,11 @@ pub(crate) const UNIQUE_VIOLATION: &str = "23505";
 /// The SQLSTATE of a lock timeout.
 pub(crate) const LOCK_NOT_AVAILABLE: &str = "55P03";
 /// The SQLSTATE of a write on a read-only session.
-const READ_ONLY: &str = "25006";
+pub(super) const READ_ONLY: &str = "25006";
+/// Our own SQLSTATE for a statement that was not run, because a pooler shares the sessions.
+pub(super) const NOT_OUR_SESSION: &str = "55LH0";
+/// The SQLSTATEs of a prepared statement that is missing, and of one that is there already.
+pub(super) const OF_ANOTHER_SESSION: [&str; 2] = ["26000", "42P05"];
 
 /// What a failure means to a store, which turns it into an error of its own.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -41,9 +47,16 @@ pub(crate) enum Failed {
     /// No answer for so long.
     Silent(Duration),
     /// Why each of several hosts is not the primary.
-    NoPrimary(Vec<String>),
-    /// This host gave a session that cannot write.
-    ReadOnly(String),
+    NoPrimary(Vec<String>, Option<Cause>),
+    /// What one of our own checks has found, and the evidence.
+    Found(Cause, String),
+}
+
+impl Failed {
+    /// What has happened, followed by its cause and cure if those are known.
+    pub fn explained(&self) -> String {
+        cause_of(self).map_or_else(|| self.to_string(), |cause| format!("{self}; {cause}"))
+    }
 }
 
 impl fmt::Display for Failed {
@@ -52,8 +65,8 @@ impl fmt::Display for Failed {
             Self::Sql(error) if is_refused_password(self) => write!(f, "{PASSWORD_REFUSED}: {}", told(error)),
             Self::Sql(error) => f.write_str(&told(error)),
             Self::Silent(span) => write!(f, "no answer within {span:?}"),
-            Self::NoPrimary(reasons) => write!(f, "no server accepts writes ({})", reasons.join("; ")),
-            Self::ReadOnly(endpoint) => write!(f, "{endpoint} is read-only"),
+            Self::NoPrimary(reasons, _) => write!(f, "no server accepts writes ({})", reasons.join("; ")),
+            Self::Found(_, evidence) => f.write_str(evidence),
         }
     }
 }
@@ -75,7 +88,7 @@ pub(super) fn state(error: &sqlx::Error) -> Option<&str> {
 pub(crate) fn code(failed: &Failed) -> Option<&str> {
     match failed {
         Failed::Sql(error) => state(error),
-        Failed::Silent(_) | Failed::NoPrimary(_) | Failed::ReadOnly(_) => None,
+        Failed::Silent(_) | Failed::NoPrimary(..) | Failed::Found(..) => None,
     }
 }
 
@@ -90,9 +103,9 @@ pub(crate) fn is_refused_password(failed: &Failed) -> bool {
     code(failed) == Some("28P01") || (code(failed) == Some("08P01") && said.message().contains("authentication failed"))
 }
 
-/// Whether a connection failed because the server, the database or the role has no free one.
+/// Whether a connection failed because the server, the database, the role or a pooler has no free one.
 pub(crate) fn is_full(failed: &Failed) -> bool {
-    code(failed) == Some("53300")
+    matches!(cause_of(failed), Some(Cause::NoConnection | Cause::PoolerFull))
 }
 
 /// Whether a connection failed for the way that TLS is set up.
@@ -101,7 +114,7 @@ pub(super) fn is_tls(failed: &Failed) -> bool {
         Failed::Sql(sqlx::Error::Configuration(_) | sqlx::Error::Tls(_)) => true,
         // What the TLS library says of the other side; nothing else in making a connection reports this kind.
         Failed::Sql(sqlx::Error::Io(why)) => why.kind() == ErrorKind::InvalidData,
-        Failed::Sql(_) | Failed::Silent(_) | Failed::NoPrimary(_) | Failed::ReadOnly(_) => false,
+        Failed::Sql(_) | Failed::Silent(_) | Failed::NoPrimary(..) | Failed::Found(..) => false,
     }
 }
 
@@ -125,7 +138,9 @@ pub(crate) fn hit_read_only(failed: &Failed) -> bool {
 
 /// Whether a session may be used again after `answer`. A read-only one may not, because a new one may reach the primary.
 pub(crate) fn keeps_session<T>(answer: &Result<T, Failed>) -> bool {
-    answer.as_ref().err().is_none_or(|failed| refused(failed) && !hit_read_only(failed))
+    answer.as_ref().err().is_none_or(|failed| {
+        refused(failed) && !matches!(cause_of(failed), Some(Cause::ReadOnly | Cause::TransactionMode))
+    })
 }
 
 /// Whether a statement that commits by itself has surely written nothing. A cancellation (class 57) may come while the commit is
@@ -139,7 +154,9 @@ pub(crate) fn is_rolled_back(failed: &Failed) -> bool {
 pub(super) fn is_damage(failed: &Failed) -> bool {
     const CORRUPT: [&str; 5] = ["22", "23", "42", "XX001", "XX002"];
     match code(failed) {
-        Some(code) => code != DENIED && CORRUPT.iter().any(|class| code.starts_with(class)),
+        Some(code) => {
+            code != DENIED && cause_of(failed).is_none() && CORRUPT.iter().any(|class| code.starts_with(class))
+        }
         None => matches!(
             failed,
             Failed::Sql(sqlx::Error::ColumnDecode { .. } | sqlx::Error::Decode(_) | sqlx::Error::ColumnNotFound(_))

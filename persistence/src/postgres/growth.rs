@@ -16,6 +16,20 @@ const CHECK_EVERY: Duration = Duration::from_secs(1);
 /// An extra session that is idle for so long is closed.
 pub(super) const IDLE_FOR: Duration = Duration::from_secs(10);
 
+/// How far one pool may grow.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Limits {
+    /// Extra sessions leave so many more connections free than usual.
+    pub reserve: u32,
+    pub max_sessions: Option<usize>,
+}
+
+impl Limits {
+    pub(super) fn allow(self, sessions: usize) -> bool {
+        self.max_sessions.is_none_or(|max| sessions <= max)
+    }
+}
+
 pub(super) struct Growth {
     /// When the window began, and how long callers have waited in it.
     waited: (Instant, Duration),

@@ -54,10 +54,13 @@ pub(super) async fn check(session: &mut Session, granted: Option<Timeline>, limi
         Some(own)
             if own < granted.number && timeline::read_system(connection, limit).await? == Some(granted.system) =>
         {
-            Err(Failed::NoPrimary(vec![format!(
-                "{endpoint} is a former primary: it is on timeline {own}, and leases were granted on timeline {}",
-                granted.number
-            )]))
+            Err(Failed::NoPrimary(
+                vec![format!(
+                    "{endpoint} is a former primary: it is on timeline {own}, and leases were granted on timeline {}",
+                    granted.number
+                )],
+                None,
+            ))
         }
         Some(_) | None => Ok(()),
     }

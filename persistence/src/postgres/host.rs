@@ -1,15 +1,18 @@
 //! One host of a URL, and how a connection to it is made.
 
-use super::relay::Relay;
+use super::pooler::Claim;
+use super::relay::{Relay, socket_folder};
 use sqlx::ConnectOptions;
 use sqlx::postgres::{PgConnectOptions, PgConnection};
+use std::sync::Arc;
 
 /// One host of a URL.
 #[derive(Clone)]
 pub(crate) struct Host {
     pub driver: PgConnectOptions,
-    /// Set if the URL asks for something that the driver cannot do.
-    pub(super) relay: Option<Relay>,
+    pub(super) relay: Relay,
+    /// Set for a connection whose statements must all run on one session of a pooler.
+    pub(super) claim: Option<Arc<Claim>>,
 }
 
 impl Host {
@@ -24,10 +27,10 @@ impl Host {
     pub async fn connect(&self) -> sqlx::Result<PgConnection> {
         // The driver would look an IPv6 address in brackets up as a name.
         let driver = self.driver.clone().host(self.driver.get_host().trim_matches(['[', ']']));
-        match &self.relay {
+        if self.claim.is_some() || (socket_folder(&driver).is_none() && self.relay.is_needed()) {
             // Boxed, because the state of TLS would enlarge every future that connects.
-            Some(relay) => Box::pin(relay.connect(&driver)).await,
-            None => driver.connect().await,
+            return Box::pin(self.relay.connect(&driver, self.claim.clone())).await;
         }
+        driver.connect().await
     }
 }

@@ -9,11 +9,14 @@
 //! | `session`, `backend` | A connection, and its process at the server |
 //! | `pool`, `growth`, `progress`, `unsettled` | Shared sessions and their number, slow statements, and sessions that were lost during a write |
 //! | `schema` | Groups of tables and their versions |
-//! | `pooler`, `durability` | Checks of the server at the start |
+//! | `pooler` | Whether a pooler shares our sessions, at the start or later |
+//! | `durability` | What commits wait for |
 //! | `error` | Whether a failed write was refused, or has an unknown outcome |
+//! | `causes` | What `status` calls a failure |
 
 pub(crate) mod address;
 pub(crate) mod backend;
+pub(crate) mod causes;
 pub(crate) mod durability;
 pub(crate) mod error;
 mod growth;
@@ -35,6 +38,7 @@ mod timeline;
 pub(crate) mod unsettled;
 
 pub(crate) use error::{Error, Failed};
+pub(crate) use growth::Limits;
 pub(crate) use pool::{Pool, Purpose};
 pub(crate) use schema::{Schema, TableGroup};
 pub(crate) use server::{Server, Setup, Timeouts};

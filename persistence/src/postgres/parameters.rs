@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// Read here.
-const OURS: [&str; 14] = [
+const OURS: [&str; 15] = [
     "sslmode",
     "sslrootcert",
     "sslcert",
@@ -22,6 +22,7 @@ const OURS: [&str; 14] = [
     "passfile",
     "application_name",
     "connect_timeout",
+    "max_sessions",
     "keepalives",
     "keepalives_idle",
     "keepalives_interval",
@@ -107,6 +108,11 @@ impl<'a> Parameters<'a> {
     /// `None` also for 0, which asks for the default.
     pub fn seconds(&self, key: &str) -> Result<Option<Duration>, String> {
         Ok(self.number(key, MAX_SECONDS)?.filter(|it| *it > 0).map(|it| Duration::from_secs(it.into())))
+    }
+
+    /// `None` also for 0, which sets no limit.
+    pub fn max_sessions(&self) -> Result<Option<usize>, String> {
+        Ok(self.number("max_sessions", u16::MAX.into())?.filter(|it| *it > 0).map(|it| it as usize))
     }
 
     /// The query of the URL that the driver reads.

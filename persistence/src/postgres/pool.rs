@@ -4,9 +4,10 @@
 //! can all work on one.
 
 use super::backend::{Backend, Fate};
-use super::error::{hit_read_only, keeps_session};
-use super::growth::{self, Growth};
+use super::error::{hit_read_only, keeps_session, refused};
+use super::growth::{self, Growth, Limits};
 use super::{Error, Failed, Server, Session, TableGroup, history, progress};
+use crate::cause::Cause;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use leasehold_model::timeline::Timeline;
@@ -102,7 +103,7 @@ struct Sessions {
     count: watch::Sender<usize>,
     /// Only an elastic pool has it.
     growth: Option<Mutex<Growth>>,
-    reserve: u32,
+    limits: Limits,
     /// Its callers wait here in order of arrival.
     queue: tokio::sync::Mutex<()>,
     /// Held while it opens an extra session.
@@ -148,16 +149,17 @@ impl Pool {
         server: &Arc<Server>,
         sizes: [usize; 2],
         purpose: Purpose,
+        limits: Limits,
         first: Session,
     ) -> Result<[Self; 2], Error> {
-        let pools = Self::elastic(server, sizes, purpose, 0);
+        let pools = Self::elastic(server, sizes, purpose, limits);
         pools[0].adopt(first).await.map(|()| pools)
     }
 
-    /// The same without a session until the first use. Extra ones leave `reserve` more connections free than usual.
-    pub fn elastic(server: &Arc<Server>, sizes: [usize; 2], purpose: Purpose, reserve: u32) -> [Self; 2] {
+    /// The same without a session until the first use.
+    pub fn elastic(server: &Arc<Server>, sizes: [usize; 2], purpose: Purpose, limits: Limits) -> [Self; 2] {
         let growth = Some(Growth::new(Instant::now()).into());
-        let sessions = Arc::new(Sessions { growth, reserve, ..Sessions::default() });
+        let sessions = Arc::new(Sessions { growth, limits, ..Sessions::default() });
         sizes.map(|size| Self {
             server: Arc::clone(server),
             purpose,
@@ -254,7 +256,9 @@ impl Pool {
                 continue;
             }
             locked(growth).begin(Instant::now());
-            if let Ok(alone) = Arc::clone(&self.sessions.adding).try_lock_owned() {
+            if self.sessions.limits.allow(*count.borrow() + 1)
+                && let Ok(alone) = Arc::clone(&self.sessions.adding).try_lock_owned()
+            {
                 let pool = self.clone();
                 tokio::spawn(async move {
                     pool.add_extra().await;
@@ -281,12 +285,13 @@ impl Pool {
         self.sessions.growth.iter().for_each(|growth| locked(growth).pause(Instant::now()));
     }
 
-    /// Closes an extra session unless the server has room for it.
+    /// Closes an extra session unless the server and the limits have room for it.
     async fn if_room(&self, mut member: Member) -> Option<Member> {
         let has_room =
-            self.server.bounded(growth::has_room(&mut member.session.connection, self.sessions.reserve)).await;
+            self.server.bounded(growth::has_room(&mut member.session.connection, self.sessions.limits.reserve)).await;
+        let count = *self.sessions.count.borrow();
         match has_room {
-            Ok(false) if *self.sessions.count.borrow() > 1 => {
+            Ok(has_room) if count > 1 && !(has_room && self.sessions.limits.allow(count)) => {
                 self.pause_growth();
                 self.close_later(member);
                 None
@@ -359,7 +364,7 @@ impl Pool {
     async fn check(&self, member: &mut Member) -> Result<(), Failed> {
         member.checked_after = self.server.read_only_sessions();
         match self.server.check_writable(&mut member.session, self.server.timeouts().silence).await {
-            Err(Failed::ReadOnly(_)) if self.purpose == Purpose::Inspection => Ok(()),
+            Err(Failed::Found(Cause::ReadOnly, _)) if self.purpose == Purpose::Inspection => Ok(()),
             checked => checked,
         }
     }
@@ -370,7 +375,7 @@ impl Pool {
         self.put(lent.member);
     }
 
-    /// Takes a session back after an answer, or after an error that left it as it was. A read-only or lost one is closed.
+    /// Takes a session back after an answer, or after an error that left it as it was. Any other is closed.
     pub fn give_back<T>(&self, lent: Lent, answer: &Result<T, Failed>) -> Option<Lost> {
         if keeps_session(answer) {
             self.put_back(lent);
@@ -378,9 +383,8 @@ impl Pool {
         }
         if answer.as_ref().is_err_and(hit_read_only) {
             self.server.note_read_only();
-            return None;
         }
-        Some(Lost { backend: lent.backend(), permit: Some(lent.permit) })
+        (!answer.as_ref().is_err_and(refused)).then(|| Lost { backend: lent.backend(), permit: Some(lent.permit) })
     }
 
     /// Ends a lost session at the server and waits until it is gone: what it had under way is committed by then, or never will be. If that

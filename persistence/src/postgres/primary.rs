@@ -1,17 +1,19 @@
 //! Finds the primary among the hosts of a URL. A former primary may accept writes too; the latest timeline decides.
 
 use super::address::Address;
+use super::causes::{cause_of, cause_of_all};
 use super::error::{Failed, is_misconfiguration};
 use super::host::Host;
 use super::logins::Logins;
 use super::session::is_read_only;
 use super::{Session, timeline, within};
+use crate::cause::Cause;
 use futures::stream::{FuturesUnordered, StreamExt};
 use sqlx::Connection;
 use std::io::ErrorKind;
 use std::time::Duration;
 use tokio::sync::watch;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 /// How long the other hosts may take to answer once one accepts writes.
 const OTHERS_WITHIN: Duration = Duration::from_millis(200);
@@ -57,6 +59,10 @@ impl Primary {
             }
         }
         answers.extend(attempts.take_until(sleep(OTHERS_WITHIN)).collect::<Vec<_>>().await);
+        let causes = Vec::from_iter(answers.iter().map(|(_, answer)| match answer {
+            Ok(session) => session.is_none().then_some(Cause::ReadOnly),
+            Err(failed) => cause_of(failed),
+        }));
         let (mut reasons, mut misconfigured, mut is_outage) = (Vec::new(), None, false);
         for (endpoint, answer) in answers {
             let why = match answer {
@@ -75,7 +81,7 @@ impl Primary {
         }
         reasons.sort();
         // A replica may refuse a login that the absent primary would accept.
-        Err(misconfigured.filter(|_| !is_outage).unwrap_or(Failed::NoPrimary(reasons)))
+        Err(misconfigured.filter(|_| !is_outage).unwrap_or(Failed::NoPrimary(reasons, cause_of_all(&causes))))
     }
 
     async fn connect_if_writable(&self, host: &Host, limit: Duration) -> Result<Option<Session>, Failed> {
@@ -88,12 +94,22 @@ impl Primary {
 
     /// Connects to `host`, whatever its role.
     pub async fn dial(&self, host: &Host, limit: Duration) -> Result<Session, Failed> {
+        let began = Instant::now();
         let (connection, endpoint) = (within(limit, host.connect()).await, host.endpoint());
         self.logins.note(&endpoint, connection.as_ref().err());
         if matches!(&connection, Err(Failed::Sql(sqlx::Error::Io(why))) if why.kind() == ErrorKind::ConnectionRefused) {
             self.record(&endpoint, None);
         }
-        Ok(Session { connection: connection?, endpoint, timeline: None })
+        // A full pooler accepts the login, and lets the first request wait. A slow server is slow at both.
+        let mut connection = connection?;
+        match within(limit.saturating_sub(began.elapsed()), connection.ping()).await {
+            Ok(()) => Ok(Session { connection, endpoint, timeline: None }),
+            Err(Failed::Silent(waited)) if waited > limit / 2 => {
+                Err(Failed::Found(Cause::PoolerFull, "the login was accepted, but no session came".to_owned()))
+            }
+            Err(Failed::Silent(_)) => Err(Failed::Silent(limit)),
+            Err(failed) => Err(failed),
+        }
     }
 
     /// Asks the server, and remembers its answer.

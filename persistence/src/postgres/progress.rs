@@ -45,6 +45,6 @@ pub(super) async fn await_answer<T>(
 
 /// `false` also if the server cannot be asked. Ending the session is tried next, and logs why.
 async fn is_working(server: &Server, backend: Backend) -> bool {
-    let ask = async { backend.is_working(&mut server.connect().await.ok()?.connection).await.ok() };
+    let ask = async { backend.is_working(&mut server.connect_briefly().await.ok()?.connection).await.ok() };
     timeout(ASK_WITHIN, ask).await == Ok(Some(true))
 }

@@ -69,6 +69,7 @@ async fn watch_host(server: Arc<Server>, index: usize, pace: Pace, mut leader_wa
 }
 
 async fn wait_until_writable(server: &Server, index: usize, pace: Pace) -> Result<Option<u32>, Failed> {
+    server.pooler.allow()?;
     let (address, limit) = (server.address().await, server.timeouts().connect);
     let mut session = server.primary.dial(&address.hosts[index], address.connect_timeout.unwrap_or(limit)).await?;
     loop {

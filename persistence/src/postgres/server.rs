@@ -1,18 +1,21 @@
 //! One store's database: how it is reached, what every session is set to, and what a failure there means.
 
 use super::address::Address;
+use super::causes::{RecentCauses, cause_of};
 use super::durability::{WAIT_FOR_DISK, WAIT_FOR_REPLICAS};
-use super::error::{DENIED, code, is_damage, is_full, is_misconfiguration, is_rolled_back, is_tls, refused};
+use super::error::{DENIED, OF_ANOTHER_SESSION, code, is_damage, is_misconfiguration, is_rolled_back, is_tls, refused};
 use super::history::History;
+use super::pooler::Pooler;
 use super::primary::Primary;
 use super::session::is_read_only;
-use super::{Error, Failed, Schema, Session, pooler, timeline, within};
+use super::{Error, Failed, Schema, Session, timeline, within};
+use crate::cause::Cause;
 use leasehold_credentials::Reread;
 use leasehold_model::ClusterName;
 use sqlx::postgres::{PgConnection, PgSslMode};
 use sqlx::{Row, raw_sql};
-use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 /// PostgreSQL cuts names of applications there.
@@ -72,6 +75,8 @@ pub(crate) struct Server {
     /// See [`Self::read_only_sessions`].
     read_only_sessions: AtomicU64,
     pub history: History,
+    pub pooler: Arc<Pooler>,
+    pub causes: RecentCauses,
 }
 
 /// `name` as SQL needs it.
@@ -88,8 +93,8 @@ impl Server {
         let name = &setup.application[..setup.application.floor_char_boundary(MAX_NAME)];
         let address = Address::for_sessions(url, name.to_owned())?;
         let place = cluster.map_or_else(|| address.last().database(), |cluster| address.last().place(cluster));
-        let (primary, role, outlasts_errors, read_only_sessions, history) = Default::default();
-        Ok(Self { address, setup, place, primary, role, outlasts_errors, read_only_sessions, history })
+        let (primary, role, outlasts_errors, read_only_sessions, history, pooler, causes) = Default::default();
+        Ok(Self { address, setup, place, primary, role, outlasts_errors, read_only_sessions, history, pooler, causes })
     }
 
     pub const fn timeouts(&self) -> &Timeouts {
@@ -105,46 +110,28 @@ impl Server {
         self.address.last().hosts.len()
     }
 
-    /// A new session, as the server makes it.
-    pub async fn connect(&self) -> Result<Session, Failed> {
+    /// The URL's `max_sessions`.
+    pub fn max_sessions(&self) -> Option<usize> {
+        self.address.last().max_sessions
+    }
+
+    /// A new session for statements that leave nothing behind, not even a prepared one. Others need [`Self::connect`].
+    pub async fn connect_briefly(&self) -> Result<Session, Failed> {
+        self.pooler.allow()?;
         self.primary.connect(&self.address().await, self.timeouts().connect).await
     }
 
     /// Logs in, only to see whether the password is refused.
     pub async fn refuses_password(&self) -> bool {
-        if let Ok(session) = self.connect().await {
+        if let Ok(session) = self.connect_briefly().await {
             self.close(session).await;
         }
         self.primary.logins.were_refused()
     }
 
-    /// The first two sessions of a store. Refuses a pooler before any setting is made, which it would give to others.
-    pub async fn connect_pair(&self) -> Result<(Session, Session), Error> {
-        let mut first = self.connect().await.map_err(|failed| self.refused(&failed))?;
-        let mut second = self.connect().await.map_err(|failed| self.refused(&failed))?;
-        pooler::refuse(self, &mut first.connection, &mut second.connection).await?;
-        Ok((first, second))
-    }
-
-    /// The same for a store that can work on one session.
+    /// A session for a store that is being opened.
     pub async fn connect_first(&self) -> Result<Session, Error> {
-        let mut first = self.connect().await.map_err(|failed| self.refused(&failed))?;
-        self.refuse_pooler(&mut first).await.map(|()| first)
-    }
-
-    /// It takes a second session for a moment. A server that has none left says so itself, which shows that it is no pooler.
-    pub async fn refuse_pooler(&self, first: &mut Session) -> Result<(), Error> {
-        let address = self.address().await;
-        let host = address.hosts.iter().find(|it| it.endpoint() == first.endpoint).unwrap_or(&address.hosts[0]);
-        let mut second = match self.primary.dial(host, address.connect_timeout.unwrap_or(self.timeouts().connect)).await
-        {
-            Ok(second) => second,
-            Err(failed) if is_full(&failed) => return Ok(()),
-            Err(failed) => return Err(self.refused(&failed)),
-        };
-        pooler::refuse(self, &mut first.connection, &mut second.connection).await?;
-        self.close(second).await;
-        Ok(())
+        self.connect().await.map_err(|failed| self.refused(&failed))
     }
 
     /// Says good-bye. If that fails, the server ends the session when it notices.
@@ -199,7 +186,7 @@ impl Server {
     pub async fn check_writable(&self, session: &mut Session, limit: Duration) -> Result<(), Failed> {
         if within(limit, is_read_only(&mut session.connection)).await? {
             self.note_read_only();
-            return Err(Failed::ReadOnly(session.endpoint.clone()));
+            return Err(Failed::Found(Cause::ReadOnly, format!("{} is read-only", session.endpoint)));
         }
         Ok(())
     }
@@ -237,9 +224,14 @@ impl Server {
         self.unwritten(place, failed)
     }
 
-    /// A failure at `place` that is tried again, whatever its cause.
+    /// A failure at `place` that is tried again, whatever its cause. That is noted for `status`.
     pub fn outage(&self, place: &str, failed: &Failed) -> Error {
-        Error::Unavailable(format!("{place}: {failed}{}", self.missing_grant(failed)))
+        if code(failed).is_some_and(|code| OF_ANOTHER_SESSION.contains(&code)) {
+            // This pooler was not recognised, so no guard has seen the sign.
+            self.pooler.suspect();
+        }
+        cause_of(failed).into_iter().for_each(|cause| self.causes.note(cause));
+        Error::Unavailable(format!("{place}: {}{}", failed.explained(), self.missing_grant(failed)))
     }
 
     /// A statement that commits by itself has failed: it was refused, or its outcome is unknown.
@@ -252,6 +244,9 @@ impl Server {
 
     /// A failure while the store is opened. Wrong credentials, certificates or privileges will not get right by waiting.
     pub fn refused(&self, failed: &Failed) -> Error {
+        if cause_of(failed) == Some(Cause::TransactionMode) && !self.pooler.has_passed() {
+            return Error::Misconfigured(format!("{}: {failed}; {}", self.place, Cause::TransactionMode.cure()));
+        }
         if !is_misconfiguration(failed) {
             return self.unwritten(&self.place, failed);
         }

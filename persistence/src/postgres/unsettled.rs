@@ -74,7 +74,7 @@ async fn watched<K: Eq + Hash + Send + 'static>(unsettled: Weak<Unsettled<K>>, s
     loop {
         tokio::time::sleep(LOOK_AGAIN_EVERY).await;
         let Some(unsettled) = unsettled.upgrade() else { return };
-        let Ok(mut other) = server.connect().await else { continue };
+        let Ok(mut other) = server.connect_briefly().await else { continue };
         if matches!(server.bounded(session.end(&mut other.connection)).await, Ok(Fate::Ended)) {
             return unsettled.ended(session);
         }

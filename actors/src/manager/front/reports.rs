@@ -75,11 +75,12 @@ impl ManagerFront {
                 return Err(roster.outage().await.map_or(error, |why| Refusal::StoreUnavailable { why }.into()));
             }
         };
-        let (managers, members, outage, findings) =
+        let (managers, members, outage, mut findings) =
             tokio::join!(roster.managers(), roster.members(), roster.outage(), roster.findings());
         match (managers, outage) {
             (Ok(managers), _) => status.add_managers(managers),
             (Err(_), Some(outage)) => {
+                findings.problems.retain(|problem| *problem != outage);
                 status.block_restarts(&outage);
                 status.troubles.insert(0, outage);
             }

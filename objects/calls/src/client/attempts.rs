@@ -19,6 +19,8 @@ use tokio::time::Instant;
 
 /// The owner refuses a waiting call this long before its deadline, so that the caller hears "not run".
 const LONGEST_MARGIN: Duration = Duration::from_millis(250);
+/// A call that finds no owner ends up to this long before its deadline.
+const LONGEST_HEAD_START: Duration = Duration::from_secs(1);
 /// A process that is dying still takes connections, so the one repeat waits for another owner, or this long.
 const PAUSE_AFTER_BREAK: Duration = Duration::from_secs(1);
 /// How long a refused proof is tried again. Caller and owner both read a new secret within that time.
@@ -175,6 +177,11 @@ impl Call for Attempts<'_> {
             | Wants::Heartbeat(_)
             | Wants::AttemptEnd { .. } => u32::MAX,
         }
+    }
+
+    /// By default a gateway waits as long for the request that makes this call. It must still hear "not run".
+    fn head_start(&self, deadline: &Deadline) -> Duration {
+        (deadline.within() / 30).min(LONGEST_HEAD_START)
     }
 
     fn locate(&mut self) -> (Target, Result<Way, Outcome>) {

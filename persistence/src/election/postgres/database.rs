@@ -1,7 +1,7 @@
 //! The sessions of the election: each is on the primary, finds the tables made, and is ended by the server when it falls silent.
 
-use super::observation::READ_ONLY;
 use super::{PostgresOptions, locked};
+use crate::cause::Cause;
 use crate::cluster::Error;
 use crate::cluster::postgres::{Options, setup};
 use crate::postgres::primary::Role;
@@ -12,7 +12,6 @@ use leasehold_model::{ClusterName, Ttl};
 use sqlx::postgres::{PgArguments, PgConnection, PgRow};
 use sqlx::{AssertSqlSafe, FromRow, Postgres, raw_sql};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::time::{Instant, timeout};
 
@@ -48,8 +47,6 @@ pub(super) struct Database {
     pub request_timeout: Duration,
     pub has_demotion_time: bool,
     pub is_unit: bool,
-    /// Whether a session was opened once, which shows that the configuration is right.
-    reached: AtomicBool,
     /// The host that last answered a query, and when that was sent.
     answered: std::sync::Mutex<Option<(String, Instant)>>,
 }
@@ -69,7 +66,6 @@ impl Database {
             request_timeout,
             has_demotion_time,
             is_unit,
-            reached: AtomicBool::new(false),
             answered: None.into(),
         })
     }
@@ -92,13 +88,10 @@ impl Database {
     }
 
     async fn open(&self) -> Result<Session, Error> {
-        let (server, mut session) = (&self.server, self.connect().await?);
+        let (server, mut session) = (&self.server, self.server.connect_first().await?);
         let role = server.primary.role(&mut session, self.request_timeout).await;
         if role.map_err(|failed| self.outage(&failed))? == Role::ReadOnly {
-            return Err(Error::Unavailable(format!("{}: {READ_ONLY}", server.place)));
-        }
-        if !self.reached.load(Ordering::Relaxed) {
-            server.refuse_pooler(&mut session).await?;
+            return Err(Error::Unavailable(format!("{}: {}", server.place, Cause::ReadOnly)));
         }
         let connection = &mut session.connection;
         if let Some(version) = connection.server_version_num().map(|it| it / 10_000).filter(|it| *it < OLDEST_VERSION) {
@@ -111,14 +104,9 @@ impl Database {
             server.bounded(add_table(connection, table)).await.map_err(|failed| server.refused(&failed))?;
         }
         self.set_idle_timeout(connection, Some(self.ttl)).await?;
-        self.reached.store(true, Ordering::Relaxed);
         // A later refusal is an outage, such as a promoted server that lacks a line in `pg_hba.conf`.
         server.outlast_errors();
         Ok(session)
-    }
-
-    async fn connect(&self) -> Result<Session, Error> {
-        self.server.connect().await.map_err(|failed| self.server.refused(&failed).into())
     }
 
     /// Has the server end the session after so long a silence, or never.

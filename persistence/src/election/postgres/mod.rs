@@ -284,6 +284,9 @@ impl PostgresElections {
         let mut session = self.link.take().await?;
         let Some(key) = self.try_lock(&mut session).await? else {
             self.link.replace(Some(session)).await;
+            if server.max_sessions().is_some() {
+                *reserve = Reserve::default();
+            }
             return Ok(None);
         };
         let (mut session, mut writer) = (session.connection, reserve.take().connection);
@@ -324,7 +327,14 @@ impl Elections for PostgresElections {
         let id = observation::candidacy(Uuid::new_v4().as_bytes());
         let (address, turn, won) = Default::default();
         let candidacy = Arc::new(Candidacy { id, address, turn, won });
-        tokio::spawn(keep_reserve(Arc::downgrade(&candidacy), Arc::clone(&self.reserve), Arc::clone(&self.database)));
+        // Where sessions are scarce, a successor gets one that its predecessor has left.
+        if self.database.server.max_sessions().is_none() {
+            tokio::spawn(keep_reserve(
+                Arc::downgrade(&candidacy),
+                Arc::clone(&self.reserve),
+                Arc::clone(&self.database),
+            ));
+        }
         *locked(&self.candidacy) = Some(candidacy);
         Ok((id, self.database.ttl))
     }

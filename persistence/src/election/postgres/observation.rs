@@ -2,6 +2,7 @@
 
 use super::database::Query;
 use super::presence::LeaderSigns;
+use crate::cause::Cause;
 use leasehold_model::election::{CandidacyId, Leading};
 use leasehold_model::{Address, ClusterName};
 use sqlx::postgres::PgRow;
@@ -9,9 +10,6 @@ use sqlx::{FromRow, Row};
 use std::time::Duration;
 use tokio::time::Instant;
 use uuid::Uuid;
-
-/// Why nobody can lead on a replica.
-pub(super) const READ_ONLY: &str = "the server is read-only; name every server that may be the primary in store.url";
 
 /// A new row token of `id`. It begins with the id, so that others can name the leader.
 pub(super) fn token(id: CandidacyId) -> [u8; 16] {
@@ -135,7 +133,7 @@ impl Watch {
     /// Says why nobody can lead on this server.
     pub fn judge(&mut self, observation: Observation, now: Instant) -> Result<Vacancy, String> {
         if observation.read_only {
-            return Err(READ_ONLY.to_owned());
+            return Err(Cause::ReadOnly.to_string());
         }
         let leader = observation.leader();
         // A manager without standbys holds the lock and makes no heartbeats.

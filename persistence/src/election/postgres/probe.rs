@@ -1,12 +1,14 @@
 //! Asks the servers of the URL what they are, for `status`.
 
 use super::database::Database;
+use crate::cause::Cause;
+use crate::postgres::causes::{cause_of, find_lock};
 use crate::postgres::durability::Durability;
 use crate::postgres::error::{is_full, refused};
 use crate::postgres::host::Host;
 use crate::postgres::session::fetch_as_login;
 use crate::postgres::{Failed, primary, within};
-use sqlx::{Connection, query_scalar};
+use sqlx::{Connection, Row, raw_sql};
 use std::time::Duration;
 use tokio::time::{Instant, sleep_until, timeout_at};
 
@@ -14,12 +16,16 @@ use tokio::time::{Instant, sleep_until, timeout_at};
 pub(super) const DEADLINE: Duration = Duration::from_millis(800);
 /// When a probe that failed is repeated, from its start. The roster's session has answered by then.
 const REPEAT_AFTER: Duration = Duration::from_millis(300);
+/// It ends before the deadline, so that a full pooler is told from silence.
+const DIAL_WITHIN: Duration = Duration::from_millis(750);
 
 /// How one server answered.
 #[derive(Clone)]
 pub(super) struct Probe {
     pub endpoint: String,
     pub state: State,
+    /// Why the probe could not write there, if that has a name.
+    pub cause: Option<Cause>,
 }
 
 #[derive(Clone)]
@@ -40,6 +46,8 @@ pub(super) struct Writable {
     pub timeline: Option<u32>,
     /// Whether its commits wait for a synchronous replica.
     pub is_blocked: bool,
+    /// Who keeps a table from being written, and the cure.
+    pub lock: Option<String>,
     /// Why a failover to one of its replicas can lose commits.
     pub loss: Option<Loss>,
 }
@@ -56,19 +64,22 @@ impl Probe {
     pub async fn of(database: &Database, host: &Host, began: Instant) -> Self {
         let endpoint = host.endpoint();
         let twice = async {
-            if let Ok(state) = ask(database, host).await {
-                return Ok(state);
+            match ask(database, host).await {
+                Err(_) if began.elapsed() < DIAL_WITHIN => sleep_until(began + REPEAT_AFTER).await,
+                answer => return answer,
             }
-            sleep_until(began + REPEAT_AFTER).await;
             ask(database, host).await
         };
-        let state = match timeout_at(began + DEADLINE, twice).await.unwrap_or(Err(Failed::Silent(DEADLINE))) {
+        let answer = timeout_at(began + DEADLINE, twice).await.unwrap_or(Err(Failed::Silent(DEADLINE)));
+        let cause =
+            answer.as_ref().map_or_else(cause_of, |it| matches!(it, State::ReadOnly).then_some(Cause::ReadOnly));
+        let state = match answer {
             Ok(state) => state,
             Err(_) if database.has_answered(&endpoint, began) => State::InUse,
             Err(failed) if is_full(&failed) => State::Full,
             Err(failed) => State::Failed(failed.to_string()),
         };
-        Self { endpoint, state }
+        Self { endpoint, state, cause }
     }
 
     pub const fn writable(&self) -> Option<&Writable> {
@@ -82,14 +93,20 @@ async fn ask(database: &Database, host: &Host) -> Result<State, Failed> {
     const HAS_REPLICAS: &str = "SELECT EXISTS (SELECT FROM pg_stat_replication \
          FULL JOIN pg_replication_slots ON pid = active_pid WHERE slot_type IS DISTINCT FROM 'logical')";
     let server = &database.server;
-    let mut session = server.primary.dial(host, DEADLINE).await?;
+    server.pooler.allow()?;
+    let mut session = server.primary.dial(host, DIAL_WITHIN).await?;
     let (role, mut connection) = (server.primary.role(&mut session, DEADLINE).await?, session.connection);
     let mut state = State::ReadOnly;
     if let primary::Role::Writable(timeline) = role {
         let commits = within(DEADLINE, fetch_as_login(&mut connection, COMMITS)).await?;
         let (started, is_blocked) = commits.ok_or(Failed::Sql(sqlx::Error::RowNotFound))?;
         let durability = within(DEADLINE, Durability::of(&mut connection)).await?;
-        let has_replicas = match within(DEADLINE, query_scalar(HAS_REPLICAS).fetch_one(&mut connection)).await {
+        let lock = match within(DEADLINE, find_lock(&mut connection)).await {
+            Err(failed) if refused(&failed) => None,
+            found => found?.as_ref().map(Failed::explained),
+        };
+        let replicas = async { raw_sql(HAS_REPLICAS).fetch_one(&mut connection).await?.try_get(0) };
+        let has_replicas = match within(DEADLINE, replicas).await {
             // A server that hides its replicas may have some.
             Err(failed) if refused(&failed) => true,
             answer => answer? || server.host_count() > 1,
@@ -99,7 +116,7 @@ async fn ask(database: &Database, host: &Host) -> Result<State, Failed> {
             Durability { names_replicas: true, synchronous_commit, .. } => Some(Loss::NotAwaited(synchronous_commit)),
             Durability { names_replicas: false, .. } => Some(Loss::NoSynchronousReplica),
         };
-        state = State::Writable(Writable { started, timeline, is_blocked, loss });
+        state = State::Writable(Writable { started, timeline, is_blocked, lock, loss });
     }
     within(DEADLINE, connection.close()).await.map(|()| state)
 }

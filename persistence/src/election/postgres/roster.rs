@@ -10,9 +10,11 @@ use super::observation::Observation;
 use super::presence::ManagerProof;
 use super::probe::{DEADLINE, Loss, Probe, State, Writable};
 use super::{ClusterValues, PostgresOptions, locked};
+use crate::cause::Cause;
 use crate::cluster::Error;
 use crate::election::{Findings, JoinTokens, Roster};
 use crate::postgres::Failed;
+use crate::postgres::causes::cause_of_all;
 use async_trait::async_trait;
 use futures::future::{BoxFuture, join_all};
 use leasehold_model::report::{MISSING_REPORTED_FOR, ManagerRole, ManagerStatus, MemberState, StoreMember};
@@ -131,6 +133,14 @@ impl PostgresRoster {
         Ok(self.link.fetch(replace.bind(silence.as_secs_f64())).await?.is_empty() && age <= silence)
     }
 
+    /// Why writes fail on a server that accepts them. No probe writes, so only our own writes show a full disk.
+    fn obstacle(&self, probes: &[Probe]) -> Option<String> {
+        let lock = probes.iter().find_map(|it| it.writable()?.lock.clone());
+        let met =
+            self.database.server.causes.lasting().into_iter().find(|it| matches!(it, Cause::DiskFull | Cause::Locked));
+        lock.or(met.map(|cause| cause.to_string())).map(|why| format!("PostgreSQL: {why}"))
+    }
+
     async fn probes(&self) -> Vec<Probe> {
         let mut kept = self.probes.lock().await;
         if let Some((_, probes)) = kept.as_ref().filter(|(at, _)| at.elapsed() < PROBES_KEPT_FOR) {
@@ -241,7 +251,7 @@ impl Roster for PostgresRoster {
     }
 
     async fn members(&self) -> Vec<StoreMember> {
-        let member = |Probe { endpoint, state }| {
+        let member = |Probe { endpoint, state, .. }| {
             let (name, state) = match state {
                 State::Writable(Writable { is_blocked: true, .. }) => {
                     (Some("primary, waiting for a synchronous replica"), MemberState::Unavailable)
@@ -257,25 +267,27 @@ impl Roster for PostgresRoster {
     }
 
     async fn outage(&self) -> Option<String> {
-        let (mut reasons, mut full) = (Vec::new(), None);
-        for Probe { endpoint, state } in self.probes().await {
+        let (probes, mut reasons, mut full) = (self.probes().await, Vec::new(), None);
+        for Probe { endpoint, state, .. } in &probes {
             reasons.push(match state {
                 State::Writable(Writable { is_blocked: true, .. }) => {
                     format!("{endpoint} waits for a synchronous replica")
                 }
-                State::Writable(_) | State::InUse => return None,
+                State::Writable(_) | State::InUse => return self.obstacle(&probes),
                 State::ReadOnly => format!("{endpoint} is read-only"),
                 State::Full => format!("{} has no free connection", full.insert(endpoint)),
                 State::Failed(why) => format!("{endpoint}: {why}"),
             });
         }
-        Some(match full {
+        let cause = cause_of_all(&Vec::from_iter(probes.iter().map(|it| it.cause)));
+        let outage = match full {
             Some(_) => format!("PostgreSQL: {}. Only a manager that has its sessions can lead", reasons.join("; ")),
             None if self.database.server.primary.logins.were_refused() => {
                 format!("PostgreSQL: {PASSWORD_REFUSED}, so no manager can lead: {PASSWORD_ADVICE}")
             }
-            None => format!("PostgreSQL: {}. No manager can lead until one does", Failed::NoPrimary(reasons)),
-        })
+            None => format!("PostgreSQL: {}. No manager can lead until one does", Failed::NoPrimary(reasons, cause)),
+        };
+        Some(cause.into_iter().fold(outage, |outage, cause| format!("{outage}; {cause}")))
     }
 
     async fn findings(&self) -> Findings {
@@ -283,10 +295,13 @@ impl Roster for PostgresRoster {
         let mut findings = Findings { problems: Vec::from_iter(several_primaries(&probes)), notes: Vec::new() };
         let is_refused = self.database.server.primary.logins.were_refused();
         findings.problems.extend(is_refused.then(|| format!("{PASSWORD_REFUSED} for the leader: {PASSWORD_ADVICE}")));
-        for Probe { endpoint, .. } in probes.iter().filter(|it| matches!(it.state, State::InUse) && !is_refused) {
-            findings.notes.push(format!(
-                "PostgreSQL server {endpoint} serves open sessions but gave no new one: check max_connections and its log"
-            ));
+        findings.problems.extend(self.obstacle(&probes));
+        for Probe { endpoint, cause, .. } in probes.iter().filter(|it| matches!(it.state, State::InUse) && !is_refused)
+        {
+            let advice = cause.map_or_else(|| "check max_connections and its log".to_owned(), |it| it.to_string());
+            findings
+                .notes
+                .push(format!("PostgreSQL server {endpoint} serves open sessions but gave no new one: {advice}"));
         }
         let lossy = probes.iter().filter_map(Probe::writable).find_map(|it| Some((it.loss.as_ref()?, it.timeline)));
         findings

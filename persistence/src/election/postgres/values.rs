@@ -7,10 +7,11 @@ use super::link::Link;
 use super::presence::ManagerProof;
 use super::units::UNITS;
 use crate::cluster::Error;
+use crate::postgres::causes::{cause_of, find_lock};
 use crate::postgres::schema::Table;
 use leasehold_model::{Address, ClusterName};
 use sqlx::postgres::{PgConnection, PgRow};
-use sqlx::{FromRow, query_as, query_scalar};
+use sqlx::{FromRow, query_as, raw_sql};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -125,10 +126,10 @@ impl ClusterValues {
     /// As [`Self::read`].
     pub async fn live_managers(&self) -> Result<Vec<Address>, Error> {
         let Database { server, cluster, .. } = &*self.database;
-        let mut session = server.connect().await.map_err(|failed| server.refused(&failed))?;
+        let mut session = server.connect_briefly().await.map_err(|failed| server.refused(&failed))?;
         let (began, mut proof) = (Instant::now(), ManagerProof::default());
         loop {
-            let rows = server.bounded(ManagerProof::query(cluster.as_str()).fetch_all(&mut session.connection)).await;
+            let rows = server.bounded(look_up(&mut session.connection, ManagerProof::query(cluster.as_str()))).await;
             let rows = rows.map_err(|failed| server.refused(&failed))?;
             let live = proof.accepted(&rows);
             // One unit is enough, since it names the leader. Other standbys may have their ports closed.
@@ -140,31 +141,54 @@ impl ClusterValues {
         }
     }
 
+    /// Why no unit can work on this database, with the cure, if that has a name. It changes nothing.
+    pub async fn diagnose(&self) -> Option<String> {
+        let server = &self.database.server;
+        let examine = async {
+            let mut session = server.connect().await?;
+            server.check_writable(&mut session, self.database.request_timeout).await?;
+            server.bounded(find_lock(&mut session.connection)).await
+        };
+        let failed = examine.await.unwrap_or_else(Some)?;
+        Some(format!("{} ({}: {failed})", cause_of(&failed)?, server.place))
+    }
+
     /// Up to 1,000 clusters of this database that have the value `name`, or managers with standbys. It changes nothing.
     ///
     /// # Errors
     /// As [`Self::read`].
     pub async fn find_clusters(&self, name: &str) -> Result<Vec<FoundCluster>, Error> {
         let server = &self.database.server;
-        let mut session = server.connect().await.map_err(|failed| server.refused(&failed))?;
+        let mut session = server.connect_briefly().await.map_err(|failed| server.refused(&failed))?;
         let found = server.bounded(find_clusters(&mut session.connection, name)).await;
         Ok(found.map_err(|failed| server.refused(&failed))?)
     }
 }
 
+/// Leaves nothing on the session, so that commands work through any pooler.
+async fn look_up<T>(connection: &mut PgConnection, query: Query<'_, T>) -> sqlx::Result<Vec<T>>
+where
+    T: for<'r> FromRow<'r, PgRow> + Send + Unpin,
+{
+    raw_sql("BEGIN; SET LOCAL lock_timeout = '5s'").execute(&mut *connection).await?;
+    let rows = query.persistent(false).fetch_all(&mut *connection).await?;
+    raw_sql("COMMIT").execute(connection).await.map(|_| rows)
+}
+
 async fn find_clusters(connection: &mut PgConnection, name: &str) -> sqlx::Result<Vec<FoundCluster>> {
-    const HAS: &str = "SELECT EXISTS (SELECT FROM pg_tables WHERE schemaname = 'leasehold' AND tablename = $1)";
+    const TABLES: &str = "SELECT tablename::text FROM pg_tables WHERE schemaname = 'leasehold'";
     const READ_VALUES: &str = "SELECT cluster, value FROM leasehold.cluster_values WHERE name = $1 LIMIT 1000";
     const READ_MANAGERS: &str = "SELECT DISTINCT cluster FROM leasehold.managers LIMIT 1000";
     let mut found = std::collections::BTreeMap::new();
     let new = |name: &String| FoundCluster { name: name.clone(), value: None, has_managers: false };
-    if query_scalar(HAS).bind(VALUES.0).fetch_one(&mut *connection).await? {
-        for (cluster, value) in query_as(READ_VALUES).bind(name).fetch_all(&mut *connection).await? {
+    let tables: Vec<(String,)> = look_up(connection, query_as(TABLES)).await?;
+    if tables.iter().any(|(it,)| it == VALUES.0) {
+        for (cluster, value) in look_up(connection, query_as(READ_VALUES).bind(name)).await? {
             found.entry(cluster).or_insert_with_key(new).value = Some(value);
         }
     }
-    if query_scalar(HAS).bind("managers").fetch_one(&mut *connection).await? {
-        for cluster in query_scalar(READ_MANAGERS).fetch_all(connection).await? {
+    if tables.iter().any(|(it,)| it == "managers") {
+        for (cluster,) in look_up(connection, query_as(READ_MANAGERS)).await? {
             found.entry(cluster).or_insert_with_key(new).has_managers = true;
         }
     }

@@ -19,12 +19,13 @@ mod write;
 
 use super::inbox::InboxStore;
 use super::{Acquired, Alarm, Error, Fence, Found, ObjectStore, Read, SecretChange, Write, Written, columns};
+use crate::cause::Cause;
 use crate::postgres::error::{code, is_rolled_back};
 use crate::postgres::pool::{Lent, Lost};
 use crate::postgres::server::Keepalives;
 use crate::postgres::unsettled::Unsettled;
 use crate::postgres::{
-    self, Failed, Pool, Purpose, Schema, Server, Setup, TableGroup, Timeouts, durability, promotions,
+    self, Failed, Limits, Pool, Purpose, Schema, Server, Setup, TableGroup, Timeouts, durability, promotions,
 };
 use async_trait::async_trait;
 use floors::Floors;
@@ -115,14 +116,19 @@ impl PostgresObjectStore {
         let mut first = server.connect_first().await?;
         let warnings = durability::check(&server, &mut first.connection).await?;
         let Layout { partitions: count, is_on_citus, .. } = Layout::usable(&server, &mut first.connection).await?;
-        let pools = Pool::open_elastic(&server, [WRITERS, READERS], Purpose::Lookups, first).await?;
+        // The partitions and the whole divide the sessions. If those are too few, all use one pool.
+        let share = server.max_sessions().map(|all| all / (count as usize + 1));
+        let limits = Limits { reserve: 0, max_sessions: share.filter(|it| *it > 0).or(server.max_sessions()) };
+        let pools = Pool::open_elastic(&server, [WRITERS, READERS], Purpose::Lookups, limits, first).await?;
         let newest_usable = if count > 0 { partitions::VERSION } else { TABLES.newest_usable };
         pools[0].prepare(&TableGroup { newest_usable, ..TABLES }).await?;
         warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
         let _promotions =
             (server.host_count() > 1).then(|| promotions::watch(&server, &Handle::current(), promotions::EXECUTOR));
         let partition = |number| {
-            let pools = Pool::elastic(&server, [WRITERS_OF_PARTITION, READERS], Purpose::Lookups, count);
+            let (sizes, limits) = ([WRITERS_OF_PARTITION, READERS], Limits { reserve: count, ..limits });
+            let pools =
+                if share == Some(0) { pools.clone() } else { Pool::elastic(&server, sizes, Purpose::Lookups, limits) };
             Arc::new(Self { route: Some(Route::new(number, is_on_citus)), ..Self::new(pools, true) })
         };
         let workers = citus::Workers { coordinator: pools[1].clone(), partitions: (0..count).map(partition).collect() };
@@ -244,7 +250,7 @@ impl PostgresObjectStore {
         match code(failed) {
             _ if !is_rolled_back(failed) => server.failed_write(failed).into(),
             Some(code) if self.route.is_some() && partitions::may_follow_commit(code) => {
-                Error::Unknown(format!("{}: {failed}", server.place))
+                Error::Unknown(server.outage(&server.place, failed).to_string())
             }
             Some(code) if OF_ONE_ROW.iter().any(|class| code.starts_with(class)) => Error::Invalid(failed.to_string()),
             _ => server.outage(&server.place, failed).into(),
@@ -305,6 +311,19 @@ impl ObjectStore for PostgresObjectStore {
     async fn refuses_password(&self) -> bool {
         let server = &self.writers.server;
         server.primary.logins.were_refused() && server.refuses_password().await
+    }
+
+    fn causes(&self) -> Vec<Cause> {
+        self.writers.server.causes.lasting()
+    }
+
+    async fn now_ms(&self) -> Result<Option<i64>, Error> {
+        let now = query_as("SELECT (extract(epoch FROM clock_timestamp()) * 1000)::bigint");
+        Ok(self.run::<(i64,)>(&self.readers, now).await?.pop().map(|(now,)| now))
+    }
+
+    async fn reach(&self) -> Result<(), Error> {
+        Ok(self.readers.lend().await.map(|lent| self.readers.put_back(lent))?)
     }
 
     async fn register(&self, namespace: &str, shard_count: u32) -> Result<u32, Error> {

@@ -77,7 +77,7 @@ impl PostgresAudit {
     pub async fn open(url: &str, cluster: &ClusterName) -> Result<Self, Error> {
         let settings = Settings { statement_timeout: STATEMENT, silence: STATEMENT * 2, ..Settings::default() };
         let server = setup::server(url, cluster, &settings)?;
-        let first = server.connect().await.map_err(|failed| server.refused(&failed))?;
+        let first = server.connect_first().await?;
         let sessions = Pool::open(&server, SESSIONS, Purpose::Inspection, first).await?;
         let mut lent = sessions.lend().await?;
         let (newest, known) = (TABLES.stored_version(&server, lent.connection()).await?, TABLES.newest_usable);

@@ -124,7 +124,7 @@ impl PostgresOplogStore {
         let sizes = (settings.writers.max(1), settings.readers.max(1));
         let settings = Settings { writers: sizes.0, readers: sizes.1, ..settings };
         let server = setup::server(url, cluster, &settings)?;
-        let (mut first, second) = server.connect_pair().await?;
+        let (mut first, second) = (server.connect_first().await?, server.connect_first().await?);
         let warnings = durability::check(&server, &mut first.connection).await?;
         let writers = Pool::open(&server, sizes.0, Purpose::Writes, first).await?;
         let readers = Pool::open(&server, sizes.1, Purpose::Reads, second).await?;

@@ -1,32 +1,22 @@
 //! The start of a session. The relay answers SCRAM itself, and leaves other methods to the driver.
 
 use super::binding::{ChannelBinding, certificate_hash};
+use super::message::{ERROR, Message, read_body, write};
 use super::{Relay, Stream};
 use postgres_protocol::authentication::sasl::{self, SCRAM_SHA_256, SCRAM_SHA_256_PLUS, ScramSha256};
 use sqlx::{Error, Result};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 /// The longest message of a login, in bytes.
 const MAX_MESSAGE: u32 = 64 << 10;
 /// The kinds of messages.
 const AUTHENTICATION: u8 = b'R';
-const ERROR: u8 = b'E';
 const PASSWORD: u8 = b'p';
 /// The steps of an authentication.
 const SASL: u32 = 10;
 const SASL_CONTINUE: u32 = 11;
 const SASL_FINAL: u32 = 12;
 
-struct Message {
-    kind: u8,
-    body: Vec<u8>,
-}
-
 impl Message {
-    async fn read(from: &mut impl Stream) -> Result<Self> {
-        Ok(Self { kind: from.read_u8().await?, body: read_body(from).await? })
-    }
-
     /// Its data, if it is this step of the authentication.
     fn step(&self, step: u32) -> Option<&[u8]> {
         self.body.strip_prefix(&step.to_be_bytes()).filter(|_| self.kind == AUTHENTICATION)
@@ -37,23 +27,8 @@ impl Message {
         if self.kind != ERROR {
             return Err(Error::Protocol("the server skipped a step of SCRAM".to_owned()));
         }
-        write(client, &[ERROR], &self.body).await
+        Ok(write(client, &[ERROR], &self.body).await?)
     }
-}
-
-async fn read_body(from: &mut impl Stream) -> Result<Vec<u8>> {
-    let length @ 4..=MAX_MESSAGE = from.read_u32().await? else {
-        return Err(Error::Protocol("a message of the login has an invalid length".to_owned()));
-    };
-    let mut body = vec![0; length as usize - 4];
-    from.read_exact(&mut body).await?;
-    Ok(body)
-}
-
-/// `kind` is empty for the startup message.
-async fn write(to: &mut impl Stream, kind: &[u8], body: &[u8]) -> Result<()> {
-    to.write_all(&[kind, &(body.len() as u32 + 4).to_be_bytes(), body].concat()).await?;
-    Ok(to.flush().await?)
 }
 
 /// Returns when the remaining bytes can be passed on as they are. With `channel_binding=require` the driver has seen nothing
@@ -64,8 +39,8 @@ pub(super) async fn run(
     client: &mut impl Stream,
     server: &mut impl Stream,
 ) -> Result<()> {
-    write(server, &[], &read_body(client).await?).await?;
-    let request = Message::read(server).await?;
+    write(server, &[], &read_body(client, MAX_MESSAGE).await?).await?;
+    let request = Message::read(server, MAX_MESSAGE).await?;
     if request.kind == ERROR {
         return request.pass_error(client).await;
     }
@@ -85,7 +60,7 @@ pub(super) async fn run(
         ChannelBinding::Require => Some(hash.map_err(unmet)?),
     };
     if bound_to.is_none() && !offers(SCRAM_SHA_256) {
-        return write(client, &[request.kind], &request.body).await;
+        return Ok(write(client, &[request.kind], &request.body).await?);
     }
     exchange(&relay.password, bound_to, client, server).await
 }
@@ -104,7 +79,7 @@ async fn exchange(
     let mut scram = ScramSha256::new(password.as_bytes(), binding);
     let first = [mechanism.as_bytes(), &[0], &(scram.message().len() as u32).to_be_bytes(), scram.message()].concat();
     write(server, &[PASSWORD], &first).await?;
-    let message = Message::read(server).await?;
+    let message = Message::read(server, MAX_MESSAGE).await?;
     let Some(challenge) = message.step(SASL_CONTINUE).map(<[u8]>::to_vec) else {
         return message.pass_error(client).await;
     };
@@ -114,7 +89,7 @@ async fn exchange(
     let mut scram = updated.map_err(std::io::Error::from)?.map_err(invalid)?;
     write(server, &[PASSWORD], scram.message()).await?;
     let unproved = |why| Error::Protocol(format!("the server did not prove that it knows the password: {why}"));
-    let message = Message::read(server).await?;
+    let message = Message::read(server, MAX_MESSAGE).await?;
     match message.step(SASL_FINAL) {
         Some(last) => scram.finish(last).map_err(unproved),
         None => message.pass_error(client).await,
@@ -136,7 +111,7 @@ mod tests {
         ] {
             let ((mut client, _driver), (mut server, mut mock)) = (duplex(1024), duplex(1024));
             let answer = async {
-                let first = String::from_utf8(Message::read(&mut mock).await.unwrap().body).unwrap();
+                let first = String::from_utf8(Message::read(&mut mock, MAX_MESSAGE).await.unwrap().body).unwrap();
                 for (step, data) in script {
                     let data = data.replace("NONCE", first.split_once(",r=").unwrap().1);
                     write(&mut mock, &[AUTHENTICATION], &[&step.to_be_bytes(), data.as_bytes()].concat())

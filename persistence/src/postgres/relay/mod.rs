@@ -1,10 +1,13 @@
-//! Does for the driver what it cannot do: TCP keepalives, trusting a self-signed certificate, and channel binding.
+//! Does for the driver what it cannot do: TCP keepalives, trusting a self-signed certificate, channel binding, and a
+//! guard behind poolers.
 //!
 //! The driver takes no socket from its caller. So it connects to a Unix socket of this process, and the relay passes its bytes
 //! to the server. See docs/internals/decisions/0013.
 
 mod binding;
+mod guard;
 mod login;
+mod message;
 mod socket;
 mod tls;
 
@@ -12,9 +15,12 @@ pub(super) use binding::ChannelBinding;
 pub(super) use socket::Keepalives;
 pub(super) use tls::Tls;
 
+use super::pooler::Claim;
 use socket::Listener;
 use sqlx::ConnectOptions;
 use sqlx::postgres::{PgConnectOptions, PgConnection, PgSslMode};
+use std::path::Path;
+use std::sync::Arc;
 use tokio::io::{AsyncRead, AsyncWrite, BufReader, split};
 use tokio::net::UnixStream;
 
@@ -45,34 +51,47 @@ impl Relay {
     }
 
     /// A connection to the server that `driver` names. A task of the current runtime serves it until either side closes.
-    pub async fn connect(&self, driver: &PgConnectOptions) -> sqlx::Result<PgConnection> {
-        let tcp = socket::connect(driver.get_host(), driver.get_port(), self.keepalives).await?;
-        let (mut server, certificate) = self.tls.negotiate(tcp, driver.get_host()).await?;
-        let listener = Listener::bind(driver.get_port())?;
+    pub async fn connect(&self, driver: &PgConnectOptions, claim: Option<Arc<Claim>>) -> sqlx::Result<PgConnection> {
+        let (host, port) = (driver.get_host(), driver.get_port());
+        let (mut server, certificate): (Box<dyn Stream>, _) = match socket_folder(driver) {
+            Some(folder) => (Box::new(UnixStream::connect(folder.join(format!(".s.PGSQL.{port}"))).await?), None),
+            None => self.tls.negotiate(socket::connect(host, port, self.keepalives).await?, host).await?,
+        };
+        let listener = Listener::bind(port)?;
         let local = driver.clone().socket(listener.folder()).ssl_mode(PgSslMode::Disable);
         let serve = async {
             let mut client = listener.accept().await?;
             login::run(self, certificate.as_deref(), &mut client, &mut server).await?;
-            tokio::spawn(forward(client, server));
+            tokio::spawn(async move {
+                let ended = match claim {
+                    Some(claim) => guard::forward(client, server, claim).await,
+                    None => forward(client, server).await,
+                };
+                if let Err(error) = ended {
+                    // The driver reports the closed connection to its caller.
+                    tracing::debug!(%error, "a connection to PostgreSQL broke");
+                }
+            });
             Ok(())
         };
         Ok(tokio::try_join!(serve, local.connect())?.1)
     }
 }
 
+/// Where the server's Unix socket is, unless it is reached by TCP.
+pub(super) fn socket_folder(driver: &PgConnectOptions) -> Option<&Path> {
+    driver.get_socket().map(Path::new).or_else(|| Some(Path::new(driver.get_host())).filter(|it| it.is_absolute()))
+}
+
 /// Closes both connections when one ends, so that a dropped session frees its lock.
-async fn forward(client: UnixStream, server: Box<dyn Stream>) {
+async fn forward(client: UnixStream, server: Box<dyn Stream>) -> std::io::Result<()> {
     async fn copy(from: impl AsyncRead + Unpin, mut to: impl AsyncWrite + Unpin) -> std::io::Result<u64> {
         // Unlike `copy_buf`, this flushes whenever it waits for input. TLS may hold bytes back until then.
         tokio::io::copy(&mut BufReader::with_capacity(BUFFER, from), &mut to).await
     }
     let ((from_client, to_client), (from_server, to_server)) = (client.into_split(), split(server));
-    let ended = tokio::select! {
-        ended = copy(from_client, to_server) => ended,
-        ended = copy(from_server, to_client) => ended,
-    };
-    if let Err(error) = ended {
-        // The driver reports the closed connection to its caller.
-        tracing::debug!(%error, "a connection to PostgreSQL broke");
+    tokio::select! {
+        ended = copy(from_client, to_server) => ended.map(drop),
+        ended = copy(from_server, to_client) => ended.map(drop),
     }
 }

@@ -85,7 +85,7 @@ mod tests {
         let url = "postgres://me@db/x?keepalives_idle=31&keepalives_interval=7&keepalives_count=4&tcp_user_timeout=900";
         let server = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let open = async |url: &str| {
-            let keepalives = Address::parse(url).unwrap().hosts.remove(0).relay.unwrap().keepalives;
+            let keepalives = Address::parse(url).unwrap().hosts.remove(0).relay.keepalives;
             connect("127.0.0.1", server.local_addr().unwrap().port(), keepalives).await.unwrap()
         };
         let stream = open(url).await;

@@ -1,0 +1,108 @@
+//! Finds the [`Cause`] of a failure, and remembers it for `status`.
+
+use super::error::{Failed, LOCK_NOT_AVAILABLE, NOT_OUR_SESSION, OF_ANOTHER_SESSION, READ_ONLY, state};
+use super::session::fetch_as_login;
+use crate::cause::Cause;
+use sqlx::postgres::PgConnection;
+use std::collections::BTreeMap;
+use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// Poolers have one SQLSTATE for all their errors, so only the text tells. These are PgBouncer's and Supavisor's.
+const POOLER_FULL: [&str; 4] =
+    ["no more connections allowed", "query_wait_timeout", "max clients reached", "max client connections reached"];
+
+/// `None` for any other failure, such as that of a server which is down.
+pub(crate) fn cause_of(failed: &Failed) -> Option<Cause> {
+    let error = match failed {
+        Failed::Sql(error) => error,
+        Failed::Silent(_) => return None,
+        Failed::NoPrimary(_, cause) => return *cause,
+        Failed::Found(cause, _) => return Some(*cause),
+    };
+    match state(error)? {
+        READ_ONLY => Some(Cause::ReadOnly),
+        "53100" => Some(Cause::DiskFull),
+        "53300" => Some(Cause::NoConnection),
+        LOCK_NOT_AVAILABLE => Some(Cause::Locked),
+        code if code == NOT_OUR_SESSION || OF_ANOTHER_SESSION.contains(&code) => Some(Cause::TransactionMode),
+        "08P01" | "XX000" => {
+            let message = error.as_database_error()?.message().to_lowercase();
+            POOLER_FULL.iter().any(|words| message.contains(words)).then_some(Cause::PoolerFull)
+        }
+        _ => None,
+    }
+}
+
+/// The cause that the failures of several hosts come to. It is normal that all but one are read-only.
+pub(crate) fn cause_of_all(hosts: &[Option<Cause>]) -> Option<Cause> {
+    let others = hosts.iter().copied().filter(|cause| *cause != Some(Cause::ReadOnly));
+    others.max().unwrap_or(Some(Cause::ReadOnly))
+}
+
+/// Names a session that keeps one of our tables from being written. One that only waits for its lock does that too.
+/// Transactions that are seen to be young do not count, and neither does autovacuum, which yields.
+pub(crate) async fn find_lock(connection: &mut PgConnection) -> sqlx::Result<Option<Failed>> {
+    const FIND: &str = "SELECT pid, nspname || '.' || relname FROM pg_locks JOIN pg_stat_activity USING (pid) \
+         JOIN pg_class ON pg_class.oid = relation JOIN pg_namespace ON pg_namespace.oid = relnamespace \
+         WHERE locktype = 'relation' AND datname = current_database() AND relkind IN ('r', 'p') \
+         AND nspname IN ('leasehold', 'leasehold_objects') \
+         AND mode IN ('ShareLock', 'ShareRowExclusiveLock', 'ExclusiveLock', 'AccessExclusiveLock') \
+         AND usesysid IS NOT NULL AND coalesce(xact_start < now() - interval '2 seconds', true) \
+         ORDER BY granted DESC LIMIT 1";
+    let found: Option<(i32, String)> = fetch_as_login(connection, FIND).await?;
+    Ok(found.map(|(pid, table)| Failed::Found(Cause::Locked, format!("session {pid} locks the table {table}"))))
+}
+
+/// When each cause was first and last met.
+#[derive(Default)]
+pub(crate) struct RecentCauses(Mutex<BTreeMap<Cause, (Instant, Instant)>>);
+
+/// For how long `cause` must recur to be shown, and how long after the last failure it is forgotten.
+const fn times(cause: Cause) -> (Duration, Duration) {
+    if matches!(cause, Cause::DiskFull) {
+        // Writes that need no new page still succeed, so failures may be rare.
+        return (Duration::ZERO, Duration::from_secs(30));
+    }
+    (Duration::from_secs(3), Duration::from_secs(8))
+}
+
+impl RecentCauses {
+    pub fn note(&self, cause: Cause) {
+        let (mut causes, now) = (self.0.lock().unwrap_or_else(PoisonError::into_inner), Instant::now());
+        let first =
+            causes.get(&cause).filter(|(_, last)| now - *last < times(cause).1).map_or(now, |(first, _)| *first);
+        causes.insert(cause, (first, now));
+    }
+
+    /// Those that `status` shows now.
+    pub fn lasting(&self) -> Vec<Cause> {
+        let lasts = |(&cause, &(first, last)): (&Cause, &(Instant, Instant))| {
+            let (shown_after, kept_for) = times(cause);
+            (last - first >= shown_after && last.elapsed() < kept_for).then_some(cause)
+        };
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).iter().filter_map(lasts).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn u17_a_cause_is_shown_only_while_it_recurs() {
+        let causes = RecentCauses::default();
+        for (pause, is_shown) in [(0, false), (2, false), (2, true), (7, true), (9, false)] {
+            tokio::time::advance(Duration::from_secs(pause)).await;
+            causes.note(Cause::Locked);
+            assert_eq!(causes.lasting() == [Cause::Locked], is_shown, "after {pause} s");
+        }
+    }
+
+    #[test]
+    fn u17_a_replica_beside_a_failed_primary_is_not_the_cause() {
+        let (replica, full) = (Some(Cause::ReadOnly), Some(Cause::NoConnection));
+        assert_eq!([replica, None, full].map(|other| cause_of_all(&[replica, other])), [replica, None, full]);
+    }
+}
