@@ -4,6 +4,7 @@ pub mod clock;
 pub mod expiry;
 pub mod extension;
 pub mod holder;
+pub mod identity_file;
 pub mod labels;
 pub mod lease_key;
 #[cfg(feature = "manager")]

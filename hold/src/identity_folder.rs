@@ -5,7 +5,7 @@
 use crate::{lock, predecessor};
 use rustix::fs::{Mode, OFlags};
 use std::convert::Infallible;
-use std::fs::{self, DirBuilder, File};
+use std::fs::{self, DirBuilder, DirEntry, File};
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::{DirBuilderExt, FileTypeExt, MetadataExt, symlink};
 use std::path::{Path, PathBuf};
@@ -34,8 +34,7 @@ impl IdentityFolder {
         paths.sort_by_cached_key(|path| !path.exists());
         for path in paths {
             ignoring(ErrorKind::AlreadyExists, DirBuilder::new().mode(0o700).create(&path))?;
-            let Some(lock) = lock_private(&path) else { continue };
-            let folder = Self { path, lock };
+            let Some(folder) = Self::lock(&path) else { continue };
             // S1: without this file, nothing says which application may still serve under that identity.
             if !predecessor::path(&folder.identity_file()).exists() {
                 folder.forget_identity()?;
@@ -46,6 +45,11 @@ impl IdentityFolder {
             return Ok(folder);
         }
         Err(io::Error::other("each of its folders is in use or not private"))
+    }
+
+    /// `None` if it is in use or not private.
+    pub(crate) fn lock(path: &Path) -> Option<Self> {
+        Some(Self { lock: lock_private(path)?, path: path.to_owned() })
     }
 
     pub(crate) fn identity_file(&self) -> PathBuf {
@@ -60,15 +64,15 @@ impl IdentityFolder {
     /// Keeps the folder's time recent, so that it does not look stale just after a kill.
     pub(crate) async fn keep_fresh(&self) -> Infallible {
         loop {
-            tokio::time::sleep(TOUCH_EVERY).await;
             if let Err(error) = self.lock.set_modified(SystemTime::now()) {
                 tracing::debug!(path = %self.path.display(), %error, "cannot touch the identity folder");
             }
+            tokio::time::sleep(TOUCH_EVERY).await;
         }
     }
 
     /// Removes the folder, unless it has an identity that a successor can use.
-    pub(crate) fn release(self, has_joined: bool) {
+    pub(crate) fn release(&self, has_joined: bool) {
         // A cleaner may have removed this folder, and then the path may be another holder's.
         if (has_joined || !self.identity_file().exists()) && lock::try_lock(&self.lock, &self.path).unwrap_or(false) {
             remove(&self.path);
@@ -76,10 +80,15 @@ impl IdentityFolder {
     }
 }
 
+/// As much of `parent` as one start looks at. A folder that cannot be read counts as empty.
+pub(crate) fn entries(parent: &Path) -> impl Iterator<Item = DirEntry> + use<> {
+    fs::read_dir(parent).into_iter().flatten().take(MAX_SCANNED).flatten()
+}
+
 /// Removes the folders and address locks of killed processes that never came back.
-pub(crate) async fn remove_stale() {
+pub(crate) async fn remove_stale(parent: &Path) {
     let prefix = lock::prefix();
-    for entry in fs::read_dir(std::env::temp_dir()).into_iter().flatten().take(MAX_SCANNED).flatten() {
+    for entry in entries(parent) {
         let age = || entry.metadata().ok()?.modified().ok()?.elapsed().ok();
         if entry.file_name().to_str().and_then(|name| name.strip_prefix(&prefix)).is_some_and(is_ours)
             && age() > Some(STALE_AFTER)

@@ -26,6 +26,7 @@ mod relay;
 mod reservations;
 mod session;
 mod supervisor;
+pub mod unit_folders;
 mod worker;
 
 pub use leasehold_shards::Error;

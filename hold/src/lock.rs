@@ -14,10 +14,14 @@ pub(crate) fn prefix() -> String {
     format!("leasehold-{}-", rustix::process::geteuid().as_raw())
 }
 
+/// The name of this user's entry for `key`.
+pub(crate) fn name(key: &str, extension: &str) -> String {
+    format!("{}{:016x}.{extension}", prefix(), xxhash_rust::xxh3::xxh3_64(key.as_bytes()))
+}
+
 /// This user's entry for `key` in the temporary folder.
 pub(crate) fn temporary(key: &str, extension: &str) -> PathBuf {
-    let hash = xxhash_rust::xxh3::xxh3_64(key.as_bytes());
-    std::env::temp_dir().join(format!("{}{hash:016x}.{extension}", prefix()))
+    std::env::temp_dir().join(name(key, extension))
 }
 
 /// Locks `file` until it is closed. `false` if another process has locked it, or has removed it since it was opened.

@@ -148,7 +148,7 @@ impl Membership {
 
 async fn take_folder(options: &Options) -> Option<IdentityFolder> {
     let folder = IdentityFolder::take(options.folder_key.as_ref()?, &options.socket).await;
-    identity_folder::remove_stale().await;
+    identity_folder::remove_stale(&std::env::temp_dir()).await;
     if let Err(error) = &folder {
         tracing::warn!(%error, "no temporary folder for the identity file; set identity_file for quick restarts");
     }

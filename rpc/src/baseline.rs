@@ -184,6 +184,20 @@ impl ManagerService for BareServer {
         absent()
     }
 
+    async fn list_managers(
+        &self,
+        _: Request<wire::ListManagersRequest>,
+    ) -> Result<Response<wire::ListManagersResponse>, Status> {
+        absent()
+    }
+
+    async fn list_crashes(
+        &self,
+        _: Request<wire::ListCrashesRequest>,
+    ) -> Result<Response<wire::ListCrashesResponse>, Status> {
+        absent()
+    }
+
     async fn retry_object(
         &self,
         _: Request<wire::RetryObjectRequest>,

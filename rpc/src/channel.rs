@@ -21,7 +21,7 @@ use network::{Connector, Network};
 use resolver::Resolver;
 use std::future::Future;
 use std::io;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::Instant;
@@ -69,6 +69,8 @@ pub struct Dialer {
     via: Option<Arc<Via>>,
     proxy: Option<Arc<Proxy>>,
     bulk: bool,
+    /// The managers that a leader has listed last. Clones share them, so one answer serves all clients of a process.
+    pub(crate) listed_managers: Arc<Mutex<Vec<Address>>>,
 }
 
 impl std::fmt::Debug for Dialer {
@@ -88,6 +90,7 @@ impl Dialer {
             via: None,
             proxy: None,
             bulk: false,
+            listed_managers: Arc::default(),
         }
     }
 

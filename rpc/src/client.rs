@@ -32,7 +32,7 @@ use leasehold_model::reachability::{Report, ReportAnswer};
 use leasehold_model::routing::Pace;
 use leasehold_model::status::{ClusterStatus, Detail};
 use leasehold_model::steering::Steer;
-use leasehold_model::{AgentId, ExecutorId, ExecutorName, InvalidValue, ShardId, StoreMark};
+use leasehold_model::{Address, AgentId, ExecutorId, ExecutorName, InvalidValue, ShardId, StoreMark};
 use std::sync::Arc;
 use std::time::Duration;
 use tonic::metadata::AsciiMetadataValue;
@@ -92,6 +92,11 @@ fn no_steering(status: Status) -> Status {
 /// The same for a manager without commands for objects.
 fn no_objects(status: Status) -> Status {
     if status.code() == tonic::Code::Unimplemented { status::status(&manager::no_objects()) } else { status }
+}
+
+/// The same for a manager without `ListManagers` and `ListCrashes`.
+fn no_lists(status: Status) -> Status {
+    if status.code() == tonic::Code::Unimplemented { status::status(&manager::no_lists()) } else { status }
 }
 
 /// An executor without `InvokeBatch` has run none of the calls.
@@ -257,6 +262,18 @@ impl Manager for ManagerClient {
         let (mut client, message) = (self.client.clone(), encode::placement::question(question));
         let call = move |request| async move { client.preview_placement(request).await.map_err(no_steering) };
         decode::placement::preview(send(message, self.deadline, call).await?).map_err(unusable)
+    }
+
+    async fn list_managers(&self) -> Result<Vec<Address>, CallError> {
+        let mut client = self.client.clone();
+        let call = move |request| async move { client.list_managers(request).await.map_err(no_lists) };
+        decode::managers(send(wire::ListManagersRequest {}, self.deadline, call).await?).map_err(unusable)
+    }
+
+    async fn list_crashes(&self) -> Result<Vec<ExecutorId>, CallError> {
+        let mut client = self.client.clone();
+        let call = move |request| async move { client.list_crashes(request).await.map_err(no_lists) };
+        decode::crashes(send(wire::ListCrashesRequest {}, self.deadline, call).await?).map_err(unusable)
     }
 
     async fn retry_object(&self, object: ObjectName) -> Result<(), CallError> {

@@ -17,7 +17,7 @@ use leasehold_model::reachability::{Report, ReportAnswer};
 use leasehold_model::routing::Pace;
 use leasehold_model::status::{ClusterStatus, Detail};
 use leasehold_model::steering::Steer;
-use leasehold_model::{ExecutorId, ExecutorName, ShardId, StoreMark};
+use leasehold_model::{Address, ExecutorId, ExecutorName, ShardId, StoreMark};
 use std::sync::Arc;
 
 /// The sets that `FollowShards` brings.
@@ -140,6 +140,16 @@ pub trait Manager: Send + Sync + 'static {
         Err(no_steering())
     }
 
+    /// `ListManagers`: up to eight managers that run now. Empty from a manager without standbys.
+    async fn list_managers(&self) -> Result<Vec<Address>, CallError> {
+        Err(no_lists())
+    }
+
+    /// `ListCrashes`: the last 1,024 executors that were deregistered as crashed under this leader.
+    async fn list_crashes(&self) -> Result<Vec<ExecutorId>, CallError> {
+        Err(no_lists())
+    }
+
     /// `RetryObject`: asks the host that reports a problem of this object to retry it. Refused if none does.
     async fn retry_object(&self, _object: ObjectName) -> Result<(), CallError> {
         Err(no_objects())
@@ -173,6 +183,10 @@ pub(crate) fn unknown_method(what: &str) -> CallError {
 
 pub(crate) fn no_departures() -> CallError {
     unknown_method("forget and drain --until-exit; upgrade the managers")
+}
+
+pub(crate) fn no_lists() -> CallError {
+    unknown_method("listing managers and crashes; upgrade the managers")
 }
 
 pub(crate) fn no_objects() -> CallError {

@@ -12,6 +12,9 @@
 //! | does not answer in time | the same, but the next one is asked by the next call |
 //! | cannot confirm that it leads | the next one is asked by the next call |
 //!
+//! Once [`Manager::list_managers`] has been answered, a call that reaches no configured manager takes the listed ones as hints.
+//! That holds for all clients with clones of one [`Dialer`].
+//!
 //! A connection that is given up matters where one address stands for many: kept, it would lead to the same standby for ever.
 //!
 //! Nothing is retried that may have been done (R13): another one is asked after a refusal or a connection that did not come about, which prove
@@ -89,6 +92,7 @@ struct Trail {
     asked: Vec<Address>,
     /// How many names were followed.
     followed: usize,
+    has_reached_configured: bool,
 }
 
 /// What is remembered between calls.
@@ -222,7 +226,14 @@ impl Managers {
         }
         let count = self.configured.len();
         let from_preferred = (state.at..state.at + count).map(|at| at % count);
-        let at = from_preferred.into_iter().find(|at| !trail.asked.contains(&self.configured[*at]))?;
+        let Some(at) = from_preferred.into_iter().find(|at| !trail.asked.contains(&self.configured[*at])) else {
+            // U16: the executor of a killed unit has lost its only configured manager.
+            let listed = self.dialer.as_ref().filter(|_| !trail.has_reached_configured)?.listed_managers();
+            let untried = listed.iter().filter(|it| !trail.asked.contains(it));
+            let hint = untried.min_by_key(|it| state.avoided.get(it))?.clone();
+            state.hint = Some(hint.clone());
+            return Some(self.link(&mut state, hint));
+        };
         (state.at, state.hint) = (at, None);
         Some(self.link(&mut state, self.configured[at].clone()))
     }
@@ -306,6 +317,8 @@ impl Managers {
             let waiting = Waiting { managers: self, asked: Some(&manager).filter(|_| !self.cancellable) };
             let answer = manager.link.ask(within, call).await;
             waiting.over();
+            trail.has_reached_configured |=
+                !matches!(answer, Err(CallError::Unreachable(_))) && self.configured.contains(&manager.address);
             match &answer {
                 Err(CallError::Refused(refusal @ Refusal::NotLeader { .. })) => {
                     let Some(leader) = self.redirected(refusal, trail) else {
@@ -518,6 +531,16 @@ impl Manager for Managers {
     async fn preview(&self, question: Question) -> Result<Preview, CallError> {
         let question = &question;
         self.of_all(|manager| async move { manager.preview(question.clone()).await }).await
+    }
+
+    async fn list_managers(&self) -> Result<Vec<Address>, CallError> {
+        let listed = self.of_all(|manager| async move { manager.list_managers().await }).await?;
+        self.dialer.iter().for_each(|dialer| dialer.listed_managers().clone_from(&listed));
+        Ok(listed)
+    }
+
+    async fn list_crashes(&self) -> Result<Vec<ExecutorId>, CallError> {
+        self.of_all(|manager| async move { manager.list_crashes().await }).await
     }
 
     async fn retry_object(&self, object: ObjectName) -> Result<(), CallError> {

@@ -94,6 +94,10 @@ impl ManagerDialer {
         }
     }
 
+    pub fn listed_managers(&self) -> MutexGuard<'_, Vec<Address>> {
+        lock(&self.dialer.listed_managers)
+    }
+
     pub fn dial(&self, manager: &Address) -> Channel {
         let shared = lock(&self.witnesses).upgrade().and_then(|client| lock(&client.channels).get(manager).cloned());
         shared.unwrap_or_else(|| self.dialer.dial(manager))

@@ -2,7 +2,6 @@
 
 use crate::holder::LeaseThread;
 use crate::host::Host;
-use crate::identity_file::IdentityFile;
 use crate::member::Member;
 use crate::preparing::Limits;
 use crate::presence::Presence;
@@ -14,6 +13,7 @@ use leasehold_actors::clock::{DebuggingClock, HolderClock, SharedClock};
 use leasehold_actors::expiry;
 use leasehold_actors::extension::{BuilderExt, Reach, options_from_env};
 use leasehold_actors::holder::message::CurrentLife;
+use leasehold_actors::identity_file::{IdentityFile, Role};
 use leasehold_model::fence::FenceKeeper;
 use leasehold_model::holder::{Identity, Settings};
 use leasehold_model::lease::Allowance;
@@ -390,10 +390,7 @@ impl Builder {
         if let Some(presence) = &mut presence {
             presence.take(self.join_timeout).await?;
         }
-        let identity_file = match &self.identity_file {
-            Some(path) => Some(Arc::new(IdentityFile::lock(path, self.join_timeout).await?)),
-            None => None,
-        };
+        let identity_file = self.lock_identity_file().await?;
         let program = self.program_name().map(|name| name.to_string());
         let service = unit::Service { name: self.service.clone(), program, ..unit::Service::default() };
         let unit = self.unit.as_ref().map(|socket| Unit::connect(socket, service, announcement)).transpose()?;
@@ -405,6 +402,15 @@ impl Builder {
         let security = dialer.security().clone();
         expiry::register_metric(&mut crate::lock(&host.member.metrics), move || security.expiries());
         Ok(LeaseThread { host, keeper, settings, dialer, managers, identity_file, presence, unit })
+    }
+
+    async fn lock_identity_file(&self) -> Result<Option<Arc<IdentityFile>>, Error> {
+        let Some(path) = &self.identity_file else { return Ok(None) };
+        let role = if self.server == Some(std::process::id()) { Role::Application } else { Role::Holder };
+        match IdentityFile::lock(path, role, self.join_timeout).await {
+            Ok(file) => Ok(Some(Arc::new(file))),
+            Err(error) => Err(Error::IdentityFile { path: path.clone(), why: error.to_string() }),
+        }
     }
 
     /// How long a stop lets the tasks of objects run.

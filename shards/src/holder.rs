@@ -2,7 +2,6 @@
 
 use crate::handler::Objection;
 use crate::host::Host;
-use crate::identity_file::IdentityFile;
 use crate::member::Member;
 use crate::presence::Presence;
 use crate::unit::Unit;
@@ -15,6 +14,7 @@ use leasehold_actors::holder::host::{HostWork, ShardHost};
 use leasehold_actors::holder::lease_holder::{HolderParts, LeaseHolder, Progressed, Shutdown};
 use leasehold_actors::holder::lease_metrics::LeaseMetrics;
 use leasehold_actors::holder::message::{Cleared, Fenced, FromHost, Recover, Sweep};
+use leasehold_actors::identity_file::IdentityFile;
 use leasehold_actors::lease_key::fresh_follower;
 use leasehold_actors::quotas::QuotasExt;
 use leasehold_model::error::CallError;
@@ -74,6 +74,8 @@ impl<H: Handler> LeaseThread<H> {
         let stopped = Stopped(Arc::clone(&self.host));
         let (member, managers) = (&stopped.0.member, self.dial());
         let presence = OptionFuture::from(self.presence.take().map(|presence| presence.follow(member)));
+        let other_managers =
+            OptionFuture::from(self.unit.is_some().then(|| routing::follow_managers(member, &managers)));
         let unit = OptionFuture::from(self.unit.take().map(|unit| unit.follow(&stopped.0)));
         let membership = async {
             // The end of its connection tells the unit that the executor has left.
@@ -87,7 +89,8 @@ impl<H: Handler> LeaseThread<H> {
         tokio::select! {
             () = membership => {}
             Some(never) = presence => match never {},
-            never = routing::follow(member, managers) => match never {},
+            Some(never) = other_managers => match never {},
+            never = routing::follow(member, &managers) => match never {},
         }
     }
 

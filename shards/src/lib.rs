@@ -64,7 +64,6 @@ mod handler;
 mod heartbeats;
 mod holder;
 mod host;
-mod identity_file;
 mod isolate;
 mod layer;
 mod lease;

@@ -48,6 +48,8 @@ pub(crate) struct Member {
     pub(crate) quotas: Quotas,
     /// Wakes waiting callers when a shard has loaded or the table has changed.
     pub(crate) changed: Notify,
+    /// Told when an executor may have come or gone.
+    pub(crate) executors_changed: Notify,
     pub(crate) unfit: watch::Sender<Option<String>>,
     /// Whether it waits for its unit, and is unfit for that reason.
     pub(crate) awaits_admission: AtomicBool,
@@ -129,6 +131,7 @@ impl Member {
             routing: Mutex::default(),
             tunnel: OnceLock::new(),
             changed: Notify::new(),
+            executors_changed: Notify::new(),
             unfit: watch::Sender::new(None),
             awaits_admission: AtomicBool::new(false),
             calls_early: SetOnce::new(),

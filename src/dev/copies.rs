@@ -50,6 +50,7 @@ pub(super) async fn start(
             options: options.clone(),
             port: Some((listen, Address::new(listen.to_string())?)),
             debugged_as: Some(name.clone()),
+            identity_folder: None,
             times: StopTimes::within(StopTimes::DEFAULT),
             hung_after: None,
             signals_group: false,

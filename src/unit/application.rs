@@ -8,7 +8,9 @@ use super::signals::Recipients;
 use super::watchdog::{self, HungAfter, Verdict, Watchdog};
 use super::{ServiceCheck, Status, StopTimes};
 use crate::cli::{Exit, Failure};
+use futures::future::OptionFuture;
 use leasehold_config::typed;
+use leasehold_hold::unit_folders::UnitFolder;
 use leasehold_model::backoff::doubled;
 use leasehold_model::unit::{self, ExecutorOptions, JoinOptions};
 use leasehold_model::{Address, ExecutorName};
@@ -43,6 +45,8 @@ pub(crate) struct Launch {
     pub port: Option<(SocketAddr, Address)>,
     /// Under `dev`: its executor's name. Its lease then outlasts a breakpoint.
     pub debugged_as: Option<ExecutorName>,
+    /// Keeps its identity file for the next unit. Without one, that file is temporary.
+    pub identity_folder: Option<UnitFolder>,
     pub times: StopTimes,
     /// `None` if silence means nothing, as under `dev`.
     pub hung_after: Option<HungAfter>,
@@ -73,11 +77,11 @@ pub(crate) struct Application {
 
 impl Application {
     /// Starts it, on the main thread.
-    pub(crate) fn start(launch: Launch, children: &Children) -> Result<Self, Failure> {
+    pub(crate) fn start(mut launch: Launch, children: &Children) -> Result<Self, Failure> {
         let failed = |error| Failure::new(Exit::Failed, format!("cannot make a temporary folder: {error}"));
         let folder = tempfile::Builder::new().prefix("leasehold-").tempdir().map_err(failed)?;
         let (socket, (status, watched)) = (folder.path().join("unit.sock"), watch::channel(Status::default()));
-        let variables = variables(&launch, folder.path(), &socket)?;
+        let variables = Variables::new(&mut launch, folder.path(), &socket);
         let Launch { command, times, hung_after, signals_group, runs_once, dialer, service, port, .. } = launch;
         let announcements = Announcements::listen(&socket, status.clone())?;
         let clearance = port.as_ref().and(service.as_ref()).map(|it| it.clearance.clone());
@@ -139,22 +143,46 @@ impl Drop for Application {
 }
 
 /// U1: all that `join()` and a server need.
-fn variables(launch: &Launch, folder: &Path, socket: &Path) -> Result<Vec<(&'static str, OsString)>, Failure> {
-    let millis = |span: Duration| u64::try_from(span.as_millis()).unwrap_or(u64::MAX);
-    let executor = launch.port.as_ref().map(|(_, address)| ExecutorOptions {
-        address: address.to_string(),
-        name: launch.debugged_as.as_ref().map(ToString::to_string),
-        identity_file: folder.join("identity"),
-        grace_ms: millis(launch.times.grace),
-        stop_drain_ms: millis(launch.times.drain),
-        unit: socket.to_owned(),
-        debugging: launch.debugged_as.is_some(),
-    });
-    let mut variables = worker_variables(&JoinOptions { executor, ..launch.options.clone() })?;
-    if let Some((listen, _)) = launch.port {
-        variables.extend([("HOST", listen.ip().to_string().into()), ("PORT", listen.port().to_string().into())]);
+struct Variables {
+    options: JoinOptions,
+    listen: Option<SocketAddr>,
+    identity_folder: Option<UnitFolder>,
+}
+
+impl Variables {
+    fn new(launch: &mut Launch, folder: &Path, socket: &Path) -> Self {
+        let millis = |span: Duration| u64::try_from(span.as_millis()).unwrap_or(u64::MAX);
+        let executor = launch.port.as_ref().map(|(_, address)| ExecutorOptions {
+            address: address.to_string(),
+            name: launch.debugged_as.as_ref().map(ToString::to_string),
+            identity_file: folder.join("identity"),
+            grace_ms: millis(launch.times.grace),
+            stop_drain_ms: millis(launch.times.drain),
+            unit: socket.to_owned(),
+            debugging: launch.debugged_as.is_some(),
+        });
+        Self {
+            options: JoinOptions { executor, ..launch.options.clone() },
+            listen: launch.port.as_ref().map(|(listen, _)| *listen),
+            identity_folder: launch.identity_folder.take(),
+        }
     }
-    Ok(variables)
+
+    /// The identity folder may have been removed since the last start, and that must not fail this one.
+    fn for_next_start(&self) -> Result<Vec<(&'static str, OsString)>, Failure> {
+        let mut options = self.options.clone();
+        if let Some((executor, folder)) = options.executor.as_mut().zip(self.identity_folder.as_ref()) {
+            match folder.prepare() {
+                Ok(file) => executor.identity_file = file,
+                Err(error) => tracing::warn!(%error, "cannot keep the identity file; see --state-dir"),
+            }
+        }
+        let mut variables = worker_variables(&options)?;
+        if let Some(listen) = self.listen {
+            variables.extend([("HOST", listen.ip().to_string().into()), ("PORT", listen.port().to_string().into())]);
+        }
+        Ok(variables)
+    }
 }
 
 /// The variables of any process that reaches the cluster with `options`. Its holder is of this release.
@@ -168,7 +196,7 @@ pub(crate) fn worker_variables(options: &JoinOptions) -> Result<Vec<(&'static st
 
 struct Supervisor {
     command: Vec<OsString>,
-    variables: Vec<(&'static str, OsString)>,
+    variables: Variables,
     times: StopTimes,
     hung_after: Option<HungAfter>,
     signals_group: bool,
@@ -225,7 +253,7 @@ impl Supervisor {
 
     /// Returns whether the child has ended by itself, or was hung.
     async fn run_once(&self) -> Result<bool, Failure> {
-        let child = self.children.spawn(&self.command, &self.variables);
+        let child = self.children.spawn(&self.command, &self.variables.for_next_start()?);
         let child =
             child.map_err(|error| Failure::new(Exit::Failed, format!("cannot start the application: {error}")))?;
         let (pid, processes) = (child.pid.as_raw_pid(), Recipients { child, status: self.status.subscribe() });
@@ -252,8 +280,10 @@ impl Supervisor {
             }
             exit.is_some()
         };
+        let keep_fresh = OptionFuture::from(self.variables.identity_folder.as_ref().map(UnitFolder::keep_fresh));
         tokio::select! {
             has_crashed = life => Ok(has_crashed),
+            Some(never) = keep_fresh => match never {},
             never = self.children.on_user_signal(|signal| processes.pass_on(signal)) => match never {},
         }
     }

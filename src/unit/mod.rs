@@ -14,7 +14,7 @@
 //! | its heartbeats stop | It is not ready, and is killed after `--hung-after`. |
 //! | the unit has no contact with the running ones | Its executor is not admitted. One that was is restarted. |
 //! | it is another service | It is stopped for good. |
-//! | this process is killed | The child gets SIGTERM, and its executor leaves. |
+//! | this process is killed | The child gets SIGTERM, and its executor leaves through another manager. |
 
 mod application;
 mod child;

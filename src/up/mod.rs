@@ -68,9 +68,10 @@ impl Unit {
         keeping.spawn(keeper.await.map_err(|failure| password::failed_start(&plan, failure))?.keep());
         let (security, gateway_security) =
             (load_security(&plan.manager.security)?, load_security(&plan.gateway.security)?);
-        let managers = Managers::dial(Dialer::tcp().secured(&security), &plan.gateway.config.route.managers);
+        let dial = || Managers::dial(Dialer::tcp().secured(&security), &plan.gateway.config.route.managers);
+        keeping.spawn(plan.identity_folders().deregister_predecessors(dial().deadline(LEADER_PATIENCE)));
         let (manager, gateway, copies, is_stopping) = Default::default();
-        let (managers, contact) = (managers.deadline(LEADER_PATIENCE), Contact::new(Arc::clone(&plan.values)));
+        let (managers, contact) = (dial().deadline(LEADER_PATIENCE), Contact::new(Arc::clone(&plan.values)));
         let mut unit = Self {
             plan,
             manager,
@@ -221,6 +222,7 @@ impl Plan {
             options: join_options(&self.gateway, cluster.as_str(), &self.store),
             port: ports.next(),
             debugged_as: None,
+            identity_folder: if options.worker { None } else { self.identity_folders().create() },
             times: self.times,
             hung_after: (!options.worker).then(|| options.hung_after.unwrap_or_default()),
             signals_group: options.signal_group,

@@ -85,6 +85,13 @@ pub(crate) fn write_tokens(folder: &Path, cluster: &ClusterName, secrets: &[&Sec
     })
 }
 
+/// `--state-dir`, or its default.
+pub(super) fn state_folder(given: Option<PathBuf>) -> Option<PathBuf> {
+    let of_systemd = || std::env::split_paths(&typed::variable_os("STATE_DIRECTORY")?).next();
+    let of_user = || Some(std::env::home_dir()?.join(".local/state/leasehold"));
+    given.or_else(of_systemd).or_else(of_user)
+}
+
 /// Where a unit has the secret besides the database.
 #[derive(Clone)]
 pub(crate) enum Local {
@@ -106,9 +113,7 @@ impl Local {
         if !keeps_file {
             return Ok(Self::Nowhere);
         }
-        let of_systemd = || std::env::split_paths(&typed::variable_os("STATE_DIRECTORY")?).next();
-        let of_user = || Some(std::env::home_dir()?.join(".local/state/leasehold"));
-        let folder = folder.or_else(of_systemd).or_else(of_user).ok_or_else(|| unusable("there is no home folder"))?;
+        let folder = state_folder(folder).ok_or_else(|| unusable("there is no home folder"))?;
         Ok(Self::File(folder.join(format!("{cluster}.secret"))))
     }
 

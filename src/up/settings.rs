@@ -7,6 +7,7 @@ use crate::cli::{Exit, Failure, key_source, number};
 use crate::unit::{GATEWAY_DEFAULTS, HungAfter, Settings, StopTimes, find_program};
 use clap::builder::BoolishValueParser;
 use leasehold_config::{GatewayConfig, Loaded, ManagerConfig, Sources, StorageUrl, show_duration, typed};
+use leasehold_hold::unit_folders::UnitFolders;
 use leasehold_model::{Address, ClusterName};
 use leasehold_persistence::election::ClusterValues;
 use std::ffi::OsString;
@@ -59,7 +60,7 @@ pub(crate) struct Options {
     /// The 1, 3 or 5 units that are the managers and witnesses, by stable names [default: every unit is a manager]
     #[arg(long, value_name = "HOST,...", env = "LEASEHOLD_PEERS", value_delimiter = ',')]
     peers: Vec<String>,
-    /// With --peers: where the cluster's secret is kept, unless LEASEHOLD_SECRET has it [default: ~/.local/state/leasehold]
+    /// Keeps the files for a quick restart, and with --peers the cluster's secret [default: ~/.local/state/leasehold]
     #[arg(long, value_name = "FOLDER", env = "LEASEHOLD_STATE_DIR")]
     state_dir: Option<PathBuf>,
     /// How long a stop may take. Let the platform wait longer before SIGKILL [default: 25s]
@@ -212,6 +213,12 @@ impl Plan {
             times,
             manager,
         })
+    }
+
+    /// They are not found by the address, since a restarted container may get another.
+    pub(super) fn identity_folders(&self) -> UnitFolders {
+        let key = format!("unit {} {}", self.manager.config.cluster, self.options.cluster_port);
+        UnitFolders::new(secret::state_folder(self.options.state_dir.clone()), key)
     }
 
     /// Whether the managers use the database of `--store` too.

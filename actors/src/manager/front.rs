@@ -5,6 +5,7 @@ mod reports;
 
 use super::gate::Gate;
 use super::handle::ManagerHandle;
+use super::live_managers::LiveManagers;
 use super::older_managers::OlderManagers;
 use super::table_keeper::KeptTable;
 use super::witness::Witness;
@@ -77,6 +78,7 @@ pub struct ManagerFront {
     standing: watch::Receiver<LeaderStatus>,
     roster: Option<Arc<dyn Roster>>,
     older: Arc<OlderManagers>,
+    live: Arc<LiveManagers>,
     witness: Option<Arc<Witness>>,
     table: KeptTable,
     notes: Arc<[String]>,
@@ -86,8 +88,8 @@ impl ManagerFront {
     /// Follows `standing`.
     #[must_use]
     pub fn new(standing: watch::Receiver<LeaderStatus>) -> Self {
-        let (roster, older, witness, table, notes) = Default::default();
-        Self { standing, roster, older, witness, table, notes }
+        let (roster, older, live, witness, table, notes) = Default::default();
+        Self { standing, roster, older, live, witness, table, notes }
     }
 
     /// Lets reports list the managers and the store's members, and say why nobody leads.
@@ -216,6 +218,16 @@ impl Manager for ManagerFront {
 
     async fn preview(&self, question: Question) -> Result<Preview, CallError> {
         self.leadership()?.handle.preview(question).await
+    }
+
+    async fn list_managers(&self) -> Result<Vec<Address>, CallError> {
+        self.leadership()?;
+        let Some(roster) = &self.roster else { return Ok(Vec::new()) };
+        Ok(self.live.list(roster.as_ref()).await?)
+    }
+
+    async fn list_crashes(&self) -> Result<Vec<ExecutorId>, CallError> {
+        self.leadership()?.handle.list_crashes().await
     }
 
     async fn retry_object(&self, object: ObjectName) -> Result<(), CallError> {

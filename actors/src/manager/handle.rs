@@ -26,7 +26,7 @@ use leasehold_model::membership::{Beat, BeatAnswer, Join, Joined, Member, Presen
 use leasehold_model::message::ShardExplanation;
 use leasehold_model::plan::{Preview, Question};
 use leasehold_model::problem::ObjectName;
-use leasehold_model::protocol::{Deregistration, Grant, Registration, Renewal};
+use leasehold_model::protocol::{Deregistration, Ending, Grant, Registration, Renewal};
 use leasehold_model::quota::{QuotaChange, ReservationRequest, ReservationState, ResourceName, ResourceStatus};
 use leasehold_model::reachability::{Report, ReportAnswer};
 use leasehold_model::routing::Pace;
@@ -38,7 +38,8 @@ use leasehold_rpc::blocking;
 use leasehold_rpc::manager::{Manager, Pushes};
 use leasehold_rpc::routing::{LastRouting, Updates};
 use leasehold_rpc::witness::Witnesses;
-use std::sync::Arc;
+use std::collections::VecDeque;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use tokio::sync::{Semaphore, SemaphorePermit, oneshot, watch};
 
@@ -50,6 +51,7 @@ pub trait ExecutorLinks: Send + Sync + 'static {
 
 /// The most registrations, departures and operators' calls that may wait at a time. Renewals have a queue of their own (R45).
 pub const MAX_REGISTRATIONS: usize = 4096;
+const MAX_CRASHES: usize = 1024;
 
 /// Talks to the `Leader`. Cheap to clone; works from any thread.
 #[derive(Clone)]
@@ -62,6 +64,8 @@ pub struct ManagerHandle {
     registrations: Arc<Semaphore>,
     queue: RegistrationQueue,
     renewals: RenewalQueue,
+    /// The executors that were deregistered as crashed, the latest first.
+    crashes: Arc<Mutex<VecDeque<ExecutorId>>>,
 }
 
 impl ManagerHandle {
@@ -81,6 +85,7 @@ impl ManagerHandle {
             registrations: Arc::new(Semaphore::new(MAX_REGISTRATIONS)),
             queue: RegistrationQueue::default(),
             renewals: RenewalQueue::default(),
+            crashes: Arc::default(),
         }
     }
 
@@ -219,7 +224,14 @@ impl Manager for ManagerHandle {
 
     async fn deregister(&self, deregistration: Deregistration) -> Result<(), CallError> {
         let _room = self.room()?;
-        self.ask(|reply| Deregister(deregistration, reply)).await
+        let (executor, has_crashed) = (deregistration.executor, deregistration.ending != Ending::Stop);
+        self.ask(|reply| Deregister(deregistration, reply)).await?;
+        if has_crashed {
+            let mut crashes = self.crashes.lock().unwrap_or_else(PoisonError::into_inner);
+            crashes.push_front(executor);
+            crashes.truncate(MAX_CRASHES);
+        }
+        Ok(())
     }
 
     async fn routing(&self) -> Result<Routing, CallError> {
@@ -284,6 +296,14 @@ impl Manager for ManagerHandle {
         let _room = self.room()?;
         let previewer = self.leader.send(AskPreviewer).await.map_err(closed)?;
         Ok(blocking::if_large(self.executors(), move || previewer.answer(&question)).await?)
+    }
+
+    async fn list_managers(&self) -> Result<Vec<Address>, CallError> {
+        Ok(Vec::new())
+    }
+
+    async fn list_crashes(&self) -> Result<Vec<ExecutorId>, CallError> {
+        Ok(self.crashes.lock().unwrap_or_else(PoisonError::into_inner).clone().into())
     }
 
     async fn retry_object(&self, object: ObjectName) -> Result<(), CallError> {

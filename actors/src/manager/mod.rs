@@ -16,6 +16,7 @@ mod handle;
 mod history;
 mod leader;
 mod leader_gauge;
+mod live_managers;
 mod member_metrics;
 mod members;
 mod metrics;

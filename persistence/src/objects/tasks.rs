@@ -6,6 +6,7 @@
 use super::Error;
 use super::messages::{Message, MessageId, MessageRead};
 use async_trait::async_trait;
+use leasehold_model::ExecutorId;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
@@ -47,6 +48,8 @@ pub struct Running {
     pub token: i64,
     /// The name of its executor.
     pub process: String,
+    /// The id that its executor had then. `None` from 0.1.4.
+    pub executor: Option<ExecutorId>,
     /// When it was recorded.
     pub since: i64,
 }

@@ -150,3 +150,13 @@ pub(crate) fn push_answer(wire: &wire::AssignShardsResponse) -> Decoded<PushAnsw
     let claim = wire.claim.as_ref().map(|wire| claim(wire).within("claim")).transpose()?;
     Ok(PushAnswer { applied: wire.applied, claim })
 }
+
+/// The answer to `ListManagers`.
+pub(crate) fn managers(wire: wire::ListManagersResponse) -> Decoded<Vec<Address>> {
+    wire.addresses.into_iter().map(|address| Address::new(address).called("addresses")).collect()
+}
+
+/// The answer to `ListCrashes`.
+pub(crate) fn crashes(wire: wire::ListCrashesResponse) -> Decoded<Vec<ExecutorId>> {
+    wire.executor_ids.into_iter().map(|id| ExecutorId::from_slice("executor_ids", &id)).collect()
+}

@@ -7,7 +7,7 @@ use leasehold_model::message::{Push, PushAnswer};
 use leasehold_model::oplog_store::OplogStoreRef;
 use leasehold_model::program::Program;
 use leasehold_model::protocol::{Deregistration, Ending, Grant, Registration, Renewal};
-use leasehold_model::{Claim, ShardSet};
+use leasehold_model::{Address, Claim, ExecutorId, ShardSet};
 
 fn set(set: &ShardSet) -> wire::ShardSet {
     let (shards, epochs) = holdings(&set.shards);
@@ -123,4 +123,14 @@ pub(crate) fn push(push: &Push) -> wire::AssignShardsRequest {
 /// The answer to `AssignShards`.
 pub(crate) fn push_answer(answer: &PushAnswer) -> wire::AssignShardsResponse {
     wire::AssignShardsResponse { applied: answer.applied, claim: answer.claim.as_ref().map(claim) }
+}
+
+/// The answer to `ListManagers`.
+pub(crate) fn managers(addresses: Vec<Address>) -> wire::ListManagersResponse {
+    wire::ListManagersResponse { addresses: addresses.into_iter().map(Into::into).collect() }
+}
+
+/// The answer to `ListCrashes`.
+pub(crate) fn crashes(executors: Vec<ExecutorId>) -> wire::ListCrashesResponse {
+    wire::ListCrashesResponse { executor_ids: executors.into_iter().map(|id| id.as_bytes().to_vec()).collect() }
 }

@@ -56,6 +56,8 @@ impl Rule {
             "/leasehold.v1.ManagerService/Register"
             | "/leasehold.v1.ManagerService/ExtendLease"
             | "/leasehold.v1.ManagerService/PollWitness"
+            | "/leasehold.v1.ManagerService/ListManagers"
+            | "/leasehold.v1.ManagerService/ListCrashes"
             | "/leasehold.v1.ManagerService/GetRoutingTable"
             | "/leasehold.v1.ManagerService/WatchRoutingTable"
             | "/leasehold.v1.MembershipService/JoinGateway"

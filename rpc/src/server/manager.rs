@@ -241,6 +241,22 @@ impl ManagerService for Handlers {
         answered(self.api.preview(question).await, encode::placement::preview)
     }
 
+    async fn list_managers(
+        &self,
+        _: Request<wire::ListManagersRequest>,
+    ) -> Result<Response<wire::ListManagersResponse>, Status> {
+        let _slot = self.call()?;
+        answered(self.api.list_managers().await, encode::managers)
+    }
+
+    async fn list_crashes(
+        &self,
+        _: Request<wire::ListCrashesRequest>,
+    ) -> Result<Response<wire::ListCrashesResponse>, Status> {
+        let _slot = self.call()?;
+        answered(self.api.list_crashes().await, encode::crashes)
+    }
+
     async fn retry_object(
         &self,
         request: Request<wire::RetryObjectRequest>,

@@ -2423,6 +2423,22 @@ pub struct DeregisterRequest {
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct DeregisterResponse {}
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListManagersRequest {}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListManagersResponse {
+    /// At most 8, as host:port.
+    #[prost(string, repeated, tag = "1")]
+    pub addresses: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListCrashesRequest {}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListCrashesResponse {
+    /// At most 1024, of 16 bytes each.
+    #[prost(bytes = "vec", repeated, tag = "1")]
+    pub executor_ids: ::prost::alloc::vec::Vec<::prost::alloc::vec::Vec<u8>>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct GetRoutingTableRequest {
     /// A manager that does not lead answers with the last table that it knows, if it knows one. An older manager ignores this.
     #[prost(bool, tag = "1")]
@@ -3515,6 +3531,56 @@ pub mod manager_service_client {
                 );
             self.inner.unary(req, path, codec).await
         }
+        /// Some managers that run now. An executor asks them when it reaches none that it was configured with.
+        pub async fn list_managers(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ListManagersRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListManagersResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::codec::Codec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/leasehold.v1.ManagerService/ListManagers",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("leasehold.v1.ManagerService", "ListManagers"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// The latest executors that were deregistered as crashed under this leader. A lapsed lease is no crash.
+        pub async fn list_crashes(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ListCrashesRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListCrashesResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::codec::Codec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/leasehold.v1.ManagerService/ListCrashes",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("leasehold.v1.ManagerService", "ListCrashes"));
+            self.inner.unary(req, path, codec).await
+        }
         /// Has the host that reports a problem of this object retry it. Answered before the host has heard of it. Safe to repeat.
         pub async fn retry_object(
             &mut self,
@@ -3725,6 +3791,22 @@ pub mod manager_service_server {
             request: tonic::Request<super::PreviewPlacementRequest>,
         ) -> std::result::Result<
             tonic::Response<super::PreviewPlacementResponse>,
+            tonic::Status,
+        >;
+        /// Some managers that run now. An executor asks them when it reaches none that it was configured with.
+        async fn list_managers(
+            &self,
+            request: tonic::Request<super::ListManagersRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListManagersResponse>,
+            tonic::Status,
+        >;
+        /// The latest executors that were deregistered as crashed under this leader. A lapsed lease is no crash.
+        async fn list_crashes(
+            &self,
+            request: tonic::Request<super::ListCrashesRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListCrashesResponse>,
             tonic::Status,
         >;
         /// Has the host that reports a problem of this object retry it. Answered before the host has heard of it. Safe to repeat.
@@ -4535,6 +4617,96 @@ pub mod manager_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = PreviewPlacementSvc(inner);
+                        let codec = crate::codec::Codec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/leasehold.v1.ManagerService/ListManagers" => {
+                    #[allow(non_camel_case_types)]
+                    struct ListManagersSvc<T: ManagerService>(pub Arc<T>);
+                    impl<
+                        T: ManagerService,
+                    > tonic::server::UnaryService<super::ListManagersRequest>
+                    for ListManagersSvc<T> {
+                        type Response = super::ListManagersResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ListManagersRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as ManagerService>::list_managers(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ListManagersSvc(inner);
+                        let codec = crate::codec::Codec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/leasehold.v1.ManagerService/ListCrashes" => {
+                    #[allow(non_camel_case_types)]
+                    struct ListCrashesSvc<T: ManagerService>(pub Arc<T>);
+                    impl<
+                        T: ManagerService,
+                    > tonic::server::UnaryService<super::ListCrashesRequest>
+                    for ListCrashesSvc<T> {
+                        type Response = super::ListCrashesResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ListCrashesRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as ManagerService>::list_crashes(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ListCrashesSvc(inner);
                         let codec = crate::codec::Codec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

@@ -2,7 +2,7 @@
 
 import { type ChildProcess, spawn } from "node:child_process";
 import { once } from "node:events";
-import { lstatSync, mkdirSync, mkdtempSync, rmSync } from "node:fs";
+import { lstatSync, mkdirSync, mkdtempSync, openSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { dirname, join } from "node:path";
 import { describe, LeaseholdError } from "./errors.js";
@@ -19,12 +19,28 @@ export interface Installation {
   installAdvice(): string;
 }
 
+const aliveFiles = new Map<string, number>();
+
+/** The holder locks this file, which only a unit makes. Never close it: a free lock proves this process's end. */
+function openAliveFile(identityFile: string): number | "ignore" {
+  try {
+    const file = aliveFiles.get(identityFile) ?? openSync(`${identityFile}.alive`, "r");
+    aliveFiles.set(identityFile, file);
+    return file;
+  } catch {
+    // The holder reports a bad path, and records that there is no lock.
+    return "ignore";
+  }
+}
+
 export class ChildHolder {
   readonly socket: string;
   readonly #installation: Installation;
+  readonly #stdin: number | "ignore";
   #process: ChildProcess | undefined;
 
-  constructor(installation: Installation) {
+  constructor(installation: Installation, identityFile?: unknown) {
+    this.#stdin = typeof identityFile === "string" ? openAliveFile(identityFile) : "ignore";
     this.#installation = installation;
     const parent = Buffer.byteLength(tmpdir()) <= MAX_TMPDIR_BYTES ? tmpdir() : "/tmp";
     this.socket = join(mkdtempSync(join(parent, "leasehold-")), "holder.sock");
@@ -47,7 +63,7 @@ export class ChildHolder {
     const program = process.env.LEASEHOLD_EXECUTOR?.trim() || packagedBinary("shard-executor") || "shard-executor";
     const args = ["hold", "--child", "--socket", this.socket];
     try {
-      const child = spawn(program, args, { detached: true, stdio: ["ignore", "ignore", "inherit"] });
+      const child = spawn(program, args, { detached: true, stdio: [this.#stdin, "ignore", "inherit"] });
       if (child.pid !== undefined) this.#process = child;
       await once(child, "spawn");
       child.unref();

@@ -68,7 +68,8 @@ export class Link<S, L> {
     this.#options = options;
     this.#inUserTerms = inUserTerms;
     this.#wire = wire;
-    this.#holder = options.socket === undefined ? new ChildHolder(installation) : { socket: options.socket };
+    const { socket } = options;
+    this.#holder = socket === undefined ? new ChildHolder(installation, wire.identity_file) : { socket };
     this.#second = secondConnection?.(this.#holder.socket, this.#application);
   }
 

@@ -1,6 +1,8 @@
 //! A clock that runs only while this process could hear an attempt (J4). Nothing here does I/O, reads a clock or awaits.
 
 use leasehold_actors::extension::Health;
+use leasehold_model::ExecutorId;
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 pub(super) const TICK: Duration = Duration::from_millis(250);
@@ -8,6 +10,8 @@ pub(super) const TICK: Duration = Duration::from_millis(250);
 const STALLED: Duration = Duration::from_millis(1500);
 /// The lease of a test is very short, and that of a process under a debugger has no end.
 const LEASES: [Duration; 2] = [Duration::from_secs(2), Duration::from_secs(60)];
+/// The silence that is enough for an attempt of a crashed executor, if this owner has never heard it.
+const AFTER_CRASH: Duration = Duration::from_secs(3);
 
 #[derive(Default)]
 pub(super) struct Listening {
@@ -36,9 +40,55 @@ impl Listening {
     }
 }
 
+/// What an owner knows of the silence of one attempt. All times are those of [`Listening`].
+#[derive(Default)]
+pub(super) struct Silence {
+    /// Who runs the attempt, once its record has been read.
+    pub executor: Option<ExecutorId>,
+    since: Duration,
+    was_heard: bool,
+    has_crashed: bool,
+}
+
+impl Silence {
+    pub fn begin(now: Duration, was_heard: bool) -> Self {
+        Self { since: now, was_heard, ..Self::default() }
+    }
+
+    pub fn length(&self, now: Duration) -> Duration {
+        now - self.since
+    }
+
+    /// The length at which the attempt is replaced.
+    pub fn limit(&self, lease: Duration) -> Duration {
+        if self.has_crashed && !self.was_heard { lease.min(AFTER_CRASH) } else { lease }
+    }
+
+    /// Whether to ask the leader for crashes. After an ordinary move, an attempt is heard before that.
+    pub fn suggests_crash(&self, now: Duration) -> bool {
+        self.executor.is_some() && !self.was_heard && !self.has_crashed && self.length(now) >= AFTER_CRASH / 2
+    }
+
+    pub fn note_crashes(&mut self, crashed: &BTreeSet<ExecutorId>) {
+        self.has_crashed |= self.executor.is_some_and(|it| crashed.contains(&it));
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn j4_three_seconds_are_enough_only_for_an_unheard_attempt_of_a_crashed_executor() {
+        let ([crashed, other], lease) = ([1, 2].map(ExecutorId::from_u128), Duration::from_secs(12));
+        for (executor, was_heard, expected) in
+            [(Some(crashed), false, 3), (Some(crashed), true, 12), (Some(other), false, 12), (None, false, 12)]
+        {
+            let mut silence = Silence { executor, ..Silence::begin(Duration::ZERO, was_heard) };
+            silence.note_crashes(&[crashed].into());
+            assert_eq!(silence.limit(lease).as_secs(), expected, "{executor:?}, {was_heard}");
+        }
+    }
 
     #[test]
     fn j4_silence_counts_only_while_the_owner_could_hear() {

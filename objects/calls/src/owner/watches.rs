@@ -2,7 +2,7 @@
 //!
 //! A watch only saves time: it tells an attempt to stop, and finds a silent one. The commit decides who may write.
 
-use super::listening::{Listening, TICK};
+use super::listening::{Listening, Silence, TICK};
 use crate::tasks::{crashed, given_back};
 use crate::wire::{AttemptId, Remainder};
 use futures::FutureExt;
@@ -10,8 +10,10 @@ use futures::future::try_join_all;
 use leasehold_objects_storage::{AnyShards, Change, Commit, Error, ObjectId, Storage, lock};
 use leasehold_persistence::objects::messages::MessageId;
 use leasehold_persistence::objects::tasks::{TaskRecord, TaskSwap};
+use leasehold_rpc::manager::Manager;
+use leasehold_rpc::managers::Managers;
 use leasehold_shards::Lease;
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 use tokio::sync::{Notify, watch};
@@ -20,6 +22,8 @@ use tokio::time::{Instant, sleep, timeout_at};
 const MAX_WATCHES: usize = 65_536;
 /// A record is read this often, for changes by an operator.
 const REREAD_EVERY: Duration = Duration::from_secs(60);
+/// The least time between two questions to the leader.
+const ASK_PAUSE: Duration = Duration::from_secs(1);
 
 /// What the commit of an attempt's call must find.
 #[derive(Clone)]
@@ -39,8 +43,7 @@ enum Known {
 pub(crate) struct Watch {
     known: watch::Sender<Known>,
     doubted: Notify,
-    /// When it was last heard, by the clock of [`Listening`].
-    heard: Mutex<Duration>,
+    silence: Mutex<Silence>,
     fell_silent: Notify,
 }
 
@@ -62,6 +65,7 @@ pub(crate) struct Watches {
     shards: AnyShards,
     state: Mutex<State>,
     opened: Notify,
+    crash_suspected: Notify,
     /// Hears the shard and the task of each attempt that has ended.
     pub observer: OnceLock<Observer>,
 }
@@ -113,8 +117,8 @@ impl Watch {
 
 impl Watches {
     pub fn new(storage: &Arc<Storage>, shards: &AnyShards) -> Self {
-        let (state, opened, observer) = Default::default();
-        Self { storage: Arc::clone(storage), shards: shards.clone(), state, opened, observer }
+        let (state, opened, crash_suspected, observer) = Default::default();
+        Self { storage: Arc::clone(storage), shards: shards.clone(), state, opened, crash_suspected, observer }
     }
 
     pub fn lease_length(&self) -> Duration {
@@ -127,7 +131,7 @@ impl Watches {
         lock(&self.state).all.get(object).is_some_and(|own| own.range(first..=last).any(is_open))
     }
 
-    /// Counts `attempt` as heard, and watches it. `time` is that of its task, if that is known.
+    /// Watches `attempt`, whose silence begins now. `time` is that of its task, or `None` if the attempt itself has called.
     pub fn open(
         self: &Arc<Self>,
         lease: &Lease,
@@ -137,14 +141,15 @@ impl Watches {
     ) -> Result<Arc<Watch>, Error> {
         let (mut state, place) = (lock(&self.state), (lease.epoch(), attempt));
         if let Some(watch) = state.all.get(object).and_then(|own| own.get(&place)) {
-            *lock(&watch.heard) = state.listening.time;
+            *lock(&watch.silence) = Silence::begin(state.listening.time, true);
             return Ok(Arc::clone(watch));
         }
         if state.count >= MAX_WATCHES {
             return Err(Error::Overloaded(format!("the owner watches {MAX_WATCHES} running tasks; try again")));
         }
-        let (known, heard) = (watch::Sender::new(Known::Nothing), state.listening.time.into());
-        let watch = Arc::new(Watch { known, doubted: Notify::new(), heard, fell_silent: Notify::new() });
+        let (known, silence) =
+            (watch::Sender::new(Known::Nothing), Silence::begin(state.listening.time, time.is_none()).into());
+        let watch = Arc::new(Watch { known, doubted: Notify::new(), silence, fell_silent: Notify::new() });
         state.all.entry(object.clone()).or_default().insert(place, Arc::clone(&watch));
         state.count += 1;
         drop(state);
@@ -227,8 +232,28 @@ impl Watches {
             .any(|it| !matches!(*it.known.borrow(), Known::Current(_)))
     }
 
-    /// Finds the attempts that have been silent for a lease. It does not return.
+    /// Finds the attempts that have been silent for too long. It does not return.
     pub async fn listen(self: Arc<Self>) {
+        tokio::join!(self.measure_silences(), self.ask_for_crashes());
+    }
+
+    async fn ask_for_crashes(&self) {
+        let Some((dialer, addresses)) = self.shards.reach().map(|reach| reach.managers) else { return };
+        loop {
+            self.crash_suspected.notified().await;
+            match Managers::dial(dialer.clone(), &addresses).list_crashes().await.map(BTreeSet::from_iter) {
+                Ok(crashed) => {
+                    for watch in lock(&self.state).all.values().flat_map(BTreeMap::values) {
+                        lock(&watch.silence).note_crashes(&crashed);
+                    }
+                }
+                Err(error) => tracing::debug!(%error, "no leader says who has crashed; silent attempts get a lease"),
+            }
+            sleep(ASK_PAUSE).await;
+        }
+    }
+
+    async fn measure_silences(&self) {
         loop {
             if lock(&self.state).count == 0 {
                 self.opened.notified().await;
@@ -238,9 +263,11 @@ impl Watches {
             listening.tick(health);
             let (lease, mut overdue) = (listening.lease_length(health), 0);
             for watch in all.values().flat_map(BTreeMap::values) {
-                let silence = listening.time - *lock(&watch.heard);
-                overdue += u32::from(silence > lease / 2);
-                (silence >= lease).then(|| watch.fell_silent.notify_waiters());
+                let silence = lock(&watch.silence);
+                let (length, limit) = (silence.length(listening.time), silence.limit(lease));
+                overdue += u32::from(length > limit / 2);
+                (length >= limit).then(|| watch.fell_silent.notify_waiters());
+                silence.suggests_crash(listening.time).then(|| self.crash_suspected.notify_one());
             }
             *most_overdue = if overdue == 0 { 0 } else { overdue.max(*most_overdue) };
         }
@@ -295,6 +322,7 @@ impl Watches {
                 return Remainder::unknown(task.time);
             };
             time = Some(task.time.min(running.since));
+            lock(&watch.silence).executor = running.executor;
             // A commit may have overtaken the read.
             if watch.doubted.notified().now_or_never().is_some() {
                 continue;

@@ -94,7 +94,8 @@ impl Tasks {
         // It stays due, so that each later owner finds it.
         let (id, since) = (slot.progress.id, self.storage.now_ms());
         record.attempts = record.attempts.saturating_add(1);
-        record.running = Some(Running { token: id.token, process: self.shards.name().to_owned(), since });
+        let (process, executor) = (self.shards.name().to_owned(), Some(self.shards.executor()));
+        record.running = Some(Running { token: id.token, process, executor, since });
         let change = TaskChange::Record { record: record.text(), time, failures: 0, error: None };
         let is_recorded = self.swap(lease, TaskSwap { id: due.id, old, change }).await;
         if is_recorded != Ok(true) {

@@ -54,7 +54,7 @@ class Link:
     ) -> None:
         """`options` go to the holder. `rename_options` gives them the service's names in the holder's errors."""
         self._member, self._options, self._second, self._rename_options = member, dict(options), second, rename_options
-        self._process = None if sidecar else HolderProcess()
+        self._process = None if sidecar else HolderProcess(options.get("identity_file"))
         self._path = self._process.socket if self._process else str(sidecar)
         self._application = uuid.uuid4().hex
         self._join_by = now() + options.get("join_timeout_ms", 60_000) / 1000

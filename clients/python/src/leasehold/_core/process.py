@@ -1,6 +1,7 @@
 """The holder as a child process."""
 
 import asyncio
+import functools
 import logging
 import os
 import shutil
@@ -54,11 +55,21 @@ def _from_wheel() -> str | None:
     return shutil.which("shard-executor", path=packages / "bin")
 
 
+@functools.cache
+def _open_alive_file(identity_file: str) -> int:
+    """The holder locks this file, which only a unit makes. Never close it: a free lock proves this process's end."""
+    try:
+        return os.open(f"{identity_file}.alive", os.O_RDONLY)
+    except (OSError, ValueError):  # The holder reports a bad path, and records that there is no lock.
+        return subprocess.DEVNULL
+
+
 class HolderProcess:
     """Starts `shard-executor hold`, and starts it again when it has ended or is frozen."""
 
-    def __init__(self) -> None:
+    def __init__(self, identity_file: str | None = None) -> None:
         self._program = find_executor()
+        self._stdin = _open_alive_file(identity_file) if identity_file else subprocess.DEVNULL
         self._folder = tempfile.mkdtemp(prefix="leasehold-")
         if len(os.fsencode(self._folder)) > MAX_FOLDER_BYTES:
             os.rmdir(self._folder)
@@ -100,7 +111,7 @@ class HolderProcess:
         # Not asyncio's subprocess: that kills the child when the loop closes, and the holder must end last.
         self._child = subprocess.Popen(
             [self._program, "hold", "--child", "--socket", self.socket],
-            stdin=subprocess.DEVNULL,
+            stdin=self._stdin,
             stdout=subprocess.DEVNULL,
             start_new_session=True,
         )
