@@ -7,6 +7,9 @@ services:
       # The gateway and uvicorn believe what the private network says of a caller.
       LEASEHOLD__ROUTE__TRUSTED_PROXIES: 10.0.0.0/8,172.16.0.0/12,192.168.0.0/16
       FORWARDED_ALLOW_IPS: 10.0.0.0/8,172.16.0.0/12,192.168.0.0/16
+      LEASEHOLD_STATE_DIR: /var/tmp
+    # With these files, a restarted container frees its shards at once.
+    volumes: [/var/tmp]
     stop_grace_period: 30s
     restart: unless-stopped
     depends_on: [postgres]

@@ -8,10 +8,14 @@ spec:
   template:
     metadata: {labels: {app: visits}}
     spec:
+      # With these files, a restarted container frees its shards at once.
+      volumes: [{name: state, emptyDir: {}}]
       containers:
         - name: visits
           image: registry.example/visits:1
           envFrom: [{secretRef: {name: visits}}]
+          env: [{name: LEASEHOLD_STATE_DIR, value: /var/lib/leasehold}]
+          volumeMounts: [{name: state, mountPath: /var/lib/leasehold}]
           readinessProbe: {httpGet: {path: /readyz, port: 8080}, periodSeconds: 2}
           securityContext:
             runAsNonRoot: true

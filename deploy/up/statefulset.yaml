@@ -17,12 +17,16 @@ spec:
           maxSkew: 1
           whenUnsatisfiable: ScheduleAnyway
           labelSelector: {matchLabels: {app: visits}}
+      # With these files, a restarted container frees its shards at once.
+      volumes: [{name: state, emptyDir: {}}]
       containers:
         - name: visits
           image: registry.example/visits:1
           envFrom: [{secretRef: {name: visits}}]
           env:
             - {name: LEASEHOLD_PEERS, value: "visits-0.visits-peers,visits-1.visits-peers,visits-2.visits-peers"}
+            - {name: LEASEHOLD_STATE_DIR, value: /var/lib/leasehold}
+          volumeMounts: [{name: state, mountPath: /var/lib/leasehold}]
           readinessProbe: {httpGet: {path: /readyz, port: 8080}, periodSeconds: 2}
           securityContext:
             runAsNonRoot: true

@@ -40,6 +40,21 @@ pub async fn up_resident() -> Result<Measured> {
     script(PYTHON, &["-B", "tests/up/memory.py"])
 }
 
+/// `orphan_takeover_s`; the baseline is the lease.
+pub async fn orphan_takeover() -> Result<Measured> {
+    script(PYTHON, &["-B", "tests/up/takeover.py", "orphan_takeover_s"])
+}
+
+/// `restart_takeover_s`; the baseline is the lease.
+pub async fn restart_takeover() -> Result<Measured> {
+    script(PYTHON, &["-B", "tests/up/takeover.py", "restart_takeover_s"])
+}
+
+/// `task_takeover_s`; the baseline is the lease.
+pub async fn task_takeover() -> Result<Measured> {
+    script(PYTHON, &["-B", "tests/up/takeover.py", "task_takeover_s"])
+}
+
 /// One of the figures of `objects/figures.py`.
 pub async fn objects(figure: &str) -> Result<Measured> {
     script(PYTHON, &["-B", "tests/bench/objects/figures.py", figure])
