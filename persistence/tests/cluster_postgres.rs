@@ -544,6 +544,9 @@ async fn a_url_that_leads_nowhere_says_so_without_its_password() {
     ));
 }
 
+/// The connection that writes. Those of the lock and of the check for a pooler come first.
+const WRITER: usize = 2;
+
 const PASS: u8 = 0;
 /// What the server says is taken and thrown away, and the connection cut with it.
 const LOSE_ANSWER: u8 = 1;
@@ -615,11 +618,11 @@ async fn a_write_whose_answer_is_lost_is_found_by_its_tag() {
     let proxy = Proxy::before(&server);
     let (store, state) = filled_at(&server.url_at(proxy.port), options()).await;
     let (write, after) = raise(&state);
-    proxy.set(1, LOSE_ANSWER);
+    proxy.set(WRITER, LOSE_ANSWER);
     let told = store.commit(&write).await;
     assert!(matches!(told, Err(Error::Unknown(_))), "{told:?}");
     assert_eq!(store.outcome(write.tag).await, Ok(true));
-    assert_eq!(proxy.connections(), 3, "on a fresh connection");
+    assert_eq!(proxy.connections(), WRITER + 2, "on a fresh connection");
     assert_eq!(load(&store).await, after);
     store.commit(&raise(&after).0).await.unwrap();
 }
@@ -635,7 +638,7 @@ async fn a_write_that_was_found_not_to_have_landed_never_lands_later() {
     let (write, state) = raise(&state);
     store.commit(&write).await.unwrap();
     let (write, _) = raise(&state);
-    proxy.set(1, HOLD_REQUEST);
+    proxy.set(WRITER, HOLD_REQUEST);
     let told = store.commit(&write).await;
     assert!(matches!(told, Err(Error::Unknown(_))), "{told:?}");
     assert_eq!(store.outcome(write.tag).await, Ok(false));
@@ -644,7 +647,7 @@ async fn a_write_that_was_found_not_to_have_landed_never_lands_later() {
     // Only the old connection was last asked to write: it is idle since the write before.
     let old = "FROM pg_stat_activity WHERE application_name LIKE 'leasehold%' AND query LIKE 'WITH condition%'";
     let since = server.sql(&format!("SELECT state_change {old}"));
-    proxy.set(1, PASS);
+    proxy.set(WRITER, PASS);
     let waiting = format!("SELECT count(*) {old} AND (state <> 'idle' OR state_change = '{since}')");
     wait_until("the held write was carried out", PATIENCE, || server.sql(&waiting) == "0");
     assert_eq!(load(&store).await, state);

@@ -27,6 +27,8 @@ const RECOMMENDED: [(&str, &str); 6] = [
 ];
 /// With witnesses: the default `ttl` of Patroni.
 const DEMOTION_TIME: &str = "30s";
+/// The database sessions that a leading unit keeps beside those of its application.
+const OWN_SESSIONS: u16 = 3;
 
 /// The private ports, as offsets from `--cluster-port`.
 const MANAGER_GRPC: u16 = 0;
@@ -72,6 +74,9 @@ pub(crate) struct Options {
     /// How many processes of the application to run, such as one for each core
     #[arg(long, value_name = "N", env = "LEASEHOLD_COPIES", default_value_t = 1, value_parser = number::<u16>(1, 256))]
     pub(crate) copies: u16,
+    /// The most database sessions that this unit keeps: at least 3, and one for each copy [default: 3, and up to 5 for each copy]
+    #[arg(long, value_name = "N", env = "LEASEHOLD_MAX_SESSIONS", value_parser = number::<u16>(1, u16::MAX))]
+    max_sessions: Option<u16>,
     /// Kill an application that is silent for so long, or `never` [default: 30s, or twice its stall_timeout if longer;
     /// 10m until it has listened]
     #[arg(long, value_name = "TIME", env = "LEASEHOLD_HUNG_AFTER")]
@@ -119,8 +124,21 @@ impl Options {
         };
         let given = given.ok_or_else(|| refusal(", but none is set"))?;
         database_url::refuse_quotes(&given, Exit::Usage)?;
-        database_url::translate(&given)
-            .ok_or_else(|| refusal(&format!(", but it has another scheme; {}", database_url::ADVICE)))
+        let url = database_url::translate(&given)
+            .ok_or_else(|| refusal(&format!(", but it has another scheme; {}", database_url::ADVICE)))?;
+        self.with_max_sessions(url)
+    }
+
+    /// Adds each copy's share of `--max-sessions` to `url`.
+    fn with_max_sessions(&self, url: String) -> Result<String, Failure> {
+        let Some(all) = self.max_sessions else { return Ok(url) };
+        let least = OWN_SESSIONS + self.copies;
+        if all < least {
+            let why = format!("expected at least {least}: {OWN_SESSIONS} for the unit, and one for each copy");
+            return Err(Failure::new(Exit::Usage, format!("--max-sessions (or LEASEHOLD_MAX_SESSIONS): {why}")));
+        }
+        let separator = if url.contains('?') { '&' } else { '?' };
+        Ok(format!("{url}{separator}max_sessions={}", (all - OWN_SESSIONS) / self.copies))
     }
 
     /// The variable that has set `key` in place of a flag.

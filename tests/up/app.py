@@ -1,6 +1,7 @@
 """The application of these tests. It gives `join` no address. Variables that begin with APP_ change what it does.
 
     GET /visits/NAME?sleep_ms=N   counts a visit in the object NAME, and blocks the process for so long in that turn
+    GET /calls/NAME               counts one by a call; also as POST
     GET /slow?ms=N                answers after so long
     GET /hang/HOW                 blocks the process: `now`, or in a `message` or an `alarm` of the object `poison`
     GET /subprocess               answers with the exit code of one that takes three seconds
@@ -79,6 +80,10 @@ async def visit(request):
     return JSONResponse({"visits": count.state, "pid": os.getpid()})
 
 
+async def call_add(request: Request) -> JSONResponse:
+    return JSONResponse({"visits": await add.call(request.path_params["name"])})
+
+
 async def slow(request):
     print("a slow request has begun", flush=True)
     await asyncio.sleep(int(request.query_params["ms"]) / 1000)
@@ -122,6 +127,7 @@ def build() -> ShardMiddleware:
     shards = leasehold.join(kinds=KINDS, handler=Handler(), stall_timeout=stall_timeout, **service)
     routes = [
         Route("/visits/{name}", visit),
+        Route("/calls/{name}", call_add, methods=["GET", "POST"]),
         Route("/slow", slow),
         Route("/hang/{how}", begin_to_hang),
         Route("/task", start_task),

@@ -5,11 +5,9 @@ from programs import APP, KEY, visit
 from testbed.clusters.units import CLUSTER_PORT, PARTS, NetworkUnits
 from testbed.commands import run
 from testbed.network import inside
-from testbed.ports import free_port
-from testbed.processes import Child
 from testbed.relay import Relay
-from testbed.stores.postgres import UNPRIVILEGED, PostgresServer, postgres_url
-from testbed.waiting import wait_for
+from testbed.stores.pgbouncer import PgBouncer
+from testbed.stores.postgres import PostgresServer, postgres_url
 
 # A second network of each unit's machine, which leads nowhere.
 ELSEWHERE = "198.51.100.7"
@@ -118,16 +116,7 @@ def test_u3_an_application_on_loopback_is_told_to_listen_on_host(machines):
 @pytest.fixture
 def pooled(units, server, request):
     """The URL of PgBouncer in the mode of the parameter."""
-    port, database = free_port(), units.store.partition("?")[0].rpartition("/")[2]
-    (file := units.folder / "pgbouncer.ini").write_text(
-        f"[databases]\n{database} = host=127.0.0.1 port={server.port} user={server.role}\n[pgbouncer]\n"
-        f"listen_addr = 127.0.0.1\nlisten_port = {port}\nunix_socket_dir =\nauth_type = any\n"
-        f"pool_mode = {request.param}\ndefault_pool_size = 40\n"
-    )
-    units.folder.chmod(0o711)
-    pooler = Child(units, "pgbouncer", [*UNPRIVILEGED, "/usr/sbin/pgbouncer", file])
-    wait_for("PgBouncer", lambda: pooler.must_run() or "process up" in pooler.log.read_text())
-    return postgres_url(port, database)
+    return PgBouncer(units, server, units.store, request.param).url
 
 
 @pytest.mark.short

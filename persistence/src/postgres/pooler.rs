@@ -123,16 +123,20 @@ impl Claim {
         }
     }
 
-    /// A session that is marked already has the settings and locks of another connection, so it is ended.
     async fn mark(&self, connection: &mut PgConnection) -> sqlx::Result<()> {
-        let mark = format!(
-            "SELECT CASE current_setting('{MARK}' || pid, true) WHEN 'on' THEN pg_terminate_backend(pid)::text \
-             ELSE set_config('{MARK}' || pid, 'on', false) END FROM pg_backend_pid() AS pid"
-        );
+        let mark = format!("{}; SELECT set_config('{MARK}' || pg_backend_pid(), 'on', false)", end_if_marked());
         let backend = Backend::running(connection, &mark).await?;
         self.backend.get_or_init(|| backend);
         Ok(())
     }
+}
+
+/// SQL that ends its own session if that has the settings and locks of another connection of ours, from any process.
+fn end_if_marked() -> String {
+    format!(
+        "DO $$ BEGIN IF current_setting('{MARK}' || pg_backend_pid(), true) = 'on' THEN \
+         SET LOCAL role = none; PERFORM pg_terminate_backend(pg_backend_pid()); END IF; END $$"
+    )
 }
 
 impl Server {
@@ -188,6 +192,11 @@ impl Server {
         };
         let seen = within(self.timeouts().silence * 4, look(first, &mut second.connection)).await?;
         self.close(second).await;
+        if seen.is_some() {
+            // The owner of the session that the pooler hands out first may never meet another, and so notice nothing.
+            // If the statement ends that session, it fails.
+            within(limit, raw_sql(AssertSqlSafe(end_if_marked())).execute(first)).await.ok();
+        }
         Ok(seen)
     }
 }

@@ -131,8 +131,8 @@ impl Guard {
         tokio::io::copy(&mut client, &mut tokio::io::sink()).await.map(drop)
     }
 
-    /// Ends our sessions, whose settings and locks others would get. The transaction stays open, so that the pooler also closes
-    /// the session that it hands out first. Its owner might never meet another one, and so notice nothing.
+    /// Ends our sessions, whose settings and locks others would get. The transaction stays open, so that the pooler closes
+    /// this connection's session even where we may not end any.
     async fn withdraw(&mut self) -> Result<()> {
         if !self.is_idle {
             self.skip_answer().await?;
