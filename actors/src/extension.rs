@@ -119,6 +119,9 @@ pub trait Membership<L, R>: Send + Sync {
     /// Has the unit warn that a call keeps the service from listening.
     fn report_early_call(&self);
 
+    /// For problems of the whole process, which it may have without any shard.
+    fn reporter(&self) -> Reporter;
+
     /// Waits until the process begins to leave. Returns for how long work that holds no shard may then go on.
     fn leaving(&self) -> BoxFuture<'static, Duration>;
 
@@ -180,6 +183,9 @@ pub trait ShardsExt<L, R> {
     /// The last heartbeat of the process that shards are delegated to. A unit hears it in place of this process's own.
     fn note_heartbeat(&self, number: u64, stall_timeout: Duration);
 }
+
+/// Has `status` show a problem until the result is dropped.
+pub type Reporter = Box<dyn Fn(Problem) -> Box<dyn Send> + Send + Sync>;
 
 /// A problem that `status` shows until this is dropped.
 pub trait OpenProblem: Send + Sync {

@@ -7,7 +7,9 @@ use crate::{Handler, Lease, NotMine, Shards, lock};
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use futures::{FutureExt, StreamExt};
-use leasehold_actors::extension::{AnyEntry, Failure, Health, LeaseExt, Membership, OpenProblem, Reach, ShardsExt};
+use leasehold_actors::extension::{
+    AnyEntry, Failure, Health, LeaseExt, Membership, OpenProblem, Reach, Reporter, ShardsExt,
+};
 use leasehold_model::message::Owner;
 use leasehold_model::problem::Problem;
 use leasehold_model::timeline::Timeline;
@@ -143,6 +145,11 @@ impl<H: Handler> Membership<Lease, NotMine> for Untyped<H> {
 
     fn report_early_call(&self) {
         self.0.host.member.calls_early.set(()).ok();
+    }
+
+    fn reporter(&self) -> Reporter {
+        let member = Arc::clone(&self.0.host.member);
+        Box::new(move |problem| Box::new(Reported::new(&member, problem)))
     }
 
     fn leaving(&self) -> BoxFuture<'static, Duration> {

@@ -141,7 +141,7 @@ impl Storage {
             clock: clock::Clock::start(),
             metrics: StorageMetrics::new(&mut shards.metrics()),
         });
-        let (own, loaded) = (Arc::clone(&storage), shards.loaded());
+        let (own, loaded, report) = (Arc::clone(&storage), shards.loaded(), shards.reporter());
         tokio::spawn(async move {
             let serve = |lease: Lease| {
                 own.shard(&lease).is_loaded.store(true, Ordering::Release);
@@ -151,7 +151,8 @@ impl Storage {
             tokio::select! {
                 () = loaded.for_each(serve) => {}
                 () = own.report_failing_alarms() => {}
-                () = own.report_causes() => {}
+                () = causes::report_refusals(&*own.store, &report) => {}
+                () = causes::report_clock(&*own.store, &report) => {}
                 () = own.sweep() => {}
             }
         });
