@@ -23,6 +23,7 @@
 //! | [`steering`] | the operator's moves, pins and pause |
 //! | [`program`] | which service and version a process runs |
 //! | [`unit`](mod@unit) | what `up` and `dev` tell their application, and hear from it |
+//! | [`contact`] | which units of `up` serve, and which step aside |
 //! | [`follow`] | executors that managers never dial |
 //! | [`membership`] | gateways as members, tunnel records, presence |
 //! | [`reachability`] | what gateways report of the hosts that they reach |
@@ -51,6 +52,7 @@ pub mod backoff;
 pub mod command;
 pub mod commits;
 pub mod compat;
+pub mod contact;
 mod deadlines;
 mod departures;
 pub mod election;

@@ -1,7 +1,8 @@
 //! What `shard-manager up` or `dev` and the executor in their application tell each other.
 //!
 //! The application gets [`JoinOptions`] in [`VARIABLE`]. Its executor connects to the socket that they name, and sends a
-//! [`Report`] whenever that changes, one JSON object on each line. The unit answers once, with [`ADMITTED`].
+//! [`Report`] whenever that changes, one JSON object on each line. The unit answers with [`ADMITTED`], and then sends
+//! an [`Order`] whenever that changes.
 //!
 //! Before a process waits for anything, its [`Announcement`] goes to a second socket. A unit of 0.1.3 lacks that one, and
 //! would take any connection to the first for its executor.
@@ -117,6 +118,17 @@ pub struct Report {
     /// Whether a call seems to have kept it from listening. The unit logs that, since a Rust service may have no logger.
     #[serde(default)]
     pub calls_early: bool,
+    /// Whether it follows an [`Order`], which 0.1.4 does not.
+    #[serde(default)]
+    pub takes_orders: bool,
+}
+
+/// What a unit wants of an executor that it has admitted.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Order {
+    /// Why it must give up its shards and take none, if it must.
+    pub step_aside: Option<String>,
 }
 
 /// The application's last sign of life. The unit measures the silence, because the executor may stand still too.

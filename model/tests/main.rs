@@ -3,6 +3,7 @@
 
 mod account;
 mod commands;
+mod contact;
 mod election;
 mod holder;
 mod leader;

@@ -200,11 +200,14 @@ async fn sample<H: Handler>(host: Arc<Host<H>>) {
 
 /// Passes what the service says on to the lease holder. `do_send` loses a message only if the holder has ended.
 async fn forward(member: &Member, holder: &Addr<LeaseHolder>) -> Infallible {
-    let mut unfit = member.unfit.subscribe();
+    let (mut unfit, mut aside) = (member.unfit.subscribe(), member.aside.subscribe());
+    let send_fitness = || holder.do_send(FromHost(member.why_unfit().map_or(HostEvent::Fit, HostEvent::Unfit)));
     loop {
         tokio::select! {
-            Ok(()) = unfit.changed() => {
-                holder.do_send(FromHost(member.why_unfit().map_or(HostEvent::Fit, HostEvent::Unfit)));
+            Ok(()) = unfit.changed() => send_fitness(),
+            Ok(()) = aside.changed() => {
+                holder.do_send(FromHost(HostEvent::StepsAside(aside.borrow().is_some())));
+                send_fitness();
             }
             answers = member.answers() => {
                 for ((shard, epoch), answer) in answers {

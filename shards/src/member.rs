@@ -53,6 +53,8 @@ pub(crate) struct Member {
     pub(crate) unfit: watch::Sender<Option<String>>,
     /// Whether it waits for its unit, and is unfit for that reason.
     pub(crate) awaits_admission: AtomicBool,
+    /// Why its unit has made it unfit since.
+    pub(crate) aside: watch::Sender<Option<String>>,
     /// Set when a call seems to keep the service from listening.
     pub(crate) calls_early: SetOnce<()>,
     pub(crate) heartbeats: Heartbeats,
@@ -134,6 +136,7 @@ impl Member {
             executors_changed: Notify::new(),
             unfit: watch::Sender::new(None),
             awaits_admission: AtomicBool::new(false),
+            aside: watch::Sender::new(None),
             calls_early: SetOnce::new(),
             heartbeats: Heartbeats::default(),
             kinds: Mutex::default(),
@@ -173,7 +176,7 @@ impl Member {
     /// Why it takes no shard, if it takes none.
     pub(crate) fn why_unfit(&self) -> Option<String> {
         let waits = || self.awaits_admission.load(Ordering::Acquire).then(|| NOT_ADMITTED.to_owned());
-        self.unfit.borrow().clone().or_else(waits)
+        self.unfit.borrow().clone().or_else(waits).or_else(|| self.aside.borrow().clone())
     }
 
     /// Its unit lets it take shards.

@@ -3,14 +3,16 @@
 use crate::host::Host;
 use crate::member::Member;
 use crate::{Error, Handler, lock};
-use leasehold_model::unit::{ADMITTED, Announcement, Heartbeat, Report, STORE_FAILING, Service, announcement_socket};
+use leasehold_model::unit::{
+    ADMITTED, Announcement, Heartbeat, Order, Report, STORE_FAILING, Service, announcement_socket,
+};
 use std::convert::Infallible;
 use std::io::{self, ErrorKind, Write};
 use std::os::unix::net::UnixStream;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::unix::{ReadHalf, WriteHalf};
 use tokio::time::{Instant, sleep};
 
@@ -68,8 +70,11 @@ impl Unit {
 async fn listen(mut reader: ReadHalf<'_>, member: &Member) -> io::Result<Infallible> {
     reader.read_exact(&mut [0; ADMITTED.len()]).await?;
     member.admit();
-    // A later release may say more.
-    tokio::io::copy(&mut reader, &mut tokio::io::sink()).await?;
+    let mut lines = BufReader::new(reader).lines();
+    while let Some(line) = lines.next_line().await? {
+        let Order { step_aside } = serde_json::from_str(&line)?;
+        member.aside.send_replace(step_aside);
+    }
     Err(ErrorKind::UnexpectedEof.into())
 }
 
@@ -107,6 +112,7 @@ async fn report<H: Handler>(mut writer: WriteHalf<'_>, host: &Host<H>, service: 
             settled: member.settled.initialized(),
             heartbeat: Some(heartbeat),
             store_fails,
+            takes_orders: true,
             calls_early: member.calls_early.initialized(),
         };
         if told.as_ref() != Some(&report) {

@@ -17,11 +17,12 @@ use crate::runtime::on_own_thread;
 use actix::Addr;
 use leasehold_actors::clock::{GranterClock, HolderClock};
 use leasehold_actors::manager::{
-    Election, ElectionEnd, ElectionMetrics, ElectionParts, KeptTable, LeaderStatus, ManagerContext, ManagerFront,
-    ManagerMetrics, Mandate, Peers, Settings, Stage, StopElection, TableKeeper, Witness, elect_on_own_thread,
+    Election, ElectionEnd, ElectionMetrics, ElectionParts, HostingUnit, KeptTable, LeaderStatus, ManagerContext,
+    ManagerFront, ManagerMetrics, Peers, Settings, Stage, StopElection, TableKeeper, Witness, elect_on_own_thread,
 };
 use leasehold_config::{Leadership, Loaded, ManagerConfig, StandbyGrpc};
 use leasehold_gateway::lookup;
+use leasehold_model::contact::Mandate;
 use leasehold_model::{Address, election};
 use leasehold_persistence::election::{ClusterValues, Roster};
 use leasehold_rpc::channel::{Dialer, KeptNames};
@@ -43,8 +44,6 @@ pub struct ReplicaProcess {
     pub grpc: SocketAddr,
     /// Where HTTP is served.
     pub http: SocketAddr,
-    /// Where others dial it.
-    pub(crate) address: Address,
     pub(crate) status: watch::Receiver<LeaderStatus>,
     election: Addr<Election>,
     ended: watch::Receiver<Option<ElectionEnd>>,
@@ -56,8 +55,7 @@ pub struct ReplicaProcess {
 
 /// What the manager of a unit has, and no other.
 pub(crate) struct InUnit {
-    /// `status` shows them while it leads.
-    pub notes: Vec<String>,
+    pub host: Arc<dyn HostingUnit>,
     pub mandate: watch::Receiver<Mandate>,
     /// The unit's own session, if that is on the managers' store.
     pub values: Option<Arc<ClusterValues>>,
@@ -165,7 +163,7 @@ impl ReplicaProcess {
         let witness = Witness::start(address.clone(), Arc::new(GranterClock), standing.clone(), peers, &mut registry);
         servers.spawn_until_stop(witness.clone().recover());
         let front = ManagerFront::new(standing.clone()).with_roster(roster.clone()).with_witness(witness.clone());
-        let (front, status) = (front.with_notes(unit.as_ref().map_or(&[], |unit| &unit.notes)), standing.clone());
+        let (front, status) = (front.with_unit(unit.map(|unit| unit.host)), standing.clone());
         let source = Source::Replica(front.clone(), roster, address.clone());
         let page = page::routes(source, security, connections, servers.stopping(), &mut registry);
         let routes = http::operations(Operations { not_ready, registry }).merge(page);
@@ -188,7 +186,7 @@ impl ReplicaProcess {
         servers
             .serve("HTTP", http::serve(http_listener, routes, connections, servers.shutdown(), http::Closing::PATIENT));
         tracing::info!(%grpc, %http, "serving");
-        Ok(Self { grpc, http, address, status, election, ended, signs, witness, _witness_names, servers })
+        Ok(Self { grpc, http, status, election, ended, signs, witness, _witness_names, servers })
     }
 
     /// Why it can never lead, or not be reached where it does, once that is known.

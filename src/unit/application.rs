@@ -1,7 +1,6 @@
 //! Keeps one application running (U4).
 
 use super::child::Children;
-use super::clearance::{self, Clearance};
 use super::joining::Announcements;
 use super::link::Link;
 use super::signals::Recipients;
@@ -84,7 +83,6 @@ impl Application {
         let variables = Variables::new(&mut launch, folder.path(), &socket);
         let Launch { command, times, hung_after, signals_group, runs_once, dialer, service, port, .. } = launch;
         let announcements = Announcements::listen(&socket, status.clone())?;
-        let clearance = port.as_ref().and(service.as_ref()).map(|it| it.clearance.clone());
         let link = port.map(|_| Link::listen(&socket, status.clone(), dialer, service)).transpose()?;
         let ((orders, ordered), ended) = (watch::channel(Order::Run), Arc::new(SetOnce::new()));
         let supervisor = Supervisor {
@@ -97,7 +95,6 @@ impl Application {
             children: children.clone(),
             status,
             orders: ordered,
-            clearance,
         };
         let (own, own_orders) = (Arc::clone(&ended), orders.clone());
         tokio::task::spawn_local(
@@ -204,7 +201,6 @@ struct Supervisor {
     children: Children,
     status: watch::Sender<Status>,
     orders: watch::Receiver<Order>,
-    clearance: Option<watch::Receiver<Clearance>>,
 }
 
 impl Supervisor {
@@ -260,12 +256,12 @@ impl Supervisor {
         tracing::info!(pid, "the application is started");
         self.status.send_modify(|it| {
             (it.is_running, it.is_silent, it.heartbeat) = (true, false, None);
-            (it.has_announced, it.has_listened) = (false, false);
+            (it.has_announced, it.has_listened, it.is_aside) = (false, false, false);
         });
         let life = async {
             let (order, exit) = tokio::select! {
                 exit = processes.child.exited() => (Order::Stop, Some(exit)),
-                () = clearance::withdrawn(self.clearance.clone()) => (Order::Stop, None),
+                () = self.refuses_to_step_aside() => (Order::Stop, None),
                 order = self.order(|order| order != Order::Run) => (order, None),
                 never = self.kill_when_hung(&processes) => match never {},
             };
@@ -286,6 +282,13 @@ impl Supervisor {
             Some(never) = keep_fresh => match never {},
             never = self.children.on_user_signal(|signal| processes.pass_on(signal)) => match never {},
         }
+    }
+
+    /// An executor of 0.1.4 gives up its shards only by leaving.
+    async fn refuses_to_step_aside(&self) {
+        let refuses = |status: &Status| status.is_aside && status.report.as_ref().is_some_and(|it| !it.takes_orders);
+        self.status.subscribe().wait_for(refuses).await.expect("the sender lives in `self`");
+        tracing::warn!("the application is restarted, so that it gives up its shards");
     }
 
     /// SIGKILL lets nothing end in order, so the work and the loads that were running count as crashed.

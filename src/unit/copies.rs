@@ -63,6 +63,11 @@ impl Statuses {
         self.all.iter().map(code).find(|code| *code != 0).unwrap_or(0)
     }
 
+    /// For each copy, whether it runs and has listened.
+    pub(crate) fn listening(&self) -> Vec<bool> {
+        self.all.iter().map(watch::Receiver::borrow).map(|it| it.is_running && it.has_listened).collect()
+    }
+
     pub(crate) fn any(&self, holds: impl Fn(&Status) -> bool) -> bool {
         self.all.iter().any(|status| holds(&status.borrow()))
     }

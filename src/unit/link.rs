@@ -1,12 +1,12 @@
-//! The unit's end of the connection to its executor: it hears reports, and admits the executor.
+//! The unit's end of the connection to its executor: it hears reports, admits the executor, and gives it orders.
 
 use super::joining::outlast_other_workers;
 use super::service::Verdict;
-use super::{ServiceCheck, Status, clearance};
+use super::{Clearance, ServiceCheck, Status};
 use crate::cli::{Exit, Failure};
 use leasehold_gateway::probe_service;
 use leasehold_model::message::Owner;
-use leasehold_model::unit::{ADMITTED, LISTEN_FIRST, Report};
+use leasehold_model::unit::{ADMITTED, LISTEN_FIRST, Order, Report};
 use leasehold_rpc::channel::Dialer;
 use std::convert::Infallible;
 use std::io;
@@ -100,8 +100,11 @@ impl Link {
         // Neither `dev` nor a restart waits for workers that may never come.
         let is_rollout = self.service.is_some() && !self.status.borrow().was_ready;
         outlast_other_workers(&self.status, is_rollout).await;
-        if let Some(service) = &self.service {
-            clearance::granted(service.clearance.clone(), |why| self.note_obstacle(why)).await;
+        while let Some(ServiceCheck { clearance, .. }) = &self.service
+            && let Some(why) = clearance.obstacle()
+        {
+            self.note_obstacle(why.clone());
+            clearance.changed(Some(&why)).await;
         }
         if let Some(service) = &self.service
             && let Err(why) = self.recognise(service).await
@@ -113,6 +116,24 @@ impl Link {
         writer.write_all(ADMITTED.as_bytes()).await?;
         self.status.send_modify(|status| status.obstacle = None);
         let Some(service) = &self.service else { return std::future::pending().await };
+        tokio::select! {
+            failure = self.give_orders(writer, &service.clearance) => failure,
+            never = self.keep_recording(service) => match never {},
+        }
+    }
+
+    async fn give_orders(&self, mut writer: WriteHalf<'_>, clearance: &Clearance) -> io::Result<Infallible> {
+        let mut order = Order::default();
+        loop {
+            clearance.changed(order.step_aside.as_ref()).await;
+            order.step_aside = clearance.obstacle();
+            writer.write_all((serde_json::to_string(&order)? + "\n").as_bytes()).await?;
+            self.status
+                .send_modify(|it| (it.is_aside, it.obstacle) = (order.step_aside.is_some(), order.step_aside.clone()));
+        }
+    }
+
+    async fn keep_recording(&self, service: &ServiceCheck) -> Infallible {
         let mut status = self.status.subscribe();
         loop {
             let recorded = self.report().await.service;

@@ -12,7 +12,7 @@
 //! | its executor joins | It takes no shard until a probe has reached it, and its service is the known one. |
 //! | a second process joins | The first is admitted only if the server outlives that one's refusal. |
 //! | its heartbeats stop | It is not ready, and is killed after `--hung-after`. |
-//! | the unit has no contact with the running ones | Its executor is not admitted. One that was is restarted. |
+//! | a link to another unit or the database is broken | Its executor is not admitted, or is told to step aside. |
 //! | it is another service | It is stopped for good. |
 //! | this process is killed | The child gets SIGTERM, and its executor leaves through another manager. |
 

@@ -8,7 +8,6 @@ use leasehold_persistence::election::ClusterValues;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use tokio::sync::watch;
 
 /// The name of [`Known`] among the cluster's values.
 const VALUE: &str = "service";
@@ -79,7 +78,7 @@ pub(crate) struct ServiceCheck {
     /// `--allow-service-change`.
     pub allows_change: bool,
     /// No application is compared or admitted without it.
-    pub clearance: watch::Receiver<Clearance>,
+    pub clearance: Clearance,
 }
 
 impl ServiceCheck {

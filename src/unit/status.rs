@@ -16,8 +16,10 @@ pub(crate) struct Status {
     pub is_connected: bool,
     /// What that executor has said last.
     pub report: Option<Report>,
-    /// Why it is not admitted.
+    /// Why it is not admitted, or has to step aside.
     pub obstacle: Option<String>,
+    /// Whether it was admitted, and then told to step aside.
+    pub is_aside: bool,
     /// The last one of this life. It outlasts the connection, since a hung application does not replace its holder.
     pub heartbeat: Option<Heartbeat>,
     /// Whether that is too long ago.

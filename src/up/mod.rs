@@ -15,8 +15,8 @@ use crate::cli::{Exit, Failure};
 use crate::serve::gateway::{GatewayProcess, Public, service_dialer};
 use crate::serve::replica::{InUnit, ReplicaProcess};
 use crate::serve::{bind, load_security};
-use crate::unit::{Children, Copies, Launch, ServiceCheck, Statuses, StopTimes, join_options};
-use contact::Contact;
+use crate::unit::{Children, Clearance, Copies, Launch, ServiceCheck, Statuses, StopTimes, join_options};
+use contact::{Contact, Dialers};
 use futures::future::OptionFuture;
 use leasehold_model::security::SecuritySettings;
 use leasehold_model::status::{Detail, ExecutorStatus};
@@ -31,10 +31,6 @@ use tempfile::TempDir;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 
-/// U6: what `status` says of a cluster without `--peers`.
-const NO_PEERS: &str = "every unit is a manager, since --peers is not set: shards go out of service within a lease when \
-    the database is away, each unit's manager keeps database sessions, and an asynchronous failover of the database can \
-    give a shard two owners; see docs/run/deployment.md";
 /// How often a stopping manager asks whether an executor still needs it.
 const LEADER_POLL: Duration = Duration::from_millis(250);
 /// How long a unit waits for a leader that does not answer, at its start and at its stop.
@@ -71,7 +67,7 @@ impl Unit {
         let dial = || Managers::dial(Dialer::tcp().secured(&security), &plan.gateway.config.route.managers);
         keeping.spawn(plan.identity_folders().deregister_predecessors(dial().deadline(LEADER_PATIENCE)));
         let (manager, gateway, copies, is_stopping) = Default::default();
-        let (managers, contact) = (dial().deadline(LEADER_PATIENCE), Contact::new(Arc::clone(&plan.values)));
+        let (managers, contact) = (dial().deadline(LEADER_PATIENCE), Contact::new(&plan));
         let mut unit = Self {
             plan,
             manager,
@@ -87,19 +83,19 @@ impl Unit {
         let started = async {
             let plan = &unit.plan;
             if plan.place.runs_manager() {
-                let notes = Vec::from_iter(plan.manager.witnesses.is_none().then(|| NO_PEERS.to_owned()));
                 let values = plan.has_one_store().then(|| Arc::clone(&plan.values));
-                let in_unit = Some(InUnit { notes, mandate: unit.contact.mandate(), values });
+                let in_unit = Some(InUnit { host: unit.contact.host(), mandate: unit.contact.mandate(), values });
                 unit.manager = Some(ReplicaProcess::launch_for(in_unit, &plan.manager, &security).await?);
             }
-            unit.contact.start(plan, unit.manager.as_ref(), Dialer::tcp().secured(&security));
+            let dialer = service_dialer(&plan.gateway, &gateway_security)?.unwrap_or_else(Dialer::tcp);
+            let dialers = Dialers { managers: Dialer::tcp().secured(&security), copies: dialer.clone() };
+            unit.contact.start(plan, unit.manager.as_ref(), dialers);
             // The gateway and the application would warn of an election that takes a moment.
             timeout(LEADER_PATIENCE, leader_answers(&unit.managers)).await.ok();
-            let dialer = service_dialer(&plan.gateway, &gateway_security)?.unwrap_or_else(Dialer::tcp);
             unit.copies = Copies::start(plan.launches(dialer, &unit.contact), &unit.children)?;
             if !plan.options.worker {
                 let public = unit.public()?;
-                unit.contact.await_readiness(Arc::clone(&public.not_ready));
+                unit.contact.watch_application(unit.copies.statuses());
                 unit.gateway =
                     Some(GatewayProcess::launch_for(Some(public), &unit.plan.gateway, &gateway_security).await?);
             }
@@ -121,13 +117,13 @@ impl Unit {
         security.caller_token_file = caller_tokens.filter(|file| !file.starts_with(self._folder.path()));
         let (is_stopping, statuses) = (Arc::clone(&self.is_stopping), self.copies.statuses());
         let own = Arc::clone(&statuses);
-        let clearance = self.contact.clearance();
+        let verdict = self.contact.verdict();
         Ok(Public {
             security: load_security(&security)?,
             health_path: self.plan.options.health_path.clone(),
             not_ready: Arc::new(move || {
                 let stopping = is_stopping.load(Ordering::Acquire).then(|| "stopping".to_owned());
-                stopping.or_else(|| clearance.borrow().refusal()).or_else(|| statuses.not_ready())
+                stopping.or_else(|| verdict.borrow().not_ready.clone()).or_else(|| statuses.not_ready())
             }),
             executor: Arc::new(move || own.next_serving()),
         })
@@ -217,7 +213,7 @@ impl Plan {
         let (values, allows_change) = (Arc::clone(&self.values), options.allow_service_change);
         let (copies, mut ports) =
             (if options.command.is_empty() { 0 } else { options.copies }, self.application_ports());
-        (0..copies).map(move |_| Launch {
+        (0..copies).map(move |copy| Launch {
             command: options.command.clone(),
             options: join_options(&self.gateway, cluster.as_str(), &self.store),
             port: ports.next(),
@@ -232,7 +228,7 @@ impl Plan {
                 values: Arc::clone(&values),
                 cluster: cluster.clone(),
                 allows_change,
-                clearance: contact.clearance(),
+                clearance: Clearance { verdict: contact.verdict(), copy: copy.into() },
             }),
         })
     }

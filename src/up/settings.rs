@@ -84,6 +84,9 @@ pub(crate) struct Options {
     /// Exit with 75 when the database refuses the password and this unit can serve nothing
     #[arg(long, env = "LEASEHOLD_EXIT_ON_REFUSED_PASSWORD", value_parser = BoolishValueParser::new())]
     pub(super) exit_on_refused_password: bool,
+    /// Keep shards and readiness when a link to the database or to another unit is broken
+    #[arg(long, env = "LEASEHOLD_IGNORE_BROKEN_LINKS", value_parser = BoolishValueParser::new())]
+    pub(super) ignore_broken_links: bool,
     /// The path of the public port that says whether this unit is ready
     #[arg(long, value_name = "PATH", env = "LEASEHOLD_HEALTH_PATH", default_value = "/readyz", value_parser = path)]
     pub(super) health_path: String,

@@ -42,7 +42,7 @@ def test_u11_a_unit_that_nobody_reaches_says_why_and_a_stop_removes_its_row(unit
     first = units.up("a", "--stop-within=5s").await_ready()
     nowhere = f"127.0.0.1:{free_port()}"
     units.sql("INSERT INTO leasehold.units VALUES ('dead', 'shop', '{}', now(), now() - interval '2 hours')")
-    units.up("b", "--stop-within=5s", f"--set=leadership.address={nowhere}").await_health(f"at {nowhere}, so it {BARRED}")
+    units.up("b", "--stop-within=5s", f"--set=leadership.address={nowhere}").await_health(f"{nowhere}, so this unit {BARRED}")
     assert first.is_ready()
     units.stop("b")
     wait_for("one row", lambda: units.sql("SELECT count(*) FROM leasehold.units") == "1")

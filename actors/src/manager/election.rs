@@ -16,6 +16,7 @@ use super::{LeadershipEnd, ManagerContext, Running, Settings, Stage};
 use crate::clock::SharedClock;
 use crate::throttle::Throttle;
 use actix::prelude::*;
+use leasehold_model::contact::Mandate;
 use leasehold_model::election::{self, Call, CandidacyId, Effect, End, Event, Kept, Leading, Note};
 use leasehold_model::{Address, Tick};
 use leasehold_persistence::Elections;
@@ -38,17 +39,6 @@ pub enum ElectionEnd {
     Stopped,
     /// This process can never lead this store, or the store refuses it for good.
     Failed(StoreError),
-}
-
-/// What a unit lets its manager do in the election.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Mandate {
-    /// It stands, and leads if it wins.
-    Stand,
-    /// It gives its leadership up, and stands again after a pause.
-    Yield,
-    /// It only observes who leads.
-    StayOut,
 }
 
 /// What an `Election` is made of.

@@ -11,6 +11,7 @@ use super::table_keeper::KeptTable;
 use super::witness::Witness;
 use async_trait::async_trait;
 use futures::StreamExt;
+use leasehold_model::contact::Greeting;
 use leasehold_model::error::{CallError, Refusal};
 use leasehold_model::follow::Subscription;
 use leasehold_model::history::{Entry, Query};
@@ -72,6 +73,15 @@ impl LeaderStatus {
     }
 }
 
+/// The unit of `up` that a manager runs in.
+pub trait HostingUnit: Send + Sync {
+    /// Answers another unit's probe.
+    fn greet(&self, greeting: Greeting) -> Greeting;
+
+    /// Adds what the unit knows to a full status.
+    fn add_to(&self, status: &mut ClusterStatus);
+}
+
 /// The switch; see the module. Cheap to clone.
 #[derive(Clone)]
 pub struct ManagerFront {
@@ -81,15 +91,15 @@ pub struct ManagerFront {
     live: Arc<LiveManagers>,
     witness: Option<Arc<Witness>>,
     table: KeptTable,
-    notes: Arc<[String]>,
+    unit: Option<Arc<dyn HostingUnit>>,
 }
 
 impl ManagerFront {
     /// Follows `standing`.
     #[must_use]
     pub fn new(standing: watch::Receiver<LeaderStatus>) -> Self {
-        let (roster, older, live, witness, table, notes) = Default::default();
-        Self { standing, roster, older, live, witness, table, notes }
+        let (roster, older, live, witness, table, unit) = Default::default();
+        Self { standing, roster, older, live, witness, table, unit }
     }
 
     /// Lets reports list the managers and the store's members, and say why nobody leads.
@@ -98,10 +108,10 @@ impl ManagerFront {
         Self { roster: Some(roster), ..self }
     }
 
-    /// Adds `notes` to each full status.
+    /// Lets the `unit` of this process answer probes, and add to each full status.
     #[must_use]
-    pub fn with_notes(self, notes: &[String]) -> Self {
-        Self { notes: notes.into(), ..self }
+    pub fn with_unit(self, unit: Option<Arc<dyn HostingUnit>>) -> Self {
+        Self { unit, ..self }
     }
 
     /// Makes this process answer as a witness.
@@ -191,6 +201,11 @@ impl Manager for ManagerFront {
 
     async fn leave_gateway(&self, member: Member) -> Result<(), CallError> {
         self.leadership()?.handle.leave_gateway(member).await
+    }
+
+    async fn greet_unit(&self, greeting: Greeting) -> Result<Greeting, CallError> {
+        let no_unit = || Refusal::UnknownMethod { what: "GreetUnit; this manager is no part of a unit".to_owned() };
+        Ok(self.unit.as_ref().ok_or_else(no_unit)?.greet(greeting))
     }
 
     async fn report_reachability(&self, report: Report) -> Result<ReportAnswer, CallError> {

@@ -34,10 +34,10 @@ mod stage;
 mod table_keeper;
 mod witness;
 
-pub use election::{Election, ElectionEnd, ElectionParts, Mandate, NewElection, StopElection, elect_on_own_thread};
+pub use election::{Election, ElectionEnd, ElectionParts, NewElection, StopElection, elect_on_own_thread};
 pub use election_metrics::ElectionMetrics;
 pub use executor_session::ExecutorSession;
-pub use front::{LeaderStatus, Leadership, ManagerFront};
+pub use front::{HostingUnit, LeaderStatus, Leadership, ManagerFront};
 pub use gate::Gate;
 pub use handle::{ExecutorLinks, ManagerHandle};
 pub use history::SharedHistory;

@@ -42,6 +42,9 @@ pub enum HostEvent {
     /// Whether the host has work that holds no shard, and may use quotas. An orderly stop keeps the lease until that has
     /// ended, so the host must bound it.
     NeedsQuotas(bool),
+    /// Whether the host has stepped aside for others. It then asks no witness, so that its shards move even if it cannot
+    /// reach their leader.
+    StepsAside(bool),
 }
 
 impl Holder {
@@ -72,6 +75,10 @@ impl Holder {
                 return self.ask_for_higher_epoch(now, shard, (epoch, Some(epoch)), out);
             }
             HostEvent::Unfit(reason) => self.report.unfit.replace(valid_reason(&reason)) != self.report.unfit,
+            HostEvent::StepsAside(steps_aside) => {
+                self.steps_aside = steps_aside;
+                return self.arm_witnesses(out);
+            }
             HostEvent::NeedsQuotas(needs) => return self.needs_quotas = needs,
             HostEvent::Fit => self.report.unfit.take().is_some(),
         };

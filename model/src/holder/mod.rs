@@ -125,6 +125,8 @@ pub struct Holder {
     stopping: Option<stopping::Stopping>,
     /// See [`HostEvent::NeedsQuotas`].
     needs_quotas: bool,
+    /// See [`HostEvent::StepsAside`].
+    steps_aside: bool,
     /// The call in flight: at most one.
     call: Option<Attempt>,
     attempts: u64,
@@ -179,6 +181,7 @@ impl Holder {
             advice: None,
             stopping: None,
             needs_quotas: false,
+            steps_aside: false,
             call: None,
             attempts: 0,
             failures: 0,

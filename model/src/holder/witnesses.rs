@@ -87,7 +87,7 @@ impl Holder {
 
     /// Asks all witnesses at once, beside any renewal.
     pub(super) fn ask_witnesses(&mut self, now: Tick, out: &mut Vec<Effect>) {
-        let Some(extensions) = self.extensions.as_mut().filter(|_| self.live) else { return };
+        let Some(extensions) = self.extensions.as_mut().filter(|_| self.live && !self.steps_aside) else { return };
         if extensions.next_request(self.lease.deadline()).is_none_or(|at| now < at) {
             return;
         }

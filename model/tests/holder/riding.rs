@@ -2,7 +2,7 @@
 
 use super::bench::*;
 use leasehold_model::error::Refusal;
-use leasehold_model::holder::{Effect, Event, Purpose, WitnessCall};
+use leasehold_model::holder::{Effect, Event, HostEvent, Purpose, WitnessCall};
 use leasehold_model::protocol::Grant;
 use leasehold_model::timeline::{ServerTimeline, Timeline};
 use leasehold_model::witness::{ExtensionAnswer, Terms, Witnessing};
@@ -44,6 +44,15 @@ fn w2_all_witnesses_are_asked_with_half_the_lease_left_and_again_every_sixth() {
         assert_eq!(bench.holder.deadline().since(bench.now), ms(left));
     }
     assert_eq!(ask(&mut bench), [], "a lapse ends the asking");
+}
+
+#[test]
+fn u15_no_witness_is_asked_while_the_host_steps_aside() {
+    let mut bench = waiting();
+    for (steps_aside, asked) in [(true, 0), (false, 3)] {
+        bench.step(Event::Host(HostEvent::StepsAside(steps_aside)));
+        assert_eq!(ask(&mut bench).len(), asked);
+    }
 }
 
 /// Case 86: the third witness is not waited for.

@@ -1,8 +1,9 @@
 //! Gateways, tunnel records and presence.
 
 use super::status::list;
-use super::{Decoded, Path, at_most, bytes32, committed, executor_id, millis, required};
+use super::{Decoded, Path, at_most, bytes32, committed, executor_id, millis, required, text};
 use crate::wire::{self, PresenceState, tunnel_record::State};
+use leasehold_model::contact::Greeting;
 use leasehold_model::membership::{
     Beat, BeatAnswer, Gateway, GatewayId, GatewayStatus, Join, Joined, MAX_NOTICES, Member, Members, Notice, Presence,
     PresenceReport, Routing, SecretHash, TunnelNumber, TunnelRecord, TunnelState,
@@ -71,6 +72,19 @@ pub(crate) fn beat_answer(wire: wire::BeatGatewayResponse) -> Decoded<BeatAnswer
 
 pub(crate) fn presence_answer(wire: wire::GetPresenceResponse) -> Decoded<PresenceReport> {
     presence(required("presence", wire.presence)?).within("presence")
+}
+
+pub(crate) fn greeting(wire: Option<wire::UnitGreeting>) -> Decoded<Greeting> {
+    const MAX_ID: usize = 64;
+    const MAX_PROBLEM: usize = 2048;
+    let wire::UnitGreeting { sender, receiver, open_copies, database_age_ms, problem } = required("greeting", wire)?;
+    Ok(Greeting {
+        from: text("sender", sender, MAX_ID)?.into(),
+        to: text("receiver", receiver, MAX_ID)?.into(),
+        open_copies,
+        database_age: database_age_ms.map(Duration::from_millis),
+        problem: problem.map(|it| text("problem", it, MAX_PROBLEM)).transpose()?,
+    })
 }
 
 pub(crate) fn presence(wire: wire::Presence) -> Decoded<PresenceReport> {

@@ -2,6 +2,7 @@
 
 use crate::wire::{self, PresenceState, tunnel_record::State};
 use leasehold_model::ExecutorId;
+use leasehold_model::contact::Greeting;
 use leasehold_model::membership::{
     Beat, BeatAnswer, Gateway, GatewayId, GatewayStatus, Join, Joined, Member, Presence, PresenceReport, Routing,
     TunnelRecord, TunnelState,
@@ -43,6 +44,11 @@ pub(crate) fn beat(beat: &Beat) -> wire::BeatGatewayRequest {
 pub(crate) fn beat_answer(answer: BeatAnswer) -> wire::BeatGatewayResponse {
     let unknown = answer.unknown.into_iter().map(|id| id.as_bytes().to_vec()).collect();
     wire::BeatGatewayResponse { unknown, revision: answer.revision.0, heartbeat_ms: millis(answer.heartbeat) }
+}
+
+pub(crate) fn greeting(Greeting { from, to, open_copies, database_age, problem }: Greeting) -> wire::UnitGreeting {
+    let (sender, receiver) = (from.to_string(), to.to_string());
+    wire::UnitGreeting { sender, receiver, open_copies, database_age_ms: database_age.map(millis), problem }
 }
 
 pub(crate) fn presence(report: PresenceReport) -> wire::Presence {

@@ -64,6 +64,7 @@ impl Rule {
             | "/leasehold.v1.MembershipService/BeatGateway"
             | "/leasehold.v1.MembershipService/LeaveGateway"
             | "/leasehold.v1.MembershipService/ReportReachability"
+            | "/leasehold.v1.MembershipService/GreetUnit"
             | "/leasehold.v1.QuotaService/Reserve"
             | "/v1/tunnel"
             | "/v1/tunnel/manager"

@@ -55,6 +55,14 @@ impl MembershipService for Handlers {
         answered(self.api.report_reachability(report).await, crate::encode::reachability::answer)
     }
 
+    // It waits for nothing, so it takes no slot.
+    async fn greet_unit(&self, request: Request<wire::GreetUnitRequest>) -> Answer<wire::GreetUnitResponse> {
+        let greeting = decode::greeting(request.into_inner().greeting).map_err(invalid)?;
+        answered(self.api.greet_unit(greeting).await, |it| wire::GreetUnitResponse {
+            greeting: Some(encode::greeting(it)),
+        })
+    }
+
     async fn get_presence(&self, request: Request<wire::GetPresenceRequest>) -> Answer<wire::GetPresenceResponse> {
         let _slot = self.calls.take().map_err(|refusal| refused(&refusal))?;
         let name = ExecutorName::new(request.into_inner().name).map_err(invalid)?;

@@ -898,6 +898,35 @@ pub mod quota_service_server {
         const NAME: &'static str = SERVICE_NAME;
     }
 }
+/// What one unit of `up` tells another.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct UnitGreeting {
+    /// The sender's id in the table leasehold.units: at most 64 bytes.
+    #[prost(string, tag = "1")]
+    pub sender: ::prost::alloc::string::String,
+    /// The id of the unit that is meant. Any other answers, and ignores the rest.
+    #[prost(string, tag = "2")]
+    pub receiver: ::prost::alloc::string::String,
+    /// How many copies of its application the sender's row shows as open.
+    #[prost(uint32, tag = "3")]
+    pub open_copies: u32,
+    /// How long ago a serving group had the database. Absent if the sender has heard of none.
+    #[prost(uint64, optional, tag = "4")]
+    pub database_age_ms: ::core::option::Option<u64>,
+    /// Why the sender has stepped aside, if it cannot write that into its row: one line of at most 2048 bytes.
+    #[prost(string, optional, tag = "5")]
+    pub problem: ::core::option::Option<::prost::alloc::string::String>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct GreetUnitRequest {
+    #[prost(message, optional, tag = "1")]
+    pub greeting: ::core::option::Option<UnitGreeting>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct GreetUnitResponse {
+    #[prost(message, optional, tag = "1")]
+    pub greeting: ::core::option::Option<UnitGreeting>,
+}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct JoinGatewayRequest {
     /// The cluster it means to join; absent if it was not configured with one.
@@ -1409,6 +1438,31 @@ pub mod membership_service_client {
                 );
             self.inner.unary(req, path, codec).await
         }
+        /// One unit of `up` probes another. The manager of a unit answers whether it leads or not.
+        pub async fn greet_unit(
+            &mut self,
+            request: impl tonic::IntoRequest<super::GreetUnitRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::GreetUnitResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::codec::Codec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/leasehold.v1.MembershipService/GreetUnit",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("leasehold.v1.MembershipService", "GreetUnit"));
+            self.inner.unary(req, path, codec).await
+        }
     }
 }
 /// Generated server implementations.
@@ -1463,6 +1517,14 @@ pub mod membership_service_server {
             request: tonic::Request<super::ReportReachabilityRequest>,
         ) -> std::result::Result<
             tonic::Response<super::ReportReachabilityResponse>,
+            tonic::Status,
+        >;
+        /// One unit of `up` probes another. The manager of a unit answers whether it leads or not.
+        async fn greet_unit(
+            &self,
+            request: tonic::Request<super::GreetUnitRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::GreetUnitResponse>,
             tonic::Status,
         >;
     }
@@ -1761,6 +1823,51 @@ pub mod membership_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ReportReachabilitySvc(inner);
+                        let codec = crate::codec::Codec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/leasehold.v1.MembershipService/GreetUnit" => {
+                    #[allow(non_camel_case_types)]
+                    struct GreetUnitSvc<T: MembershipService>(pub Arc<T>);
+                    impl<
+                        T: MembershipService,
+                    > tonic::server::UnaryService<super::GreetUnitRequest>
+                    for GreetUnitSvc<T> {
+                        type Response = super::GreetUnitResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::GreetUnitRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as MembershipService>::greet_unit(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = GreetUnitSvc(inner);
                         let codec = crate::codec::Codec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

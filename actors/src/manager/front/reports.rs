@@ -88,7 +88,8 @@ impl ManagerFront {
         }
         status.add_store_members(members);
         findings.problems.into_iter().for_each(|problem| status.add_trouble(problem));
-        status.notes.extend(findings.notes.into_iter().chain(self.notes.iter().cloned()));
+        status.notes.extend(findings.notes);
+        self.unit.iter().for_each(|unit| unit.add_to(&mut status));
         Ok(status)
     }
 
