@@ -134,6 +134,9 @@ pub trait Membership<L, R>: Send + Sync {
     /// The service has declared this kind of object. A unit knows the service by its kinds.
     fn declare(&self, kind: &str);
 
+    /// The objects database has so many partitions. The leader keeps the shards of each together.
+    fn declare_partitions(&self, count: usize);
+
     /// The metrics that the service can read.
     fn metrics(&self) -> MutexGuard<'_, Registry>;
 

@@ -6,6 +6,7 @@
 use crate::error::Refusal;
 use crate::ids::{InvalidValue, ServiceName, Version};
 use serde::Serialize;
+use std::num::NonZeroU32;
 
 /// The service of every executor that runs agents.
 pub const AGENTS_SERVICE: &str = "shard-executor";
@@ -20,13 +21,16 @@ pub struct Program {
     pub service: Option<ServiceName>,
     /// Its version of Leasehold.
     pub version: Option<Version>,
+    /// How many partitions its objects database has, once it knows of any.
+    #[serde(skip)]
+    pub partitions: Option<NonZeroU32>,
 }
 
 impl Program {
     /// A program of which these parts are known.
     #[must_use]
     pub const fn new(service: Option<ServiceName>, version: Option<Version>) -> Self {
-        Self { service, version }
+        Self { service, version, partitions: None }
     }
 
     /// E11: a manager with a service refuses a `host` that names another.

@@ -16,6 +16,7 @@ use leasehold_model::timeline::Timeline;
 use leasehold_model::unit::MAX_KINDS;
 use leasehold_model::{ExecutorId, ShardId};
 use prometheus_client::registry::Registry;
+use std::num::NonZeroU32;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
@@ -173,6 +174,10 @@ impl<H: Handler> Membership<Lease, NotMine> for Untyped<H> {
             member.left.wait().await;
         }
         .boxed()
+    }
+
+    fn declare_partitions(&self, count: usize) {
+        self.0.host.member.partitions.send_replace(u32::try_from(count).ok().and_then(NonZeroU32::new));
     }
 
     fn declare(&self, kind: &str) {

@@ -201,6 +201,8 @@ async fn sample<H: Handler>(host: Arc<Host<H>>) {
 /// Passes what the service says on to the lease holder. `do_send` loses a message only if the holder has ended.
 async fn forward(member: &Member, holder: &Addr<LeaseHolder>) -> Infallible {
     let (mut unfit, mut aside) = (member.unfit.subscribe(), member.aside.subscribe());
+    let mut partitions = member.partitions.subscribe();
+    partitions.mark_changed();
     let send_fitness = || holder.do_send(FromHost(member.why_unfit().map_or(HostEvent::Fit, HostEvent::Unfit)));
     loop {
         tokio::select! {
@@ -208,6 +210,9 @@ async fn forward(member: &Member, holder: &Addr<LeaseHolder>) -> Infallible {
             Ok(()) = aside.changed() => {
                 holder.do_send(FromHost(HostEvent::StepsAside(aside.borrow().is_some())));
                 send_fitness();
+            }
+            Ok(()) = partitions.changed() => {
+                partitions.borrow().inspect(|count| holder.do_send(FromHost(HostEvent::Partitions(*count))));
             }
             answers = member.answers() => {
                 for ((shard, epoch), answer) in answers {

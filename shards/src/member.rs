@@ -24,6 +24,7 @@ use leasehold_rpc::tunnel::TunnelStatus;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::registry::Registry;
 use std::collections::{BTreeMap, BTreeSet};
+use std::num::NonZeroU32;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Mutex, OnceLock};
 use std::time::Duration;
@@ -58,6 +59,8 @@ pub(crate) struct Member {
     /// Set when a call seems to keep the service from listening.
     pub(crate) calls_early: SetOnce<()>,
     pub(crate) heartbeats: Heartbeats,
+    /// Those of its objects database.
+    pub(crate) partitions: watch::Sender<Option<NonZeroU32>>,
     /// The kinds of object that the service has declared.
     pub(crate) kinds: Mutex<BTreeSet<String>>,
     /// Set while it is unfit because the process that does its work has failed.
@@ -139,6 +142,7 @@ impl Member {
             aside: watch::Sender::new(None),
             calls_early: SetOnce::new(),
             heartbeats: Heartbeats::default(),
+            partitions: watch::Sender::new(None),
             kinds: Mutex::default(),
             failed: Mutex::default(),
             problems: Mutex::default(),

@@ -30,3 +30,14 @@ def test_d1_d6_no_transaction_touches_two_partitions_while_messages_tasks_alarms
         for transaction, partition in re.findall(r"(?m)^(\d+)\|table leasehold_partitions.* partition\[integer\]:(\d+)", changes):
             touched[node.name, transaction].add(int(partition))
     assert set(map(tuple, touched.values())) == {(it,) for it in range(PARTITIONS)}
+
+
+def test_d8_each_partition_has_one_executor_also_after_a_rollout(shop):
+    distribute(shop.store, "--partitions", 3)
+    shop.start(*"abc")
+    shop.await_grouping(3, pairs=3)
+    for old, new in zip("abc", "def", strict=True):
+        shop.start(new)
+        shop.stop(old)
+    with shop.bank():
+        shop.await_grouping(3, pairs=3)

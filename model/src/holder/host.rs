@@ -45,6 +45,8 @@ pub enum HostEvent {
     /// Whether the host has stepped aside for others. It then asks no witness, so that its shards move even if it cannot
     /// reach their leader.
     StepsAside(bool),
+    /// The objects database of the host has so many partitions.
+    Partitions(std::num::NonZeroU32),
 }
 
 impl Holder {
@@ -75,6 +77,7 @@ impl Holder {
                 return self.ask_for_higher_epoch(now, shard, (epoch, Some(epoch)), out);
             }
             HostEvent::Unfit(reason) => self.report.unfit.replace(valid_reason(&reason)) != self.report.unfit,
+            HostEvent::Partitions(count) => return self.identity.program.partitions = Some(count),
             HostEvent::StepsAside(steps_aside) => {
                 self.steps_aside = steps_aside;
                 return self.arm_witnesses(out);

@@ -42,7 +42,8 @@ impl Leader {
 
     pub(super) fn hear_program(&mut self, id: ExecutorId, program: &Program) {
         if let Some(record) = self.records.get_mut(id) {
-            record.program.get_or_insert_with(|| Box::new(program.clone()));
+            record.program.get_or_insert_with(|| Box::new(Program { partitions: None, ..program.clone() }));
+            self.planner.hear_partitions(program.partitions);
         }
     }
 

@@ -87,6 +87,8 @@ pub(crate) enum Reason {
     Home,
     Count,
     Load,
+    /// It joins other shards of its partition.
+    Grouping,
 }
 
 impl Reason {
@@ -100,12 +102,13 @@ impl Reason {
             Self::Home => "returned",
             Self::Count => "rebalanced",
             Self::Load => "rebalanced for load",
+            Self::Grouping => "grouped by partition",
         }
     }
 
     /// Whether the pause stops it.
     const fn is_balancing(self) -> bool {
-        matches!(self, Self::Home | Self::Count | Self::Load)
+        matches!(self, Self::Home | Self::Count | Self::Load | Self::Grouping)
     }
 }
 

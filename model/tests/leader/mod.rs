@@ -2,6 +2,7 @@
 
 mod deployment;
 mod granting;
+mod grouping;
 mod health;
 mod history;
 mod hosts;

@@ -31,7 +31,7 @@ pub struct Host {
     pub stopping: bool,
     /// Set while it is dead.
     pub restarts_at: Option<Tick>,
-    held: BTreeMap<ShardId, ShardEpoch>,
+    pub held: BTreeMap<ShardId, ShardEpoch>,
     /// In order, each with its end once it has begun.
     loads: Vec<(ShardId, Option<Tick>)>,
     report: HostReport,
@@ -71,6 +71,10 @@ pub struct Service {
     /// The loads that were broken off by a move.
     pub broken_off: Vec<ShardId>,
     pub findings: Vec<Finding>,
+    /// What the hosts say of their objects database.
+    pub partitions: u32,
+    /// How many shards they have begun to load.
+    pub loads: usize,
     lives: u128,
 }
 
@@ -90,6 +94,8 @@ impl Service {
             crashes,
             broken_off,
             findings,
+            partitions: 0,
+            loads: 0,
             lives,
         };
         names.iter().for_each(|name| service.start(name));
@@ -232,9 +238,12 @@ impl Service {
         let before = std::mem::replace(&mut host.held, claim.shards.iter().collect());
         let differs = |shard: &ShardId| before.get(shard) != host.held.get(shard);
         self.broken_off.extend(host.loads.extract_if(.., |(shard, _)| differs(shard)).map(|(shard, _)| shard));
+        self.loads += host.held.keys().copied().filter(differs).count();
         host.loads.extend(host.held.keys().copied().filter(differs).map(|shard| (shard, None)));
         let (report, progress) = (host.report.clone(), Some(host.progress()));
-        let request = self.w.ask_to_renew(Renewal { report, progress, ..self.w.renewal(host.n, claim, u64::MAX) });
+        let mut renewal = Renewal { report, progress, ..self.w.renewal(host.n, claim, u64::MAX) };
+        renewal.program.partitions = self.partitions.try_into().ok();
+        let request = self.w.ask_to_renew(renewal);
         host.settled |= self.w.grant(request).advice.as_ref().unwrap().settled;
         host.renews_at = self.w.now.plus(LEASE / 3);
     }

@@ -115,6 +115,7 @@ pub struct Storage {
 
 impl Storage {
     fn start(store: Arc<dyn ObjectStore>, namespace: Arc<str>, settings: &Settings, shards: &AnyShards) -> Arc<Self> {
+        shards.declare_partitions(store.partitions().len());
         let storage = Arc::new(Self {
             acquisitions: Batches::start(&store, &namespace),
             reads: Batches::start(&store, &namespace),

@@ -90,9 +90,11 @@ pub(crate) fn registration(wire: wire::RegisterRequest) -> Decoded<Registration>
 
 /// What a host runs.
 pub(super) fn program(wire: Option<wire::Program>) -> Decoded<Program> {
-    let wire::Program { service, version } = wire.unwrap_or_default();
+    let wire::Program { service, version, partitions } = wire.unwrap_or_default();
     let service = service.map(ServiceName::new).transpose().within("program")?;
-    Ok(Program::new(service, version.map(Version::new).transpose().within("program")?))
+    let mut program = Program::new(service, version.map(Version::new).transpose().within("program")?);
+    program.partitions = std::num::NonZeroU32::new(partitions);
+    Ok(program)
 }
 
 pub(super) fn oplog_store(wire: &wire::OplogStore) -> Decoded<OplogStoreRef> {

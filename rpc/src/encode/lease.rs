@@ -67,8 +67,11 @@ pub(crate) fn registration(registration: Registration) -> wire::RegisterRequest 
 
 /// Absent if nothing is known.
 pub(super) fn program(program: Program) -> Option<wire::Program> {
-    (program != Program::default())
-        .then(|| wire::Program { service: program.service.map(Into::into), version: program.version.map(Into::into) })
+    (program != Program::default()).then(|| wire::Program {
+        service: program.service.map(Into::into),
+        version: program.version.map(Into::into),
+        partitions: program.partitions.map_or(0, Into::into),
+    })
 }
 
 pub(super) fn oplog_store(store: &OplogStoreRef) -> wire::OplogStore {

@@ -2398,6 +2398,9 @@ pub struct Program {
     /// Its version of Leasehold: 1 to 64 visible ASCII characters.
     #[prost(string, optional, tag = "2")]
     pub version: ::core::option::Option<::prost::alloc::string::String>,
+    /// How many partitions its objects database has, or 0. Placement keeps the shards of `shard % partitions` together.
+    #[prost(uint32, tag = "3")]
+    pub partitions: u32,
 }
 /// Names an oplog store.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -24,6 +24,8 @@ from testbed.stores.postgres import postgres_url
 ROUNDS, ROUND_S, BATCH, BATCHES = 4, 5, 16, 2048
 AT_MOST = {"busiest_worker": 0.35, "coordinator": 0.25}
 AT_MOST_FOR_EQUAL_BATCHES = AT_MOST | {"cost_vs_one_server": 3}
+# For three units, by the number of partitions: the pairs of executor and partition, and the cost against one server.
+REAL_BATCHES = {3: (3, 3), 8: (10, 4.5)}
 
 # Makes calls, and returns how many.
 Load = Callable[[], int]
@@ -37,10 +39,11 @@ def equal_batches(url: str) -> Load:
     return load
 
 
-def three_units(url: str, stack: contextlib.ExitStack) -> Load:
+def three_units(url: str, stack: contextlib.ExitStack, partitions: int = 1, pairs: int = UNITS) -> Load:
     folder = stack.enter_context(tempfile.TemporaryDirectory(prefix="leasehold-"))
     units = stack.enter_context(LocalUnits(folder, url, shards=SHARDS))
     units.await_start(*[units.up(f"unit-{number}", "--", *command("python", "unit")) for number in range(UNITS)])
+    units.await_grouping(partitions, pairs)
     fill(units.running()[0].public)
     requests = wrk_each([it.public for it in units.running()], CONNECTIONS_EACH, "POST /any/k{}/add", KEYS)
     requests(ROUND_S)
@@ -80,11 +83,19 @@ def compare(name: str, sides: list[list[Node]], loads: list[Load], bounds: dict[
 def main() -> int:
     with server_for_partitions(workers=4) as citus, contextlib.ExitStack() as stack:
         (single := Node(citus.group, name="single")).start()
-        sides, urls = [[single], [citus, *citus.workers]], [single.url, postgres_url(citus.port, citus.create_database())]
-        distribute(urls[1])
-        equal = compare("batches_of_16", sides, list(map(equal_batches, urls)), AT_MOST_FOR_EQUAL_BATCHES)
-        real = compare("three_units", sides, [three_units(it, stack) for it in urls], AT_MOST)
-    return int(not (equal and real))
+        sides, urls = [[single], [citus, *citus.workers]], {}
+        for partitions in REAL_BATCHES:
+            urls[partitions] = postgres_url(citus.port, citus.create_database())
+            distribute(urls[partitions], "--partitions", partitions)
+        holds = compare("batches_of_16", sides, [equal_batches(single.url), equal_batches(urls[8])], AT_MOST_FOR_EQUAL_BATCHES)
+        baseline = three_units(single.url, stack)
+        for partitions, (pairs, cost) in REAL_BATCHES.items():
+            # Three partitions leave one worker idle.
+            name, bounds = ("three_units", AT_MOST) if partitions == 8 else ("three_partitions", {})
+            with contextlib.ExitStack() as running:
+                loads = [baseline, three_units(urls[partitions], running, partitions, pairs)]
+                holds &= compare(name, sides, loads, bounds | {"cost_vs_one_server": cost})
+    return int(not holds)
 
 
 if __name__ == "__main__":

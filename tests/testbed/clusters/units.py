@@ -142,6 +142,15 @@ class Units(Cluster):
     def await_balance(self, executors: int) -> None:
         wait_for(f"{executors} executors to share all shards", lambda: self.settled(executors), 5 * POLL_S)
 
+    def await_grouping(self, partitions: int, pairs: int) -> None:
+        """Waits until there are at most so many pairs of executor and partition."""
+
+        def is_grouped() -> bool:
+            return len({(it["address"], it["shard"] % partitions) for it in self.assignments()}) <= pairs
+
+        wait_for("the shards of each partition to be together", is_grouped, 10 * POLL_S, 180)
+        self.await_balance(len(self.running()))
+
     def await_start(self, *units: Unit) -> None:
         """Waits until these are ready, and each running unit has its share."""
         for unit in units:

@@ -12,7 +12,7 @@ use std::sync::Arc;
 const MOVES_PER_ROUND: usize = 20;
 const TAKERS_PER_MOVE: usize = 10;
 
-/// The shards that each giver can spare in one plan. The one that has stayed longest is last.
+/// The shards that each giver can spare in one plan. The one to give first is last.
 type Spare = BTreeMap<ExecutorId, Vec<ShardId>>;
 
 impl Planner {
@@ -134,6 +134,7 @@ impl Planner {
         let mut shards: Vec<_> =
             input.state.held_by(from).owned.iter().filter(|it| self.is_spare(input, from, *it)).collect();
         shards.sort_by_key(|shard| std::cmp::Reverse(self.homes.seniority(*shard)));
+        self.grouping.sort_for_giving(&mut shards);
         shards
     }
 

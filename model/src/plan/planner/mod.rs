@@ -11,6 +11,7 @@
 
 mod balance;
 mod facts;
+mod grouping;
 mod idle;
 mod pacing;
 mod reading;
@@ -129,6 +130,7 @@ pub(crate) struct Planner {
     homes: Homes,
     wishes: steering::Wishes,
     loads: Loads,
+    grouping: grouping::Grouping,
     /// The takers that wait for shards that they had before.
     returning: BTreeSet<ExecutorId>,
     /// By load: the takers that came without a shard and have not been given their part yet.
@@ -190,7 +192,10 @@ impl Planner {
                 By::Count => self.balance_counts(input),
                 By::Load => self.balance_load(input, new_round),
             }
+            self.group_partitions(input);
             self.start_moves(input);
+        } else {
+            self.put_off_grouping(input.now);
         }
         self.conclude(input, read);
         self.hand_out(input)
@@ -198,7 +203,7 @@ impl Planner {
 
     /// When time alone gives a plan something to do.
     pub fn next_alarm(&self) -> Tick {
-        self.alarms.earliest().min(self.loads.next_round(self.round()))
+        self.alarms.earliest().min(self.loads.next_round(self.round())).min(self.grouping.next_alarm())
     }
 
     /// Load is judged as often as hosts renew.

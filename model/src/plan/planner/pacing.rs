@@ -70,8 +70,11 @@ impl Planner {
     }
 
     pub(super) fn call_off_moves_to(&mut self, id: ExecutorId) {
-        for (shard, _) in Vec::from_iter(self.queue.waiting_for(id).chain(self.queue.preparing_at(id))) {
-            self.call_off(shard);
+        let moves = Vec::from_iter(self.queue.waiting_for(id).chain(self.queue.preparing_at(id)));
+        moves.iter().for_each(|(shard, _)| self.call_off(*shard));
+        // The rest of an exchange would empty it.
+        if moves.iter().any(|(_, intent)| intent.reason == Reason::Grouping) {
+            self.call_off_all(|intent| intent.reason == Reason::Grouping);
         }
     }
 
@@ -143,6 +146,9 @@ impl Planner {
         let pauses = input.name(to).and_then(|name| self.health.failures().get(name)).map_or(0, |it| it.pauses);
         loop {
             let Some((shard, intent)) = self.queue.waiting_for(to).next() else { return };
+            if self.is_ahead_in_exchange(intent) {
+                return;
+            }
             let gave_up =
                 intent.stage == Stage::Late || (intent.reason == Reason::Drain && pauses >= PAUSES_BEFORE_COLD);
             if Self::slots(input, to) > 0 && !gave_up {

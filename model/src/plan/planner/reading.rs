@@ -26,6 +26,7 @@ impl Planner {
             || woken.into_iter().any(|id| self.was_passed_over(input, id));
         if takers_changed {
             self.reconsider_queue();
+            self.put_off_grouping(input.now);
         }
         for (shard, to) in self.targets.clone() {
             if !self.shares.may_gain(self.health.takers(input), to)
@@ -104,7 +105,7 @@ impl Planner {
             self.queue.iter().map(|(_, it)| it.from).filter(|id| self.shares.contains(*id)).collect();
         self.call_off_all(|intent| match intent.reason {
             Reason::Drain => intent.stage == Stage::Planned || stays.contains(&intent.from),
-            Reason::Count | Reason::Load => intent.stage == Stage::Planned,
+            Reason::Count | Reason::Load | Reason::Grouping => intent.stage == Stage::Planned,
             Reason::Moved | Reason::Pinned | Reason::Waiting | Reason::Home => false,
         });
     }

@@ -86,7 +86,7 @@ impl Planner {
             self.wishes.forget(*shard);
             if self.queue.get(*shard).is_some() {
                 // Other moves were planned to make up for this one.
-                self.call_off_all(|intent| intent.reason == Reason::Count);
+                self.call_off_all(|intent| matches!(intent.reason, Reason::Count | Reason::Grouping));
                 self.call_off(*shard);
             }
         }

@@ -218,11 +218,12 @@ impl Planner {
         self.shares.weights().map(bin).collect()
     }
 
-    /// Shards that nobody has refused are interchangeable. They are dealt out in ranges, which logs and the history write briefly.
+    /// Shards that nobody has refused are interchangeable. They are dealt out in ranges, which logs and the history write briefly,
+    /// or else partition by partition.
     pub(super) fn in_ranges(&self, chosen: Vec<(ShardId, ExecutorId)>) -> Vec<(ShardId, ExecutorId)> {
         let (fixed, free): (Vec<_>, Vec<_>) = chosen.into_iter().partition(|it| self.health.refusals().contains(it.0));
         let (mut shards, mut targets): (Vec<_>, Vec<_>) = free.into_iter().unzip();
-        shards.sort_unstable();
+        shards.sort_unstable_by_key(|shard| (self.grouping.partition(*shard), *shard));
         targets.sort_unstable();
         shards.into_iter().zip(targets).chain(fixed).collect()
     }

@@ -105,7 +105,7 @@ impl Planner {
         let asked_by = match departure.reason {
             Reason::Moved => self.wishes.get(shard).and_then(|wish| wish.by.clone()),
             Reason::Pinned => state.records.pins.get(&shard).and_then(|pin| pin.by.clone()),
-            Reason::Drain | Reason::Waiting | Reason::Home | Reason::Count | Reason::Load => None,
+            Reason::Drain | Reason::Waiting | Reason::Home | Reason::Count | Reason::Load | Reason::Grouping => None,
         };
         let cause = (departure.reason != Reason::Drain).then(|| departure.reason.as_str());
         Some(Motive { cause, asked_by, cold: departure.late })
@@ -127,6 +127,8 @@ impl Planner {
         self.changed_executors.extend(input.state.executors().map(|(id, _)| id));
         (self.loading, self.backlogs) = Default::default();
         self.plan(input);
+        self.grouping.due = input.now;
+        self.group_partitions(input);
         if self.goes_by_load() {
             self.move_for_load(input, most_for_load);
         }
