@@ -3,7 +3,6 @@
 //! A request, its connection and the connection that it is sent on then stay on one thread. On the shared runtime each hop
 //! between their tasks may wake another thread, and moves the request to another cache.
 
-use crate::scheduling::use_batch_policy;
 use std::cell::Cell;
 use std::io;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -33,7 +32,7 @@ impl Cores {
     /// # Errors
     /// The system gives no thread.
     pub fn shared() -> io::Result<Arc<Self>> {
-        Self::shared_of(Handle::current().metrics().num_workers(), || ())
+        Self::shared_of(Handle::current().metrics().num_workers())
     }
 
     /// The same with half as many. The application needs more time for a request than the gateway, and a thread that finds
@@ -42,16 +41,16 @@ impl Cores {
     /// # Errors
     /// The system gives no thread.
     pub fn shared_beside_application() -> io::Result<Arc<Self>> {
-        Self::shared_of(Handle::current().metrics().num_workers().div_ceil(2), use_batch_policy)
+        Self::shared_of(Handle::current().metrics().num_workers().div_ceil(2))
     }
 
-    fn shared_of(count: usize, on_start: fn()) -> io::Result<Arc<Self>> {
+    fn shared_of(count: usize) -> io::Result<Arc<Self>> {
         static SHARED: Mutex<Option<Arc<Cores>>> = Mutex::new(None);
         let mut shared = SHARED.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(cores) = &*shared {
             return Ok(Arc::clone(cores));
         }
-        let runtimes = (0..count).map(|number| start(number, on_start)).collect::<io::Result<_>>()?;
+        let runtimes = (0..count).map(start).collect::<io::Result<_>>()?;
         Ok(Arc::clone(shared.insert(Arc::new(Self { runtimes, turn: AtomicUsize::new(0) }))))
     }
 
@@ -61,11 +60,10 @@ impl Cores {
     }
 }
 
-fn start(number: usize, on_start: fn()) -> io::Result<Handle> {
+fn start(number: usize) -> io::Result<Handle> {
     let runtime = Builder::new_current_thread().enable_all().build()?;
     let handle = runtime.handle().clone();
     std::thread::Builder::new().name("leasehold-http".to_owned()).spawn(move || {
-        on_start();
         LANE.set(1 + number % (LANES - 1));
         runtime.block_on(std::future::pending::<()>());
     })?;

@@ -31,7 +31,6 @@ mod reachability;
 pub mod reservations;
 pub mod retry;
 pub mod router;
-pub mod scheduling;
 #[cfg(test)]
 mod tests;
 #[cfg(feature = "server")]

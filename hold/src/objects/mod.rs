@@ -14,7 +14,6 @@ use crate::connection::Connection;
 use crate::protocol::Reply;
 use drops::SpeakingTime;
 use leasehold_actors::extension::Reach;
-use leasehold_gateway::scheduling::use_batch_policy;
 use leasehold_objects_calls::{Calls, refuse_other_store};
 use leasehold_objects_storage::{AnyShards, Database, Settings};
 use server::{Arrival, Server};
@@ -55,12 +54,7 @@ pub(crate) struct Connected {
 
 impl Connected {
     pub(crate) async fn to(store: Settings, cluster: Option<Reach>) -> Result<Self, Error> {
-        let runtime = Builder::new_multi_thread()
-            .worker_threads(1)
-            .thread_name("objects")
-            .on_thread_start(use_batch_policy)
-            .enable_all()
-            .build();
+        let runtime = Builder::new_multi_thread().worker_threads(1).thread_name("objects").enable_all().build();
         let thread = Thread(Some(runtime.map_err(|error| Error::Failed(format!("no thread for the store: {error}")))?));
         let connect = async move {
             let database = store.connect().await?;
