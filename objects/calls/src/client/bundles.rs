@@ -13,17 +13,11 @@ use ring::hmac::Key;
 use std::collections::HashMap;
 use std::mem::{Discriminant, discriminant};
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
 use tokio::sync::oneshot;
-use tokio::time::timeout;
 
 /// A larger request goes alone, and so does one with less time: its refusal must not wait for others.
 const MAX_PART_BYTES: usize = 4096;
 const MIN_WITHIN_MS: u64 = 1000;
-/// The next bundle gathers requests until the one before is answered, but no longer than this. A lone request may be a
-/// slow one. Several show that the lane is busy, and that waiting fills the next bundle.
-const PACE_AFTER_ONE: Duration = Duration::from_millis(10);
-const PACE_AFTER_SEVERAL: Duration = Duration::from_millis(30);
 const MAX_OWNERS: usize = 4096;
 
 #[derive(Clone, PartialEq, Eq, Hash)]
@@ -54,8 +48,7 @@ struct Bundle {
 
 pub(super) struct Bundles {
     is_supported: Mutex<LruCache<OwnerId, bool>>,
-    /// The next bundle of each lane that has a task.
-    waiting: Mutex<HashMap<Lane, Option<Bundle>>>,
+    waiting: Mutex<HashMap<Lane, Bundle>>,
 }
 
 impl Default for Bundles {
@@ -67,12 +60,6 @@ impl Default for Bundles {
 impl Bundles {
     pub fn note_support(&self, to: &Destination, is_supported: bool) {
         lock(&self.is_supported).insert(to.into(), is_supported);
-    }
-
-    /// If there is none, the next request of `lane` starts a new task.
-    fn take(&self, lane: &Lane) -> Option<Bundle> {
-        let mut lanes = lock(&self.waiting);
-        lanes.get_mut(lane)?.take().or_else(|| lanes.remove(lane)?)
     }
 }
 
@@ -106,26 +93,26 @@ impl Shared {
         }
         let (reply, response) = oneshot::channel();
         let start = |lane: &Lane| {
-            tokio::spawn(Arc::clone(self).serve_lane(lane.clone()));
-            None
+            tokio::spawn(Arc::clone(self).send_waiting(lane.clone()));
+            Bundle { to: to.clone(), key: key.clone(), parts: Vec::new() }
         };
         let mut lanes = lock(&self.bundles.waiting);
-        let next = lanes.entry(lane).or_insert_with_key(start);
-        next.get_or_insert_with(|| Bundle { to: to.clone(), key: key.clone(), parts: Vec::new() })
-            .parts
-            .push((Arc::clone(part), reply));
-        if let Some(full) = next.take_if(|it| it.parts.len() == MAX_BUNDLED) {
+        let next = lanes.entry(lane.clone()).or_insert_with_key(start);
+        next.parts.push((Arc::clone(part), reply));
+        if next.parts.len() == MAX_BUNDLED
+            && let Some(full) = lanes.remove(&lane)
+        {
             tokio::spawn(Arc::clone(self).send_bundle(full));
         }
         Some(async { response.await.unwrap_or_else(|_| Err(Outcome::Unknown("this process is ending".to_owned()))) })
     }
 
-    async fn serve_lane(self: Arc<Self>, lane: Lane) {
+    async fn send_waiting(self: Arc<Self>, lane: Lane) {
         // The requests that were made with the first are about to come.
         tokio::task::yield_now().await;
-        while let Some(bundle) = self.bundles.take(&lane) {
-            let pace = if bundle.parts.len() == 1 { PACE_AFTER_ONE } else { PACE_AFTER_SEVERAL };
-            timeout(pace, tokio::spawn(Arc::clone(&self).send_bundle(bundle))).await.ok();
+        let waiting = lock(&self.bundles.waiting).remove(&lane);
+        if let Some(bundle) = waiting {
+            self.send_bundle(bundle).await;
         }
     }
 
