@@ -2,11 +2,13 @@
 
 use crate::figure::{Measured, Result};
 use crate::processes::binary;
+use serde_json::Value;
 use std::process::{Command, Stdio};
+use std::sync::{Mutex, PoisonError};
 
 const PYTHON: &str = "target/python/bin/python";
 
-fn script(program: &str, arguments: &[&str]) -> Result<Measured> {
+fn output_of(program: &str, arguments: &[&str]) -> Result<String> {
     let (root, binary) = (std::path::Path::new(env!("CARGO_MANIFEST_DIR")), binary()?);
     let mut command = Command::new(root.join(program));
     command.args(arguments).current_dir(root).env("BIN", binary.with_file_name(""));
@@ -15,7 +17,14 @@ fn script(program: &str, arguments: &[&str]) -> Result<Measured> {
     if !output.status.success() {
         return Err(format!("{arguments:?} ended with {}", output.status).into());
     }
-    let line: serde_json::Value = serde_json::from_slice(&output.stdout)?;
+    Ok(String::from_utf8(output.stdout)?)
+}
+
+fn script(program: &str, arguments: &[&str]) -> Result<Measured> {
+    measured(&serde_json::from_str::<Value>(&output_of(program, arguments)?)?)
+}
+
+fn measured(line: &Value) -> Result<Measured> {
     let number = |name: &str| line[name].as_f64().ok_or_else(|| format!("no {name} in {line}"));
     Ok(Measured { value: number("value")?, baseline: number("baseline")? })
 }
@@ -55,7 +64,14 @@ pub async fn task_takeover() -> Result<Measured> {
     script(PYTHON, &["-B", "tests/up/takeover.py", "task_takeover_s"])
 }
 
-/// One of the figures of `objects/figures.py`.
+/// One of the figures of `objects/figures.py`, which may have been measured along with an earlier one.
 pub async fn objects(figure: &str) -> Result<Measured> {
-    script(PYTHON, &["-B", "tests/bench/objects/figures.py", figure])
+    static LINES: Mutex<Vec<Value>> = Mutex::new(Vec::new());
+    let mut lines = LINES.lock().unwrap_or_else(PoisonError::into_inner);
+    if !lines.iter().any(|line| line["name"] == figure) {
+        for line in output_of(PYTHON, &["-B", "tests/bench/objects/figures.py", figure])?.lines() {
+            lines.push(serde_json::from_str(line)?);
+        }
+    }
+    measured(lines.iter().find(|line| line["name"] == figure).ok_or("the script has not printed it")?)
 }

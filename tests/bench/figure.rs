@@ -73,6 +73,10 @@ macro_rules! of_objects {
 pub const FIGURES: &[Figure] = &[
     of_objects!("deployed_write_vs_sql", "requests/s", Bound::RatioAtLeast(0.55)),
     of_objects!("deployed_keyed_write_vs_sql", "requests/s", Bound::RatioAtLeast(0.65)),
+    of_objects!("deployed_write_vs_transaction", "requests/s", Bound::RatioAtLeast(1.1)),
+    of_objects!("deployed_unkeyed_write_vs_transaction", "requests/s", Bound::None),
+    of_objects!("deployed_hot_key_vs_transaction", "requests/s", Bound::None),
+    of_objects!("deployed_latency_vs_sql", "ms", Bound::RatioAtMost(2.5)),
     of_objects!("deployed_read_vs_sql", "requests/s", Bound::RatioAtLeast(0.75)),
     of_objects!("deployed_keyed_read_vs_sql", "requests/s", Bound::RatioAtLeast(1.2)),
     of_objects!("database_cpu_vs_upsert", "us", Bound::RatioAtMost(1.1)),

@@ -9,9 +9,11 @@ import time
 from collections import Counter
 from collections.abc import Iterator
 from pathlib import Path
+from typing import Self
 
+import latency
 from bench import HERE, KEYS, SHARDS, Bench, Figure, Server
-from rounds import Side, check_stored, compare, wrk_each
+from rounds import ROUND_S, Side, check_stored, compare, wrk_each
 
 from testbed.calls import call, connect
 from testbed.clusters.units import LocalUnits
@@ -88,7 +90,11 @@ class Measured(Side):
         super().__init__(name, self.round)
         self.bench, self.requests = bench, wrk_each(addresses, each, f"POST {path}", keys)
         self.costs: list[dict[str, float]] = []
-        self.calls.append(self.round(bench.scaled(WARM_UP_S[bench.language]))[0])
+
+    def warm_up(self, share: float = 1) -> Self:
+        """Sides that run the same program can share the time."""
+        self.calls.append(self.round(self.bench.scaled(round(share * WARM_UP_S[self.bench.language])))[0])
+        return self
 
     def round(self, seconds: int) -> tuple[int, float]:
         before, (calls, took) = cpu_seconds(), self.requests(seconds)
@@ -99,15 +105,15 @@ class Measured(Side):
         return calls, took
 
     def cpu_us(self, program: str) -> float:
-        return statistics.median(it.get(program, 0) for it in self.costs[2:])
+        return statistics.median(it.get(program, 0) for it in self.costs[1 - len(self.rates) :])
 
 
 def on_units(bench: Bench, name: str, path: str, keys: int = KEYS) -> Measured:
     return Measured(bench, name, [it.public for it in bench.world.running()], path, keys, CONNECTIONS_EACH)
 
 
-def compare_costs(bench: Bench, *sides: Measured) -> Figure:
-    figure = compare(bench, *sides)
+def compare_costs(bench: Bench, *sides: Measured, round_s: int = ROUND_S) -> Figure:
+    figure = compare(bench, *sides, round_s=round_s)
     for side in sides:
         bench.say(f"µs of CPU, {side.name}: " + ", ".join(f"{it} {side.cpu_us(it):.0f}" for it in sorted(side.costs[-1])))
     return figure
@@ -117,22 +123,57 @@ def total(bench: Bench, prefix: str) -> int:
     return bench.value("SELECT sum(state::text::int) FROM objects WHERE starts_with(key, $1)", prefix)
 
 
-def against_sql(bench: Bench, way: str, work: str, *, database_cpu: bool = False) -> Figure:
-    """Requests a second, or else the microseconds of CPU that each costs the database."""
-    path = f"/{way}/k{{}}/{work}"
-    plain = Measured(bench, "SQL", start_stateless(bench), path, KEYS, CONNECTIONS_EACH)
-    ours = on_units(bench, "objects", path)
-    figure = compare_costs(bench, ours, plain)
-    if work == "add":
-        check_stored(total(bench, "k") - KEYS, ours)
-        check_stored(bench.value("SELECT sum(n) FROM public.plain") - KEYS, plain)
-    return Figure(ours.cpu_us("postgres"), plain.cpu_us("postgres")) if database_cpu else figure
+def writes(bench: Bench) -> dict[str, Figure]:
+    """The figures of writes share their processes, which take long to warm up."""
+    copies = start_stateless(bench)
+    return write_rates(bench, copies) | {"deployed_latency_vs_sql": write_latency(bench, copies)}
+
+
+def write_rates(bench: Bench, copies: list[str]) -> dict[str, Figure]:
+    """Requests a second, and the microseconds of CPU that each costs the database."""
+    method, keyed = on_units(bench, "method", "/any/k{}/add"), on_units(bench, "with --key", "/keyed/k{}/add")
+    upsert = Measured(bench, "upsert", copies, "/any/k{}/add", KEYS, CONNECTIONS_EACH)
+    transaction = Measured(bench, "transaction", copies, "/any/k{}/transact", KEYS, CONNECTIONS_EACH)
+    compare_costs(bench, *(it.warm_up(0.5) for it in (method, upsert, keyed, transaction)), round_s=2 * ROUND_S)
+    hot = on_units(bench, "one key", "/keyed/k{}/add", 1)
+    hot_row = Measured(bench, "one row", copies, "/any/k{}/transact", 1, CONNECTIONS_EACH)
+    compare_costs(bench, hot, hot_row)
+    check_stored(total(bench, "k") - KEYS, method, keyed, hot)
+    check_stored(bench.value("SELECT sum(n) FROM public.plain") - KEYS, upsert, transaction, hot_row)
+    return {
+        "deployed_write_vs_sql": Figure(method.median, upsert.median),
+        "deployed_keyed_write_vs_sql": Figure(keyed.median, upsert.median),
+        "deployed_write_vs_transaction": Figure(keyed.median, transaction.median),
+        "deployed_unkeyed_write_vs_transaction": Figure(method.median, transaction.median),
+        "deployed_hot_key_vs_transaction": Figure(hot.median, hot_row.median),
+        "database_cpu_vs_upsert": Figure(method.cpu_us("postgres"), upsert.cpu_us("postgres")),
+    }
+
+
+def write_latency(bench: Bench, copies: list[str]) -> Figure:
+    """The median milliseconds of a method and of an upsert while calls are few. It prints those of busier times."""
+    sides = {
+        "upsert": [f"http://{it}/any" for it in copies],
+        "method": [f"http://{it.public}/any" for it in bench.world.running()],
+        "with --key": [f"http://{it.public}/keyed" for it in bench.world.running()],
+    }
+    for arrivals in (latency.BESIDE_SLOW, latency.BUSY):
+        latency.medians(bench, sides, arrivals)
+    quiet = latency.medians(bench, sides, latency.QUIET)
+    return Figure(quiet["method"], quiet["upsert"])
+
+
+def reads(bench: Bench, way: str) -> Figure:
+    """Requests a second."""
+    path = f"/{way}/k{{}}/read"
+    plain = Measured(bench, "SQL", start_stateless(bench), path, KEYS, CONNECTIONS_EACH).warm_up()
+    return compare_costs(bench, on_units(bench, "objects", path).warm_up(), plain)
 
 
 def pair_against_hot_key(bench: Bench) -> Figure:
     """Messages a second that one object sends to one other, until they have arrived. No sender may be refused."""
     pair, hot = on_units(bench, "one pair", "/keyed/pair{}/send", 1), on_units(bench, "one key", "/keyed/hot{}/add", 1)
-    figure = compare_costs(bench, pair, hot)
+    figure = compare_costs(bench, pair.warm_up(), hot.warm_up())
     wait_for("the last messages", lambda: total(bench, "to-pair") == total(bench, "pair"))
     check_stored(total(bench, "to-pair"), pair)
     return figure
@@ -140,7 +181,7 @@ def pair_against_hot_key(bench: Bench) -> Figure:
 
 def idle_sessions(bench: Bench) -> Figure:
     """The median after a burst of calls. The baseline is the most, which counts sessions that last a moment."""
-    on_units(bench, "a burst", "/any/k{}/add")
+    on_units(bench, "a burst", "/any/k{}/add").warm_up()
     time.sleep(SETTLE_S)
     counts = [time.sleep(0.1) or bench.value(SESSIONS) for _ in range(10 * bench.scaled(IDLE_S))]
     return Figure(statistics.median(counts), max(counts))

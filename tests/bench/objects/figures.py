@@ -1,11 +1,13 @@
 """Measures one figure of objects in Python and Node.js, and prints that of the worse language as one JSON line.
 
+Figures that are measured along with it get a line too.
 Run it with target/python/bin/python; BIN names the folder of the binaries. Details go to the standard error.
 ../figure.rs has the bounds. The programs that are measured are in programs/ and workerd/.
 """
 
 import argparse
 import json
+from collections import defaultdict
 from collections.abc import Callable
 from contextlib import AbstractContextManager
 from functools import partial
@@ -22,10 +24,12 @@ import turns
 from bench import LANGUAGES, Bench, Figure, ratio, set_up
 
 LOWEST_RATIO, HIGHEST_RATIO = partial(min, key=ratio), partial(max, key=ratio)
+# Returns one figure, or several by their names.
+Measure = Callable[[Bench], Figure | dict[str, Figure]]
 
 
 class Plan(NamedTuple):
-    measure: Callable[[Bench], Figure]
+    measure: Measure
     worse: Callable[[list[Figure]], Figure]
     languages: tuple[str, ...] = LANGUAGES
     # PostgreSQL's settings that are not its defaults.
@@ -33,18 +37,20 @@ class Plan(NamedTuple):
     set_up: Callable[..., AbstractContextManager[Bench]] = set_up
 
 
-def as_deployed(measure: Callable[[Bench], Figure], worse: Callable[[list[Figure]], Figure] = LOWEST_RATIO) -> Plan:
+def as_deployed(measure: Measure, worse: Callable[[list[Figure]], Figure] = LOWEST_RATIO) -> Plan:
     return Plan(measure, worse, (*LANGUAGES, "rust"), set_up=deployed.set_up)
 
 
 FIGURES = {
-    "deployed_write_vs_sql": as_deployed(partial(deployed.against_sql, way="any", work="add")),
-    "deployed_keyed_write_vs_sql": as_deployed(partial(deployed.against_sql, way="keyed", work="add")),
-    "deployed_read_vs_sql": as_deployed(partial(deployed.against_sql, way="any", work="read")),
-    "deployed_keyed_read_vs_sql": as_deployed(partial(deployed.against_sql, way="keyed", work="read")),
-    "database_cpu_vs_upsert": as_deployed(
-        partial(deployed.against_sql, way="any", work="add", database_cpu=True), HIGHEST_RATIO
-    ),
+    "deployed_write_vs_sql": as_deployed(deployed.writes),
+    "deployed_keyed_write_vs_sql": as_deployed(deployed.writes),
+    "deployed_write_vs_transaction": as_deployed(deployed.writes),
+    "deployed_unkeyed_write_vs_transaction": as_deployed(deployed.writes),
+    "deployed_hot_key_vs_transaction": as_deployed(deployed.writes),
+    "deployed_latency_vs_sql": as_deployed(deployed.writes, HIGHEST_RATIO),
+    "database_cpu_vs_upsert": as_deployed(deployed.writes, HIGHEST_RATIO),
+    "deployed_read_vs_sql": as_deployed(partial(deployed.reads, way="any")),
+    "deployed_keyed_read_vs_sql": as_deployed(partial(deployed.reads, way="keyed")),
     "pair_vs_hot_key": as_deployed(deployed.pair_against_hot_key),
     "idle_sessions": as_deployed(deployed.idle_sessions, max),
     "idle_statements_per_s": as_deployed(deployed.idle_statements, max),
@@ -72,19 +78,22 @@ def main() -> None:
     parser.add_argument("--language", choices=(*LANGUAGES, "rust"), help="measure only this one")
     parser.add_argument("--scale", type=float, default=1, help="0.01 tries the script in seconds")
     options = parser.parse_args()
-    plan, figures = FIGURES[options.name], []
+    plan, figures = FIGURES[options.name], defaultdict(list)
     if not options.scale > 0:
         parser.error("--scale must be above 0")
     if options.language not in (None, *plan.languages):
         parser.error(f"{options.name} is measured only in {', '.join(plan.languages)}")
     for language in [options.language] if options.language else plan.languages:
         with plan.set_up(language, options.scale, *plan.settings) as bench:
-            figure = plan.measure(bench)
-            bench.say(f"{figure.value:.1f} against {figure.baseline:.1f}")
-        # The bounds are those of the packages.
-        if language != "rust" or options.language:
-            figures.append(figure)
-    print(json.dumps({name: round(it, 2) for name, it in plan.worse(figures)._asdict().items()}))
+            measured = plan.measure(bench)
+        for name, figure in measured.items() if isinstance(measured, dict) else [(options.name, measured)]:
+            bench.say(f"{name}: {figure.value:.2f} against {figure.baseline:.2f}")
+            # The bounds are those of the packages.
+            if language != "rust" or options.language:
+                figures[name].append(figure)
+    for name, of_languages in figures.items():
+        value, baseline = FIGURES[name].worse(of_languages)
+        print(json.dumps({"name": name, "value": round(value, 2), "baseline": round(baseline, 2)}))
 
 
 if __name__ == "__main__":

@@ -28,7 +28,7 @@ def main() -> None:
                 Measured(bench, venv.stem, [it.public for it in bench.world.running()[:units]], "/any/k{}/add", KEYS, connections)
                 for venv, bench in zip(venvs, benches, strict=True)
             ]
-            figures[name] = compare_costs(benches[0], *sides)
+            figures[name] = compare_costs(benches[0], *(it.warm_up() for it in sides))
     print(json.dumps(figures))
 
 

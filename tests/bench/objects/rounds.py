@@ -55,12 +55,12 @@ def wrk_each(addresses: list[str], connections: int, request: str, keys: int, *b
     return load
 
 
-def compare(bench: Bench, subject: Side, *baselines: Side) -> Figure:
+def compare(bench: Bench, subject: Side, *baselines: Side, round_s: int = ROUND_S) -> Figure:
     """The median calls a second of the subject, and of the fastest baseline."""
     sides = (subject, *baselines)
     for number in range(1 + bench.scaled(ROUNDS)):
         for side in reversed(sides) if number % 2 else sides:
-            calls, seconds = side.load(bench.scaled(ROUND_S // len(sides)))
+            calls, seconds = side.load(bench.scaled(round_s // len(sides)))
             side.calls.append(calls)
             side.rates.append(round(calls / seconds))
     figure = Figure(subject.median, max(it.median for it in baselines))

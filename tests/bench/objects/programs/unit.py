@@ -1,5 +1,6 @@
-"""A service under `up`. `POST /WAY/KEY/WORK` adds 1, reads, or sends a message. The gateway finds the key if WAY is `keyed`."""
+"""A service under `up`. `POST /WAY/KEY/WORK` reads, or calls that method. The gateway finds the key if WAY is `keyed`."""
 
+import asyncio
 import os
 
 import leasehold
@@ -23,9 +24,19 @@ def send(counter: leasehold.Turn[int]) -> int:
     return counter.state
 
 
+@counters.method
+async def slow(counter: leasehold.Turn[int]) -> int:
+    await asyncio.sleep(0.2)
+    counter.state += 1
+    return counter.state
+
+
+METHODS = {"add": add, "send": send, "slow": slow}
+
+
 @app.post("/{way}/{key}/{work}")
 async def run(key: str, work: str) -> int:
-    return await (counters.at(key).read_cached() if work == "read" else (add if work == "add" else send).call(key))
+    return await (counters.at(key).read_cached() if work == "read" else METHODS[work].call(key))
 
 
 app.add_middleware(ShardMiddleware, shards=leasehold.join(kinds=[counters]))
