@@ -19,7 +19,6 @@ use crate::{decode, encode, status, wire};
 use async_trait::async_trait;
 use futures::StreamExt;
 use leasehold_model::agents::{AgentPage, AgentQuery, DeletionAnswer, ShardsPage, ShardsQuery};
-use leasehold_model::contact::Greeting;
 use leasehold_model::error::{CallError, Refusal};
 use leasehold_model::follow::Subscription;
 use leasehold_model::history::{Entry, Query};
@@ -218,13 +217,6 @@ impl Manager for ManagerClient {
             ((*self.members).clone(), wire::LeaveGatewayRequest { member: Some(encode::membership::member(&member)) });
         let call = move |request| async move { client.leave_gateway(request).await.map_err(no_membership) };
         send(message, self.deadline, call).await.map(drop)
-    }
-
-    async fn greet_unit(&self, greeting: Greeting) -> Result<Greeting, CallError> {
-        let (mut client, greeting) = ((*self.members).clone(), Some(encode::membership::greeting(greeting)));
-        let call = move |request| async move { client.greet_unit(request).await.map_err(no_membership) };
-        let answer = send(wire::GreetUnitRequest { greeting }, self.deadline, call).await?;
-        decode::membership::greeting(answer.greeting).map_err(unusable)
     }
 
     async fn report_reachability(&self, report: Report) -> Result<ReportAnswer, CallError> {

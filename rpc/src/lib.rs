@@ -32,6 +32,7 @@ mod decode;
 mod encode;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzzing;
+pub mod greeting;
 mod guard;
 pub mod http1;
 pub mod invoker;

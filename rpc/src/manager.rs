@@ -4,7 +4,6 @@ use crate::routing::{LastRouting, Updates};
 use crate::witness::Witnesses;
 use async_trait::async_trait;
 use futures::stream::BoxStream;
-use leasehold_model::contact::Greeting;
 use leasehold_model::error::{CallError, Refusal};
 use leasehold_model::follow::Subscription;
 use leasehold_model::history::{Entry, Query};
@@ -91,12 +90,6 @@ pub trait Manager: Send + Sync + 'static {
 
     /// `ReportReachability`: which hosts a gateway reaches. Safe to repeat.
     async fn report_reachability(&self, _report: Report) -> Result<ReportAnswer, CallError> {
-        Err(no_membership())
-    }
-
-    /// `GreetUnit`: one unit of `up` probes this very manager. Safe to repeat.
-    #[doc(hidden)]
-    async fn greet_unit(&self, _greeting: Greeting) -> Result<Greeting, CallError> {
         Err(no_membership())
     }
 

@@ -163,7 +163,7 @@ impl ReplicaProcess {
         let witness = Witness::start(address.clone(), Arc::new(GranterClock), standing.clone(), peers, &mut registry);
         servers.spawn_until_stop(witness.clone().recover());
         let front = ManagerFront::new(standing.clone()).with_roster(roster.clone()).with_witness(witness.clone());
-        let (front, status) = (front.with_unit(unit.map(|unit| unit.host)), standing.clone());
+        let (front, status) = (front.with_unit(unit.as_ref().map(|it| it.host.clone())), standing.clone());
         let source = Source::Replica(front.clone(), roster, address.clone());
         let page = page::routes(source, security, connections, servers.stopping(), &mut registry);
         let routes = http::operations(Operations { not_ready, registry }).merge(page);
@@ -173,7 +173,8 @@ impl ReplicaProcess {
             StandbyGrpc::Redirect => {
                 let front = front.with_table(keeper.table());
                 servers.spawn_until_stop(keeper.run(standing));
-                let server = ManagerServer::new(Arc::new(front)).limits(limits(&config.limits)).access(&access);
+                let server = ManagerServer::new(Arc::new(front)).greeter(unit.map(|it| it.host as _));
+                let server = server.limits(limits(&config.limits)).access(&access);
                 servers.serve("gRPC", server.serve(grpc_listener, servers.shutdown()));
             }
             StandbyGrpc::Closed => {

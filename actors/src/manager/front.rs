@@ -11,7 +11,6 @@ use super::table_keeper::KeptTable;
 use super::witness::Witness;
 use async_trait::async_trait;
 use futures::StreamExt;
-use leasehold_model::contact::Greeting;
 use leasehold_model::error::{CallError, Refusal};
 use leasehold_model::follow::Subscription;
 use leasehold_model::history::{Entry, Query};
@@ -29,6 +28,7 @@ use leasehold_model::status::{ClusterStatus, Detail};
 use leasehold_model::steering::Steer;
 use leasehold_model::{Address, ExecutorId, ExecutorName, ShardId, StoreMark};
 use leasehold_persistence::election::Roster;
+use leasehold_rpc::greeting::Greeter;
 use leasehold_rpc::manager::{Manager, Pushes};
 use leasehold_rpc::routing::{LastRouting, Updates};
 use leasehold_rpc::witness::Witnesses;
@@ -74,10 +74,7 @@ impl LeaderStatus {
 }
 
 /// The unit of `up` that a manager runs in.
-pub trait HostingUnit: Send + Sync {
-    /// Answers another unit's probe.
-    fn greet(&self, greeting: Greeting) -> Greeting;
-
+pub trait HostingUnit: Greeter {
     /// Adds what the unit knows to a full status.
     fn add_to(&self, status: &mut ClusterStatus);
 }
@@ -108,7 +105,7 @@ impl ManagerFront {
         Self { roster: Some(roster), ..self }
     }
 
-    /// Lets the `unit` of this process answer probes, and add to each full status.
+    /// Lets the `unit` of this process add to each full status.
     #[must_use]
     pub fn with_unit(self, unit: Option<Arc<dyn HostingUnit>>) -> Self {
         Self { unit, ..self }
@@ -201,11 +198,6 @@ impl Manager for ManagerFront {
 
     async fn leave_gateway(&self, member: Member) -> Result<(), CallError> {
         self.leadership()?.handle.leave_gateway(member).await
-    }
-
-    async fn greet_unit(&self, greeting: Greeting) -> Result<Greeting, CallError> {
-        let no_unit = || Refusal::UnknownMethod { what: "GreetUnit; this manager is no part of a unit".to_owned() };
-        Ok(self.unit.as_ref().ok_or_else(no_unit)?.greet(greeting))
     }
 
     async fn report_reachability(&self, report: Report) -> Result<ReportAnswer, CallError> {

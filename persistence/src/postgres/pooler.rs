@@ -182,7 +182,7 @@ impl Server {
                 Err(error) if refused(&error) => {
                     tracing::warn!(%error, "our sessions stay in the pool; restart the pooler")
                 }
-                ended => drop(ended?),
+                ended => _ = ended?,
             }
         }
         let mut second = match self.primary.dial(host, limit).await {

@@ -7,6 +7,7 @@ use super::run::{Common, answered, common, sized};
 use super::services::{GrpcService, Services};
 use crate::bounds::MAX_TABLE;
 use crate::compat::whole_tables;
+use crate::greeting::Greeter;
 use crate::manager::Manager;
 use crate::routing::without_failures;
 use crate::status::{invalid, refused, status};
@@ -31,6 +32,7 @@ use tower::util::AndThen;
 pub struct ManagerServer {
     common: Common,
     api: Arc<dyn Manager>,
+    greeter: Option<Arc<dyn Greeter>>,
 }
 
 common!(ManagerServer);
@@ -46,7 +48,14 @@ impl ManagerServer {
                 "leasehold.v1.QuotaService",
             ]),
             api,
+            greeter: None,
         }
+    }
+
+    /// Lets the unit of this manager answer the probes of other units.
+    #[must_use]
+    pub fn greeter(self, greeter: Option<Arc<dyn Greeter>>) -> Self {
+        Self { greeter, ..self }
     }
 
     fn services(self) -> Services<impl GrpcService> {
@@ -64,8 +73,12 @@ impl ManagerServer {
         let quotas =
             super::quota::Handlers { api: Arc::clone(&handlers.api), openings, calls: Arc::clone(&handlers.calls) };
         let beats = Bound::new("beats at once", limits.renewals);
-        let members =
-            super::membership::Handlers { api: Arc::clone(&handlers.api), beats, calls: Arc::clone(&handlers.calls) };
+        let members = super::membership::Handlers {
+            api: Arc::clone(&handlers.api),
+            greeter: self.greeter,
+            beats,
+            calls: Arc::clone(&handlers.calls),
+        };
         let manager = sized!(ManagerServiceServer::new(handlers)).max_encoding_message_size(MAX_TABLE);
         Services {
             main_name: SERVICE_NAME,

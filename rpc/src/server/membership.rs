@@ -5,8 +5,9 @@ use super::admission::Bound;
 use super::run::answered;
 use crate::decode::membership as decode;
 use crate::encode::membership as encode;
-use crate::manager::Manager;
-use crate::status::{invalid, refused};
+use crate::greeting::Greeter;
+use crate::manager::{Manager, unknown_method};
+use crate::status::{invalid, refused, status};
 use crate::wire::{self, membership_service_server::MembershipService};
 use leasehold_model::ExecutorName;
 use std::sync::Arc;
@@ -16,6 +17,7 @@ type Answer<T> = Result<Response<T>, Status>;
 
 pub(super) struct Handlers {
     pub api: Arc<dyn Manager>,
+    pub greeter: Option<Arc<dyn Greeter>>,
     /// Beats have a bound of their own, so that other calls cannot cost a gateway its membership.
     pub beats: Arc<Bound>,
     pub calls: Arc<Bound>,
@@ -58,9 +60,9 @@ impl MembershipService for Handlers {
     // It waits for nothing, so it takes no slot.
     async fn greet_unit(&self, request: Request<wire::GreetUnitRequest>) -> Answer<wire::GreetUnitResponse> {
         let greeting = decode::greeting(request.into_inner().greeting).map_err(invalid)?;
-        answered(self.api.greet_unit(greeting).await, |it| wire::GreetUnitResponse {
-            greeting: Some(encode::greeting(it)),
-        })
+        let greeter =
+            self.greeter.as_ref().ok_or_else(|| status(&unknown_method("GreetUnit, outside a unit of `up`")))?;
+        Ok(Response::new(wire::GreetUnitResponse { greeting: Some(encode::greeting(greeter.greet(greeting))) }))
     }
 
     async fn get_presence(&self, request: Request<wire::GetPresenceRequest>) -> Answer<wire::GetPresenceResponse> {

@@ -5,6 +5,8 @@
 mod probes;
 mod rounds;
 
+pub(super) use probes::Dialers;
+
 use super::Plan;
 use crate::serve::replica::ReplicaProcess;
 use crate::unit::Statuses;
@@ -14,7 +16,7 @@ use leasehold_model::Tick;
 use leasehold_model::contact::{self, CopyPort, Greeting, Mandate, Note, UnitId, Verdict};
 use leasehold_model::status::ClusterStatus;
 use leasehold_persistence::election::ClusterValues;
-pub(super) use probes::Dialers;
+use leasehold_rpc::greeting::Greeter;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 use tokio::sync::watch;
@@ -147,7 +149,7 @@ fn log_change(before: &Verdict, after: &Verdict) {
     }
 }
 
-impl HostingUnit for Shared {
+impl Greeter for Shared {
     fn greet(&self, greeting: Greeting) -> Greeting {
         self.step(|core, now| {
             let sender = Arc::clone(&greeting.from);
@@ -155,7 +157,9 @@ impl HostingUnit for Shared {
             core.greeting(now, sender)
         })
     }
+}
 
+impl HostingUnit for Shared {
     /// These problems block no restart: a stray laptop must not halt a rollout.
     fn add_to(&self, status: &mut ClusterStatus) {
         status.notes.extend((!self.has_witnesses).then(|| NO_PEERS.to_owned()));

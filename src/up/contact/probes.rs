@@ -9,8 +9,7 @@ use leasehold_model::contact::{MANAGER, Outcome, Parts, Probe, ROUND};
 use leasehold_model::error::{CallError, Refusal};
 use leasehold_model::witness::Poll;
 use leasehold_rpc::channel::{Dialer, open_http1};
-use leasehold_rpc::client::ManagerClient;
-use leasehold_rpc::manager::Manager;
+use leasehold_rpc::greeting;
 use leasehold_rpc::witness::{WitnessClient, Witnesses};
 use std::sync::Arc;
 use std::time::Duration;
@@ -72,7 +71,7 @@ async fn reach<T>(call: impl Future<Output = Result<T, CallError>>) -> Result<Ou
 
 async fn greet(shared: &Shared, dialer: &Dialer, probe: &Probe) -> Result<Outcome, CallError> {
     let greeting = shared.step(|core, now| core.greeting(now, Arc::clone(&probe.unit)));
-    let answer = ManagerClient::new(dialer.dial(&probe.address)).deadline(PROBE_TIMEOUT).greet_unit(greeting).await?;
+    let answer = greeting::greet(dialer.dial(&probe.address), greeting, PROBE_TIMEOUT).await?;
     if answer.from != probe.unit {
         return Ok(Outcome::OtherUnit);
     }

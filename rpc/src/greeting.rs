@@ -1,0 +1,26 @@
+//! `GreetUnit`: one unit of `up` probes the manager of another, whether that leads or not.
+
+use crate::channel::Channel;
+use crate::client::{send, unusable};
+use crate::wire::GreetUnitRequest;
+use crate::wire::membership_service_client::MembershipServiceClient;
+use crate::{decode, encode};
+use leasehold_model::contact::Greeting;
+use leasehold_model::error::CallError;
+use std::time::Duration;
+
+/// The unit that answers.
+pub trait Greeter: Send + Sync {
+    /// It must wait for nothing.
+    fn greet(&self, greeting: Greeting) -> Greeting;
+}
+
+/// Returns the answer of the unit at the other end of `channel`.
+///
+/// # Errors
+/// `Unreachable` if no connection was made.
+pub async fn greet(channel: Channel, greeting: Greeting, within: Duration) -> Result<Greeting, CallError> {
+    let request = GreetUnitRequest { greeting: Some(encode::membership::greeting(greeting)) };
+    let call = |request| async { MembershipServiceClient::new(channel.inner).greet_unit(request).await };
+    decode::membership::greeting(send(request, within, call).await?.greeting).map_err(unusable)
+}
