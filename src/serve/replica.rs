@@ -136,7 +136,7 @@ impl ReplicaProcess {
         certificate::register_expiry(&mut registry, security, store.certificate());
         // Longer than its own lease no leadership waits for its store.
         let manager = Settings { store_patience: leadership.lease_ttl, ..settings(loaded) };
-        let (ttl, allowance) = (store.ttl, config.lease.allowance);
+        let (ttl, allowance, connections) = (store.ttl, config.lease.allowance, config.limits.connections as usize);
         let client = Arc::new(WitnessClient::new(dialer.clone()));
         let peers = Peers::new(&manager, client.clone());
         let proof = is_unit.then(|| (keeper.table(), Arc::clone(&roster)));
@@ -158,7 +158,6 @@ impl ReplicaProcess {
         let introduced = introduce(standing.clone(), Arc::clone(&signs));
         servers.spawn(announce(introduced, Arc::clone(&roster), address.clone(), http.port(), servers.stopping()));
         let not_ready = not_ready(standing.clone(), leadership.standby_grpc, Arc::clone(&signs), store.name());
-        let connections = config.limits.connections as usize;
         // Also without `witness.managers`: while that setting is rolled out or back, a leader may list this manager.
         let witness = Witness::start(address.clone(), Arc::new(GranterClock), standing.clone(), peers, &mut registry);
         servers.spawn_until_stop(witness.clone().recover());

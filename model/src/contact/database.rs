@@ -7,15 +7,25 @@ use std::time::Duration;
 /// After the database's return, each unit has so long to find it.
 const TIME_TO_FIND: Duration = Duration::from_secs(30);
 
+/// What the database says of itself with the rows.
+#[derive(Debug, Clone, Copy)]
+pub struct Reading {
+    /// Tells one session from another.
+    pub session: i32,
+    /// Its clock. Only that can compare what two units have seen, however late their reports come.
+    pub time_ms: i64,
+}
+
 #[derive(Debug, Clone, Default)]
 pub(super) struct Database {
     /// When it last answered this unit.
     answered_at: Option<Tick>,
+    read_ms: i64,
     /// The session on which it has answered without a failure, and since when. A quick failover shows only as a new one.
     session: Option<(i32, Tick)>,
     was_away: bool,
     /// When a serving group last had it, as far as this unit has heard. That counts from [`TIME_TO_FIND`] after its return.
-    in_use_at: Option<Tick>,
+    pub used_ms: Option<i64>,
 }
 
 impl Database {
@@ -24,13 +34,12 @@ impl Database {
     }
 
     /// `has_group` says whether the rows show a serving group.
-    pub fn read(&mut self, now: Tick, session: i32, has_group: bool) {
+    pub fn read(&mut self, now: Tick, Reading { session, time_ms }: Reading, has_group: bool) {
         let since = self.session.filter(|(last, _)| *last == session && self.is_current(now)).map(|(_, since)| since);
         self.was_away |= since.is_none() && self.answered_at.is_some();
         (self.session, self.answered_at) = (Some((session, since.unwrap_or(now))), Some(now));
-        if has_group && since.is_some_and(|since| now.since(since) >= TIME_TO_FIND) {
-            self.in_use_at = Some(now);
-        }
+        let is_in_use = has_group && since.is_some_and(|since| now.since(since) >= TIME_TO_FIND);
+        (self.read_ms, self.used_ms) = (time_ms, is_in_use.then_some(time_ms));
     }
 
     pub fn failed(&mut self, now: Tick, has_answered: bool) {
@@ -47,20 +56,19 @@ impl Database {
         self.was_away && self.session.is_some_and(|(_, since)| now.since(since) < TIME_TO_FIND)
     }
 
-    /// Another unit says how long ago it was in use. Ages only grow on their way, so old news cannot circle.
-    pub fn hear(&mut self, now: Tick, age: Option<Duration>) {
-        self.in_use_at = self.in_use_at.max(age.map(|age| now.minus(age)));
-    }
-
-    pub fn age(&self, now: Tick) -> Option<Duration> {
-        self.in_use_at.map(|at| now.since(at))
+    /// A unit that has the database passes on only what it has seen, so the clock of a former server is forgotten.
+    pub fn hear(&mut self, now: Tick, used_ms: Option<i64>) {
+        if !self.is_current(now) {
+            self.used_ms = self.used_ms.max(used_ms);
+        }
     }
 
     pub fn is_lost(&self, now: Tick) -> bool {
         self.answered_at.is_some_and(|at| now.since(at) >= BROKEN_AFTER)
     }
 
-    pub fn is_lost_while_others_have_it(&self) -> bool {
-        self.in_use_at.is_some_and(|at| self.is_lost(at))
+    pub fn is_lost_while_others_have_it(&self, now: Tick) -> bool {
+        let missed_ms = self.used_ms.and_then(|used_ms| u64::try_from(used_ms.saturating_sub(self.read_ms)).ok());
+        self.is_lost(now) && missed_ms.is_some_and(|it| Duration::from_millis(it) >= BROKEN_AFTER)
     }
 }

@@ -16,6 +16,7 @@ mod note;
 mod service;
 mod view;
 
+pub use database::Reading;
 pub use links::{Outcome, Probe};
 pub use note::{CopyPort, Greeting, Link, LiveUnit, MANAGER, Note, UnitId};
 
@@ -123,19 +124,19 @@ impl Contact {
     pub fn greeting(&self, now: Tick, to: UnitId) -> Greeting {
         let (open_copies, from) = (self.links.row(&self.id).map_or(0, Note::open_copies), Arc::clone(&self.id));
         let problem = if self.database.is_current(now) { None } else { self.unit_problem() };
-        Greeting { from, to, open_copies, database_age: self.database.age(now), problem }
+        Greeting { from, to, open_copies, database_used_ms: self.database.used_ms, problem }
     }
 
     /// Takes in what another unit has said.
     pub fn greeted(&mut self, now: Tick, greeting: Greeting) {
-        let Greeting { from, to, open_copies, database_age, problem } = greeting;
+        let Greeting { from, to, open_copies, database_used_ms, problem } = greeting;
         if to != self.id {
             return;
         }
         self.has_news |= problem.is_none() && self.links.row(&from).is_none_or(|it| it.open_copies() != open_copies);
         self.links.greeted(now, &from, problem);
-        self.database.hear(now, database_age);
-        if self.database.is_lost_while_others_have_it() && !self.own.ignores_links {
+        self.database.hear(now, database_used_ms);
+        if self.database.is_lost_while_others_have_it(now) && !self.own.ignores_links {
             self.unit.step_aside(now, self.database_link());
         }
     }
@@ -166,15 +167,15 @@ impl Contact {
             || self.links.row(&self.id) != Some(&self.note(now))
     }
 
-    /// Takes in the live rows, which include the unit's own. `session` tells one database session from another.
-    pub fn read(&mut self, now: Tick, session: i32, units: &[LiveUnit]) {
+    /// Takes in the live rows, which include the unit's own.
+    pub fn read(&mut self, now: Tick, reading: Reading, units: &[LiveUnit]) {
         let Some(at) = units.iter().position(|it| it.id == self.id) else { return self.failed(now) };
         let view = View::of(units);
         if !self.database.is_current(now) {
             self.outvoted = None;
             self.services().for_each(|it| it.follow(now, Finding::Undecided, false));
         }
-        self.database.read(now, session, view.has_group());
+        self.database.read(now, reading, view.has_group());
         self.links.read(now, units);
         // A unit that is aside must not take the place of one that is still looking for the database.
         let is_aside = self.unit.broken_link().is_some();
@@ -259,8 +260,12 @@ impl Contact {
         )
     }
 
+    /// A worker can do its work from a place that nobody reaches.
     fn unit_problem(&self) -> Option<String> {
-        self.unit.broken_link().map(|link| self.explain(&format!("unit {}", self.own.label()), link))
+        self.unit
+            .broken_link()
+            .filter(|_| !self.own.is_worker)
+            .map(|link| self.explain(&format!("unit {}", self.own.label()), link))
     }
 
     fn copy_problem(&self, at: usize) -> Option<String> {

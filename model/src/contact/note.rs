@@ -4,7 +4,6 @@ use crate::ids::Address;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::time::Duration;
 
 /// One run of a unit.
 pub type UnitId = Arc<str>;
@@ -142,8 +141,8 @@ pub struct Greeting {
     pub to: UnitId,
     /// How many open copies the sender's row has. A receiver that has read another number reads the rows again.
     pub open_copies: u32,
-    /// How long ago a serving group had the database, as far as the sender has heard.
-    pub database_age: Option<Duration>,
+    /// When a serving group last had the database, on that one's clock, as far as the sender has heard.
+    pub database_used_ms: Option<i64>,
     /// What `status` should say of the sender.
     pub problem: Option<String>,
 }

@@ -63,6 +63,18 @@ fn u15_after_an_outage_or_a_quick_failover_each_unit_has_30_s_to_find_the_databa
 }
 
 #[test]
+fn u15_neither_a_late_greeting_nor_a_new_servers_clock_makes_a_unit_step_aside_in_an_outage() {
+    for skew_ms in [-600_000, 0, 600_000] {
+        let mut world = World { session: 1, skew_ms, ..World::plain(3) };
+        world.run(40).set_database(&[0, 1, 2], false);
+        let late = world.units[0].contact.greeting(world.now, "1".into());
+        assert!(world.stays(60));
+        world.units[1].contact.greeted(world.now, late);
+        assert!(world.stays(60));
+    }
+}
+
+#[test]
 fn u15_among_equals_the_present_group_stays_or_else_the_leaders_or_else_the_oldest() {
     let mut world = World { leader: Some(1), ..World::plain(2) };
     world.separate(&[0], &[1]);
@@ -122,6 +134,7 @@ fn u15_workers_count_for_neither_side_and_do_not_lead_from_outside_the_group() {
     let mut world = World::of(&[WORKER, WORKER, PLAIN, PLAIN, PLAIN], 0);
     world.separate(&[0, 1, 2], &[3, 4]);
     assert_eq!((world.run(40).ready(), world.leader), (vec![3, 4], Some(3)));
+    assert_eq!(world.status().matches("steps aside").count(), 1);
 }
 
 #[test]

@@ -108,7 +108,7 @@ impl World {
             } else if is_informed && verdict.unfit.contains(&None) {
                 Some(format!("unit {at} keeps its shards"))
             } else {
-                let is_heard = connected.contains(&at) || hears(at, &old);
+                let is_heard = (connected.contains(&at) || hears(at, &old)) && !self.units[at].kind.is_worker;
                 (is_heard && !self.names_broken_link(at, &status)).then(|| format!("status lacks unit {at}: {status}"))
             }
         })

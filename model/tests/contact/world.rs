@@ -1,7 +1,8 @@
 //! Units that run the deciding code, with a database, an election and a network that are simulated.
 
 use leasehold_model::contact::{
-    Contact, CopyPort, LIVE_FOR, LiveUnit, MANAGER, Mandate, Note, Outcome, Parts, Probe, ROUND, UnitId, Verdict,
+    Contact, CopyPort, LIVE_FOR, LiveUnit, MANAGER, Mandate, Note, Outcome, Parts, Probe, ROUND, Reading, UnitId,
+    Verdict,
 };
 use leasehold_model::{Address, Tick};
 use std::collections::BTreeSet;
@@ -48,6 +49,8 @@ pub struct World {
     pub leader: Option<usize>,
     pub witnesses: usize,
     pub session: i32,
+    /// Of the database's clock.
+    pub skew_ms: i64,
     /// How often the leader, a unit's readiness or a copy's fitness has changed.
     pub changes: usize,
 }
@@ -148,7 +151,8 @@ impl World {
                 Some(LiveUnit { id: it.id.clone(), note: note.clone() })
             };
             let rows = Vec::from_iter(self.units.iter().filter_map(live));
-            self.units[at].contact.read(now, self.session, &rows);
+            let time_ms = self.skew_ms + i64::try_from(now.since(Tick::ZERO).as_millis()).unwrap();
+            self.units[at].contact.read(now, Reading { session: self.session, time_ms }, &rows);
         } else {
             self.units[at].contact.failed(now);
         }

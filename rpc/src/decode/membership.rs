@@ -77,12 +77,12 @@ pub(crate) fn presence_answer(wire: wire::GetPresenceResponse) -> Decoded<Presen
 pub(crate) fn greeting(wire: Option<wire::UnitGreeting>) -> Decoded<Greeting> {
     const MAX_ID: usize = 64;
     const MAX_PROBLEM: usize = 2048;
-    let wire::UnitGreeting { sender, receiver, open_copies, database_age_ms, problem } = required("greeting", wire)?;
+    let wire::UnitGreeting { sender, receiver, open_copies, database_used_ms, problem } = required("greeting", wire)?;
     Ok(Greeting {
         from: text("sender", sender, MAX_ID)?.into(),
         to: text("receiver", receiver, MAX_ID)?.into(),
         open_copies,
-        database_age: database_age_ms.map(Duration::from_millis),
+        database_used_ms,
         problem: problem.map(|it| text("problem", it, MAX_PROBLEM)).transpose()?,
     })
 }

@@ -46,9 +46,9 @@ pub(crate) fn beat_answer(answer: BeatAnswer) -> wire::BeatGatewayResponse {
     wire::BeatGatewayResponse { unknown, revision: answer.revision.0, heartbeat_ms: millis(answer.heartbeat) }
 }
 
-pub(crate) fn greeting(Greeting { from, to, open_copies, database_age, problem }: Greeting) -> wire::UnitGreeting {
+pub(crate) fn greeting(Greeting { from, to, open_copies, database_used_ms, problem }: Greeting) -> wire::UnitGreeting {
     let (sender, receiver) = (from.to_string(), to.to_string());
-    wire::UnitGreeting { sender, receiver, open_copies, database_age_ms: database_age.map(millis), problem }
+    wire::UnitGreeting { sender, receiver, open_copies, database_used_ms, problem }
 }
 
 pub(crate) fn presence(report: PresenceReport) -> wire::Presence {

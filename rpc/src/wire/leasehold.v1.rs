@@ -910,9 +910,9 @@ pub struct UnitGreeting {
     /// How many copies of its application the sender's row shows as open.
     #[prost(uint32, tag = "3")]
     pub open_copies: u32,
-    /// How long ago a serving group had the database. Absent if the sender has heard of none.
-    #[prost(uint64, optional, tag = "4")]
-    pub database_age_ms: ::core::option::Option<u64>,
+    /// When a serving group last had the database, by the database's clock. Absent if the sender has heard of none.
+    #[prost(int64, optional, tag = "4")]
+    pub database_used_ms: ::core::option::Option<i64>,
     /// Why the sender has stepped aside, if it cannot write that into its row: one line of at most 2048 bytes.
     #[prost(string, optional, tag = "5")]
     pub problem: ::core::option::Option<::prost::alloc::string::String>,

@@ -2,7 +2,7 @@
 
 use super::{STEP, Shared};
 use crate::up::secret;
-use leasehold_model::contact::{LiveUnit, ROUND};
+use leasehold_model::contact::{LiveUnit, ROUND, Reading};
 use leasehold_persistence::cluster::Error;
 use leasehold_persistence::election::UnitRow;
 use std::sync::Arc;
@@ -44,11 +44,12 @@ impl Rounds {
         let note = serde_json::to_string(&self.shared.step(|core, now| core.note(now))).expect("its keys are strings");
         let rows = self.shared.values.renew_unit(&self.shared.id, &note).await?;
         let own = rows.iter().find(|it| *it.id == *self.shared.id);
-        let session = own.ok_or_else(|| corrupt("this unit's row was not written".to_owned()))?.read_by;
+        let own = own.ok_or_else(|| corrupt("this unit's row was not written".to_owned()))?;
+        let reading = Reading { session: own.read_by, time_ms: own.seen_ms };
         let read = |UnitRow { id, note, .. }| Ok(LiveUnit { id: id.into(), note: serde_json::from_str(&note)? });
         let units: serde_json::Result<Vec<_>> = rows.into_iter().map(read).collect();
         let units = units.map_err(|error| corrupt(error.to_string()))?;
-        self.shared.step(|core, now| core.read(now, session, &units));
+        self.shared.step(|core, now| core.read(now, reading, &units));
         (self.failures, self.has_read) = (0, true);
         Ok(())
     }

@@ -21,6 +21,8 @@ pub struct UnitRow {
     pub id: String,
     /// What it says.
     pub note: String,
+    /// When it last said that, on the server's clock.
+    pub seen_ms: i64,
     /// The process id of the session that has read it.
     pub read_by: i32,
 }
@@ -40,13 +42,14 @@ impl ClusterValues {
              pg_try_advisory_lock(hashtextextended('leasehold unit ' || id, 0))), \
              recent AS MATERIALIZED (SELECT id, note, started, seen FROM units WHERE cluster = $1 AND id <> $2 \
              AND seen > now() - make_interval(secs => $4) ORDER BY started LIMIT 1024) \
-             SELECT id, note, pg_backend_pid() FROM (SELECT id, note, started, seen FROM own \
+             SELECT id, note, (extract(epoch FROM seen) * 1000)::bigint, pg_backend_pid() \
+             FROM (SELECT id, note, started, seen FROM own \
              UNION ALL SELECT * FROM recent \
              WHERE NOT pg_try_advisory_xact_lock_shared(hashtextextended('leasehold unit ' || id, 0))) AS live \
              ORDER BY started, id";
         let renew = query_as(RENEW).bind(self.database.cluster.as_str()).bind(id).bind(note);
         let rows = self.fetch_from(&self.units, renew.bind(LIVE_FOR.as_secs_f64())).await?;
-        Ok(rows.into_iter().map(|(id, note, read_by)| UnitRow { id, note, read_by }).collect())
+        Ok(rows.into_iter().map(|(id, note, seen_ms, read_by)| UnitRow { id, note, seen_ms, read_by }).collect())
     }
 
     /// Removes the row of the unit `id`.
