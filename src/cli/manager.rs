@@ -254,7 +254,7 @@ impl Asked {
             let why = self.diagnose().await.unwrap_or_else(|| {
                 format!(
                     "no unit of {name} runs, as far as the database knows; start one, or give --manager. \
-                     If units do run, look for \"password refused\" or \"database full\" in their log"
+                     If units do run, check their network, and look for \"password refused\" or \"database full\" in their log"
                 )
             });
             return Err(Failure::new(Exit::NobodyAnswers, why));

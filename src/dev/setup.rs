@@ -99,6 +99,7 @@ impl Setup {
             let not_ready =
                 move || (!has_started.load(Ordering::Acquire)).then(|| "the application is starting".to_owned());
             let public = self.program.as_ref().map(|_| Public {
+                is_aside: Arc::new(|| false),
                 security: Security::default(),
                 health_path: "/readyz".to_owned(),
                 not_ready: Arc::new(not_ready),

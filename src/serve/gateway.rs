@@ -43,11 +43,17 @@ pub(crate) struct Public {
     pub not_ready: Arc<dyn Fn() -> Option<String> + Send + Sync>,
     /// As [`forward::Unit::executor`].
     pub executor: Arc<dyn Fn() -> Option<Owner> + Send + Sync>,
+    /// As [`forward::Unit::is_aside`].
+    pub is_aside: Arc<dyn Fn() -> bool + Send + Sync>,
 }
 
 impl Public {
     fn unit(&self) -> forward::Unit {
-        forward::Unit { health_path: self.health_path.clone(), executor: Arc::clone(&self.executor) }
+        forward::Unit {
+            health_path: self.health_path.clone(),
+            executor: Arc::clone(&self.executor),
+            is_aside: Arc::clone(&self.is_aside),
+        }
     }
 
     fn routes(self, router: Router) -> axum::Router {

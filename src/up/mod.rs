@@ -117,7 +117,7 @@ impl Unit {
         security.caller_token_file = caller_tokens.filter(|file| !file.starts_with(self._folder.path()));
         let (is_stopping, statuses) = (Arc::clone(&self.is_stopping), self.copies.statuses());
         let own = Arc::clone(&statuses);
-        let verdict = self.contact.verdict();
+        let (verdict, for_reports) = (self.contact.verdict(), self.contact.verdict());
         Ok(Public {
             security: load_security(&security)?,
             health_path: self.plan.options.health_path.clone(),
@@ -126,6 +126,7 @@ impl Unit {
                 stopping.or_else(|| verdict.borrow().not_ready.clone()).or_else(|| statuses.not_ready())
             }),
             executor: Arc::new(move || own.next_serving()),
+            is_aside: Arc::new(move || for_reports.borrow().not_ready.is_some()),
         })
     }
 

@@ -3,6 +3,7 @@
     GET /visits/NAME?sleep_ms=N   counts a visit in the object NAME, and blocks the process for so long in that turn
     GET /calls/NAME               counts one by a call; also as POST
     GET /slow?ms=N                answers after so long
+    GET /visits/NAME/stream       sends one line, and then stays open
     GET /hang/HOW                 blocks the process: `now`, or in a `message` or an `alarm` of the object `poison`
     GET /subprocess               answers with the exit code of one that takes three seconds
     GET /task?who=NAME            starts a task with one try, whose first attempt ignores its signal and never ends
@@ -24,7 +25,7 @@ import uvicorn
 from leasehold.asgi import ShardMiddleware
 from starlette.applications import Starlette
 from starlette.requests import Request
-from starlette.responses import JSONResponse
+from starlette.responses import JSONResponse, StreamingResponse
 from starlette.routing import Route
 
 
@@ -90,6 +91,14 @@ async def slow(request):
     return JSONResponse("done")
 
 
+async def stream(_request: Request) -> StreamingResponse:
+    async def lines():
+        yield "open\n"
+        await asyncio.Event().wait()
+
+    return StreamingResponse(lines())
+
+
 async def begin_to_hang(request: Request) -> JSONResponse:
     async with visits.open("poison") as turn:
         if request.path_params["how"] == "message":
@@ -128,6 +137,7 @@ def build() -> ShardMiddleware:
     routes = [
         Route("/visits/{name}", visit),
         Route("/calls/{name}", call_add, methods=["GET", "POST"]),
+        Route("/visits/{name}/stream", stream),
         Route("/slow", slow),
         Route("/hang/{how}", begin_to_hang),
         Route("/task", start_task),

@@ -5,7 +5,7 @@ from programs import HANGING, KEY, key_of, visit
 
 from testbed.ports import free_port
 from testbed.relay import Relay
-from testbed.waiting import wait_for
+from testbed.waiting import PATIENCE, wait_for
 
 
 @pytest.mark.parametrize("language", [pytest.param("python", marks=pytest.mark.short), "node", "rust"])
@@ -19,7 +19,7 @@ def test_u15_a_unit_that_loses_the_database_steps_aside_and_returns(units, serve
     assert visit(other.public, key) == 1
 
     relay.cut = True
-    unit.await_health(f"this unit steps aside, because {link}")
+    wait_for("it to step aside", lambda: f"this unit steps aside, because {link}" in unit.health(), 0.5, 3 * PATIENCE)
     unit.await_output(link)
     wait_for("`status` to name the link", lambda: link in " ".join(units.run("status").stdout.split()), 0.5)
     wait_for("its shards to move", lambda: {it["address"] for it in units.assignments()} == {other.address("application")}, 0.5)

@@ -1,8 +1,12 @@
 """Units that share the database, and do not reach each other. Those with `machines` need root."""
 
-import pytest
-from programs import APP, KEY, listed, visit
+import contextlib
+import http.client
 
+import pytest
+from programs import APP, KEY, key_of, listed, visit
+
+from testbed.calls import connect
 from testbed.clusters.units import NetworkUnits, Unit, Units
 from testbed.ports import free_port
 from testbed.stores.postgres import PostgresServer
@@ -90,6 +94,21 @@ def test_u11_a_leader_that_fewer_than_half_reach_yields(machines):
     machines.network.separate("a", "bc")
     wait_for("another leader", lambda: any(map(Unit.leads, others)), 0.2)
     assert "of 3 live units, 1 reach this one" in first.output()
+
+
+def test_u15_a_stream_over_a_broken_link_ends_and_status_blames_only_the_unit_that_steps_aside(machines):
+    _, entry, owner = [machines.start(name, *APP).await_ready() for name in "abc"]
+    machines.await_balance(3)
+    with contextlib.closing(connect(entry.public)) as connection:
+        connection.request("GET", f"/visits/{key_of(machines, owner)}/stream")
+        stream = connection.getresponse()
+        assert stream.readline() == b"open\n"
+        machines.network.separate("b", "c")
+        with pytest.raises((http.client.IncompleteRead, ConnectionError)):
+            stream.read()
+    owner.await_health("steps aside")
+    wait_for("no doubt", lambda: "All 16 shards are served" in machines.run("status").stdout, 0.5)
+    assert f"{entry.host}-7472 is unreachable" not in machines.run("status").stdout
 
 
 @pytest.mark.parametrize(("old", "new"), [(["a"], ["b"]), (["a", "b"], ["c", "laptop"])])

@@ -94,6 +94,8 @@ pub struct Unit {
     pub health_path: String,
     /// Its own executor, while that is ready. It gets the requests without a key.
     pub executor: Arc<dyn Fn() -> Option<Owner> + Send + Sync>,
+    /// Whether it has stepped aside. It has no callers then, so the leader is not told whom it misses.
+    pub is_aside: Arc<dyn Fn() -> bool + Send + Sync>,
 }
 
 /// Forwards the requests of one gateway.
@@ -148,7 +150,7 @@ impl Forwarder {
     #[must_use]
     pub fn new(Parts { router, dialer, services, access, settings, deadline, limit, stop, unit }: Parts) -> Arc<Self> {
         let prober = Prober { router: router.clone(), executors: dialer.clone(), services: services.clone() };
-        let _reporting = reachability::start(router.clone(), settings.check_hosts.then_some(prober));
+        let _reporting = reachability::start(router.clone(), settings.check_hosts.then_some(prober), unit.clone());
         let services = services.map(|dialer| Services::new(dialer, settings.check_hosts));
         let (hops, stop) = (Hops::new(router.clone(), dialer, services), stop.shared());
         let retrier = Retrier::new("forwarded requests", &RouterSettings::with_calls(limit as usize));

@@ -12,6 +12,7 @@ pub(crate) use calls::FailedCalls;
 pub use probes::probe_service;
 pub(crate) use probes::{PROBE_TIMEOUT, Prober, identify, stranger};
 
+use crate::forward::Unit;
 use crate::router::Router;
 use futures::FutureExt;
 use futures::future::{Fuse, FusedFuture, RemoteHandle};
@@ -31,13 +32,13 @@ const TICK: Duration = Duration::from_millis(250);
 const MAX_PROBES: usize = 128;
 
 /// Runs until the result is dropped. `prober` is `None` without `route.check_hosts`.
-pub(crate) fn start(router: Router, prober: Option<Prober>) -> RemoteHandle<()> {
-    let (task, handle) = run(router, prober.map(Arc::new)).remote_handle();
+pub(crate) fn start(router: Router, prober: Option<Prober>, unit: Option<Unit>) -> RemoteHandle<()> {
+    let (task, handle) = run(router, prober.map(Arc::new), unit).remote_handle();
     tokio::spawn(task);
     handle
 }
 
-async fn run(router: Router, prober: Option<Arc<Prober>>) {
+async fn run(router: Router, prober: Option<Arc<Prober>>, unit: Option<Unit>) {
     let (mut schedule, mut reporter) = (Schedule::default(), Reporter::new(prober.is_some()));
     let (mut tables, mut probes, mut reporting) = (router.subscribe(), JoinSet::new(), Fuse::terminated());
     tables.mark_changed();
@@ -71,9 +72,10 @@ async fn run(router: Router, prober: Option<Arc<Prober>>) {
         }
         if reporting.is_terminated() {
             let report = schedule.report(routing.table.cluster.clone(), reporter.id);
-            if reporter.sends(&report) {
+            let is_aside = unit.as_ref().is_some_and(|it| (it.is_aside)());
+            if !is_aside && reporter.sends(&report) {
                 reporting = send(&router, report).boxed().fuse();
-            } else if reporter.has_failed {
+            } else if is_aside || reporter.has_failed {
                 schedule.end_waiting(&report);
             }
         }

@@ -38,6 +38,8 @@ pub const LIVE_FOR: Duration = Duration::from_secs(5);
 const BROKEN_AFTER: Duration = Duration::from_secs(15);
 /// How long a finding must last. That is longer than a vanished unit counts as live.
 const CONFIRMED_AFTER: Duration = Duration::from_secs(6);
+/// A leader that is cut off must yield before it takes the others' shards for their lapsed leases.
+const YIELDS_AFTER: Duration = Duration::from_secs(3);
 /// How long strangers that have taken over yield to any other unit.
 const PROBATION: Duration = Duration::from_secs(600);
 
@@ -223,7 +225,7 @@ impl Contact {
     /// What the unit may do.
     #[must_use]
     pub fn verdict(&self, now: Tick) -> Verdict {
-        let is_confirmed = |since: Tick| self.database.is_current(now) && now.since(since) >= CONFIRMED_AFTER;
+        let is_confirmed = |since: Tick| self.database.is_current(now) && now.since(since) >= YIELDS_AFTER;
         let why_yield = self.outvoted.as_ref().filter(|(since, _)| is_confirmed(*since)).map(|(_, why)| why.clone());
         let mandate = match why_yield {
             _ if !(self.unit.is_serving() && self.may_stand) => Mandate::StayOut,

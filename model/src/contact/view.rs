@@ -140,7 +140,7 @@ impl<'a> View<'a> {
     /// U11: why the leader at `at` should yield. That moves no shard, so it need not wait until a link counts as broken.
     pub fn better_leader(&self, at: usize) -> Option<String> {
         let own = Some(&self.units[at]).filter(|it| it.note.leads)?;
-        let serving = || self.units.iter().filter(|it| it.note.is_serving());
+        let serving = || self.units.iter().filter(|it| it.note.is_serving() && !it.note.is_worker);
         let reach = |to: &LiveUnit| serving().filter(|it| !it.note.misses.contains(&to.id)).count();
         let (count, reached) = (serving().count(), reach(own));
         let standing = serving().filter(|it| 2 * reached < count && self.may_stand(&it.note));

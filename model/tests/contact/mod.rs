@@ -210,9 +210,9 @@ fn u15_the_rows_of_a_healthy_cluster_are_small_and_need_no_extra_round() {
 #[test]
 fn u11_a_leader_that_fewer_than_half_reach_yields_before_a_lease_ends() {
     for (cut_off, leader) in [(&[1, 2, 3][..], 1), (&[2, 3], 0)] {
-        let mut world = World::plain(4);
+        let mut world = World::of(&[PLAIN, PLAIN, PLAIN, PLAIN, WORKER, WORKER], 0);
         world.broken.extend(cut_off.iter().map(|from| (*from, 0, MANAGER)));
-        assert_eq!((world.run(10).leader, world.ready().len()), (Some(leader), 4));
+        assert_eq!((world.run(8).leader, world.ready().len()), (Some(leader), 6));
     }
 }
 

@@ -84,12 +84,20 @@ impl Peer<'_> {
     }
 }
 
+/// An idle connection over a broken link ends after 25 s. A stream of HTTP/1 has no other way to notice one.
+const KEEPALIVE_AFTER: Duration = Duration::from_secs(10);
+const KEEPALIVE_EVERY: Duration = Duration::from_secs(3);
+const KEEPALIVE_TRIES: u32 = 5;
+
 /// `found` is used if `address` has a name.
 async fn tcp(address: &Address, found: Arc<[SocketAddr]>, within: Duration) -> io::Result<Box<dyn Io>> {
     let uri: Uri = format!("http://{address}").parse().map_err(io::Error::other)?;
     let found = move |_: dns::Name| future::ready(io::Result::Ok(Vec::from(&*found).into_iter()));
     let mut tcp = HttpConnector::new_with_resolver(tower::service_fn(found));
     tcp.set_nodelay(true);
+    tcp.set_keepalive(Some(KEEPALIVE_AFTER));
+    tcp.set_keepalive_interval(Some(KEEPALIVE_EVERY));
+    tcp.set_keepalive_retries(Some(KEEPALIVE_TRIES));
     tcp.set_connect_timeout(Some(within));
     Ok(Box::new(tcp.oneshot(uri).await.map_err(io::Error::other)?.into_inner()))
 }
