@@ -103,7 +103,8 @@ pub(crate) enum Local {
 impl Local {
     /// The variable, or else a file in `folder` if `keeps_file`.
     pub(crate) fn find(keeps_file: bool, folder: Option<PathBuf>, cluster: &ClusterName) -> Result<Self, Failure> {
-        if let Some(given) = typed::variable_os(VARIABLE) {
+        // A byte order mark stays, because the stored secret may have it.
+        if let Some(given) = typed::variable_os(VARIABLE).and(std::env::var_os(VARIABLE)) {
             let short = || {
                 Failure::new(Exit::BadConfiguration, format!("{VARIABLE}: expected {MIN_LENGTH} characters or more"))
             };
