@@ -35,6 +35,8 @@ pub(crate) const OF_COMMAND_LINE: &[&str] = &[
     "LEASEHOLD_HUNG_AFTER",
     "LEASEHOLD_EXIT_ON_REFUSED_PASSWORD",
     "LEASEHOLD_ONCE",
+    "LEASEHOLD_IGNORE_BROKEN_LINKS",
+    "LEASEHOLD_MAX_SESSIONS",
 ];
 
 /// The variables of `up` that have no prefix, because platforms set them.
