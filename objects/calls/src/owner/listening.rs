@@ -47,7 +47,7 @@ pub(super) struct Silence {
     pub executor: Option<ExecutorId>,
     since: Duration,
     was_heard: bool,
-    has_crashed: bool,
+    pub has_crashed: bool,
 }
 
 impl Silence {

@@ -9,7 +9,7 @@ use futures::FutureExt;
 use futures::future::try_join_all;
 use leasehold_objects_storage::{AnyShards, Change, Commit, Error, ObjectId, Storage, lock};
 use leasehold_persistence::objects::messages::MessageId;
-use leasehold_persistence::objects::tasks::{TaskRecord, TaskSwap};
+use leasehold_persistence::objects::tasks::{TaskChange, TaskRecord, TaskSwap};
 use leasehold_rpc::manager::Manager;
 use leasehold_rpc::managers::Managers;
 use leasehold_shards::Lease;
@@ -334,7 +334,15 @@ impl Watches {
                 () = watch.fell_silent.notified() => {}
                 () = sleep(REREAD_EVERY) => continue,
             }
-            let change = crashed(&record, lock(&self.state).most_overdue, self.storage.now_ms());
+            let now = self.storage.now_ms();
+            let mut change = crashed(&record, lock(&self.state).most_overdue, now);
+            // After a first crash that is proved, the silence has been pause enough.
+            if let TaskChange::Record { time, .. } = &mut change
+                && record.crashes == 0
+                && lock(&watch.silence).has_crashed
+            {
+                *time = now;
+            }
             let (kind, key, id, process) = (&*object.kind, &*object.key, attempt.task, &running.process);
             match self.storage.swap_task(shard, &TaskSwap { id, old: Some(text), change }).await {
                 Ok(true) => {
