@@ -52,6 +52,13 @@ def test_u11_a_unit_that_nobody_reaches_says_why_and_a_stop_removes_its_row(unit
     wait_for("one row", lambda: units.sql("SELECT count(*) FROM leasehold.units") == "1")
 
 
+def test_u15_a_unit_that_is_kept_out_does_not_fail_status_if_links_are_ignored(units):
+    units.up("a", "--ignore-broken-links", *KEY, *APP).await_ready()
+    units.up("b", f"--set=leadership.address=127.0.0.1:{free_port()}").await_health(BARRED)
+    wait_for("`status` to name it", lambda: BARRED in " ".join(units.run("status").stdout.split()), 0.5)
+    assert units.run("status").returncode == 0
+
+
 @pytest.mark.parametrize("reaches", ["the database", "the units too"])
 def test_u11_a_laptop_gives_everything_back_when_the_only_unit_has_restarted(machines, reaches):
     if reaches == "the database":

@@ -46,6 +46,7 @@ struct Shared {
     id: UnitId,
     values: Arc<ClusterValues>,
     has_witnesses: bool,
+    ignores_links: bool,
     state: Mutex<State>,
     verdict: watch::Sender<Verdict>,
     mandate: watch::Sender<Mandate>,
@@ -83,6 +84,7 @@ impl Contact {
             id,
             values: Arc::clone(&plan.values),
             has_witnesses: plan.manager.witnesses.is_some(),
+            ignores_links: plan.options.ignore_broken_links,
             state: Mutex::new(State { core, now: Tick::ZERO, stepped_at: Instant::now() }),
             mandate: watch::Sender::new(verdict.mandate),
             verdict: watch::Sender::new(verdict),
@@ -166,6 +168,8 @@ impl HostingUnit for Shared {
         let mut problems = self.step(|core, now| core.problems(now));
         // An executor that reaches the leader has said the same.
         problems.retain(|problem| !status.troubles.iter().any(|it| it.contains(problem)));
-        status.troubles.extend(problems.into_iter().take(MAX_PROBLEMS));
+        // A note leaves the exit code as it is in 0.1.4.
+        let list = if self.ignores_links { &mut status.notes } else { &mut status.troubles };
+        list.extend(problems.into_iter().take(MAX_PROBLEMS));
     }
 }
