@@ -21,6 +21,7 @@ export type {
   CallOptions,
   Codec,
   EntryOptions,
+  FollowNumberOptions,
   FollowOptions,
   KeysOptions,
   KindOptions,
@@ -31,6 +32,16 @@ export type {
 } from "./objects/definitions/api.js";
 export { type AnyKind, Kind, watchEncoded } from "./objects/definitions/kind.js";
 export type { ArgumentsOf, Method, MethodOptions, ResultOf } from "./objects/definitions/method.js";
+export type {
+  OutputEnd,
+  OutputEvent,
+  OutputItem,
+  OutputOptions,
+  OutputRestart,
+  OutputTask,
+  OutputTaskDefinition,
+  OutputTaskOptions,
+} from "./objects/definitions/output.js";
 export type {
   Receiver,
   Task,

@@ -17,6 +17,7 @@ const NOTICES = new Set<Outgoing["type"]>([
   "abandon",
   "long_turns",
   "task",
+  "emit",
   "attempt_done",
 ]);
 

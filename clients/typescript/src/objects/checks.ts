@@ -17,6 +17,9 @@ const MAX_ALARMS = 4096;
 const MAX_TRIES = 1_000_000;
 const MAX_TASK_TIMEOUT_MS = 7 * 24 * 3_600_000;
 const MAX_TASK_LIMIT = 10_000;
+const MIN_KEEP_OUTPUT_MS = 1000;
+const MAX_KEEP_OUTPUT_MS = 365 * 24 * 3_600_000;
+const TASK_OPTIONS = ["args", "tries", "timeoutMs", "limit", "then", "onFailure", "output", "keepOutputMs"];
 
 export function checkKey(field: keyof typeof MAX_BYTES, key: unknown): string {
   const fault = keyFault(key, MAX_BYTES[field]);
@@ -103,14 +106,18 @@ export function checkMethod(name: string, settings: MethodSettings, body: unknow
 
 /** It leaves out `then` and `onFailure`, which depend on the kind. */
 export function checkTask(name: string, settings: TaskSettings, body: unknown): void {
-  const { args = [], tries = 1, timeoutMs = 1, limit = 1, then: _, onFailure: __, ...others } = settings ?? {};
-  const expected = "{ args, tries, timeoutMs, limit, then, onFailure }";
+  const { args = [], tries = 1, timeoutMs = 1, limit = 1, output, keepOutputMs } = settings ?? {};
+  const expected = `{ ${TASK_OPTIONS.join(", ")} }`;
   checkSignature("task", name, args, body);
   if (typeof settings !== "object" || !settings) refuse("options", settings, expected);
-  for (const other of Object.keys(others)) refuse("options", other, expected);
+  for (const option of Object.keys(settings)) if (!TASK_OPTIONS.includes(option)) refuse("options", option, expected);
   checkUpTo("tries", tries, MAX_TRIES);
   checkUpTo("timeoutMs", timeoutMs, MAX_TASK_TIMEOUT_MS);
   checkUpTo("limit", limit, MAX_TASK_LIMIT);
+  if (output !== undefined && output !== true && !isSchema(output)) refuse("output", output, "a Standard Schema, or true");
+  if (keepOutputMs === undefined) return;
+  if (!output) refuse("keepOutputMs", keepOutputMs, "it only with the option output");
+  checkUpTo("keepOutputMs", keepOutputMs, MAX_KEEP_OUTPUT_MS, MIN_KEEP_OUTPUT_MS);
 }
 
 function checkSignature(what: "method" | "task", name: unknown, args: unknown, body: unknown): void {
@@ -156,8 +163,8 @@ export function checkKind<T>(kind: string, options: KindOptions<T>): void {
   checkUpTo("maxAlarms", maxAlarms, MAX_ALARMS);
 }
 
-function checkUpTo(name: string, value: number, max: number): void {
-  if (!Number.isInteger(value) || value < 1 || value > max) refuse(name, value, `a whole number from 1 to ${max}`);
+function checkUpTo(name: string, value: number, max: number, min = 1): void {
+  if (!Number.isInteger(value) || value < min || value > max) refuse(name, value, `a whole number from ${min} to ${max}`);
 }
 
 function checkEntryOptions(entries: unknown): void {

@@ -10,7 +10,7 @@ import { outcomeUnknown, type Problem, problem, refuseUpgrade, respond } from ".
 const RETRY_AFTER_MS = 1000;
 /** A message about bad input begins with the name of its field. */
 const FIELD =
-  /^(key|idempotencyKey|state|result|alarm|entry|log|map|method|number|after|before|limit|last|name|when|task)(?=:)/;
+  /^(key|idempotencyKey|state|result|alarm|entry|log|map|method|number|after|before|limit|last|name|when|task|id|output)(?=:)/;
 
 /** The status, and the text for callers. A message may quote the database's address or a state, so only a 400 or a 422 sends it. */
 const RESPONSES = {
@@ -186,7 +186,7 @@ export class NotRun extends ObjectError {
   override name = "NotRun";
 }
 
-/** The method has `mustExist`, and its object was never stored, or is deleted. Its status is 404. */
+/** The object of a method with `mustExist` is not stored, or a task's output is not. Its status is 404. */
 export class NotFound extends NotRun {
   /** The name of the class. */
   override name = "NotFound";

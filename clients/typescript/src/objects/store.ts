@@ -9,11 +9,12 @@ import {
   CursorLost,
   isCursorLoss,
   isObjectErrorCode,
+  NotFound,
   NotRun,
   ObjectError,
   OutcomeUnknown,
 } from "./errors.js";
-import type { Answer, Answers, Feature, Notice, Outgoing, Question } from "./wire.js";
+import type { Answer, Answers, Emit, Feature, Notice, Outgoing, Question } from "./wire.js";
 
 /** How much longer than a request's timeout the holder may take to answer. */
 const ANSWER_MARGIN_MS = 2000;
@@ -130,8 +131,8 @@ export class Store {
   }
 
   /** Without a connection it is dropped: the next connection begins the alarms and runs anew. */
-  tell(notice: Notice): void {
-    this.#write?.({ line: ++this.#line, ...notice });
+  tell(notice: Notice | Emit): void {
+    this.#write?.(notice.type === "emit" ? notice : { line: ++this.#line, ...notice });
   }
 
   receive(answer: Answer | Failure): void {
@@ -148,18 +149,20 @@ export class Store {
     if (missing) throw new NotRun("UNSUPPORTED", `the holder lacks the feature "${missing}"; upgrade shard-executor`);
     const isLocal = "epoch" in question;
     const max = isLocal || question.type === "attempt_call" ? MAX_UNDER_WAY : MAX_UNDER_WAY_FOR_CALLS;
-    if (this.#requestsLike(question).size < max && this.#write({ line, ...question })) return;
+    // An attempt waits for one `emit` at most.
+    const hasRoom = question.type === "emit" || this.#requestsLike(question).size < max;
+    if (hasRoom && this.#write({ line, ...question })) return;
     if (isLocal) throw new ObjectError("OVERLOADED", "too many loads and commits wait for the database");
     throw new NotRun("OVERLOADED", "too many calls and reads are under way in this process");
   }
 
   #requestsLike({ type }: Question): InFlight<Pending> {
-    return type === "attempt_call" ? this.#attemptCalls : this.#pending;
+    return isOfAttempt(type) ? this.#attemptCalls : this.#pending;
   }
 
   #timeoutOf(question: Question): number {
     if ("epoch" in question) return this.timeoutMs;
-    if (question.type === "serve" || question.type === "attempt_call") return Number.POSITIVE_INFINITY;
+    if (!("timeout_ms" in question)) return Number.POSITIVE_INFINITY;
     return question.timeout_ms + (isPoll(question) ? LONG_POLL_MS : 0);
   }
 
@@ -186,15 +189,21 @@ function featuresFor(question: Question): Feature[] {
   if (type === "call" || type === "serve") return ["calls"];
   if (type === "attempt_call") return ["tasks"];
   if (type === "keys") return ["keys"];
+  if (type === "emit" || "output" in question) return ["outputs"];
   if (type !== "commit") return ["follow"];
   const features: Feature[] = question.entries ? ["entries"] : [];
   if (question.sends || question.cancels) features.push("messages");
   if (question.sends?.some(({ task }) => task)) features.push("tasks");
+  if (question.outputs) features.push("outputs");
   return features;
 }
 
 function isPoll(question: Question): boolean {
   return "seen" in question || "wait" in question;
+}
+
+function isOfAttempt(type: Question["type"]): boolean {
+  return type === "attempt_call" || type === "emit";
 }
 
 function isReading(type: Question["type"]): boolean {
@@ -203,13 +212,14 @@ function isReading(type: Question["type"]): boolean {
 
 function errorIn({ code, message }: Failure, type: Question["type"]): ObjectError {
   if (isCursorLoss(code)) return new CursorLost(code, message);
+  if (type === "follow" && code === "NOT_FOUND") return new NotFound(message);
   if (type === "attempt_call" && code !== "ATTEMPT_ENDED") return errorIn({ type: "error", code, message }, "call");
   if (code === "OUTCOME_UNKNOWN" || !isObjectErrorCode(code)) return unanswered(type, message);
   return type === "call" || isReading(type) ? new NotRun(code, message) : new ObjectError(code, message);
 }
 
 function unanswered(type: Question["type"], why: string): ObjectError {
-  if (type === "attempt_call") return new AttemptEnded(why);
+  if (isOfAttempt(type)) return new AttemptEnded(why);
   if (type === "commit" || type === "operate" || type === "call" || type === "serve") return new OutcomeUnknown(why);
   return isReading(type) ? new NotRun("UNREACHABLE", why) : new ObjectError("STORE_UNAVAILABLE", why);
 }

@@ -11,7 +11,7 @@ export const NOT_FOUND_CODE = "LEASEHOLD_NOT_FOUND";
 
 /** What a holder can do beyond rows and alarms. */
 export type Feature =
-  "entries" | "calls" | "messages" | "follow" | "operations" | "ends_at_commit" | "tasks" | "keys" | "stopwatches";
+  "entries" | "calls" | "messages" | "follow" | "operations" | "ends_at_commit" | "tasks" | "keys" | "stopwatches" | "outputs";
 export type Greeting = Omit<Hello, "features"> & { features?: Feature[] };
 
 export interface Address {
@@ -70,6 +70,15 @@ export interface Send {
   spare?: true;
   /** `method` is the name of a task. */
   task?: true;
+  /** That of a task with an output. The holder draws all others. */
+  id?: string;
+}
+
+/** The output of a task that a commit starts. */
+export interface NewOutput {
+  id: string;
+  name?: string;
+  keep_ms: number;
 }
 
 export interface Change extends WireState {
@@ -80,6 +89,7 @@ export interface Change extends WireState {
   entries?: EntryChanges[];
   sends?: Send[];
   cancels?: string[];
+  outputs?: NewOutput[];
   runs?: { run: number; outcome: string }[];
 }
 
@@ -102,12 +112,18 @@ export interface Call extends Target {
 }
 
 export type Read = Target & { type: "read"; seen?: string; cached?: true };
-export type Follow = Target & { type: "follow"; log: string; cursor?: string; last?: number; wait?: true };
+type Following = Target & { type: "follow"; cursor?: string; last?: number; wait?: true };
+export type FollowLog = Following & { log: string };
+export type FollowOutput = Following & { output: { id: string } | { name: string } };
+export type Follow = FollowLog | FollowOutput;
+export type FollowedEntry = [cursor: string, number: number, text: string];
 export type Reading = Read | Follow | (Target & Range & { type: "page" });
 export type Serve = { type: "serve"; proof: string; body: string };
 export type Keys = Omit<Target, "key"> & { type: "keys"; after?: string; limit: number };
 export type AttemptCall = { type: "attempt_call"; attempt: number; method: string; args: string; trace?: string };
-export type Question = LocalQuestion | Call | Reading | Serve | Keys | AttemptCall;
+/** It is answered only if it has a `line`, and then once the holder's buffer has room. */
+export type Emit = { type: "emit"; attempt: number; items: string[] };
+export type Question = LocalQuestion | Call | Reading | Serve | Keys | AttemptCall | Emit;
 
 export interface TaskLine {
   type: "task";
@@ -118,6 +134,8 @@ export interface TaskLine {
   limit: number;
   then?: string;
   on_failure?: string;
+  /** It is set if the task has an output. */
+  keep_output_ms?: number;
 }
 
 /** What the text of an outcome holds. */
@@ -155,7 +173,7 @@ export interface AlarmOutcome {
   /** With `failed`: the type and text of what was thrown. */
   error?: string;
 }
-export type Outgoing = (Question | Notice) & { line: number };
+export type Outgoing = ((Question | Notice) & { line: number }) | (Emit & { line?: undefined });
 
 export interface Answers {
   load: {
@@ -172,10 +190,11 @@ export interface Answers {
   entries: { type: "entries"; to: number; entries: EntryChange[] };
   call: { type: "outcome"; to: number; outcome: string };
   attempt_call: Answers["call"];
+  emit: { type: "emitted"; to: number };
   keys: { type: "keys"; to: number; keys: string[] };
   read: { type: "state"; to: number; tag: string } & WireState;
   page: Answers["entries"];
-  follow: { type: "appended"; to: number; cursor: string; entries: [cursor: string, number: number, text: string][] };
+  follow: { type: "appended"; to: number; cursor: string; entries: FollowedEntry[] };
   serve: { type: "served"; to: number; status: number; body: string };
 }
 

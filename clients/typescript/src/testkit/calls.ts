@@ -4,7 +4,7 @@ import { setTimeout as sleep } from "node:timers/promises";
 import type { HeldShard } from "../core/interface.js";
 import { Deferred, within } from "../core/waiting.js";
 import { canonical } from "../objects/values/outline.js";
-import type { Call, Verdict } from "../objects/wire.js";
+import type { Call, Refusal, Verdict } from "../objects/wire.js";
 import { idOf } from "./database.js";
 import { isPassing, type Job, type Running } from "./runner.js";
 import type { Setup } from "./setup.js";
@@ -126,7 +126,7 @@ export class Calls {
   }
 }
 
-export const ATTEMPT_ENDED: Verdict = {
+export const ATTEMPT_ENDED: Refusal = {
   code: "ATTEMPT_ENDED",
   message: "the attempt has ended, or its task was cancelled or replaced",
 };

@@ -2,6 +2,7 @@
 
 import type { Commit, Keys, WireState } from "../objects/wire.js";
 import { compare, TestEntries } from "./entries.js";
+import { TestOutputs } from "./outputs.js";
 
 const KEEP_RESULTS_MS = 86_400_000;
 const FIRST_PAUSE_MS = 1000;
@@ -22,6 +23,7 @@ export interface Row extends Name {
   /** Tells an object from an earlier one under its key. */
   readonly life: number;
   readonly entries: TestEntries;
+  readonly outputs: TestOutputs;
   version: number;
   state: WireState;
   alarm?: number;
@@ -66,16 +68,21 @@ export class TestDatabase {
 
   /** Returns the new version. */
   apply(line: Commit): number {
-    const { kind, key, json, bytes, alarm, entries, idempotency_key, result } = line;
+    const { json, bytes, alarm, entries, idempotency_key, result } = line;
     if (idempotency_key) this.keep(idOf(line, idempotency_key), result);
     if (line.delete) this.#rows.delete(idOf(line));
-    const row = this.row(line) ?? { kind, key, life: ++this.#lives, entries: new TestEntries(), version: 0, state: {} };
+    const row = this.row(line) ?? this.#newRow(line);
     if (json !== undefined || bytes !== undefined) row.state = { json, bytes };
-    else if (alarm === undefined && !entries) return row.version;
+    else if (alarm === undefined && !entries && !line.outputs) return row.version;
     if (alarm !== undefined) row.alarm = alarm ?? undefined;
     for (const change of entries ?? []) row.entries.apply(change);
     this.#rows.set(idOf(line), row);
     return ++row.version;
+  }
+
+  #newRow({ kind, key }: Name): Row {
+    const life = ++this.#lives;
+    return { kind, key, life, entries: new TestEntries(), outputs: new TestOutputs(), version: 0, state: {} };
   }
 }
 

@@ -2,6 +2,7 @@
 
 import type { EntriesQuery, EntryChange, EntryChanges, Position, Range } from "../objects/wire.js";
 
+export const MAX_PAGE_ENTRIES = 1000;
 const MAX_PAGE_BYTES = 4 * 1024 * 1024;
 
 export class TestEntries {

@@ -7,9 +7,9 @@ import { unscoped } from "../core/scope.js";
 import { Changes } from "../core/waiting.js";
 import type { Failure } from "../core/wire.js";
 import type { ObjectsLayer } from "../objects/layer.js";
-import type { Answer, Commit, LocalQuestion, Outgoing, Reading, Verdict } from "../objects/wire.js";
+import type { Answer, Commit, Emit, LocalQuestion, Outgoing, Reading, Verdict } from "../objects/wire.js";
 import { Alarms } from "./alarms.js";
-import { Calls, TRY_AGAIN_MS, unreachable } from "./calls.js";
+import { ATTEMPT_ENDED, Calls, TRY_AGAIN_MS, unreachable } from "./calls.js";
 import { idOf, TestDatabase } from "./database.js";
 import { Outbox } from "./outbox.js";
 import { answerReading } from "./reads.js";
@@ -58,10 +58,10 @@ export class TestHolder {
     this.#alarms = new Alarms(setup);
     this.tasks = new Tasks(setup, this.#outbox, this.#calls);
     const write = (line: Outgoing): boolean => {
-      unscoped(() => setImmediate(() => this.#receive(line)));
+      unscoped(() => setImmediate(() => (line.type === "emit" ? this.#emit(line, line.line) : this.#receive(line))));
       return true;
     };
-    objects.connect(write, ["entries", "calls", "messages", "follow", "tasks", "keys"]);
+    objects.connect(write, ["entries", "calls", "messages", "follow", "tasks", "keys", "outputs"]);
   }
 
   /** A row or a shard has changed, or work has ended. So other work may be due, or a long poll over. */
@@ -136,7 +136,13 @@ export class TestHolder {
     return failure;
   }
 
-  #receive(line: Outgoing): void {
+  #emit(line: Emit, to: number | undefined): void {
+    const isStored = this.tasks.emit(line);
+    if (to === undefined || this.#objects.store.closed) return;
+    this.#objects.receive(isStored ? { type: "emitted", to } : { type: "error", to, ...ATTEMPT_ENDED });
+  }
+
+  #receive(line: Exclude<Outgoing, Emit>): void {
     const to = line.line;
     if (line.type === "cache_dropped" || line.type === "long_turns" || line.type === "peeked") return;
     // Its timeouts go by the clock that the test moves.
@@ -176,7 +182,7 @@ export class TestHolder {
   }
 
   #answerReading(line: Reading, to: number): void {
-    const answer = answerReading(line, this.database.row(line), to);
+    const answer = answerReading(line, this.database, to);
     if (answer) this.#endReading(answer, to);
   }
 
@@ -221,8 +227,9 @@ export class TestHolder {
   /** Returns the new version. */
   #apply(line: Commit): number {
     for (const { run, outcome } of line.runs ?? []) this.#runner.job(run)?.onCommitted(outcome);
+    const version = this.database.apply(line);
     for (const part of [this.#outbox, this.#alarms, this.tasks]) part.apply(line);
     this.wake();
-    return this.database.apply(line);
+    return version;
   }
 }

@@ -1,21 +1,23 @@
 /** Answers reads and followers from the testkit's database, as an object's owner would. */
 
 import type { Failure } from "../core/wire.js";
-import type { Answer, Follow, Reading } from "../objects/wire.js";
-import type { Row } from "./database.js";
-
-const MAX_PAGE_ENTRIES = 1000;
+import type { Answer, FollowLog, Reading } from "../objects/wire.js";
+import type { Row, TestDatabase } from "./database.js";
+import { MAX_PAGE_ENTRIES } from "./entries.js";
+import { answerOutputReader } from "./outputs.js";
 
 /** Gives nothing if a long poll must go on waiting. */
-export function answerReading(line: Reading, row: Row | undefined, to: number): Answer | Failure | undefined {
+export function answerReading(line: Reading, database: TestDatabase, to: number): Answer | Failure | undefined {
+  const row = database.row(line);
+  if ("output" in line) return answerOutputReader(line, row, database.now, to);
   if (line.type === "follow") return answerFollower(line, row, to);
   if (line.type === "page") return { type: "entries", to, entries: row?.entries.select(line) ?? [] };
   const tag = `${row?.life}.${row?.version}`;
   return tag === line.seen ? undefined : { type: "state", to, tag, ...row?.state };
 }
 
-/** A cursor is `NUMBER-LIFE`, as the holder's begins. One from before the object's first entry has the life 0, and fits any. */
-function answerFollower(line: Follow, row: Row | undefined, to: number): Answer | Failure | undefined {
+/** A cursor is `NUMBER-LIFE`, as the holder's begins. The life 0 fits any: the follower has only a number, or no entry yet. */
+function answerFollower(line: FollowLog, row: Row | undefined, to: number): Answer | Failure | undefined {
   const { log, cursor } = line;
   const fail = (code: string, message: string): Failure => ({ type: "error", to, code, message });
   const last = row?.entries.logs.get(log) ?? 0;
@@ -25,7 +27,7 @@ function answerFollower(line: Follow, row: Row | undefined, to: number): Answer 
       row?.entries.select({ log, limit: line.last ?? 1, reverse: line.last ? true : undefined }).slice(-1) ?? [];
     after = oldest ? Number(oldest[0]) - 1 : last;
   } else {
-    const [, number, life] = /^(\d+)-(\d+)$/.exec(cursor) ?? [];
+    const [, number, life] = /^(\d+)-(\d+)(?:-0)?$/.exec(cursor) ?? [];
     if (life === undefined) return fail("INVALID_FIELD", "after: it is not a cursor");
     after = Number(number);
     if (life !== "0" && Number(life) !== row?.life) return fail("OBJECT_DELETED", "the cursor's object was deleted");

@@ -2,11 +2,12 @@
 
 import { randomInt } from "node:crypto";
 import { escapesToMarks, marksToEscapes } from "../objects/values/bytes.js";
-import type { AttemptCall, Commit, Outcome, Send, StopAttempt, TaskLine, Verdict } from "../objects/wire.js";
+import type { AttemptCall, Commit, Emit, Outcome, Send, StopAttempt, TaskLine, Verdict } from "../objects/wire.js";
 import { ATTEMPT_ENDED, type CallingAttempt, type Calls } from "./calls.js";
 import { idOf, type Name, type Retry } from "./database.js";
 import { Names } from "./names.js";
 import type { Outbox } from "./outbox.js";
+import type { TestOutput } from "./outputs.js";
 import type { Job } from "./runner.js";
 import { missingShard, type Setup } from "./setup.js";
 import { Timetable } from "./timetable.js";
@@ -21,6 +22,7 @@ interface StoredTask {
   readonly id: string;
   /** The key of its definition. */
   readonly routine: string;
+  readonly output: TestOutput | undefined;
   attempts: number;
   usedTries: number;
   retry?: Retry;
@@ -65,19 +67,26 @@ export class Tasks {
     return this.#names.endedBy(commit).flatMap((task) => [...(this.#current.get(task)?.calls.keys() ?? [])]);
   }
 
+  /** The database has the commit already. */
   apply(commit: Commit): void {
+    const { database } = this.#setup;
     for (const task of this.#names.endedBy(commit)) {
       const attempt = this.#current.get(task);
       this.#names.remove(task);
       this.#timetable.remove(task);
       if (attempt) this.#stop(attempt, "replaced");
+      task.output?.end(database.now, "cancelled");
     }
+    const outputs = new Map(commit.outputs?.map((output) => [output.id, database.row(commit)?.outputs.add(output)]));
     for (const send of commit.sends?.filter(({ task }) => task) ?? []) {
-      const [id, routine] = [String(randomInt(1, 2 ** 48)), `${send.kind}/${send.method}`];
-      const task = { sender: send, send, id, routine, attempts: 0, usedTries: 0 };
+      const [id, routine] = [send.id ?? String(randomInt(1, 2 ** 48)), `${send.kind}/${send.method}`];
+      const task = { sender: send, send, id, routine, output: outputs.get(id), attempts: 0, usedTries: 0 };
+      outputs.delete(id);
       this.#names.add(task);
-      this.#timetable.add(task, send.at ?? this.#setup.database.now);
+      this.#timetable.add(task, send.at ?? database.now);
     }
+    // The commit that starts their tasks has also cancelled or replaced them.
+    for (const output of outputs.values()) output?.end(database.now, "cancelled");
   }
 
   /** Stops the attempts of one object, or of all. Their tasks are due again at once. */
@@ -129,6 +138,8 @@ export class Tasks {
       this.#current.set(task, attempt);
       definition.usedSlots++;
       const which = { attempt: number, id: task.id, count: ++task.attempts };
+      task.output?.begin(task.attempts);
+      if (task.output) this.#setup.wake();
       objects.receive({ type: "attempt", ...which, kind, key, task: method, args, name, trace });
     });
   }
@@ -138,6 +149,15 @@ export class Tasks {
     if (!attempt) return ATTEMPT_ENDED;
     const { kind, key } = attempt.task.sender;
     return this.#calls.callFrom(attempt, { kind, key, method, args, trace });
+  }
+
+  /** Stores the items at once. Returns `false` if their attempt has ended. */
+  emit({ attempt: number, items }: Emit): boolean {
+    const attempt = this.#attempts.get(number);
+    if (!attempt || attempt.hasEnded) return false;
+    for (const item of items) attempt.task.output?.add(item);
+    this.#setup.wake();
+    return true;
   }
 
   onDone(number: number, verdict: Verdict): void {
@@ -151,16 +171,21 @@ export class Tasks {
   }
 
   #judge(attempt: Attempt, verdict: Verdict): void {
-    const { task, definition } = attempt;
+    const { task } = attempt;
     if ("code" in verdict) {
       this.#setup.fail(`${describe(task)} cannot begin: ${verdict.code}: ${verdict.message}`);
       this.#backOff(task);
     } else {
       const outcome: Outcome = JSON.parse(escapesToMarks(verdict.outcome));
-      if ("result" in outcome) this.#finish(task, definition.then, outcome.result);
+      if ("result" in outcome) this.#succeed(attempt, outcome.result);
       else if ("error" in outcome) this.#useTry(attempt, outcome.error.name, outcome.error.message);
       else this.#giveUp(attempt, "Rejected", outcome.rejected.message, outcome.rejected.code);
     }
+  }
+
+  #succeed({ task, definition }: Attempt, result: unknown): void {
+    task.output?.end(this.#setup.database.now, "succeeded");
+    this.#finish(task, definition.then, result);
   }
 
   #useTry(attempt: Attempt, error: string, message: string): void {
@@ -175,7 +200,9 @@ export class Tasks {
 
   #giveUp({ task, definition }: Attempt, error: string, message: string, code: string | null): void {
     if (!definition.on_failure) this.#setup.fail(`${describe(task)} failed: ${error}: ${message}`);
-    this.#finish(task, definition.on_failure, { id: task.id, name: task.send.name ?? null, error, message, code });
+    const failure = { id: task.id, name: task.send.name ?? null, error, message, code };
+    task.output?.end(this.#setup.database.now, "failed", failure);
+    this.#finish(task, definition.on_failure, failure);
   }
 
   #finish(task: StoredTask, method: string | undefined, argument: unknown): void {

@@ -1,9 +1,8 @@
-/** Follows logs from any process. Followers at the same cursor share one request, and its decoded entries (M7). */
+/** Follows logs and outputs. Followers at the same cursor share one request, and its decoded entries (M7). */
 
 import { unscoped } from "../../core/scope.js";
-import type { Appended } from "../definitions/api.js";
-import { encoded, type ValueEncoding } from "../values/encoding.js";
-import type { Answers, Follow } from "../wire.js";
+import { NotRun } from "../errors.js";
+import type { Answers, Follow, FollowedEntry } from "../wire.js";
 import type { Caller } from "./caller.js";
 import { poll, Subscriber } from "./polling.js";
 
@@ -12,11 +11,31 @@ const MAX_KEPT_PAGES = 32;
 const MAX_KEPT_LENGTH = 4 * 1024 * 1024;
 /** A follower lets the others run after so many entries of one page. */
 const ENTRIES_PER_SLICE = 64;
+/** The end of a cursor that names neither a life of its object nor a commit. */
+const ANY_LIFE = "-0-0";
+
+/** A log or an output, and how its entries become events. */
+interface Source<Event = unknown> {
+  /** Followers with the same id share a feed. */
+  readonly id: string;
+  readonly start: Follow;
+  decode(entry: FollowedEntry): Event;
+  /** A log has no last event. */
+  isLast?(event: Event): boolean;
+}
+
+/** What one follower asks for. */
+export interface Subscription<Event = unknown> extends Source<Event> {
+  readonly feeds: Feeds;
+  readonly signal: AbortSignal | undefined;
+  readonly throwOnStop: boolean;
+}
 
 interface Page {
   /** Where the next page begins. */
   readonly cursor: string;
-  readonly entries: readonly Appended<unknown>[];
+  readonly entries: readonly unknown[];
+  readonly isLast: boolean;
   readonly length: number;
 }
 
@@ -29,13 +48,9 @@ export class Feeds {
   }
 
   /** Makes a follower's first request, and throws its error. The result is for `follow`, and needs no clean-up. */
-  async askFirst(
-    start: Follow,
-    encoding: ValueEncoding,
-    signal: AbortSignal | undefined,
-  ): Promise<SharedRequest | undefined> {
+  async askFirst({ signal, ...source }: Subscription): Promise<SharedRequest | undefined> {
     if (signal?.aborted) return undefined;
-    const request = (this.#feeds.get(idOf(start)) ?? new Feed(this.#caller, start, encoding)).first(start);
+    const request = (this.#feeds.get(source.id) ?? new Feed(this.#caller, source)).first(source.start);
     const follower = new Subscriber(signal, () => request.leave(follower));
     if (!request.ending) await request.waitAs(follower);
     if (follower.stopped) return undefined;
@@ -44,15 +59,13 @@ export class Feeds {
     return request;
   }
 
-  async *follow(
-    start: Follow,
-    encoding: ValueEncoding,
-    signal: AbortSignal | undefined,
+  async *follow<Event>(
+    { signal, throwOnStop, ...source }: Subscription<Event>,
     first?: SharedRequest,
-  ): AsyncGenerator<Appended<unknown>, void, undefined> {
+  ): AsyncGenerator<Event, void, undefined> {
     if (signal?.aborted) return;
-    const id = idOf(start);
-    const feed = this.#feeds.get(id) ?? new Feed(this.#caller, start, encoding);
+    const { id, start } = source;
+    const feed = this.#feeds.get(id) ?? new Feed(this.#caller, source);
     this.#feeds.set(id, feed);
     feed.followers++;
     let request = first ?? feed.first(start);
@@ -65,13 +78,14 @@ export class Feeds {
         if (!request.ending) await request.waitAs(follower);
         if (follower.stopped) return;
         const page = request.page();
+        if (!page && throwOnStop) throw new NotRun("UNREACHABLE", "this process is stopping; go on at another one");
         if (!page) return;
         for (const [at, entry] of page.entries.entries()) {
           if (at % ENTRIES_PER_SLICE === 0) await this.#caller.pacer.wait();
           if (follower.stopped) return;
-          yield entry;
+          yield entry as Event;
         }
-        if (follower.stopped) return;
+        if (follower.stopped || page.isLast) return;
         request = feed.after(page.cursor);
       }
     } finally {
@@ -80,12 +94,11 @@ export class Feeds {
   }
 }
 
-/** The requests for one log of one object. */
+/** The requests for one log or output of one object. */
 class Feed {
   followers = 0;
   readonly #caller: Caller;
-  readonly #log: Follow;
-  readonly #encoding: ValueEncoding;
+  readonly #source: Source;
   /** The first requests that have not left this process yet. Sharing an older one would give an older start. */
   readonly #starting = new Map<string, SharedRequest>();
   /** By cursor. */
@@ -93,10 +106,9 @@ class Feed {
   readonly #answered = new Map<string, SharedRequest>();
   #keptLength = 0;
 
-  constructor(caller: Caller, { type, kind, key, log, timeout_ms }: Follow, encoding: ValueEncoding) {
-    this.#encoding = encoding;
+  constructor(caller: Caller, source: Source) {
     this.#caller = caller;
-    this.#log = { type, kind, key, log, timeout_ms };
+    this.#source = source;
   }
 
   /** It does not wait for an entry, and is not repeated, so that a follower learns at once what is wrong. */
@@ -105,8 +117,9 @@ class Feed {
     let request = this.#starting.get(id);
     if (request && !request.abandoned) return request;
     if (this.#starting.size === 0) setImmediate(() => this.#starting.clear());
-    request = new SharedRequest(async (abandon) => pageOf(await this.#caller.read(start, abandon), this.#encoding));
-    this.#starting.set(id, request);
+    request = new SharedRequest(async (abandon) => pageOf(await this.#caller.read(start, abandon), this.#source));
+    // The name of an output may mean a newer task by the next read.
+    if ("log" in start) this.#starting.set(id, request);
     return request;
   }
 
@@ -115,11 +128,9 @@ class Feed {
     if (known && !known.abandoned) return known;
     const request: SharedRequest = new SharedRequest(async (abandon) => {
       try {
-        const answer = await poll(this.#caller, { ...this.#log, cursor, wait: true }, abandon);
-        const page = answer && pageOf(answer, this.#encoding);
-        // An object without entries has the same cursor in each of its lives, so what followed that is not kept.
-        const isKept = !abandon.aborted && !cursor.startsWith("0-");
-        if (page && page.cursor !== cursor && isKept) this.#keep(cursor, request, page);
+        const answer = await poll(this.#caller, { ...this.#source.start, last: undefined, cursor, wait: true }, abandon);
+        const page = answer && pageOf(answer, this.#source);
+        if (page && !abandon.aborted && staysValid(cursor, page)) this.#keep(cursor, request, page);
         return page;
       } finally {
         if (this.#waiting.get(cursor) === request) this.#waiting.delete(cursor);
@@ -182,18 +193,25 @@ export class SharedRequest {
   }
 }
 
-function idOf({ kind, log, key }: Follow): string {
-  return `${kind} ${log} ${key}`;
+/** The cursor that has only an entry's number. */
+export function cursorAfter(number: number): string {
+  return `${number}${ANY_LIFE}`;
 }
 
-function pageOf({ cursor, entries }: Answers["follow"], encoding: ValueEncoding): Page {
+/** Whether a later request for `cursor` may get `page` too. */
+function staysValid(cursor: string, page: Page): boolean {
+  // An object without entries has the same cursor in each of its lives.
+  if (cursor.startsWith("0-") || cursor.endsWith(ANY_LIFE)) return false;
+  // An operator may retry a task that has ended as failed.
+  return page.cursor !== cursor && !page.isLast;
+}
+
+function pageOf({ cursor, entries }: Answers["follow"], source: Source): Page {
+  const events = entries.map((entry) => source.decode(entry));
   return {
     cursor,
-    entries: entries.map(([cursor, number, text]) => ({
-      cursor,
-      number,
-      value: encoding.decode(encoded("json", text)),
-    })),
+    entries: events,
+    isLast: events.some((event) => source.isLast?.(event)),
     length: entries.reduce((sum, [cursor, , text]) => sum + cursor.length + text.length, 0),
   };
 }

@@ -3,7 +3,7 @@
 import { noteCaller } from "../../core/scope.js";
 import { MAX_U32 } from "../../core/wire.js";
 import { checkKey, checkName, checkOptionNames, checkSignal } from "../checks.js";
-import type { Appended, CallOptions, FollowOptions, WatchOptions } from "../definitions/api.js";
+import type { Appended, CallOptions, FollowNumberOptions, FollowOptions, WatchOptions } from "../definitions/api.js";
 import type { KindDefinition } from "../definitions/definition.js";
 import type { AnyEntries, EntryReader, PageOptions } from "../definitions/turn.js";
 import { asNotRun, hasCode, noted } from "../errors.js";
@@ -12,16 +12,21 @@ import { checkWhole, oneEntry, pageRange } from "../ranges.js";
 import { encoded, stateIn } from "../values/encoding.js";
 import type { Collection, Follow, Position, Range, Target } from "../wire.js";
 import { DEFAULT_TIMEOUT_MS } from "./caller.js";
-import type { SharedRequest } from "./feed.js";
+import { cursorAfter, type Subscription } from "./feed.js";
+import { follow, startFollowing } from "./subscription.js";
 
 /** A log, read through its object's owner. */
 export interface RemoteLog<V> extends EntryReader<number, V> {
+  /** Follows the log from after a number that `append` or `page` has given, or from after a cursor. */
+  follow(options: FollowNumberOptions): AsyncGenerator<Appended<V>, void, undefined>;
   /**
    * Yields each committed append once and in order, through moves and crashes, until this process leaves. It yields no
    * edits. Followers share what it yields, and must not change it.
    * @throws CursorLost if it cannot go on without a gap.
    */
   follow(options?: FollowOptions): AsyncGenerator<Appended<V>, void, undefined>;
+  /** Like `follow` with a number, but makes the first read at once. */
+  startFollowing(options: FollowNumberOptions): Promise<AsyncGenerator<Appended<V>, void, undefined>>;
   /**
    * Like `follow`, but makes the first read at once, and does not wait for an entry. Await it before you send the status
    * of an event stream, so that a bad or lost cursor can still become the response.
@@ -80,13 +85,8 @@ export class RemoteObject<T, E = AnyEntries> {
   log<Name extends keyof E & string>(name: Name): RemoteLog<E[Name]> {
     return {
       ...this.#entries("log", name),
-      follow: (options = {}) => this.#follow(name, options),
-      startFollowing: (options = {}) =>
-        notingErrors(async () => {
-          const { caller, encoding } = this.#kind.binding;
-          const first = await caller.feeds.askFirst(this.#start(name, options), encoding.entries(name), options.signal);
-          return this.#follow(name, options, first);
-        }),
+      follow: (options: FollowNumberOptions = {}) => follow(() => this.#subscription<E[Name]>(name, options)),
+      startFollowing: (options: FollowNumberOptions = {}) => startFollowing(() => this.#subscription<E[Name]>(name, options)),
     };
   }
 
@@ -115,31 +115,32 @@ export class RemoteObject<T, E = AnyEntries> {
     };
   }
 
-  async *#follow<V>(
-    log: string,
-    options: FollowOptions,
-    first?: SharedRequest,
-  ): AsyncGenerator<Appended<V>, void, undefined> {
-    try {
-      const start = this.#start(log, options);
-      const { caller, encoding } = this.#kind.binding;
-      yield* caller.feeds.follow(start, encoding.entries(log), options.signal, first) as AsyncGenerator<
-        Appended<V>,
-        void,
-        undefined
-      >;
-    } catch (error) {
-      throw noted(asNotRun(error));
-    }
+  #subscription<V>(log: string, options: FollowNumberOptions): Subscription<Appended<V>> {
+    const start = this.#start(log, options);
+    const { signal, throwOnStop = false } = options;
+    if (typeof throwOnStop !== "boolean") throw new TypeError("throwOnStop: expected true or false");
+    const { caller, encoding } = this.#kind.binding;
+    const values = encoding.entries(log);
+    return {
+      feeds: caller.feeds,
+      id: `${start.kind} ${log} ${start.key}`,
+      start,
+      decode: ([cursor, number, text]) => ({ cursor, number, value: values.decode(encoded("json", text)) as V }),
+      signal,
+      throwOnStop,
+    };
   }
 
-  #start(log: string, options: FollowOptions): Follow {
+  #start(log: string, options: FollowNumberOptions): Follow {
     checkSignal(options);
-    checkOptionNames(options, ["after", "last", "signal"]);
+    checkOptionNames(options, ["after", "last", "signal", "throwOnStop"]);
     const { after, last } = options;
     const start: Follow = { type: "follow", ...this.#target(), log: checkName("log", log) };
     if (last !== undefined) checkWhole("last", last, 0, MAX_U32);
-    if ((after ?? "") === "") start.last = last;
+    if (typeof after === "number") {
+      checkWhole("after", after, 0);
+      start.cursor = cursorAfter(after);
+    } else if ((after ?? "") === "") start.last = last;
     else start.cursor = checkKey("after", after);
     return start;
   }

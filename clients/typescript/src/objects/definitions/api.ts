@@ -167,6 +167,14 @@ export interface FollowOptions {
   last?: number;
   /** Ends the iteration without an error, also while it waits for an entry. */
   signal?: AbortSignal;
+  /** Throws `NotRun` with the code `UNREACHABLE` when this process stops. Default: the iteration just ends. */
+  throwOnStop?: boolean;
+}
+
+/** The options of a follower that may know an entry's number in place of a cursor. */
+export interface FollowNumberOptions extends Omit<FollowOptions, "after"> {
+  /** The number or the cursor of its last entry. A number does not notice that the object was deleted and made anew. */
+  after?: number | string | null;
 }
 
 /** One entry, as a follower gets it. */

@@ -7,7 +7,7 @@ import { checkKind, checkMethod, checkTask, refuse } from "../checks.js";
 import { NotRun, ObjectError } from "../errors.js";
 import type { LocalKind } from "../owner/local.js";
 import { parseWithBytes } from "../values/bytes.js";
-import { type Encoding, encodeResult } from "../values/encoding.js";
+import { type Encoding, encodeValue } from "../values/encoding.js";
 import { fromJsonWithBytes, toJsonWithBytes } from "../values/json.js";
 import { type Schema, validate } from "../values/schema.js";
 import { checkReadBack } from "../values/stripped.js";
@@ -15,7 +15,7 @@ import type { Warnings } from "../values/warnings.js";
 import { MIGRATE_METHOD, type TaskLine } from "../wire.js";
 import type { KindOptions } from "./api.js";
 import { Method } from "./method.js";
-import type { TaskOptions } from "./task.js";
+import type { OutputTaskOptions } from "./output.js";
 
 const MAX_ARGUMENT_BYTES = 1024 * 1024;
 
@@ -93,7 +93,7 @@ export interface MethodSettings {
   readonly mustExist?: boolean;
 }
 
-export type TaskSettings = TaskOptions & Pick<MethodSettings, "args">;
+export type TaskSettings = Partial<OutputTaskOptions> & Pick<MethodSettings, "args">;
 
 /** What methods and tasks share: a name, a body, and the checks of its arguments (M14). */
 export abstract class Signature {
@@ -133,7 +133,7 @@ export abstract class Signature {
     const read = this.decodeArguments(text);
     try {
       for (const [at, written] of (parseWithBytes(text) as unknown[]).entries()) {
-        this.checkReadBack(`argument ${at + 1}`, written, read[at], warnings);
+        this.#checkReadBack(`argument ${at + 1}`, written, read[at], warnings);
       }
     } catch (cause) {
       throw invalidArgument(this.fullName, cause);
@@ -141,7 +141,19 @@ export abstract class Signature {
     return text;
   }
 
-  protected checkReadBack(what: string, written: unknown, read: unknown, warnings: Warnings): void {
+  /** The schema gets the value as it will arrive, so that nothing is stored that its reader refuses. */
+  protected encodeChecked(name: "result" | "item", value: unknown, schema: Schema | undefined, warnings: Warnings): string {
+    const text = encodeValue(name, value);
+    if (!schema) return text;
+    try {
+      this.#checkReadBack(`the ${name}`, parseWithBytes(text), validate(name, schema, parseWithBytes(text)), warnings);
+    } catch (cause) {
+      throw new ObjectError("INVALID_STATE", `${this.fullName}: ${describe(cause)}`, { cause });
+    }
+    return text;
+  }
+
+  #checkReadBack(what: string, written: unknown, read: unknown, warnings: Warnings): void {
     const { strictValues } = this.kind.options;
     checkReadBack(`${what} of ${this.fullName}`, written, read, { strictValues, warnings });
   }
@@ -159,16 +171,8 @@ export class MethodDefinition extends Signature {
     this.#result = settings.result;
   }
 
-  /** The schema gets the value as it will arrive, so that no turn commits whose caller refuses the result. */
   encodeResult(value: unknown, warnings: Warnings): string {
-    const text = encodeResult(value);
-    if (!this.#result) return text;
-    try {
-      this.checkReadBack("the result", parseWithBytes(text), this.checkResult(parseWithBytes(text)), warnings);
-    } catch (cause) {
-      throw new ObjectError("INVALID_STATE", `${this.fullName}: ${describe(cause)}`, { cause });
-    }
-    return text;
+    return this.encodeChecked("result", value ?? null, this.#result, warnings);
   }
 
   /** The result as the caller gets it. */
@@ -181,13 +185,35 @@ export class TaskFunction extends Signature {
   /** It tells the holder of this task. */
   readonly line: TaskLine;
   readonly #then: MethodDefinition | undefined;
+  readonly #item: Schema | undefined;
 
   constructor(kind: KindDefinition, name: string, settings: TaskSettings, body: Body) {
     super(kind, name, settings.args, body);
-    const { tries = 5, timeoutMs = 300_000, limit = 256 } = settings;
+    const { tries = 5, timeoutMs = 300_000, limit = 256, output, keepOutputMs = 3_600_000 } = settings;
+    this.#item = output === true ? undefined : output;
     this.#then = this.#receiver("then", settings.then);
     const receivers = { then: this.#then?.name, on_failure: this.#receiver("onFailure", settings.onFailure)?.name };
     this.line = { type: "task", kind: kind.name, task: name, tries, timeout_ms: timeoutMs, limit, ...receivers };
+    if (output) this.line.keep_output_ms = keepOutputMs;
+  }
+
+  checkHasOutput(): void {
+    if (this.line.keep_output_ms) return;
+    throw new NotRun("INVALID_FIELD", `output: the task ${this.fullName} has none; define it with the option output`);
+  }
+
+  encodeItem(value: unknown, warnings: Warnings): string {
+    this.checkHasOutput();
+    return this.encodeChecked("item", value, this.#item, warnings);
+  }
+
+  decodeItem(text: string): unknown {
+    try {
+      const value = fromJsonWithBytes(text);
+      return this.#item ? validate("item", this.#item, value) : value;
+    } catch (cause) {
+      throw new ObjectError("INVALID_STATE", `${this.fullName}: an item cannot be read: ${describe(cause)}`, { cause });
+    }
   }
 
   /** It is checked as the argument of `then`, which would otherwise fail for ever. Nobody else reads it. */

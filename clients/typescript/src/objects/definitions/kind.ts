@@ -10,6 +10,7 @@ import type { InputOf, InputsOf, OutputOf, OutputsOf, Schema } from "../values/s
 import type { CallOptions, KeysOptions, KindOptions, Objects, OpenOptions, Turn, WatchOptions } from "./api.js";
 import { type Body, KindDefinition } from "./definition.js";
 import { Method, type MethodOptions, type ResultOf } from "./method.js";
+import type { OutputTask, OutputTaskDefinition, OutputTaskOptions } from "./output.js";
 import { type Task, type TaskBody, TaskDefinition, type TaskOptions } from "./task.js";
 import type { AnyEntries } from "./turn.js";
 
@@ -71,6 +72,18 @@ export class Kind<T, E = AnyEntries> implements Objects<T> {
 
   /** Defines a task: slow work that a turn starts, and that runs outside any turn. Its arguments are as for a method. */
   task<Args extends unknown[]>(name: string, body: (task: Task, ...args: Args) => unknown): TaskDefinition<Args, T>;
+  /** Defines a task that has an output, and whose arguments are checked by schemas. */
+  task<const Args extends readonly Schema[], Result = unknown, Emitted = unknown, Item = Emitted>(
+    name: string,
+    options: { args: Args } & OutputTaskOptions<Result, Emitted, Item>,
+    body: TaskBody<OutputsOf<Args>, Result, OutputTask<Emitted>>,
+  ): OutputTaskDefinition<InputsOf<Args>, T, Item>;
+  /** Defines a task that has an output. With `output: true`, a parameter such as `OutputTask<string>` types its items. */
+  task<Args extends unknown[], Result = unknown, Emitted = unknown, Item = Emitted>(
+    name: string,
+    options: { args?: undefined } & OutputTaskOptions<Result, Emitted, Item>,
+    body: TaskBody<Args, Result, OutputTask<Emitted>>,
+  ): OutputTaskDefinition<Args, T, Item>;
   /** Defines a task whose arguments are checked by schemas. */
   task<const Args extends readonly Schema[], Result = unknown>(
     name: string,

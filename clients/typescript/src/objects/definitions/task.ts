@@ -1,11 +1,14 @@
 /** Slow work outside a turn, as the service sees it. docs/build/tasks.md is the manual. */
 
 import type { Awaitable } from "../../core/service.js";
+import { outputSubscription } from "../caller/output.js";
+import { follow, startFollowing } from "../caller/subscription.js";
 import { taskTime } from "../checks.js";
 import { Draft } from "../owner/draft.js";
 import type { Turn } from "./api.js";
 import type { TaskFunction } from "./definition.js";
 import type { Method } from "./method.js";
+import type { OutputEvent, OutputOptions } from "./output.js";
 import type { TimerOptions } from "./turn.js";
 
 /** One attempt of a task. It has no turn, and goes on when its object moves. */
@@ -68,8 +71,8 @@ export interface TaskOptions<Result = unknown> {
  * The function of a task whose `then` takes `Result`. JSON has `null` for `undefined`.
  * The condition makes the compiler look at `then` first, so that `{ status: "paid" }` keeps its literal type.
  */
-export type TaskBody<Args extends unknown[], Result> = [Result] extends [unknown]
-  ? (task: Task, ...args: Args) => Awaitable<Result> | (null extends Result ? Awaitable<void> : never)
+export type TaskBody<Args extends unknown[], Result, Attempt = Task> = [Result] extends [unknown]
+  ? (task: Attempt, ...args: Args) => Awaitable<Result> | (null extends Result ? Awaitable<void> : never)
   : never;
 
 /** A task of a kind with the state `T`, which that kind's turns can start. {@link Kind.task} defines it. */
@@ -91,9 +94,10 @@ export class TaskDefinition<Args extends unknown[] = any, T = any> {
   }
 
   /** Starts the task for the object of `turn`, if that turn commits. Deleting the object cancels it. */
-  start(turn: Turn<T>, ...args: Args): void {
+  start(turn: Turn<T>, ...args: Args): void;
+  start(turn: Turn<T>, ...args: Args): string | undefined {
     if (!(turn instanceof Draft)) throw new TypeError("turn: expected the turn that a method or a block has got");
-    turn.startTask(this.#function, this.#when, args);
+    return turn.startTask(this.#function, this.#when, args);
   }
 
   /**
@@ -103,5 +107,15 @@ export class TaskDefinition<Args extends unknown[] = any, T = any> {
   with(when: TimerOptions): TaskDefinition<Args, T> {
     taskTime(when, Date.now());
     return new TaskDefinition(this.#function, { ...this.#when, ...when });
+  }
+
+  /** @internal Only `OutputTaskDefinition` shows it. */
+  output(key: string, options: OutputOptions): AsyncGenerator<OutputEvent, void, undefined> {
+    return follow(() => outputSubscription(this.#function, key, options));
+  }
+
+  /** @internal Only `OutputTaskDefinition` shows it. */
+  openOutput(key: string, options: OutputOptions): Promise<AsyncGenerator<OutputEvent, void, undefined>> {
+    return startFollowing(() => outputSubscription(this.#function, key, options));
   }
 }

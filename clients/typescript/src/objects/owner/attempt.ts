@@ -6,10 +6,12 @@ import { Deferred, sharedController, within } from "../../core/waiting.js";
 import { enterCall, resultOf } from "../caller/caller.js";
 import type { TaskFunction } from "../definitions/definition.js";
 import { Method } from "../definitions/method.js";
+import type { OutputTask } from "../definitions/output.js";
 import type { Task } from "../definitions/task.js";
 import { AttemptEnded, NotRun, noted, Rejected } from "../errors.js";
 import { type RunTrace, traceAttempt, traceCall } from "../traces.js";
 import type { AttemptLine, Verdict } from "../wire.js";
+import { Emitter } from "./emitter.js";
 import type { LocalKind } from "./local.js";
 import { refusalFor, returned, thrown } from "./verdicts.js";
 
@@ -82,12 +84,17 @@ export class Attempt {
     const { id, key, name = null, count } = this.#line;
     const call = ((method: Method, ...values: unknown[]) =>
       stopwatch.pausedFor(this.#call(method, values))) as Task["call"];
-    const task: Task = { id, key, name, attempt: count, mayHaveBegun: count > 1, signal, call };
+    const emitter = new Emitter(this.#kind.context, { number: this.#line.attempt, signal }, stopwatch, (item) => {
+      this.#checkRunning();
+      return this.#function.encodeItem(item, this.#kind.encoding.warnings);
+    });
+    const task: OutputTask = { id, key, name, attempt: count, mayHaveBegun: count > 1, signal, call, emit: emitter.emit };
     const body = (): unknown => this.#function.body(task, ...args);
     try {
       const value = await (this.#trace ? this.#trace.within(body) : body());
       // A function that returns at the signal has done only a part of its work.
       signal.throwIfAborted();
+      emitter.throwIfFailed();
       return { verdict: returned(this.#function.encodeResult(value, this.#kind.encoding.warnings)) };
     } catch (error) {
       if (signal.aborted) return { verdict: thrown(signal.reason) };
@@ -105,9 +112,7 @@ export class Attempt {
       checkOwnMethod(method, kind);
       const target = { kind, key, method: method.name };
       const args = method.definition.encodeArguments(values, this.#kind.encoding.warnings);
-      // On a later connection, its number may be another attempt's.
-      this.#controller.signal.throwIfAborted();
-      if (this.#hasReturned) throw this.#ended("its function has returned; await each call");
+      this.#checkRunning();
       enterCall();
       return await traceCall(target, async (trace) => {
         const answer = await store.ask({ type: "attempt_call", attempt, method: method.name, args, trace });
@@ -119,6 +124,12 @@ export class Attempt {
       // After a move or an outage, all attempts get their answers together.
       await pacer.wait();
     }
+  }
+
+  #checkRunning(): void {
+    // On a later connection, its number may be another attempt's.
+    this.#controller.signal.throwIfAborted();
+    if (this.#hasReturned) throw this.#ended("its function has returned; await each call");
   }
 
   #ended(why: string): AttemptEnded {

@@ -1,5 +1,6 @@
 /** A turn's private copy of an object, and the change that its block has made (K4). */
 
+import { randomBytes } from "node:crypto";
 import { checkKey, taskTime, timerTime } from "../checks.js";
 import type { Turn } from "../definitions/api.js";
 import type { Signature, TaskFunction } from "../definitions/definition.js";
@@ -119,7 +120,8 @@ export class Draft<T> implements Turn<T, AnyEntries>, EntrySource {
     this.writes.send({ ...this.#message(method, key, args), at, name: when.name });
   }
 
-  startTask(task: TaskFunction, when: TimerOptions, args: unknown[]): void {
+  /** Returns the id of a task that has an output. */
+  startTask(task: TaskFunction, when: TimerOptions, args: unknown[]): string | undefined {
     const { kind } = this.#access.object.address;
     if (task.kind.name !== kind) {
       const advice = "send a message to a method that starts it";
@@ -127,7 +129,12 @@ export class Draft<T> implements Turn<T, AnyEntries>, EntrySource {
     }
     this.checkKept("task");
     const at = taskTime(when, this.now().getTime());
-    this.writes.send({ ...this.#sendTo(task, this.key, args), task: true, at, name: when.name });
+    const send: Send = { ...this.#sendTo(task, this.key, args), task: true, at, name: when.name };
+    const keepMs = task.line.keep_output_ms;
+    const output = keepMs === undefined ? undefined : { id: newTaskId(), name: when.name, keep_ms: keepMs };
+    if (output) this.writes.startWithOutput(send, output);
+    else this.writes.send(send);
+    return output?.id;
   }
 
   cancel(name: string): void {
@@ -223,6 +230,11 @@ export class Draft<T> implements Turn<T, AnyEntries>, EntrySource {
       spare: this.#cause?.isMessage || undefined,
     };
   }
+}
+
+/** From 1 to 2^63 - 1. */
+function newTaskId(): string {
+  return String(randomBytes(8).readBigUInt64BE() >> 1n || 1n);
 }
 
 /** What to commit, which may be nothing, to get from `row` to `next`. */

@@ -80,9 +80,11 @@ export class Tasks {
 
   #announce({ task, kind }: Served): void {
     const { store } = this.#context;
-    const warning = 'its tasks do not run here, because the holder lacks the feature "tasks"; upgrade shard-executor';
-    if (store.has("tasks")) store.tell(task.line);
-    else kind.encoding.warnings.once(["tasks"], warning);
+    const feature = task.line.keep_output_ms ? "outputs" : "tasks";
+    const which = feature === "outputs" ? "its tasks with an output" : "its tasks";
+    const warning = `${which} do not run here, because the holder lacks the feature "${feature}"; upgrade shard-executor`;
+    if (store.has(feature)) store.tell(task.line);
+    else kind.encoding.warnings.once([feature], warning);
   }
 
   /** An attempt may begin in any process, so it must not see the `AsyncLocalStorage` of a turn in this one. */

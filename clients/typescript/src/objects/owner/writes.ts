@@ -1,12 +1,13 @@
 /** The entries, messages and timers of one turn, or of the turns that share a commit. */
 
 import { ObjectError } from "../errors.js";
-import type { Change, Collection, EntryChanges, Position, Send } from "../wire.js";
+import type { Change, Collection, EntryChanges, NewOutput, Position, Send } from "../wire.js";
 
 export const MAX_ENTRY_CHANGES = 10_000;
 const MAX_SENDS = 1000;
 const MAX_BYTES = 4 * 1024 * 1024;
 const MAX_LOGS = 100;
+const ENTRIES_PER_OUTPUT = 2;
 
 /** The last number of each log. */
 export type LogNumbers = ReadonlyMap<string, number>;
@@ -22,6 +23,8 @@ export class Writes {
   #named: Map<string, Send | null> | undefined;
   /** A name stays here when it is used again, because only a cancel stops the `then` of a task that has ended. */
   #cancelled: Set<string> | undefined;
+  /** An output stays here when its task is cancelled or replaced, so that its readers are told. */
+  #outputs: NewOutput[] | undefined;
   #logs: LogNumbers | undefined;
   #ownLogs: Map<string, number> | undefined;
   #entries = 0;
@@ -85,6 +88,14 @@ export class Writes {
     }
   }
 
+  startWithOutput(task: Send, output: NewOutput): void {
+    this.#check(ENTRIES_PER_OUTPUT, 0, 0);
+    this.send({ ...task, id: output.id });
+    this.#count(ENTRIES_PER_OUTPUT, 0, 0);
+    this.#outputs ??= [];
+    this.#outputs.push(output);
+  }
+
   cancel(name: string): void {
     this.#name(name, null);
     this.#cancelled = (this.#cancelled ?? new Set()).add(name);
@@ -106,6 +117,7 @@ export class Writes {
     this.#unnamed.push(...later.#unnamed);
     for (const [name, send] of later.#named ?? []) this.#named = (this.#named ?? new Map()).set(name, send);
     for (const name of later.#cancelled ?? []) this.#cancelled = (this.#cancelled ?? new Set()).add(name);
+    if (later.#outputs) this.#outputs = [...(this.#outputs ?? []), ...later.#outputs];
     this.#logs = later.#logs;
     this.#count(later.#entries, later.#sends, later.#bytes);
   }
@@ -117,12 +129,13 @@ export class Writes {
     if (!hasRow) return;
     if (this.#cancelled) change.cancels = [...this.#cancelled];
     if (this.#entries === 0) return;
+    if (this.#outputs) change.outputs = this.#outputs;
     const entries: EntryChanges[] = [];
     for (const [log, changes] of this.#changes.log ?? []) {
       entries.push({ log, last: this.#logs?.get(log) ?? 0, changes: [...changes] });
     }
     for (const [map, changes] of this.#changes.map ?? []) entries.push({ map, changes: [...changes] });
-    change.entries = entries;
+    if (entries.length > 0) change.entries = entries;
   }
 
   #allSends(): Send[] {

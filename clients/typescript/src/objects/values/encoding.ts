@@ -250,13 +250,17 @@ export class Encoding<T> extends ValueEncoding<T> {
 }
 
 export function encodeResult(value: unknown): string {
+  return encodeValue("result", value ?? null);
+}
+
+export function encodeValue(name: "result" | "item", value: unknown): string {
   try {
-    const text = toJsonWithBytes("result", value ?? null);
+    const text = toJsonWithBytes(name, value);
     const size = Buffer.byteLength(text);
     if (size > MAX_VALUE_BYTES) throw new RangeError(`it has ${size} bytes; expected at most ${MAX_VALUE_BYTES}`);
     return text;
   } catch (cause) {
-    throw invalid("result: it cannot be stored", cause);
+    throw invalid(`${name}: it cannot be stored`, cause);
   }
 }
 

@@ -1,0 +1,76 @@
+/** Sends the items of one attempt to the holder, which buffers and stores them (J13). */
+
+import type { Stopwatch, TimedAttempt } from "../../core/stopwatch.js";
+import { unlessAborted } from "../../core/waiting.js";
+import { ObjectError } from "../errors.js";
+import type { Emit } from "../wire.js";
+import type { OwnerContext } from "./context.js";
+
+/** After so much, it asks the holder for room. */
+const WINDOW = { items: 256, bytes: 256 * 1024 };
+/** So much may follow an unanswered request, from a task that does not await `emit`. */
+const MAX_AHEAD = { items: 100_000, bytes: 64 * 1024 * 1024 };
+
+export class Emitter {
+  readonly #context: OwnerContext;
+  readonly #attempt: TimedAttempt;
+  readonly #stopwatch: Stopwatch;
+  readonly #encode: (item: unknown) => string;
+  /** What was sent since the last request for room. */
+  #sent = { items: 0, bytes: 0 };
+  #room: Promise<void> | undefined;
+  #failure: { readonly error: unknown } | undefined;
+
+  /** `encode` throws if the item must not be sent. */
+  constructor(context: OwnerContext, attempt: TimedAttempt, stopwatch: Stopwatch, encode: (item: unknown) => string) {
+    this.#context = context;
+    this.#attempt = attempt;
+    this.#stopwatch = stopwatch;
+    this.#encode = encode;
+  }
+
+  /** The task need not await it, so the error is also kept for `throwIfFailed`. */
+  readonly emit = (item: unknown): Promise<void> => {
+    try {
+      // An item after a refused one would hide the gap from readers.
+      this.throwIfFailed();
+      this.#send(this.#encode(item));
+      return this.#room ?? Promise.resolve();
+    } catch (error) {
+      this.#failure ??= { error };
+      return this.#handled(Promise.reject(error));
+    }
+  };
+
+  throwIfFailed(): void {
+    if (this.#failure) throw this.#failure.error;
+  }
+
+  #send(text: string): void {
+    const line: Emit = { type: "emit", attempt: this.#attempt.number, items: [text] };
+    const sent = this.#sent;
+    sent.items++;
+    sent.bytes += Buffer.byteLength(text);
+    if (sent.items > MAX_AHEAD.items || sent.bytes > MAX_AHEAD.bytes) {
+      throw new ObjectError("OVERLOADED", "output: too many items wait to be stored; await each emit");
+    }
+    if (this.#room || (sent.items < WINDOW.items && sent.bytes < WINDOW.bytes)) this.#context.store.tell(line);
+    else this.#room = this.#handled(this.#stopwatch.pausedFor(this.#askForRoom(line)));
+  }
+
+  async #askForRoom(line: Emit): Promise<void> {
+    const { store, pacer } = this.#context;
+    this.#sent = { items: 0, bytes: 0 };
+    await unlessAborted(this.#attempt.signal, store.ask(line));
+    // After a move or an outage, all attempts get their answers together.
+    await pacer.wait();
+    this.#room = undefined;
+  }
+
+  #handled(emitting: Promise<void>): Promise<void> {
+    emitting.catch((error) => {
+      this.#failure ??= { error };
+    });
+    return emitting;
+  }
+}
