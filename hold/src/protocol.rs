@@ -116,6 +116,8 @@ pub struct Claim {
     pub(crate) resume: bool,
     #[serde(default)]
     pub(crate) kinds: BTreeSet<String>,
+    /// The metrics that only the application knows, for its unit.
+    pub(crate) metrics: Option<String>,
 }
 
 #[derive(Debug, Deserialize)]

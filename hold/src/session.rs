@@ -281,6 +281,9 @@ impl<'a> Session<'a> {
         if let Some(membership) = self.shards().filter(|_| !claim.kinds.is_empty()).map(ShardsExt::membership) {
             claim.kinds.iter().for_each(|kind| membership.declare(kind));
         }
+        if let Some((shards, text)) = self.shards().zip(claim.metrics) {
+            shards.note_metrics(text);
+        }
         self.unfit = claim.unfit;
     }
 

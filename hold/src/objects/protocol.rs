@@ -8,6 +8,7 @@ use leasehold_objects_storage::{Change, Commit, Draft, Encoded, Error, ObjectId,
 use serde::{Deserialize, Deserializer};
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::time::Instant;
 
 /// Bytes of one line without its end. A state and a result fit, however they are escaped.
 pub(crate) const MAX_LINE: usize = 32 << 20;
@@ -40,8 +41,8 @@ pub(crate) enum Request {
         proof: String,
         body: String,
     },
-    /// How the run with this number has ended.
-    Ran(u64, Result<Arc<str>, Error>),
+    /// How the run with this number has ended, and when its method began.
+    Ran(u64, Option<Instant>, Result<Arc<str>, Error>),
     /// The state for the `peek` with this number.
     Peeked(u64, Option<Encoded>),
     /// All turns that have run for long.
@@ -91,7 +92,7 @@ pub(crate) enum Call {
     /// Carries out the operation with this number.
     Operate(u64),
     /// With the runs that it completes, and their outcomes.
-    Commit(Commit, Draft, Vec<(u64, Arc<str>)>),
+    Commit(Commit, Draft, Vec<Completed>),
 }
 
 type ChangeList = Vec<(Position, Option<Arc<str>>)>;
@@ -105,10 +106,12 @@ struct ChangedEntries {
     changes: ChangeList,
 }
 
-#[derive(Deserialize)]
-struct Completed {
-    run: u64,
-    outcome: Arc<str>,
+#[derive(Debug, Clone, Deserialize)]
+pub(crate) struct Completed {
+    pub run: u64,
+    pub outcome: Arc<str>,
+    #[serde(default, rename = "elapsed_us", deserialize_with = "microseconds_ago")]
+    pub began: Option<Instant>,
 }
 
 #[derive(Deserialize)]
@@ -194,6 +197,8 @@ struct Fields {
     body: Option<String>,
     run: Option<u64>,
     outcome: Option<Arc<str>>,
+    #[serde(default, rename = "elapsed_us", deserialize_with = "microseconds_ago")]
+    began: Option<Instant>,
     code: Option<String>,
     message: Option<String>,
     turns: Option<Vec<LongTurn>>,
@@ -213,6 +218,11 @@ struct Fields {
 /// Tells `null` from a field that is left out.
 fn present<'de, D: Deserializer<'de>>(value: D) -> Result<Option<Option<i64>>, D::Error> {
     Option::deserialize(value).map(Some)
+}
+
+/// The application has another clock, so it gives a moment by its age.
+fn microseconds_ago<'de, D: Deserializer<'de>>(value: D) -> Result<Option<Instant>, D::Error> {
+    Ok(Option::deserialize(value)?.and_then(|age| Instant::now().checked_sub(Duration::from_micros(age))))
 }
 
 fn required<T>(field: &str, value: Option<T>) -> Result<T, String> {
@@ -261,7 +271,7 @@ impl Fields {
                     body: required("body", self.body)?,
                 }));
             }
-            Type::Ran => return Ok(Request::Ran(required("run", self.run)?, self.ended()?)),
+            Type::Ran => return Ok(Request::Ran(required("run", self.run)?, self.began, self.ended()?)),
             Type::Keys => return Ok(Request::Ask(self.keys(timeout?)?)),
             Type::Task => return Ok(Request::Task(self.task()?)),
             Type::AttemptCall => {
@@ -286,7 +296,7 @@ impl Fields {
             Type::Result => Call::Result(required("idempotency_key", self.idempotency_key)?),
             Type::Commit => {
                 let draft = self.draft().map_err(|why| why.to_string())?;
-                let runs = self.runs.take().into_iter().flatten().map(|it| (it.run, it.outcome)).collect();
+                let runs = self.runs.take().unwrap_or_default();
                 Call::Commit(self.commit(id.clone()?)?, draft, runs)
             }
         };

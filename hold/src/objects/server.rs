@@ -194,8 +194,8 @@ impl Server {
                     send(replies.as_ref(), Reply::Served { to, status: status.as_u16(), body });
                 })
             }
-            Request::Ran(run, ended) => {
-                self.calls.ran(run, ended);
+            Request::Ran(run, began, ended) => {
+                self.calls.ran_since(began, run, ended);
                 Ok(())
             }
             Request::Peeked(run, state) => {
@@ -272,7 +272,7 @@ impl Server {
             // An application that gets no answer takes a commit's outcome for unknown.
             if send(replies.as_ref(), reply) && is_committed {
                 // Their answers follow on the same connection, so the application's cache has the commit by then.
-                ends.into_iter().for_each(|(run, outcome)| calls.ran(run, Ok(outcome)));
+                ends.into_iter().for_each(|it| calls.ran_since(it.began, it.run, Ok(it.outcome)));
             }
         });
         Ok(())
@@ -306,6 +306,7 @@ impl Server {
                 async move { Ok(protocol::object(to, calls.operate(run, &lease, &id, deadline).await?)) }.boxed()
             }
             Call::Commit(commit, draft, runs) => {
+                let runs = runs.into_iter().map(|it| (it.run, it.outcome)).collect();
                 let (commit, calls) = (self.calls.prepare(commit, draft, runs)?, Arc::clone(&self.calls));
                 async move {
                     let stamp = calls.commit(&lease, &commit, deadline).await?.map(|it| it.to_string());

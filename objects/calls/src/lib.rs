@@ -25,6 +25,7 @@ mod tasks;
 mod wire;
 
 pub use client::{Call, Client, Posted, TestNetwork};
+pub use metrics::MethodStatistics;
 pub use outcome::{NOT_FOUND_CODE, Outcome};
 pub use owner::{LONG_TURN, LongTurn, MAX_LONG_TURNS, MIGRATE_METHOD, Run, Runner, Successor, WOULD_MIGRATE_METHOD};
 pub use secret::{SecretSource, stored_secret};
@@ -104,7 +105,12 @@ impl Calls {
 
     /// Ends a run: with its outcome as JSON text, which is durable if it was committed, or with why it has stored nothing.
     pub fn ran(&self, number: u64, ended: Result<Arc<str>, Error>) {
-        self.owner.runs.end(number, ended);
+        self.ran_since(None, number, ended);
+    }
+
+    /// The same, with when its method began. The metrics count the time before that as its wait.
+    pub fn ran_since(&self, began: Option<Instant>, number: u64, ended: Result<Arc<str>, Error>) {
+        self.owner.runs.end(number, ended, began);
     }
 
     /// The [stopwatch](Run::stopwatch) of a run that is open.

@@ -2,7 +2,9 @@
 //!
 //! A body is one [`Request`], or a bundle: an array of them, which gets an array of responses.
 
+use crate::MethodStatistics;
 use base64::prelude::{BASE64_STANDARD, Engine};
+use leasehold_model::ExecutorId;
 use leasehold_objects_storage::entries::{Listing, Range};
 use leasehold_objects_storage::{Encoded, Error, ObjectId, unix_ms};
 use leasehold_persistence::objects::tasks::TaskChange;
@@ -84,6 +86,8 @@ pub(crate) enum Wants {
     WouldMigrate(Arc<[String]>),
     /// The turn that has the object, if that is a long one.
     Turn,
+    /// The numbers of each method. The object only leads to an executor.
+    Statistics,
     /// An operator's retry of a method of the kind, or of its alarms. The key only leads to an executor.
     Retry {
         method: Option<Arc<str>>,
@@ -213,6 +217,8 @@ pub enum Answer {
     Operated(bool),
     /// The object's long turn, if it has one.
     Turn(Option<RunningTurn>),
+    /// Its executor, and the numbers of each method that it has run.
+    Statistics(ExecutorId, Vec<MethodStatistics>),
 }
 
 /// A committed state. It has neither form if the object has no row.

@@ -178,7 +178,7 @@ impl Serving {
         while let Some(mut pending) =
             successors.as_mut().and_then(|it| it.next(&self.shared.methods)).or_else(|| self.batch.next())
         {
-            let began = Instant::now();
+            let began = *pending.began.insert(Instant::now());
             let is_async = pending.is_async;
             let attempt = object.lease.watched(pending.attempt(&object, group.changes.applied_to(committed)));
             let attempt = if is_async { object.until_cancelled(attempt).await } else { Ok(attempt.await) };

@@ -135,10 +135,10 @@ impl Shared {
             self.note_failure(&pending.run, failure);
             pending.trace.fail(failure);
         }
-        let number = pending.run.number;
+        let (number, began) = (pending.run.number, pending.began);
         drop(pending);
         let batch = lock(&self.open).remove(&number);
-        self.calls.ran(number, outcome);
+        self.calls.ran_since(began, number, outcome);
         drop(batch);
     }
 

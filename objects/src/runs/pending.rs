@@ -9,6 +9,7 @@ use crate::{Error, MethodError};
 use leasehold_objects_calls::{NOT_FOUND_CODE, Run, Successor};
 use leasehold_objects_storage::Row;
 use std::sync::Arc;
+use tokio::time::Instant;
 use tracing::Instrument;
 
 pub(super) struct Pending {
@@ -18,6 +19,8 @@ pub(super) struct Pending {
     /// Whether it only follows a message in its commit, and so has no place in a queue.
     pub is_successor: bool,
     pub trace: RunTrace,
+    /// When its last attempt began.
+    pub began: Option<Instant>,
     /// For its first attempt. The method takes its arguments, so another attempt decodes them again.
     bound: Option<Bound>,
     waiting: Option<Waiting>,
@@ -48,6 +51,7 @@ impl Pending {
             is_async,
             is_successor: false,
             trace,
+            began: None,
             bound: Some(bound),
             waiting: Some(waiting),
             pass,
@@ -65,6 +69,7 @@ impl Pending {
             served,
             is_async: false,
             is_successor: true,
+            began: None,
             bound,
             waiting: None,
             pass: None,

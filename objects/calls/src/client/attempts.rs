@@ -72,7 +72,10 @@ impl<'a> Attempts<'a> {
                 Error::OutcomeUnknown(cause)
             }
             _ if self.may_have_run
-                && !matches!(self.request.wants, Wants::Query(_) | Wants::Turn | Wants::WouldMigrate(_)) =>
+                && !matches!(
+                    self.request.wants,
+                    Wants::Query(_) | Wants::Turn | Wants::WouldMigrate(_) | Wants::Statistics
+                ) =>
             {
                 Error::OutcomeUnknown(format!("{kind} {key:?}: the method may have run: {cause}"))
             }
@@ -167,7 +170,7 @@ impl Call for Attempts<'_> {
     /// F2: a call that kills its owner must not go on to kill them all.
     fn repeats_after_unknown(&self) -> u32 {
         match self.request.wants {
-            Wants::Call { .. } | Wants::WouldMigrate(_) => 1,
+            Wants::Call { .. } | Wants::WouldMigrate(_) | Wants::Statistics => 1,
             // A second deletion could remove what a turn has stored after the first.
             Wants::Delivery(_) | Wants::Collect(_) | Wants::Operation(_) | Wants::Retry { .. } => 0,
             Wants::Query(_)

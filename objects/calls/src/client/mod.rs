@@ -10,14 +10,14 @@ mod timing;
 
 pub use network::{Posted, TestNetwork};
 
-use crate::metrics::Metrics;
+use crate::metrics::{MethodStatistics, Metrics};
 use crate::owner::Owner;
 use crate::secret::{Secret, SecretSource};
 use crate::wire::{Answer, LONG_POLL, Operation, Query, Request, RunningTurn, Wants};
 use attempts::Attempts;
 use bundles::Bundles;
 use early::EarlyCalls;
-use futures::future::{BoxFuture, try_join_all};
+use futures::future::{BoxFuture, join_all, try_join_all};
 use leasehold_actors::extension::Reach;
 use leasehold_actors::stopwatch::Stopwatch;
 use leasehold_gateway::direct::Direct;
@@ -262,6 +262,30 @@ impl Client {
             }
         };
         try_join_all(key_of_each_owner(table).into_values().map(&ask)).await
+    }
+
+    /// Asks each owner in `table` for the numbers of its methods. One of 0.1.4 or earlier gives [`Error::UnknownMethod`].
+    pub async fn method_statistics(
+        &self,
+        table: &RoutingTable,
+        timeout: Duration,
+    ) -> BTreeMap<ExecutorId, Result<Vec<MethodStatistics>, Error>> {
+        let keys = key_of_each_owner(table);
+        let answers = join_all(keys.clone().into_iter().map(|(owner, key)| self.statistics_of(owner, key, timeout)));
+        keys.into_keys().zip(answers.await).collect()
+    }
+
+    async fn statistics_of(
+        &self,
+        owner: ExecutorId,
+        key: Arc<str>,
+        timeout: Duration,
+    ) -> Result<Vec<MethodStatistics>, Error> {
+        let to = ObjectId { kind: "statistics".into(), key };
+        let answer = self.send(&self.0.calls, to, Wants::Statistics, checked(timeout)?).await?;
+        let Answer::Statistics(executor, methods) = answer else { return Err(mixed_up()) };
+        // The numbers of the shard's next owner would count twice.
+        (executor == owner).then_some(methods).ok_or_else(|| Error::Unreachable("its shard has moved".to_owned()))
     }
 
     /// Asks the owner of `object` for the turn that has it, if that is a long one.

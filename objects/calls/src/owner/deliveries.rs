@@ -4,7 +4,7 @@
 //! and one that fails has its attempts counted once it is the first.
 
 use super::runs::{Completion, Consumed};
-use super::{Owner, Run, Successor, crashed};
+use super::{Owner, Run, Successor};
 use crate::outcome::Outcome;
 use crate::wire::Answer;
 use futures::FutureExt;
@@ -125,7 +125,7 @@ impl Owner {
         }
         let mut successors = self.admit_successors(&lease, next).await;
         lock(&consumed).messages.extend([&first].into_iter().chain(&successors).map(|it| it.incoming.clone()));
-        let ended = ticket.run(first.run(&lease, &successors), deadline).await.ok_or_else(crashed)?;
+        let (ended, shared_times) = self.run_counted(ticket, first.run(&lease, &successors), deadline).await?;
         let ending = if ended.is_ok() { Ending::Finished } else { Ending::Unfinished };
         if let Err(failure) = ended.and_then(|outcome| first.judge(&lease, &outcome)) {
             tokio::join!(first.stays(&lease, ending), all_stay(&lease, successors));
@@ -134,6 +134,9 @@ impl Owner {
         first.mark.into_iter().for_each(MessageMark::consumed);
         let Consumed { messages, outcomes } = std::mem::take(&mut *lock(&consumed));
         all_stay(&lease, successors.split_off(outcomes.len().saturating_sub(1))).await;
+        for (it, outcome) in successors.iter().zip(outcomes.iter().skip(1)) {
+            self.methods.count(&(object.kind.clone(), it.message.method.clone()), Ok(outcome), shared_times);
+        }
         let time = |(it, outcome): (&Admitted, &Arc<str>)| it.judge(&lease, outcome).map(|()| it.message.due);
         let times = successors.iter().zip(outcomes.iter().skip(1)).map(time).collect::<Result<Vec<_>, _>>()?;
         self.storage.acknowledge(&messages[..outcomes.len()]).await?;

@@ -20,7 +20,7 @@ pub use operations::{MIGRATE_METHOD, WOULD_MIGRATE_METHOD};
 pub use runs::{Run, Runner, Successor};
 pub(crate) use watches::Watches;
 
-use crate::metrics::Metrics;
+use crate::metrics::{MethodMetrics, Metrics, RunTimes};
 use crate::wire::{Answer, AttemptId, Request, Wants};
 use arguments::Arguments;
 use bundles::Uncollected;
@@ -35,7 +35,7 @@ use leasehold_persistence::objects::effects::Expiry;
 use leasehold_persistence::objects::operations::{CALL_PREFIX, ERASED_OUTCOME, KEYED_PREFIX};
 use leasehold_shards::Lease;
 use long_turns::LongTurns;
-use runs::{Completion, Runs};
+use runs::{Completion, Ended, Runs, Ticket};
 use std::sync::Arc;
 use std::time::Duration;
 use timings::Timings;
@@ -59,6 +59,7 @@ pub(crate) struct Owner {
     pub runs: Runs,
     pub arguments: Arguments,
     pub stopwatches: Arc<Stopwatches>,
+    methods: Arc<MethodMetrics>,
     timings: Timings,
     twins: Twins,
     waits: Waits,
@@ -80,6 +81,7 @@ impl Owner {
             runs,
             arguments,
             stopwatches: Stopwatches::new(storage.clock()),
+            methods: Arc::clone(&metrics.methods),
             timings: Timings::default(),
             twins,
             waits,
@@ -118,6 +120,7 @@ impl Owner {
             Wants::Query(query) => self.read(&lease, &object, &query, deadline).boxed().await,
             Wants::Collect(_) => unreachable!("it is answered above"),
             Wants::Turn => Ok(Answer::Turn(self.long_turns.of(&object, &lease))),
+            Wants::Statistics => Ok(Answer::Statistics(self.shards.executor(), self.methods.statistics())),
             Wants::MethodTime(number) => Ok(Answer::MethodTime(self.timings.used(number))),
             Wants::Heartbeat(attempt) => {
                 self.watches.heartbeat(&lease, &object, attempt, deadline).boxed().await.map(|()| Answer::Heard)
@@ -205,11 +208,17 @@ impl Owner {
         let ticket = self
             .runs
             .open(object, Completion::Call { arguments: arguments::record(&id, &run.args), id, expiry, attempt })?;
-        ticket
-            .run(run, deadline)
-            .await
-            .unwrap_or_else(|| Err(crashed()))
-            .map(|outcome| timings::answer(outcome, timing))
+        let (ended, _) = self.run_counted(ticket, run, deadline).await?;
+        ended.map(|outcome| timings::answer(outcome, timing))
+    }
+
+    /// Runs a method, and counts it in the metrics. It fails if the runner has gone.
+    async fn run_counted(&self, ticket: Ticket<'_>, run: Run, deadline: Instant) -> Result<(Ended, RunTimes), Error> {
+        let name = (run.object.kind.clone(), run.method.clone());
+        let (ended, times) = ticket.run(run, deadline).await;
+        let ended = ended.ok_or_else(crashed);
+        self.methods.count(&name, ended.as_ref().and_then(Result::as_deref), times);
+        Ok((ended?, times))
     }
 
     /// J2: the commit is also refused unless `attempt` is the recorded one.

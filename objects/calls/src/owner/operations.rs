@@ -89,7 +89,7 @@ impl Owner {
     /// J11: it runs as a message does, so callers go first.
     async fn run_migration(&self, run: Run, deadline: Instant) -> Result<Arc<str>, Error> {
         let ticket = self.runs.open(&run.object, Completion::Migration)?;
-        ticket.run(Run { is_message: true, ..run }, deadline).await.ok_or_else(super::crashed)?
+        ticket.run(Run { is_message: true, ..run }, deadline).await.0.ok_or_else(super::crashed)?
     }
 
     async fn in_turn(&self, lease: &Lease, object: &ObjectId, deletes: bool, deadline: Instant) -> Result<bool, Error> {

@@ -2,6 +2,7 @@
 
 use super::operations::Progress;
 use super::watches::Current;
+use crate::metrics::RunTimes;
 use crate::tasks::{Attempt, StopReason};
 use leasehold_actors::stopwatch::Stopwatch;
 use leasehold_objects_storage::{Change, Commit, Encoded, Error, Incoming, ObjectId, lock};
@@ -141,12 +142,13 @@ pub(super) struct Consumed {
     pub outcomes: Vec<Arc<str>>,
 }
 
-type Ended = Result<Arc<str>, Error>;
+pub(super) type Ended = Result<Arc<str>, Error>;
 
 struct Open {
     object: ObjectId,
     completion: Completion,
-    ended: oneshot::Sender<Ended>,
+    /// With when its method began.
+    ended: oneshot::Sender<(Ended, Option<Instant>)>,
     stopwatch: Option<Stopwatch>,
 }
 
@@ -192,7 +194,7 @@ pub(super) struct Ticket<'a> {
     runner: Arc<dyn Runner>,
     /// The receiver, if it is a delivery.
     receiver: Option<ObjectId>,
-    ended: oneshot::Receiver<Ended>,
+    ended: oneshot::Receiver<(Ended, Option<Instant>)>,
 }
 
 impl Runs {
@@ -231,8 +233,8 @@ impl Runs {
         lock(&self.0).open.get(&number)?.stopwatch.clone()
     }
 
-    pub fn end(&self, number: u64, ended: Ended) {
-        lock(&self.0).open.remove(&number).map(|open| open.ended.send(ended));
+    pub fn end(&self, number: u64, ended: Ended, began: Option<Instant>) {
+        lock(&self.0).open.remove(&number).map(|open| open.ended.send((ended, began)));
     }
 
     /// The state in the runner's memory. `None` if it has not given that by `deadline`, whatever the reason.
@@ -327,20 +329,24 @@ impl Ticket<'_> {
     }
 
     /// Gives `run` to the runner, and waits for its end. At `deadline` it is withdrawn. `None` if the runner has gone.
-    pub async fn run(self, run: Run, deadline: Instant) -> Option<Ended> {
+    pub async fn run(self, run: Run, deadline: Instant) -> (Option<Ended>, RunTimes) {
+        let (given, is_call) = (Instant::now(), !run.is_message);
         let begun = self.begin(run);
-        self.end(begun, deadline).await
+        let (ended, began) = self.end(begun, deadline).await.unzip();
+        let (now, began) = (Instant::now(), began.flatten().map(|began| began.max(given)));
+        let (wait, duration) = (began.map(|began| began - given), now - began.unwrap_or(given));
+        (ended, RunTimes { wait, duration, is_overdue: is_call && now >= deadline })
     }
 
     /// The same for an operation.
     pub async fn operate(self, lease: &Lease, object: &ObjectId, deadline: Instant) -> Option<Ended> {
         let begun = self.runner.operate(self.number, lease, object);
-        self.end(begun, deadline).await
+        self.end(begun, deadline).await.map(|(ended, _)| ended)
     }
 
-    async fn end(mut self, begun: Result<(), Error>, deadline: Instant) -> Option<Ended> {
+    async fn end(mut self, begun: Result<(), Error>, deadline: Instant) -> Option<(Ended, Option<Instant>)> {
         if let Err(refusal) = begun {
-            return Some(Err(refusal));
+            return Some((Err(refusal), None));
         }
         if let Ok(ended) = timeout_at(deadline, &mut self.ended).await {
             return ended.ok();

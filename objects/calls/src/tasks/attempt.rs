@@ -121,6 +121,8 @@ impl Slot {
             runner.stop_attempt(self.number, *why);
         }
         tasks.metrics.task_attempts.get_or_create(&[("outcome", end.label())]).inc();
+        progress.series.runs(end.label()).inc();
+        progress.series.durations.observe(progress.began.elapsed());
         end
     }
 

@@ -12,6 +12,7 @@ use leasehold_shards::Lease;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
+use tokio::time::Instant;
 
 /// For so long after a runner has come, a task that it lacks is no failure.
 const DEFINED_WITHIN: Duration = Duration::from_secs(1);
@@ -102,6 +103,10 @@ impl Tasks {
             trial.into_iter().for_each(|trial| trial.end(Ending::Unfinished));
             return is_recorded.map(|_| Some(time));
         }
+        // An operator's retry sets a task back to its first time, which says nothing of this wait.
+        if record.attempts == 1 || time != timer.due {
+            slot.progress.series.waits.observe(Duration::from_millis((since - time).try_into().unwrap_or(0)));
+        }
         let watched = self.watches.open(lease, &due.pair.to, id, Some(time));
         let attempt = Attempt {
             number: slot.number,
@@ -170,6 +175,8 @@ impl Tasks {
             routine: routine.clone(),
             lease: lease.clone(),
             was_in_crash: record.crashes > 0,
+            began: Instant::now(),
+            series: self.metrics.tasks.series(&definition.name(), true),
             stopwatch: self.stopwatches.create(),
             timeout: Duration::from_millis(definition.timeout_ms),
             gets_company,

@@ -1,5 +1,6 @@
 //! What an application says of its tasks, and what it is given to run.
 
+use crate::metrics::Name;
 use leasehold_actors::stopwatch::Stopwatch;
 use leasehold_objects_storage::limits::{check_count, check_name};
 use leasehold_objects_storage::{Error, ObjectId, Routine};
@@ -43,6 +44,10 @@ impl TaskDefinition {
         check_count("limit", self.limit.into(), MAX_LIMIT)?;
         self.then.iter().try_for_each(|method| check_name("then", method))?;
         self.on_failure.iter().try_for_each(|method| check_name("on_failure", method))
+    }
+
+    pub(super) fn name(&self) -> Name {
+        (self.kind.clone(), self.task.clone())
     }
 
     pub(super) fn routine(&self) -> Routine {

@@ -26,7 +26,7 @@ mod waiting;
 pub use definition::{Attempt, StopReason, TaskDefinition};
 pub(crate) use rules::{crashed, given_back};
 
-use crate::metrics::Metrics;
+use crate::metrics::{Metrics, Series};
 use crate::owner::{Owner, Watches};
 use crate::wire::AttemptId;
 use crate::{Client, Runner};
@@ -86,6 +86,8 @@ struct Progress {
     /// The one under which it began. It may be over.
     lease: Lease,
     was_in_crash: bool,
+    began: Instant,
+    series: Arc<Series>,
     stopwatch: Stopwatch,
     timeout: Duration,
     /// Set if it runs as the only suspect, and another may join it.
@@ -169,6 +171,8 @@ impl Tasks {
         if definitions.len() >= MAX_DEFINITIONS && !definitions.contains_key(&routine) {
             return Err(Error::InvalidField(format!("task: a process may define {MAX_DEFINITIONS}")));
         }
+        // Its series start at 0, so that a rate shows its first attempt.
+        self.metrics.tasks.series(&definition.name(), true);
         definitions.insert(routine, definition);
         self.has_room.notify_one();
         Ok(())

@@ -1,10 +1,25 @@
 //! The metrics of calls, messages and tasks.
 
+mod by_name;
+mod histogram;
+mod methods;
+
+pub(crate) use by_name::{Name, Series};
+pub use methods::MethodStatistics;
+pub(crate) use methods::{MethodMetrics, RunTimes};
+
+use by_name::ByName;
+use histogram::Bounds;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use prometheus_client::registry::{Registry, Unit};
+use std::sync::Arc;
+
+const TASK_BOUNDS: Bounds =
+    [0.01, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0, 30.0, 60.0, 120.0, 300.0, 900.0, 3600.0, 21_600.0];
+const TASK_OUTCOMES: [&str; 5] = ["succeeded", "failed", "replaced", "given_back", "crashed"];
 
 type ByOutcome = Family<[(&'static str, &'static str); 1], Counter>;
 
@@ -18,6 +33,8 @@ pub(crate) struct Metrics {
     pub long_polls: Gauge,
     pub task_attempts: ByOutcome,
     pub tasks_running: Gauge,
+    pub methods: Arc<MethodMetrics>,
+    pub tasks: Arc<ByName>,
 }
 
 impl Default for Metrics {
@@ -31,6 +48,8 @@ impl Default for Metrics {
             long_polls: Gauge::default(),
             task_attempts: Family::default(),
             tasks_running: Gauge::default(),
+            methods: Arc::default(),
+            tasks: Arc::new(ByName::new("task", &TASK_OUTCOMES, &TASK_BOUNDS)),
         }
     }
 }
@@ -57,5 +76,19 @@ impl Metrics {
         registry.register("leasehold_objects_task_attempts", help, self.task_attempts.clone());
         let help = "Attempts of tasks that run in this process";
         registry.register("leasehold_objects_tasks_running", help, self.tasks_running.clone());
+
+        let ByName { runs, durations, waits, .. } = &self.methods.0;
+        registry.register("leasehold_objects_method_runs", "Runs of methods, by name and outcome", runs.clone());
+        let help = "How long methods took, with their commits";
+        registry.register_with_unit("leasehold_objects_method_run", help, Unit::Seconds, durations.clone());
+        let help = "How long methods waited at their owner";
+        registry.register_with_unit("leasehold_objects_method_wait", help, Unit::Seconds, waits.clone());
+
+        let ByName { runs, durations, waits, .. } = &*self.tasks;
+        registry.register("leasehold_objects_task_runs", "Attempts of tasks, by name and outcome", runs.clone());
+        let help = "How long attempts took";
+        registry.register_with_unit("leasehold_objects_task_run", help, Unit::Seconds, durations.clone());
+        let help = "How long after their time attempts began";
+        registry.register_with_unit("leasehold_objects_task_wait", help, Unit::Seconds, waits.clone());
     }
 }

@@ -1,0 +1,80 @@
+//! Counts and times for each method or task. Only the first run of a name allocates, or excludes other threads.
+
+use super::histogram::{Bounds, Times};
+use prometheus_client::metrics::counter::Counter;
+use prometheus_client::metrics::family::{Family, MetricConstructor};
+use std::collections::HashMap;
+use std::sync::{Arc, PoisonError, RwLock};
+
+/// Further names share the series of the undeclared ones.
+const MAX_NAMES: usize = 1024;
+
+/// A kind, and one of its methods or tasks.
+pub(crate) type Name = (Arc<str>, Arc<str>);
+type Labels<const N: usize> = [(&'static str, Arc<str>); N];
+
+/// The metrics of one name.
+pub(crate) struct Series {
+    outcomes: Vec<(&'static str, Counter)>,
+    pub durations: Times,
+    pub waits: Times,
+}
+
+impl Series {
+    pub fn runs(&self, outcome: &str) -> &Counter {
+        &self.outcomes.iter().find(|(name, _)| *name == outcome).expect("each outcome is listed").1
+    }
+}
+
+#[derive(Debug, Clone)]
+pub(super) struct WithBounds(&'static Bounds);
+
+impl MetricConstructor<Times> for WithBounds {
+    fn new_metric(&self) -> Times {
+        Times::new(self.0)
+    }
+}
+
+pub(crate) struct ByName {
+    label: &'static str,
+    outcomes: &'static [&'static str],
+    pub(super) runs: Family<Labels<3>, Counter>,
+    pub(super) durations: Family<Labels<2>, Times, WithBounds>,
+    pub(super) waits: Family<Labels<2>, Times, WithBounds>,
+    known: RwLock<HashMap<Name, Arc<Series>>>,
+}
+
+impl ByName {
+    pub(super) fn new(label: &'static str, outcomes: &'static [&'static str], bounds: &'static Bounds) -> Self {
+        let times = || Family::new_with_constructor(WithBounds(bounds));
+        Self { label, outcomes, runs: Family::default(), durations: times(), waits: times(), known: RwLock::default() }
+    }
+
+    /// V6: callers choose names, so a name gets series only if it `is_declared`. All others share empty labels.
+    pub fn series(&self, name: &Name, is_declared: bool) -> Arc<Series> {
+        if let Some(series) = self.known.read().unwrap_or_else(PoisonError::into_inner).get(name) {
+            return Arc::clone(series);
+        }
+        let mut known = self.known.write().unwrap_or_else(PoisonError::into_inner);
+        let name = if is_declared && known.len() < MAX_NAMES { name.clone() } else { Name::default() };
+        Arc::clone(known.entry(name).or_insert_with_key(|name| self.create(name)))
+    }
+
+    /// Each outcome starts at 0, so that a rate shows the first failure.
+    fn create(&self, (kind, name): &Name) -> Arc<Series> {
+        let labels = [("kind", kind.clone()), (self.label, name.clone())];
+        let counter = |outcome: &'static str| {
+            let [kind, name] = labels.clone();
+            (outcome, self.runs.get_or_create(&[kind, name, ("outcome", outcome.into())]).clone())
+        };
+        Arc::new(Series {
+            outcomes: self.outcomes.iter().copied().map(counter).collect(),
+            durations: self.durations.get_or_create(&labels).clone(),
+            waits: self.waits.get_or_create(&labels).clone(),
+        })
+    }
+
+    pub(super) fn all(&self) -> HashMap<Name, Arc<Series>> {
+        self.known.read().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+}

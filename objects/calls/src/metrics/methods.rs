@@ -1,0 +1,165 @@
+//! How the runs of methods are counted, and what an owner tells the operator's page of them.
+
+use super::by_name::{ByName, Name};
+use super::histogram::{Bounds, Buckets};
+use crate::Outcome;
+use leasehold_objects_storage::Error;
+use serde::de::IgnoredAny;
+use serde::{Deserialize, Serialize};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// [`MethodStatistics`] travels between releases, so these must not change.
+const BOUNDS: Bounds =
+    [0.00025, 0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0, 30.0];
+const OUTCOMES: [&str; 6] = ["succeeded", "rejected", "failed", "refused", "unknown", "postponed"];
+
+/// Where the time of a run went.
+#[derive(Clone, Copy)]
+pub(crate) struct RunTimes {
+    /// Until its method began. `None` if it has not, or the runner does not say.
+    pub wait: Option<Duration>,
+    /// The rest, until its end.
+    pub duration: Duration,
+    /// Whether it is a call whose deadline has passed.
+    pub is_overdue: bool,
+}
+
+pub(crate) struct MethodMetrics(pub(super) ByName);
+
+impl Default for MethodMetrics {
+    fn default() -> Self {
+        Self(ByName::new("method", &OUTCOMES, &BOUNDS))
+    }
+}
+
+impl MethodMetrics {
+    /// A method is known to be declared once the application has begun it, or has checked its arguments.
+    pub fn count(&self, name: &Name, ended: Result<&str, &Error>, times: RunTimes) {
+        let has_begun = ended.is_ok() || times.wait.is_some();
+        let series = self.0.series(name, has_begun || matches!(ended, Err(Error::InvalidArgument(_))));
+        series.runs(ended.map_or_else(|error| label_of_refusal(error, times.is_overdue), label_of_outcome)).inc();
+        if has_begun {
+            series.durations.observe(times.duration);
+        }
+        if let Some(wait) = times.wait {
+            series.waits.observe(wait);
+        }
+    }
+
+    pub fn statistics(&self) -> Vec<MethodStatistics> {
+        let each = self.0.all().into_iter().map(|((kind, method), series)| {
+            let [succeeded, rejected, failed, refused, unknown, _] = OUTCOMES.map(|it| series.runs(it).get());
+            let (failed, durations) = (failed + refused + unknown, series.durations.buckets());
+            MethodStatistics { kind, method, count: succeeded + rejected + failed, failed, durations }
+        });
+        each.filter(|it| it.count > 0).collect()
+    }
+}
+
+fn label_of_outcome(text: &str) -> &'static str {
+    // A result may be large, and need not be read.
+    if text.starts_with(r#"{"result":"#) {
+        return "succeeded";
+    }
+    match serde_json::from_str::<Outcome<IgnoredAny>>(text) {
+        Ok(Outcome::Result(_)) => "succeeded",
+        Ok(Outcome::Rejected { .. }) => "rejected",
+        Ok(Outcome::Error { .. }) | Err(_) => "failed",
+    }
+}
+
+/// A run that comes again is no failure, or each rollout would show some.
+fn label_of_refusal(error: &Error, is_overdue: bool) -> &'static str {
+    use Error::{NotMine, OutcomeUnknown, TurnCancelled, Unreachable, VersionConflict};
+    if matches!(error, OutcomeUnknown(_)) {
+        return "unknown";
+    }
+    let comes_again = matches!(error, NotMine(_) | TurnCancelled(_) | Unreachable(_) | VersionConflict(_));
+    if comes_again && !is_overdue { "postponed" } else { "refused" }
+}
+
+/// The calls, messages and timers of one method, since an executor began.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MethodStatistics {
+    /// Empty for the methods that are not known to be declared.
+    pub kind: Arc<str>,
+    /// The same.
+    pub method: Arc<str>,
+    /// The runs that have ended, without those that were postponed.
+    pub count: u64,
+    /// Those that have failed, were refused, or have an unknown outcome.
+    pub failed: u64,
+    durations: Buckets,
+}
+
+impl MethodStatistics {
+    /// What the same executor has added since `earlier`.
+    #[must_use]
+    pub fn since(&self, earlier: &Self) -> Self {
+        self.combined(earlier, u64::saturating_sub)
+    }
+
+    /// Adds the numbers of `other`.
+    pub fn add(&mut self, other: &Self) {
+        *self = self.combined(other, u64::saturating_add);
+    }
+
+    fn combined(&self, other: &Self, combine: fn(u64, u64) -> u64) -> Self {
+        Self {
+            count: combine(self.count, other.count),
+            failed: combine(self.failed, other.failed),
+            durations: std::array::from_fn(|at| combine(self.durations[at], other.durations[at])),
+            ..self.clone()
+        }
+    }
+
+    /// Estimates the duration within which `share` of the runs have ended, as Prometheus does. It is at most 30 s.
+    #[must_use]
+    pub fn quantile(&self, share: f64) -> Option<Duration> {
+        let counts = self.durations.map(|count| count as f64);
+        let (mut rank, mut lower) = (share.clamp(0.0, 1.0) * counts.iter().sum::<f64>(), 0.0);
+        for (count, upper) in counts.into_iter().zip(BOUNDS) {
+            if count > 0.0 && rank <= count {
+                return Some(Duration::from_secs_f64(lower + (upper - lower) * rank / count));
+            }
+            (rank, lower) = (rank - count, upper);
+        }
+        self.durations.iter().any(|count| *count > 0).then(|| Duration::from_secs_f64(lower))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const RESULT: Result<&str, &Error> = Ok(r#"{"result":1}"#);
+
+    fn count(metrics: &MethodMetrics, method: &str, ended: Result<&str, &Error>, ms: u64) {
+        let times = RunTimes { wait: None, duration: Duration::from_millis(ms), is_overdue: false };
+        metrics.count(&("room".into(), method.into()), ended, times);
+    }
+
+    #[test]
+    fn v6_statistics_of_an_interval_have_its_failures_and_quantiles_and_no_move() {
+        let metrics = MethodMetrics::default();
+        count(&metrics, "say", RESULT, 60_000);
+        let before = metrics.statistics().remove(0);
+        (0..8).for_each(|_| count(&metrics, "say", RESULT, 7));
+        count(&metrics, "say", Ok(r#"{"rejected": {"code": "FULL", "message": ""}}"#), 700);
+        count(&metrics, "say", Ok(r#"{"error": {"name": "Error", "message": ""}}"#), 700);
+        count(&metrics, "say", Err(&Error::Unreachable(String::new())), 0);
+        let added = metrics.statistics()[0].since(&before);
+        let ms = |of: &MethodStatistics, share| of.quantile(share).map(|it| it.as_millis());
+        assert_eq!((added.count, added.failed, ms(&added, 0.5), ms(&added, 1.0)), (10, 1, Some(8), Some(1000)));
+        assert_eq!((ms(&before, 0.5), ms(&before.since(&before), 0.5)), (Some(30_000), None));
+    }
+
+    #[test]
+    fn v6_the_series_are_bounded_even_if_an_application_answers_every_name() {
+        let metrics = MethodMetrics::default();
+        (0..2000).for_each(|number| count(&metrics, &format!("m{number}"), RESULT, 1));
+        let all = metrics.statistics();
+        assert_eq!((all.len(), all.iter().map(|it| it.count).sum::<u64>()), (1025, 2000));
+    }
+}
