@@ -31,12 +31,14 @@ from ._entry import Entry
 from ._handler import Handler
 from ._lease import Lease
 from ._objects.caller.feeds import Cursor, Follower
+from ._objects.caller.output import OutputEnd, OutputEvent, OutputItem, OutputReader, OutputRestart
 from ._objects.caller.remote import RemoteLog, RemoteMap, RemoteObject
 from ._objects.caller.task import Task
 from ._objects.definitions.handle import Objects
 from ._objects.definitions.kind import Kind
 from ._objects.definitions.method import Method
 from ._objects.definitions.task import TaskDefinition, TaskFailure
+from ._objects.definitions.task_with_output import TaskWithOutput
 from ._objects.errors import (
     AttemptEnded,
     CursorLost,
@@ -81,6 +83,11 @@ __all__ = [
     "Objects",
     "Options",
     "OutcomeUnknown",
+    "OutputEnd",
+    "OutputEvent",
+    "OutputItem",
+    "OutputReader",
+    "OutputRestart",
     "Over",
     "Owner",
     "QuotaError",
@@ -94,6 +101,7 @@ __all__ = [
     "Task",
     "TaskDefinition",
     "TaskFailure",
+    "TaskWithOutput",
     "Turn",
     "Worker",
     "WorkerOptions",

@@ -57,6 +57,7 @@ class StoreChannel:
         self._unsent: deque[Pending] = deque()
         self._sent: dict[int, Pending] = {}
         self._notices: list[Message] = []
+        self._unnumbered: list[Message] = []
         self._bytes = self._open_requests = self._open_calls = 0
         self._flush_due = False
         self._timer: asyncio.TimerHandle | None = None
@@ -76,7 +77,7 @@ class StoreChannel:
         self._count(pending, 1)
         if self._open_requests > MAX_OPEN_REQUESTS and assignment is not None:
             self._refuse_soon(pending, "too many loads and commits wait for the database")
-        elif self._open_calls > MAX_OPEN_CALLS and assignment is None:
+        elif self._open_calls > MAX_OPEN_CALLS and assignment is None and message["type"] != "emit":
             self._refuse_soon(pending, f"{MAX_OPEN_CALLS} calls and reads are under way in this process")
         elif self._bytes > MAX_OPEN_BYTES and size:
             self._refuse_soon(pending, "too many bytes wait for the holder and the database")
@@ -115,6 +116,12 @@ class StoreChannel:
             self._notices.append(message)
             self._flush_soon()
 
+    def tell_unnumbered(self, message: Message) -> None:
+        """Like `tell`, for a line that would get an answer if it had a number. No later line overtakes it."""
+        if self.write is not None:
+            self._unnumbered.append(message)
+            self._flush_soon()
+
     def answer(self, message: Message) -> None:
         if pending := self._sent.pop(message["to"], None):
             self._finish(pending, message)
@@ -131,9 +138,10 @@ class StoreChannel:
     def disconnect(self) -> None:
         """What was sent and may have had an effect becomes unknown. The other requests get one more try."""
         sent, self._sent, self._notices, self.write = self._sent, {}, [], None
+        self._unnumbered.clear()
         # The number of an attempt is void on the next connection.
         for pending in (*sent.values(), *self._unsent):
-            if pending.message["type"] == "attempt_call":
+            if pending.message["type"] in ("attempt_call", "emit"):
                 self._finish(pending, failure("ATTEMPT_ENDED", "the connection to the holder broke"))
         for pending in reversed(sent.values()):
             if pending.message["type"] in WRITES or pending.resent or pending.assignment is None and self._has_ended():
@@ -156,7 +164,8 @@ class StoreChannel:
         self._flush_due = False
         if self.write is None:
             return
-        lines = []
+        lines = list(map(_encode, self._unnumbered))
+        self._unnumbered.clear()
         while self._unsent:
             pending = self._unsent.popleft()
             if pending.needs and pending.needs not in self.features:

@@ -79,7 +79,7 @@ class NotRun(ObjectError):
 
 
 class NotFound(NotRun):
-    """A method with `must_exist` was called on an object without a row. The HTTP response is a 404."""
+    """The object of a method with `must_exist` has no row, or an output does not exist. The HTTP response is a 404."""
 
 
 class AttemptEnded(ObjectError):
@@ -132,6 +132,8 @@ def remote_error(code: str, message: str) -> ObjectError:
         return OutcomeUnknown(code, message)
     if code == "ATTEMPT_ENDED":
         return AttemptEnded(code, message)
+    if code == "NOT_FOUND":
+        return NotFound(code, message, "the output does not exist")
     detail = message if code in ("INVALID_ARGUMENT", "INVALID_FIELD") else None
     return (CursorLost if code in LOST_CURSOR else NotRun)(code, message, detail)
 

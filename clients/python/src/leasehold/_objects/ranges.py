@@ -18,7 +18,7 @@ MAX_PAGE = 1000
 
 
 class Named:
-    """One log or map of one object, with the type of its entries."""
+    """One log, map or task's output of one object, with the type of its entries."""
 
     __slots__ = ("_parse", "form", "migrate", "name", "owner", "values")
 

@@ -10,12 +10,13 @@ from .._objects.owner.store import Store
 from .alarms import Alarms
 from .calls import Calls
 from .outbox import Outbox
+from .outputs import Outputs
 from .reads import Reads
 from .runner import Runner
 from .tables import Tables, name_in
 from .tasks import Tasks
 
-FEATURES = ("entries", "calls", "messages", "follow", "tasks", "keys")
+FEATURES = ("entries", "calls", "messages", "follow", "tasks", "keys", "outputs")
 
 
 class PretendStore(Tables):
@@ -23,8 +24,8 @@ class PretendStore(Tables):
 
     def __init__(self) -> None:
         super().__init__()
-        self.alarms, self.outbox = Alarms(self), Outbox(self)
-        self.tasks = Tasks(self, self.outbox)
+        self.alarms, self.outbox, self._outputs = Alarms(self), Outbox(self), Outputs(self)
+        self.tasks = Tasks(self, self.outbox, self._outputs)
         # For each of the next commits that end as unknown: whether it lands.
         self.unknown_commits: deque[bool] = deque()
         self._runner: Runner | None = None
@@ -36,7 +37,7 @@ class PretendStore(Tables):
         # As with a socket, a method does not see the context of its caller.
         context = copy_context()
         runner = self._runner = Runner(member, store)
-        self._calls, self._reads = Calls(self, runner), Reads(self, runner)
+        self._calls, self._reads = Calls(self, runner), Reads(self, self._outputs, runner)
         self.alarms.connect(runner)
         self.outbox.connect(runner)
         self.tasks.connect(runner, self._calls)
@@ -85,6 +86,8 @@ class PretendStore(Tables):
                 self.tasks.define(line)
             case "attempt_call":
                 self.tasks.call(line)
+            case "emit":
+                self.tasks.emit(line)
             case "attempt_done":
                 self.tasks.done(line)
             case "call":

@@ -6,27 +6,27 @@ from dataclasses import dataclass
 
 from .._core.channel import Message, failure
 from .._objects.caller.requests import LONG_POLL_S
+from .outputs import Outputs
 from .runner import Runner, not_served
-from .tables import Life, Tables, name_in
+from .tables import FOLLOW_PAGE, Life, Tables, name_in
 
-FOLLOW_PAGE = 256
 # The number of an entry, and the life of its object. The holder's third part tells that the database has gone back.
-CURSOR = re.compile(r"(\d{1,18})-([0-9a-f]{1,16})-[0-9a-f]{1,16}")
+CURSOR = re.compile(r"(\d{1,19})-([0-9a-f]{1,16})-[0-9a-f]{1,16}")
 
 
 @dataclass(eq=False)
 class Read:
     line: Message
     timer: asyncio.TimerHandle
-    # The row in which it has last found no news.
+    # The row in which it has last found no news. An output changes without its row.
     row: Message | None = None
 
 
 class Reads:
     """It belongs to one membership."""
 
-    def __init__(self, tables: Tables, runner: Runner) -> None:
-        self._tables, self._runner = tables, runner
+    def __init__(self, tables: Tables, outputs: Outputs, runner: Runner) -> None:
+        self._tables, self._outputs, self._runner = tables, outputs, runner
         self._open: dict[int, Read] = {}
 
     def receive(self, line: Message) -> None:
@@ -50,7 +50,7 @@ class Reads:
         line, row = read.line, self._tables.rows.get(name_in(read.line))
         if row is not None and row is read.row or not self._runner.held(line["key"]):
             return
-        answer, read.row = self._answer(line), row
+        answer, read.row = self._answer(line), None if "output" in line else row
         has_seen_state = "seen" in line and line["seen"] == answer["tag"]
         if not has_seen_state and not (line.get("wait") and line["cursor"] == answer.get("cursor")):
             self._reply(line, answer)
@@ -67,7 +67,7 @@ class Reads:
         if line["type"] == "page":
             return {"type": "entries", "entries": self._tables.entries(line)}
         if line["type"] == "follow":
-            return self._appended(line)
+            return self._outputs.appended(line) if "output" in line else self._appended(line)
         row = self._tables.row(name_in(line))
         state: Message = {field: row[field] for field in ("json", "bytes") if field in row}
         return {"type": "state", "tag": str(hash(tuple(state.items()))), **state}

@@ -13,6 +13,7 @@ from .._objects.values.json import size_of
 KEEP_RESULTS_MS = 24 * 3600 * 1000
 MIN_BACKOFF_MS, MAX_BACKOFF_MS = 1000, 300_000
 MAX_PAGE_BYTES = 4 * 1024 * 1024
+FOLLOW_PAGE = 256
 
 # A kind and a key.
 Name = tuple[str, str]

@@ -15,6 +15,7 @@ from .._objects.values.binary import escapes_to_marks, marks_to_escapes
 from .calls import ATTEMPT_ENDED, Calls, PretendCall
 from .names import Names
 from .outbox import Outbox
+from .outputs import Output, Outputs
 from .runner import Runner
 from .tables import Name, Tables, name_in, next_pause
 from .timetable import Timetable
@@ -27,7 +28,8 @@ SIGNALLED_SLOT_S = 10.0
 @dataclass(eq=False)
 class StoredTask:
     send: Message
-    id: str = field(default_factory=lambda: str(1 + secrets.randbits(62)))
+    id: str
+    output: Output | None
     attempts: int = 0
     used_tries: int = 0
     pause: int = 0
@@ -56,8 +58,8 @@ class Tasks:
     _runner: Runner
     _calls: Calls
 
-    def __init__(self, tables: Tables, outbox: Outbox) -> None:
-        self._tables, self._outbox = tables, outbox
+    def __init__(self, tables: Tables, outbox: Outbox, outputs: Outputs) -> None:
+        self._tables, self._outbox, self._outputs = tables, outbox, outputs
         self._timetable, self._names = Timetable(self._obstacle_of), Names[StoredTask]()
         self._definitions: dict[tuple[str, str], Message] = {}
         self._numbers = itertools.count(1)
@@ -84,11 +86,14 @@ class Tasks:
 
     def commit(self, commit: Message) -> None:
         for task in self._names.ended_by(commit):
-            self._names.remove(task)
+            self._remove(task, "cancelled")
             self._timetable.remove(task)
             if task in self._current:
                 self._stop(self._current[task], "replaced")
-        for task in (StoredTask(send) for send in commit.get("sends", ()) if send.get("task")):
+        outputs = self._outputs.commit(commit)
+        for send in (it for it in commit.get("sends", ()) if it.get("task")):
+            task_id = send.get("id") or str(1 + secrets.randbits(62))
+            task = StoredTask(send, task_id, outputs.get(task_id))
             self._names.add(task, name_in(commit), task.send.get("name"))
             self._timetable.add(task, task.send.get("at", self._tables.unix_ms))
 
@@ -130,6 +135,8 @@ class Tasks:
             self._attempts[number] = self._current[task] = Attempt(number, task, deadline)
             self._used_slots[task.routine] += 1
             task.attempts += 1
+            if task.output and task.attempts > 1:
+                task.output.restart(task.attempts)
             line = {"type": "attempt", "attempt": number, "task": send["method"], "id": task.id, "count": task.attempts}
             self._runner.tell(line | {it: send[it] for it in ("kind", "key", "args", "name", "trace") if it in send})
 
@@ -140,6 +147,15 @@ class Tasks:
         else:
             kind, key = name_in(attempt.task.send)
             self._calls.receive(line | {"kind": kind, "key": key}, attempt.calls)
+
+    def emit(self, line: Message) -> None:
+        attempt, answer = self._attempts.get(line["attempt"]), {"type": "emitted"}
+        if attempt is None or attempt in self._signalled:
+            answer = failure(*ATTEMPT_ENDED)
+        elif attempt.task.output:
+            attempt.task.output.add(line["items"])
+        if "line" in line:
+            self._runner.reply(line, answer)
 
     def done(self, line: Message) -> None:
         if (attempt := self._attempts.get(line["attempt"])) is None:
@@ -154,7 +170,8 @@ class Tasks:
             self._tables.note_failure(f"{task} cannot begin: {done['code']}: {done['message']}")
             self._back_off(task)
         elif "result" in (outcome := json.loads(escapes_to_marks(done["outcome"]))):
-            self._finish(task, self._definitions[task.routine].get("then"), outcome["result"])
+            self._remove(task, "succeeded")
+            self._send_end(task, self._definitions[task.routine].get("then"), outcome["result"])
         elif rejected := outcome.get("rejected"):
             self._give_up(task, "Rejected", rejected["message"], rejected["code"])
         else:
@@ -176,10 +193,15 @@ class Tasks:
         if method is None:
             self._tables.note_failure(f"{task} failed: {error}: {message}")
         failed = {"id": task.id, "name": task.send.get("name"), "error": error, "message": message, "code": code}
-        self._finish(task, method, failed)
+        self._remove(task, "failed", failed)
+        self._send_end(task, method, failed)
 
-    def _finish(self, task: StoredTask, method: str | None, argument: object) -> None:
+    def _remove(self, task: StoredTask, status: str, failed: Message | None = None) -> None:
         self._names.remove(task)
+        if task.output:
+            task.output.end(self._tables.unix_ms, status, failed)
+
+    def _send_end(self, task: StoredTask, method: str | None, argument: object) -> None:
         if method is not None:
             args = marks_to_escapes(json.dumps([argument], ensure_ascii=False, separators=(",", ":")))
             self._outbox.add(

@@ -1,4 +1,4 @@
-"""M7: the followers of a log, or the watchers of a state, share one request to its owner."""
+"""M7: the followers of a log or an output, or the watchers of a state, share one request to its owner."""
 
 from __future__ import annotations
 
@@ -17,9 +17,10 @@ from ..._core.channel import Message
 from ..._core.scope import Changes
 from ..._core.tasks import start_task
 from ..definitions.definition import Encoded
-from ..errors import ObjectError
+from ..errors import NotRun, ObjectError
 from ..pacer import Pacer
 from ..ranges import Named
+from .calls import check_argument
 from .requests import ENDED, Requests, checked
 
 log = logging.getLogger("leasehold")
@@ -28,6 +29,7 @@ log = logging.getLogger("leasehold")
 TEMPORARY = ("UNREACHABLE", "STORE_UNAVAILABLE", "OVERLOADED", "OUTCOME_UNKNOWN")
 PAUSE_S = 0.2
 MIN_PRUNED = 1024
+MAX_CURSOR_BYTES = 128
 # What a feed keeps of its last answers, for followers that are a little behind.
 KEPT_PAGES, KEPT_BYTES = 32, 4 * 1024 * 1024
 
@@ -49,6 +51,7 @@ class Feed(Protocol):
     def close(self) -> None: ...
 
 
+E = TypeVar("E")
 F = TypeVar("F", bound=Feed)
 R = TypeVar("R")
 V = TypeVar("V")
@@ -82,23 +85,44 @@ async def _insist(requests: Requests, line: Message) -> Message:
     return answer
 
 
+class Source:
+    """A log that is followed. `line` asks for its entries."""
+
+    shares_first_read = True
+
+    def __init__(self, line: Message, named: Named) -> None:
+        self.line, self.named = line, named
+
+    def feed_name(self) -> tuple[object, ...]:
+        return self.line["kind"], self.line["key"], self.named.name, self.named.values, self.named.migrate
+
+    def decode(self, cursor: str, number: int, text: str) -> object:
+        """What a follower yields for an entry."""
+        return Cursor(cursor), self.named.decode(number, text)
+
+    def ends_with(self, entry: object) -> bool:
+        return False
+
+
 @dataclass(slots=True)
 class Page:
     """An answer whose entries are decoded. After them, each follower gets `failure`, if there is one."""
 
     answer: Message
-    entries: list[tuple[Cursor, Any]]
+    entries: list[Any]
     failure: ObjectError | None
     bytes: int
+    is_last: bool = False
 
     @classmethod
-    def of(cls, answer: Message, named: Named) -> Self:
+    def of(cls, answer: Message, source: Source) -> Self:
         listed = answer.pop("entries", ())
         page = cls(answer, [], None, sum(len(text) for _, _, text in listed))
         try:
-            page.entries.extend((Cursor(cursor), named.decode(number, text)) for cursor, number, text in listed)
+            page.entries.extend(source.decode(*entry) for entry in listed)
         except ObjectError as error:
             page.failure = error
+        page.is_last = bool(page.entries) and source.ends_with(page.entries[-1])
         return page
 
 
@@ -125,23 +149,26 @@ class Coming:
 class LogFeed:
     """Followers that have come equally far share a request. One that is behind reads pages of its own."""
 
-    def __init__(self, requests: Requests, line: Message, named: Named) -> None:
-        self._requests, self._line, self._named, self.users = requests, line, named, 0
-        self._first: dict[tuple[str | None, int | None], Coming] = {}
+    def __init__(self, requests: Requests, source: Source) -> None:
+        self._requests, self._source, self.users = requests, source, 0
+        self._first: dict[object, Coming] = {}
         self._next: dict[str, Coming] = {}
         # The cursors in `_next` that have their answer, the oldest first, with its size.
         self._kept: dict[str, int] = {}
 
     def first(self, after: str | None, last: int | None) -> Coming:
+        source = self._source
+        start = (after, last) if source.shares_first_read else object()
+
         async def read() -> Page:
             try:
-                return Page.of(await self._requests.exchange(self._line | {"cursor": after, "last": last}), self._named)
+                return Page.of(await self._requests.exchange(source.line | {"cursor": after, "last": last}), source)
             finally:
-                del self._first[after, last]
+                del self._first[start]
 
-        if (after, last) not in self._first:
-            self._first[after, last] = Coming(read(), self._requests.pacer)
-        return self._first[after, last]
+        if start not in self._first:
+            self._first[start] = Coming(read(), self._requests.pacer)
+        return self._first[start]
 
     def next(self, cursor: str) -> Coming:
         if cursor not in self._next:
@@ -149,12 +176,13 @@ class LogFeed:
         return self._next[cursor]
 
     async def _wait_for_entries(self, cursor: str) -> Page:
-        line = self._line | {"cursor": cursor, "wait": True}
-        while (answer := await _insist(self._requests, line)).get("cursor") == cursor:
+        line = self._source.line | {"cursor": cursor, "wait": True}
+        while (answer := await _insist(self._requests, line)).get("cursor") == cursor and not answer.get("entries"):
             pass
-        page = Page.of(answer, self._named)
+        page = Page.of(answer, self._source)
         # An object without entries has the same cursor in each of its lives, so what followed that must not be kept.
-        if answer["type"] != "appended" or Cursor(cursor).number == 0:
+        # Nor must the end of an output, since an operator may retry its task.
+        if answer["type"] != "appended" or Cursor(cursor).number == 0 or page.is_last:
             del self._next[cursor]
             return page
         self._kept[cursor] = page.bytes
@@ -169,18 +197,18 @@ class LogFeed:
 
 
 class Following:
-    """What stands behind a `Follower`. It shares a feed only while it reads, so one that is never iterated holds none."""
+    """What stands behind a `Reader`. It shares a feed only while it reads, so one that is never iterated holds none."""
 
-    def __init__(self, requests: Requests, line: Message, named: Named, start: tuple[str | None, int | None]) -> None:
-        self._requests, self._line, self._named, self._start = requests, line, named, start
+    def __init__(
+        self, requests: Requests, source: Source, start: tuple[str | None, int | None], *, raise_on_stop: bool
+    ) -> None:
+        self._requests, self._source, self._start, self._raise_on_stop = requests, source, start, raise_on_stop
         # The first request, if `check` has had its answer and `entries` has not begun.
         self._first: Coming | None = None
         self._has_begun = False
 
     def _feed(self) -> AbstractContextManager[LogFeed]:
-        requests, line, named = self._requests, self._line, self._named
-        name = (line["kind"], line["key"], named.name, named.values, named.migrate)
-        return _shared(requests, name, lambda: LogFeed(requests, line, named))
+        return _shared(self._requests, self._source.feed_name(), lambda: LogFeed(self._requests, self._source))
 
     async def check(self) -> None:
         if self._first is None and not self._has_begun:
@@ -190,7 +218,7 @@ class Following:
             checked(coming.task.result().answer)
             self._first = coming
 
-    async def entries(self) -> AsyncGenerator[tuple[Cursor, Any], None]:
+    async def entries(self) -> AsyncGenerator[Any, None]:
         with self._feed() as feed:
             coming = self._first or feed.first(*self._start)
             self._first, self._has_begun = None, True
@@ -198,6 +226,8 @@ class Following:
                 await coming.wait()
                 page = coming.task.result()
                 if page.answer is ENDED:
+                    if self._raise_on_stop:
+                        raise noted(NotRun("UNREACHABLE", "this process is stopping; go on from the cursor in another"))
                     return
                 cursor = checked(page.answer)["cursor"]
                 for at, entry in enumerate(page.entries):
@@ -206,28 +236,26 @@ class Following:
                     yield entry
                 if page.failure is not None:
                     raise noted(ObjectError(page.failure.code, page.failure.message))
+                if page.is_last:
+                    return
                 coming = feed.next(cursor)
 
 
-class Follower(AsyncGenerator[tuple[Cursor, V], None]):
-    """What `RemoteLog.follow` returns: an asynchronous generator of cursors and entries.
-
-    You may `await` it first, which returns it. That makes its first read, and so raises for a bad or lost cursor before
-    a response has begun. It does not wait for an entry.
-    """
+class Reader(AsyncGenerator[E, None]):
+    """An asynchronous generator that makes its first read when it is awaited."""
 
     def __init__(self, following: Following) -> None:
         self._following = following
-        self._entries: AsyncGenerator[tuple[Cursor, V], None] = following.entries()
+        self._entries: AsyncGenerator[E, None] = following.entries()
 
     def __await__(self) -> Generator[Any, None, Self]:
         yield from self._following.check().__await__()
         return self
 
-    def __anext__(self) -> Coroutine[Any, Any, tuple[Cursor, V]]:
+    def __anext__(self) -> Coroutine[Any, Any, E]:
         return self._entries.__anext__()
 
-    def asend(self, value: None, /) -> Coroutine[Any, Any, tuple[Cursor, V]]:
+    def asend(self, value: None, /) -> Coroutine[Any, Any, E]:
         """Gives the next entry, as `anext` does.
 
         Args:
@@ -235,7 +263,7 @@ class Follower(AsyncGenerator[tuple[Cursor, V], None]):
         """
         return self._entries.asend(value)
 
-    def athrow(self, /, *error: Any) -> Coroutine[Any, Any, tuple[Cursor, V]]:
+    def athrow(self, /, *error: Any) -> Coroutine[Any, Any, E]:
         """Raises an exception in the generator, which ends it.
 
         Args:
@@ -246,6 +274,22 @@ class Follower(AsyncGenerator[tuple[Cursor, V], None]):
     def aclose(self) -> Coroutine[Any, Any, None]:
         """Stops following."""
         return self._entries.aclose()
+
+
+class Follower(Reader[tuple[Cursor, V]]):
+    """What `RemoteLog.follow` returns: an asynchronous generator of cursors and entries.
+
+    You may `await` it first, which returns it. That makes its first read, and so raises for a bad or lost cursor before
+    a response has begun. It does not wait for an entry.
+    """
+
+
+def checked_cursor(after: str | None) -> str | None:
+    """An empty text is no cursor."""
+    if after is None or after == "":
+        return None
+    check_argument("after", after, MAX_CURSOR_BYTES)
+    return after
 
 
 def state_in(answer: Message) -> Encoded | None:

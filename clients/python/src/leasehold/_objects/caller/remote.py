@@ -8,20 +8,18 @@ from typing import Any, Generic, TypeVar, overload
 from ..._core.channel import Message
 from ..definitions.definition import MAX_KEY_BYTES, Definition, Encoded, check_name
 from ..errors import ObjectError
-from ..ranges import MAX_PAGE, Named, check_number
+from ..ranges import MAX_NUMBER, MAX_PAGE, Named, check_number
 from ..scheduler import note_activity
 from ..values.json import BadValue
 from ..values.typed import bounded_json, values_of
 from . import feeds
 from .calls import Call, bad_argument, before_sending, check_argument, method_line
-from .feeds import Follower, Following
+from .feeds import Follower, Following, Source, checked_cursor
 from .requests import DEFAULT_TIMEOUT_S, Requests, timeout_ms
 
 T = TypeVar("T")
 P = TypeVar("P", int, str)
 V = TypeVar("V")
-
-MAX_CURSOR_BYTES = 128
 
 
 class RemoteObject(Generic[T]):
@@ -231,7 +229,9 @@ class RemoteMap(RemoteEntries[str, V]):
 class RemoteLog(RemoteEntries[int, V]):
     """A log of an object, from any process."""
 
-    def follow(self, *, after: str | None = None, last: int | None = None) -> Follower[V]:
+    def follow(
+        self, *, after: str | int | None = None, last: int | None = None, raise_on_stop: bool = False
+    ) -> Follower[V]:
         """Yields each appended entry once and in order, with its cursor, through moves and crashes. It gets no edits.
 
         The followers in one process share each decoded entry, so they must not change it. Raises `CursorLost` if the
@@ -239,14 +239,17 @@ class RemoteLog(RemoteEntries[int, V]):
         stops. To check the cursor before the loop begins, `await` the result.
 
         Args:
-            after: A cursor of an earlier follower. It goes on with the next entry.
+            after: A cursor of an earlier follower, or an entry's number. It goes on with the next entry. A number
+                cannot tell that the object was deleted and made anew.
             last: Without a cursor, it begins with so many of the last entries, 0 to 1,000. Default: with the oldest.
+            raise_on_stop: When this process stops, it raises `NotRun` with the code `UNREACHABLE` instead of ending.
         """
-        after = None if after == "" else after
-        if after is not None:
-            check_argument("after", after, MAX_CURSOR_BYTES)
-        if last is not None:
-            with before_sending():
+        with before_sending():
+            if isinstance(after, int):
+                check_number("after", after, 0, MAX_NUMBER)
+                after = f"{after}-0-0"
+            if last is not None:
                 check_number("last", last, 0, MAX_PAGE)
-        line = self._object._line("follow", DEFAULT_TIMEOUT_S) | {"log": self._named.name}
-        return Follower(Following(self._object._requests(), line, self._named, (after, last)))
+        source = Source(self._object._line("follow", DEFAULT_TIMEOUT_S) | {"log": self._named.name}, self._named)
+        start = (checked_cursor(after), last)
+        return Follower(Following(self._object._requests(), source, start, raise_on_stop=raise_on_stop))

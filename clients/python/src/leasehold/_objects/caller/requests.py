@@ -36,6 +36,7 @@ NEEDS = {
     "follow": "follow",
     "keys": "keys",
     "attempt_call": "tasks",
+    "emit": "outputs",
 }
 
 # Stands in for `Requests.exchange`, on the event loop of the process.
@@ -158,7 +159,7 @@ class Requests:
             line,
             lambda answer: None if answered.done() else answered.set_result(answer),
             size=len(line.get("args") or line.get("body") or ""),
-            needs=NEEDS[line["type"]],
+            needs="outputs" if "output" in line else NEEDS[line["type"]],
             timeout=line.get("timeout_ms", math.inf) / 1000 + (LONG_POLL_S if waits else 0),
         )
         try:
@@ -169,6 +170,9 @@ class Requests:
         finally:
             self._polls.discard(answered)
             self._channel.abandon(pending)
+
+    def emit(self, attempt: int, item: str) -> None:
+        self._channel.tell_unnumbered({"type": "emit", "attempt": attempt, "items": [item]})
 
     async def serve(self, proof: str, body: str) -> tuple[int, str]:
         """The status and the body that answer another process's request at the reserved path."""

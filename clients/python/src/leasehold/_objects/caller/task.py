@@ -1,17 +1,25 @@
-"""J2: what the function of a task knows about its attempt, and its calls to its own object."""
+"""J2: what the function of a task knows about its attempt, its calls to its own object, and its items."""
 
 from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import AbstractContextManager, nullcontext
-from typing import TypeVar, TypeVarTuple
+from functools import cached_property
+from typing import TYPE_CHECKING, Any, TypeVar, TypeVarTuple
 
 from ..._core.caller import noted
 from ..._core.channel import Message, failure
 from ..definitions.method import Method
 from ..errors import AttemptEnded
+from ..owner.block import refuse_inside_turn
+from ..ranges import Named
+from ..values.json import size_of
 from .calls import Call
+from .emit_window import EmitWindow
 from .requests import Requests
+
+if TYPE_CHECKING:
+    from ..definitions.task import TaskDefinition
 
 Arguments = TypeVarTuple("Arguments")
 R = TypeVar("R")
@@ -20,9 +28,12 @@ R = TypeVar("R")
 class Task:
     """One attempt of a task. The task's function gets it as its first argument."""
 
+    # Set before its function begins.
+    _definition: TaskDefinition[*tuple[Any, ...]]
+
     def __init__(self, requests: Requests, line: Message) -> None:
         self._requests, self._number, self._kind = requests, line["attempt"], line["kind"]
-        self._definition = line["task"]
+        self._task, self._emitted = line["task"], 0
         self._why_ended: str | None = None
         # Set when its function begins. A call from a thread of the service lacks the context that would name it.
         self._held_back: Callable[[], AbstractContextManager[None]] = nullcontext
@@ -67,11 +78,53 @@ class Task:
         result: R = self._call(method, arguments).run_blocking()
         return result
 
+    async def emit(self, value: object, /) -> None:
+        """Adds an item to the task's output. It waits only while the buffer is full, and not for the item's commit.
+
+        Raises `AttemptEnded` once the attempt is over, and `ObjectError` for a value that an entry could not be.
+
+        Args:
+            value: Has the type that the task declares as `output`. As JSON, it has 1 MiB at most.
+        """
+        await self._requests.ask(self._item_line(value), self._emit)
+
+    def emit_blocking(self, value: object, /) -> None:
+        """Like `emit`, for a plain `def` or another thread.
+
+        Args:
+            value: Has the type that the task declares as `output`.
+        """
+        self._requests.ask_blocking(self._item_line(value), self._emit)
+
+    @cached_property
+    def _items(self) -> Named:
+        return self._definition._items(self.key)
+
+    @cached_property
+    def _window(self) -> EmitWindow:
+        return EmitWindow(self._exchange)
+
+    def _item_line(self, value: object) -> Message:
+        refuse_inside_turn("emit", "emit after the turn")
+        self._check_running()
+        item = self._items.encode(self._emitted + 1, value, self._definition._kind.rules, self.key, None)
+        return {"type": "emit", "item": item}
+
+    async def _emit(self, line: Message) -> Message:
+        if self._why_ended is not None:
+            return failure("ATTEMPT_ENDED", self._why_ended)
+        self._emitted += 1
+        self._requests.emit(self._number, line["item"])
+        return await self._window.sent(size_of(line["item"]))
+
+    def _check_running(self) -> None:
+        if self._why_ended is not None:
+            raise noted(AttemptEnded("ATTEMPT_ENDED", self._why_ended))
+
     def _call(self, method: object, arguments: tuple[object, ...]) -> Call:
         if not isinstance(method, Method) or method._kind.name != self._kind:
             raise TypeError(f"task.call takes a method of the kind {self._kind}, not {method!r:.128}")
-        if self._why_ended is not None:
-            raise noted(AttemptEnded("ATTEMPT_ENDED", self._why_ended))
+        self._check_running()
         signature = method._signature
         return Call(self._requests, signature.line(self.key, arguments), signature.result).of_attempt(self._exchange)
 
@@ -87,7 +140,7 @@ class Task:
         self._why_ended = self._why_ended or f"{self} has ended: {why}"
 
     def __str__(self) -> str:
-        return f"attempt {self.attempt} of the task {self._kind}.{self._definition} of {self.key!r}"
+        return f"attempt {self.attempt} of the task {self._kind}.{self._task} of {self.key!r}"
 
     def __repr__(self) -> str:
         return f"<Task: {self}>"

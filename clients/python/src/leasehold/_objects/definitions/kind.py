@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Coroutine, Iterable
+from datetime import timedelta
 from typing import Any, NoReturn, Protocol, TypeVar, TypeVarTuple, overload
 
 from ..._core.errors import InvalidOption
@@ -13,9 +14,11 @@ from .definition import Definition
 from .handle import Objects
 from .method import Method
 from .task import TaskDefinition, TaskFailure, TaskOptions
+from .task_with_output import TaskWithOutput
 
 T = TypeVar("T")
 R = TypeVar("R")
+V = TypeVar("V")
 R_contra = TypeVar("R_contra", contravariant=True)
 Arguments = TypeVarTuple("Arguments")
 
@@ -37,6 +40,14 @@ class TaskDecorator(Protocol[R_contra]):
     def __call__(
         self, function: Callable[[Task, *Arguments], Coroutine[Any, Any, R_contra] | R_contra], /
     ) -> TaskDefinition[*Arguments]: ...
+
+
+class OutputTaskDecorator(Protocol[R_contra, V]):
+    """What `Kind.task` returns if it is given `output`."""
+
+    def __call__(
+        self, function: Callable[[Task, *Arguments], Coroutine[Any, Any, R_contra] | R_contra], /
+    ) -> TaskWithOutput[V, *Arguments]: ...
 
 
 class Unbound:
@@ -163,6 +174,48 @@ class Kind(Objects[T]):
         then: Method[R, Any],
         on_failure: Method[TaskFailure, Any] | None = None,
     ) -> TaskDecorator[R]: ...
+    @overload
+    def task(
+        self,
+        /,
+        *,
+        name: str | None = None,
+        tries: int = 5,
+        timeout: float = 300,
+        limit: int = 256,
+        then: None = None,
+        on_failure: Method[TaskFailure, Any] | None = None,
+        output: type[V],
+        keep_output: float | timedelta | None = None,
+    ) -> OutputTaskDecorator[object, V]: ...
+    @overload
+    def task(
+        self,
+        /,
+        *,
+        name: str | None = None,
+        tries: int = 5,
+        timeout: float = 300,
+        limit: int = 256,
+        then: Method[R, Any],
+        on_failure: Method[TaskFailure, Any] | None = None,
+        output: type[V],
+        keep_output: float | timedelta | None = None,
+    ) -> OutputTaskDecorator[R, V]: ...
+    @overload
+    def task(
+        self,
+        /,
+        *,
+        name: str | None = None,
+        tries: int = 5,
+        timeout: float = 300,
+        limit: int = 256,
+        then: Method[Any, Any] | None = None,
+        on_failure: Method[TaskFailure, Any] | None = None,
+        output: object,  # A union, or another type that is no class.
+        keep_output: float | timedelta | None = None,
+    ) -> OutputTaskDecorator[object, Any]: ...
     def task(
         self,
         function: Callable[..., Any] | None = None,
@@ -174,6 +227,8 @@ class Kind(Objects[T]):
         limit: int = 256,
         then: Method[Any, Any] | None = None,
         on_failure: Method[TaskFailure, Any] | None = None,
+        output: object = None,
+        keep_output: float | timedelta | None = None,
     ) -> Any:
         """A decorator that makes a function a task: slow work that runs outside any turn, and outlives moves.
 
@@ -189,11 +244,15 @@ class Kind(Objects[T]):
             then: A method of this kind, which gets the result once. Without it, the result is dropped.
             on_failure: A method of this kind, which gets a `TaskFailure`. Without it, a failed task stays for an
                 operator.
+            output: The type of the items that it gives to `Task.emit`, such as `str`, or `Any` for any JSON value.
+            keep_output: How long the output stays after the task's end, 1 second to 365 days. Default: an hour.
         """
-        options = TaskOptions(tries, timeout, limit, then, on_failure)
+        options = TaskOptions(tries, timeout, limit, then, on_failure, output, keep_output)
 
         def add(function: Callable[..., Any]) -> object:
-            task = TaskDefinition[*tuple[Any, ...]](self._kind, _name_of(function, name), function, options)
+            parts = (self._kind, _name_of(function, name), function, options)
+            task: TaskDefinition[*tuple[Any, ...]]
+            task = TaskDefinition(*parts) if output is None else TaskWithOutput(*parts, self.at)
             if task.name in self._kind.tasks:
                 raise InvalidOption(f"the task {task} is defined already")
             self._runtime.add_task(task)

@@ -12,6 +12,7 @@ from ..._core.channel import Message
 from ..._core.errors import InvalidOption
 from ..errors import NotRun
 from ..owner.turn import Turn
+from ..ranges import Named
 from ..values.json import BadValue, to_json
 from ..values.typed import Values, bounded
 from .definition import Definition
@@ -21,6 +22,7 @@ from .signature import Signature
 Arguments = TypeVarTuple("Arguments")
 
 MAX_TRIES, MAX_LIMIT, MAX_TIMEOUT_S = 1_000_000, 10_000, 7 * 24 * 3600
+KEEP_OUTPUT_S, MAX_KEEP_OUTPUT_S = 3600, 365 * 24 * 3600
 
 
 @dataclass(frozen=True)
@@ -46,6 +48,8 @@ class TaskOptions:
     limit: int
     then: Method[Any, Any] | None
     on_failure: Method[Any, Any] | None
+    output: object
+    keep_output: float | timedelta | None
 
     def for_holder(self, kind: Definition, task: str) -> Message:
         """Raises `InvalidOption`."""
@@ -65,11 +69,25 @@ class TaskOptions:
             if not method._signature.takes_one_argument():
                 raise InvalidOption(f"{task}: {option} must take a turn and {what}, and {method} does not")
             fields[option] = method.name
-        return fields
+        return fields | self._output_fields(task)
+
+    def _output_fields(self, task: str) -> Message:
+        keep = self.keep_output
+        if self.output is None:
+            if keep is not None:
+                raise InvalidOption(f"{task}: keep_output needs output, the type of the items")
+            return {}
+        seconds = KEEP_OUTPUT_S if keep is None else keep.total_seconds() if isinstance(keep, timedelta) else keep
+        if isinstance(seconds, bool) or not isinstance(seconds, int | float) or not 1 <= seconds <= MAX_KEEP_OUTPUT_S:
+            raise InvalidOption(f"{task}: keep_output must be from 1 second to 365 days, not {keep!r:.64}")
+        return {"keep_output_ms": round(seconds * 1000)}
 
 
 class TaskDefinition(Generic[*Arguments]):
     """A task of a kind. `Kind.task` makes it. Start it in a turn."""
+
+    # The feature that the holder must have.
+    _needs = "tasks"
 
     def __init__(self, kind: Definition, name: str, function: Callable[..., Any], options: TaskOptions) -> None:
         self._kind, self._options, self._signature = kind, options, Signature(kind, "task", name, function)
@@ -97,12 +115,23 @@ class TaskDefinition(Generic[*Arguments]):
             at: Delays it until this time.
             name: For `Turn.cancel`. It replaces this object's earlier task or timer of that name. 1 to 256 bytes.
         """
+        send = self._send(turn, arguments)
+        turn._add_send(send, after, at, name)
+
+    def _send(self, turn: Turn[Any], arguments: tuple[object, ...]) -> Message:
         if not isinstance(turn, Turn):
             raise TypeError(f"{self}.start takes a turn first, not {type(turn).__name__}")
         if (cached := turn._block.access.cached).kind is not self._kind:
             raise TypeError(f"{self} cannot be started on {cached}; send a message to an object of its own kind")
         turn._block.refuse_after_delete("task")
-        turn._add_send(self._signature.line(turn.key, arguments) | {"task": True}, after, at, name)
+        return self._signature.line(turn.key, arguments) | {"task": True}
+
+    def _items(self, key: str) -> Named:
+        """Encodes and decodes the items of its output."""
+        raise self._no_output()
+
+    def _no_output(self) -> NotRun:
+        return NotRun("INVALID_FIELD", f"the task {self} has no output; declare one, such as output=str")
 
     def _check_types(self) -> None:
         """Raises `InvalidOption`."""
@@ -131,7 +160,11 @@ class TaskDefinition(Generic[*Arguments]):
             raise self._kind.invalid(key, "result", f" of {self} does not fit its `then`: {error}") from error
         return text
 
-    if not TYPE_CHECKING:  # A type checker must go on refusing it.
+    if not TYPE_CHECKING:  # A type checker must go on refusing them.
+
+        def output(self, *_: object, **__: object) -> None:
+            """Raises `NotRun`: only a `TaskWithOutput` has one."""
+            raise self._no_output()
 
         def __call__(self, *_: object, **__: object) -> None:
             raise TypeError(f"{self} is a task: use .start(turn, …), or .function(task, …) within another task")

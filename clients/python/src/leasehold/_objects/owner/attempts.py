@@ -55,8 +55,12 @@ class Attempts:
                 self.announce(definition)
 
     def announce(self, definition: TaskDefinition[*tuple[Any, ...]]) -> None:
-        if "tasks" in self._store.channel.features:
+        features = self._store.channel.features
+        if definition._needs in features:
             self._store.channel.tell(definition._announcement)
+        elif "tasks" in features:
+            if definition._kind.rules.is_news(definition._needs, definition.name):
+                log.error("the task %s cannot run here: %s", definition, lacks_feature(definition._needs))
         elif definition._kind.rules.is_news("tasks"):
             log.error("the tasks of %s cannot run here: %s", definition._kind.name, lacks_feature("tasks"))
 
@@ -89,7 +93,7 @@ class Attempts:
         while not job.may_run():
             await job.wait()
         with self._store.stopwatches.running("attempt_ms", line["attempt"]) as stopwatch:
-            task._held_back = stopwatch.paused
+            task._definition, task._held_back = definition, stopwatch.paused
 
             def in_thread(*arguments: object) -> Awaitable[Any]:
                 return self._threads[definition].run(task, partial(definition.function, *arguments), stopwatch)

@@ -52,6 +52,8 @@ class Change:
         """The feature that the holder must have."""
         if not self.draft:
             return ""
+        if self.draft.outputs:
+            return "outputs"
         if self.draft.starts_task():
             return "tasks"
         return "messages" if self.draft.sends or self.draft.timers else "entries"

@@ -4,6 +4,7 @@ from ..._core.channel import Message
 from ..values.json import size_of
 
 MAX_CHANGES, MAX_SENDS, MAX_BYTES = 10_000, 1000, 4 * 1024 * 1024
+CHANGES_PER_OUTPUT = 2
 
 # "log" or "map", and the name.
 Collection = tuple[str, str]
@@ -19,7 +20,7 @@ def is_timer(send: Message) -> bool:
 class Draft:
     """A method that would go beyond a limit raises `OverflowError`, and changes nothing."""
 
-    __slots__ = ("bytes", "cancelled", "changes", "entries", "logs", "sends", "timers")
+    __slots__ = ("bytes", "cancelled", "changes", "entries", "logs", "outputs", "sends", "timers")
 
     def __init__(self) -> None:
         # JSON text for each entry that is put, and `None` for each that is deleted.
@@ -32,14 +33,16 @@ class Draft:
         self.timers: dict[str, Message | None] = {}
         # The names that were cancelled, also if they were set again. Only a cancel stops the `then` of a task.
         self.cancelled: set[str] = set()
+        # The outputs of the tasks that were started. One stays if its task is cancelled, so that readers hear of that.
+        self.outputs: list[Message] = []
         self.changes = self.bytes = 0
 
     def __bool__(self) -> bool:
-        return bool(self.entries or self.sends or self.timers)
+        return bool(self.entries or self.sends or self.timers or self.outputs)
 
     def needs_row(self) -> bool:
         """Whether it has something that ends with the object."""
-        return bool(self.entries) or any(self.timers.values()) or any(map(is_timer, self.sends))
+        return bool(self.entries or self.outputs) or any(self.timers.values()) or any(map(is_timer, self.sends))
 
     def starts_task(self) -> bool:
         return any(send and "task" in send for send in (*self.sends, *self.timers.values()))
@@ -51,17 +54,21 @@ class Draft:
         self._make_room(is_new, 0, more + (size_of(position) if is_new and isinstance(position, str) else 0))
         self.entries.setdefault(of, known)[position] = text
 
-    def send(self, send: Message) -> None:
+    def send(self, send: Message, keep_output_ms: int) -> None:
+        """`keep_output_ms` is 0, unless it starts a task with an output."""
+        changes = CHANGES_PER_OUTPUT if keep_output_ms else 0
         if "name" in send:
-            self.set_timer(send["name"], send)
+            self.set_timer(send["name"], send, changes)
         else:
-            self._make_room(0, 1, size_of(send["args"]))
+            self._make_room(changes, 1, size_of(send["args"]))
             self.sends.append(send)
+        if keep_output_ms:
+            self.outputs.append({it: send[it] for it in ("id", "name") if it in send} | {"keep_ms": keep_output_ms})
 
-    def set_timer(self, name: str, timer: Message | None) -> None:
+    def set_timer(self, name: str, timer: Message | None, changes: int = 0) -> None:
         earlier = self.timers.get(name)
         more = size_of(timer["args"] if timer else None) - size_of(earlier["args"] if earlier else None)
-        self._make_room(0, name not in self.timers, more)
+        self._make_room(changes, name not in self.timers, more)
         self.timers[name] = timer
         if timer is None:
             self.cancelled.add(name)
@@ -73,12 +80,13 @@ class Draft:
             self.entries.setdefault(of, {}).update(changes)
         self.logs |= later.logs
         self.sends += later.sends
+        self.outputs += later.outputs
         self.timers |= later.timers
         self.cancelled |= later.cancelled
 
     def keep_messages(self) -> None:
         """The object is deleted, and only its messages outlive it."""
-        self.entries, self.logs, self.timers = {}, {}, {}
+        self.entries, self.logs, self.timers, self.outputs = {}, {}, {}, []
         self.sends = [send for send in self.sends if not is_timer(send)]
 
     def add_fields(self, commit: Message, *, knows_tasks: bool) -> None:
@@ -90,6 +98,8 @@ class Draft:
             ]
         if sends := self.sends + [timer for timer in self.timers.values() if timer]:
             commit["sends"] = sends
+        if self.outputs:
+            commit["outputs"] = self.outputs
         also_cancelled = self.cancelled if knows_tasks else ()
         if cancels := [name for name, timer in self.timers.items() if timer is None or name in also_cancelled]:
             commit["cancels"] = cancels

@@ -138,7 +138,9 @@ class Turn(Generic[T]):
             raise TypeError(f"send takes a method of a Kind, not {method!r:.128}")
         self._add_send(method._signature.line(key, arguments), after, at, name)
 
-    def _add_send(self, send: Message, after: timedelta | None, at: datetime | None, name: str | None) -> None:
+    def _add_send(
+        self, send: Message, after: timedelta | None, at: datetime | None, name: str | None, keep_output_ms: int = 0
+    ) -> None:
         block, cached = self._block, self._block.access.cached
         if after is not None and (at is not None or not isinstance(after, timedelta)):
             raise ObjectError("INVALID_FIELD", "after must be a timedelta, and cannot be given with at")
@@ -161,7 +163,7 @@ class Turn(Generic[T]):
         if block.spare:
             send["spare"] = True
         try:
-            block.open_draft().send(send)
+            block.open_draft().send(send, keep_output_ms)
         except OverflowError as error:
             raise cached.kind.invalid(cached.key, "send", f": {error}") from None
 

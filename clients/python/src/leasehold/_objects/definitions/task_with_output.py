@@ -1,0 +1,92 @@
+"""J13: a task that emits items, which any process can read."""
+
+from __future__ import annotations
+
+import secrets
+from collections.abc import Callable
+from datetime import datetime, timedelta
+from typing import Any, Generic, TypeVar, TypeVarTuple
+
+from ..._core.errors import InvalidOption
+from ..caller.calls import before_sending
+from ..caller.feeds import Following, checked_cursor
+from ..caller.output import OutputReader, OutputSource, output_field
+from ..caller.remote import RemoteObject
+from ..caller.requests import DEFAULT_TIMEOUT_S
+from ..owner.turn import Turn
+from ..ranges import MAX_NUMBER, Named
+from .definition import Definition
+from .task import TaskDefinition, TaskOptions
+
+Arguments = TypeVarTuple("Arguments")
+V = TypeVar("V")
+
+
+class TaskWithOutput(TaskDefinition[*Arguments], Generic[V, *Arguments]):
+    """A task whose items have the type `V`. `Kind.task` makes it if it is given `output`."""
+
+    _needs = "outputs"
+
+    def __init__(
+        self,
+        kind: Definition,
+        name: str,
+        function: Callable[..., Any],
+        options: TaskOptions,
+        at: Callable[[str], RemoteObject[Any]],
+    ) -> None:
+        super().__init__(kind, name, function, options)
+        self._at = at
+
+    def start(  # type: ignore[override]  # A caller that expects nothing ignores the id.
+        self,
+        turn: Turn[Any],
+        /,
+        *arguments: *Arguments,
+        after: timedelta | None = None,
+        at: datetime | None = None,
+        name: str | None = None,
+    ) -> str:
+        """Like `TaskDefinition.start`, and returns the task's id. The output exists once the turn has committed.
+
+        Args:
+            turn: A turn on an object of the task's kind.
+            *arguments: The function's arguments after its `Task`. As JSON, they have 1 MiB at most.
+            after: Delays it for so long.
+            at: Delays it until this time.
+            name: For `output` and `Turn.cancel`. It replaces this object's earlier task or timer of that name.
+        """
+        task_id = str(1 + secrets.randbelow(MAX_NUMBER))
+        send = self._send(turn, arguments) | {"id": task_id}
+        turn._add_send(send, after, at, name, self._announcement["keep_output_ms"])
+        return task_id
+
+    def output(
+        self, key: str, /, *, name: str | None = None, id: str | None = None, after: str | None = None
+    ) -> OutputReader[V]:
+        """Yields each item once and in order, a restart when another attempt begins, and at last the end.
+
+        It waits through moves and outages. Raises `NotFound` if there is no such output, and `CursorLost` if that of
+        the cursor is gone. When this process stops, it raises `NotRun` with the code `UNREACHABLE`.
+
+        Args:
+            key: The key of the task's object.
+            name: Means the task that was last started under this name. A cursor stays with its own task.
+            id: What `start` has returned. Give either this or `name`.
+            after: The cursor of an earlier event. Without one, it begins with the first item of the latest attempt.
+        """
+        owner = self._at(key)
+        with before_sending():
+            line = owner._line("follow", DEFAULT_TIMEOUT_S) | {"output": output_field(name, id)}
+        source = OutputSource(line, self._items(key))
+        return OutputReader(Following(owner._requests(), source, (checked_cursor(after), None), raise_on_stop=True))
+
+    def _items(self, key: str) -> Named:
+        return Named(f"{self._kind.name} {key!r}", "output", self.name, self._options.output, None)
+
+    def _check_types(self) -> None:
+        super()._check_types()
+        try:
+            self._items("")
+        except TypeError as error:
+            raise InvalidOption(f"{self}: {error}") from error
