@@ -26,6 +26,7 @@ pub mod dev;
 mod http;
 mod log_queue;
 mod open_files;
+mod operator;
 pub mod page;
 #[doc(hidden)]
 pub mod programs;

@@ -1,44 +1,42 @@
 //! The command line of `shard-manager`.
 
+mod ask;
 mod cluster;
 mod drain;
 mod objects;
+mod page;
 mod placement;
 mod quota;
+
+pub(crate) use ask::{Ask, Asked};
 
 use super::config::{self, ConfigCommand, ConfigOptions};
 use super::credentials::{self, TlsCommand, TokenArgs};
 use super::history;
 use super::security_status::{self, Finding};
 use super::status::{explain_silence, render_executors, render_status};
-use super::target::{ManagerArgs, named};
-use super::wrong_port::{self, Wanted};
 use super::{Exit, Failure, LogOptions, QUIET, Signal, Signals, init_logging, show, table};
 use crate::page::MOVES_OF_A_SHARD;
 use crate::serve::election_store::ElectionStore;
 use crate::serve::manager::{self, ManagerProcess};
 use crate::serve::replica::ReplicaProcess;
-use crate::serve::{certificate, load_security};
+use crate::serve::certificate;
 use crate::unit::Inherited;
-use crate::up::secret::{token_file, write_tokens};
+use ask::Change;
 use clap::{Parser, Subcommand};
 use futures::{StreamExt, TryStreamExt, stream};
 use leasehold_actors::manager::LeadershipEnd;
-use leasehold_config::{Configuration as _, ManagerConfig, typed};
-use leasehold_gateway::router::WITHIN_MOST;
+use leasehold_config::ManagerConfig;
 use leasehold_model::error::CallError;
 use leasehold_model::history::{Entry, Query};
 use leasehold_model::message::{Route, RoutingTable, ShardExplanation};
 use leasehold_model::routing::shard_of_key;
 use leasehold_model::status::{ClusterStatus, Detail};
-use leasehold_model::{Address, AgentId, ClusterName, ExecutorName, InvalidValue, ShardCount, ShardId, StoreMark};
-use leasehold_rpc::channel::Dialer;
+use leasehold_model::{Address, AgentId, ExecutorName, InvalidValue, ShardCount, ShardId, StoreMark};
 use leasehold_rpc::manager::Manager;
 use leasehold_rpc::managers::Managers;
 use leasehold_rpc::security::Security;
 use serde::Serialize;
-use std::time::{Duration, Instant};
-use tempfile::TempDir;
 
 /// Decides which executor owns which shard.
 #[derive(Debug, Parser)]
@@ -68,6 +66,8 @@ enum Command {
         #[command(flatten)]
         ask: Ask,
     },
+    /// Serve the operator's page with the cluster's objects on this machine, and print a link that logs in
+    Page(page::PageArgs),
     /// Every shard with its owner and epoch
     Shards(Ask),
     /// Every executor with its shards and its lease
@@ -139,146 +139,6 @@ enum Command {
     Config(ConfigCommand),
 }
 
-/// Whom to ask, and how to show the answer.
-#[derive(Debug, Clone, clap::Args)]
-struct Ask {
-    #[command(flatten)]
-    managers: ManagerArgs,
-    #[command(flatten)]
-    cluster: cluster::ClusterArgs,
-    /// How long to wait for an answer, whoever is asked
-    #[arg(long, value_parser = typed::duration, default_value = "5s")]
-    timeout: Duration,
-    /// For programs
-    #[arg(long)]
-    json: bool,
-}
-
-/// An [`Ask`] that changes the cluster.
-#[derive(Debug, Clone, clap::Args)]
-struct Change {
-    /// Why, for the manager's audit line; at most 256 characters
-    #[arg(long, value_name = "TEXT")]
-    reason: Option<String>,
-    #[command(flatten)]
-    ask: Ask,
-}
-
-impl Change {
-    async fn find(self, options: &ConfigOptions) -> Result<Asked, Failure> {
-        if self.reason.as_ref().is_some_and(|reason| reason.chars().count() > 256) {
-            return Err(Failure::new(Exit::Usage, "--reason: at most 256 characters are accepted"));
-        }
-        let (asked, user) = (self.ask.find(options).await?, std::env::var("USER").ok());
-        // If there is no status, the change itself reports why.
-        if asked.cluster.is_some()
-            && let Ok(status) = asked.answer(asked.manager().status(Detail::Brief)).await
-        {
-            asked.check_cluster(&status)?;
-        }
-        Ok(Asked { dialer: asked.dialer.audited(user.as_deref(), self.reason.as_deref()), ..asked })
-    }
-}
-
-/// An [`Ask`] that knows whom.
-struct Asked {
-    dialer: Dialer,
-    managers: Vec<Address>,
-    timeout: Duration,
-    json: bool,
-    store: Option<String>,
-    cluster: Option<ClusterName>,
-    /// The files of the tokens that the database has given.
-    _tokens: Option<TempDir>,
-}
-
-/// Stands for the managers of a cluster that has none. It is never dialled.
-const NO_UNIT: &str = "no-unit.invalid:1";
-
-impl Ask {
-    async fn find(self, options: &ConfigOptions) -> Result<Asked, Failure> {
-        let cluster = self.cluster.clone().find().await?;
-        let found = if self.managers.told()?.is_empty() { cluster.managers().await? } else { None };
-        let managers = match found {
-            Some(managers) if managers.is_empty() => vec![Address::new(NO_UNIT)?],
-            Some(managers) => managers,
-            None => self.managers.find(ManagerConfig::BINARY, options)?,
-        };
-        let cluster::Cluster { store, name, secret, .. } = cluster;
-        let (mut security, mut _tokens) = (options.security(ManagerConfig::BINARY)?, None);
-        if let Some((secret, name)) = secret.zip(name.as_ref()) {
-            let failed = |error| Failure::new(Exit::Failed, format!("cannot make a temporary folder: {error}"));
-            let folder = _tokens.insert(TempDir::new().map_err(failed)?).path();
-            write_tokens(folder, name, &[&secret])?;
-            security.join_token_file.get_or_insert_with(|| token_file(folder, "join"));
-            security.admin_token_file.get_or_insert_with(|| token_file(folder, "admin"));
-        }
-        let (dialer, Self { timeout, json, .. }) = (Dialer::tcp().secured(&load_security(&security)?), self);
-        let store = store.or_else(|| Some(crate::dev::worker_options(managers.first()).ok()?.store));
-        Ok(Asked { dialer, managers, timeout, json, store, cluster: name, _tokens })
-    }
-}
-
-impl Asked {
-    /// The database of the objects: as given, or that of the `dev` whose manager is asked.
-    fn store(&self) -> Result<&str, Failure> {
-        let absent = || Failure::new(Exit::Usage, "--store: give the database of the objects, or set LEASEHOLD_STORE");
-        self.store.as_deref().ok_or_else(absent)
-    }
-
-    /// The cluster's name, if it was given or the database has only one.
-    const fn cluster(&self) -> Option<&ClusterName> {
-        self.cluster.as_ref()
-    }
-
-    /// Refuses the status of another cluster than `--name`.
-    fn check_cluster(&self, status: &ClusterStatus) -> Result<(), Failure> {
-        let Some(name) = self.cluster.as_ref().filter(|name| **name != status.cluster) else { return Ok(()) };
-        let why = format!("{} belongs to the cluster {}, and --name is {name}", named(&self.managers), status.cluster);
-        Err(Failure::new(Exit::BadConfiguration, why))
-    }
-
-    fn manager(&self) -> Managers {
-        Managers::dial(self.dialer.clone(), &self.managers).deadline(self.timeout.min(WITHIN_MOST))
-    }
-
-    /// What keeps the managers from using the database of `--store`, if that is PostgreSQL and shows it.
-    async fn diagnose(&self) -> Option<String> {
-        let store = self.store.as_ref().filter(|url| !url.starts_with("sqlite:"))?;
-        crate::up::secret::values(store, self.cluster.as_ref()?).ok()?.diagnose().await
-    }
-
-    /// Awaits the managers' answer; says of whom it was asked, and whether there can be a manager at all, when there is none.
-    async fn answer<T>(&self, call: impl Future<Output = Result<T, CallError>>) -> Result<T, Failure> {
-        if let (Some(name), NO_UNIT) = (&self.cluster, self.managers[0].as_str()) {
-            let why = self.diagnose().await.unwrap_or_else(|| {
-                format!(
-                    "no unit of {name} runs, as far as the database knows; start one, or give --manager. \
-                     If units do run, check their network, and look for \"password refused\" or \"database full\" in their log"
-                )
-            });
-            return Err(Failure::new(Exit::NobodyAnswers, why));
-        }
-        let began = Instant::now();
-        let error = match call.await {
-            Ok(answer) => return Ok(answer),
-            Err(error) => error,
-        };
-        let looks = match &error {
-            CallError::Refused(_) => false,
-            // Of several, the error is the last one's. Of one, no answer in time is nothing odd.
-            CallError::Unknown(_) => self.managers.len() > 1 || began.elapsed() < self.timeout,
-            CallError::Unreachable(_) => self.managers.len() > 1,
-        };
-        let is_explained = matches!(error, CallError::Refused(_));
-        let mut failure = Failure::from(error).about(&named(&self.managers));
-        if !is_explained && let Some(cause) = self.diagnose().await {
-            failure.message += &format!("; {cause}");
-        }
-        Err(if looks { wrong_port::explained(failure, &self.managers, Wanted::Manager).await } else { failure })
-    }
-}
-
 /// Runs what the command line asks for.
 ///
 /// # Errors
@@ -293,6 +153,7 @@ pub async fn run(cli: Cli) -> Result<Exit, Failure> {
         Command::Dev(options) => super::dev::run(options, &cli.config, &cli.log).await,
         Command::ExecChild(inherited) => Err(inherited.become_child()),
         Command::Status { gateways, ask } => status(&ask.find(&cli.config).await?, &gateways, &cli.config).await,
+        Command::Page(args) => page::run(args, cli.config).await,
         Command::Shards(ask) => shards(&ask.find(&cli.config).await?).await,
         Command::Executors(ask) => executors(&ask.find(&cli.config).await?).await,
         Command::Explain { what, ask } => explain(&what, &ask.find(&cli.config).await?).await,
@@ -407,7 +268,7 @@ async fn status(ask: &Asked, gateways: &[Address], options: &ConfigOptions) -> R
     let manager = ask.manager();
     let report = match ask.answer(manager.status(Detail::Full)).await {
         Ok(report) => report,
-        Err(failure) if ask.store.is_some() => return Err(failure),
+        Err(failure) if ask.store().is_ok() => return Err(failure),
         Err(failure) => return Err(explain_silence(failure, options).await),
     };
     ask.check_cluster(&report)?;

@@ -4,14 +4,17 @@
 
 mod details;
 mod tasks;
+mod work;
 
-pub use details::{Collection, Details, EntryStart, MAX_COLLECTIONS, Sent, StoredRow};
+pub use details::{Collection, Details, EntryStart, Extent, MAX_COLLECTIONS, MAX_STATE_CHARS, Sent, StoredRow};
 pub use tasks::{FoundTask, TaskSelection};
+pub use work::{Work, WorkCount, WorkCounts, WorkSelection, WorkState};
 
 use super::{Error, Location};
 use async_trait::async_trait;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// A count stops here, so that it takes a bounded time.
@@ -19,7 +22,11 @@ pub const MAX_COUNTED: u64 = 1_000_000;
 /// The most namespaces that are listed.
 const MAX_NAMESPACES: u32 = 32;
 
+/// The most statements that run at a time. A command runs only one.
+pub(super) const MAX_SESSIONS: usize = 4;
+
 /// Where the SQL of the databases differs.
+#[derive(Clone, Copy)]
 pub(super) struct Dialect {
     /// The function that makes a JSON object of names and values.
     pub row: &'static str,
@@ -29,6 +36,8 @@ pub(super) struct Dialect {
     pub has_column: &'static str,
     /// A time in Unix milliseconds.
     pub millis: fn(&str) -> String,
+    /// The reverse.
+    pub time: fn(&str) -> String,
     pub hex: fn(&str) -> String,
 }
 
@@ -90,10 +99,12 @@ struct Single<T> {
     value: T,
 }
 
-/// See the module.
+/// See the module. Clones share their sessions.
+#[derive(Clone)]
 pub struct Inspector {
-    source: Box<dyn Source>,
+    source: Arc<dyn Source>,
     dialect: Dialect,
+    max_counted: u64,
 }
 
 impl Inspector {
@@ -103,7 +114,12 @@ impl Inspector {
     /// Here and below, [`Error::Invalid`] says that waiting does not help. No error quotes a password.
     pub async fn open(url: &str, timeout: Duration) -> Result<Self, Error> {
         let source = Self::connect(url, timeout).await?;
-        Ok(Self { dialect: source.dialect(), source })
+        Ok(Self { dialect: source.dialect(), source: source.into(), max_counted: MAX_COUNTED })
+    }
+
+    /// Has each count stop at `max`, in place of [`MAX_COUNTED`].
+    pub const fn count_up_to(&mut self, max: u64) {
+        self.max_counted = max;
     }
 
     async fn connect(url: &str, timeout: Duration) -> Result<Box<dyn Source>, Error> {
@@ -214,7 +230,7 @@ impl Inspector {
     }
 
     async fn count(&self, from: &str, parameters: &[&str]) -> Result<u64, Error> {
-        let bounded = format!("FROM (SELECT 1 {from} LIMIT {MAX_COUNTED}) counted");
+        let bounded = format!("FROM (SELECT 1 {from} LIMIT {}) counted", self.max_counted);
         Ok(self.values("count(*)", &bounded, parameters).await?.pop().unwrap_or(0))
     }
 

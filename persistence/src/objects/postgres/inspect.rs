@@ -2,7 +2,7 @@
 
 use super::{Layout, SCHEMA, TIMEOUTS};
 use crate::objects::Error;
-use crate::objects::inspect::{Dialect, Source};
+use crate::objects::inspect::{Dialect, MAX_SESSIONS, Source};
 use crate::postgres::{Pool, Purpose, Server, Setup, Timeouts};
 use async_trait::async_trait;
 use sqlx::{AssertSqlSafe, Row, query};
@@ -22,7 +22,7 @@ impl Reader {
         // Citus cannot plan across nodes without the values of the parameters.
         let has_partitions = Layout::usable(&server, &mut first.connection).await?.partitions > 0;
         let purpose = if has_partitions { Purpose::Reads } else { Purpose::Lookups };
-        Ok(Self(Pool::open(&server, 1, purpose, first).await?))
+        Ok(Self(Pool::open(&server, MAX_SESSIONS, purpose, first).await?))
     }
 }
 
@@ -35,6 +35,7 @@ impl Source for Reader {
             has_column: "EXISTS (SELECT FROM pg_attribute \
                          WHERE attrelid = to_regclass('leasehold_objects.' || $1) AND attname::text = $2)",
             millis: |column| format!("(extract(epoch FROM {column}) * 1000)::bigint"),
+            time: |millis| format!("to_timestamp({millis} / 1000.0)"),
             hex: |bytes| format!("encode({bytes}, 'hex')"),
         }
     }

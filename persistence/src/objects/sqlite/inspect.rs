@@ -2,13 +2,13 @@
 
 use super::{APPLICATION_ID, BUSY_TIMEOUT, FORMAT, Session};
 use crate::objects::Error;
-use crate::objects::inspect::{Dialect, Source};
+use crate::objects::inspect::{Dialect, MAX_SESSIONS, Source};
 use async_trait::async_trait;
 use sqlx::sqlite::SqliteConnectOptions;
 use sqlx::{AssertSqlSafe, ConnectOptions, query_as, query_scalar};
 use tokio::sync::Mutex;
 
-pub(in crate::objects) struct Reader(Session);
+pub(in crate::objects) struct Reader([Session; MAX_SESSIONS]);
 
 impl Reader {
     pub async fn open(path: &str) -> Result<Self, Error> {
@@ -19,10 +19,11 @@ impl Reader {
         }
         let options = SqliteConnectOptions::new().filename(file).busy_timeout(BUSY_TIMEOUT).read_only(true);
         let options = options.disable_statement_logging();
-        let session = Session { options, begin: "BEGIN", connection: Mutex::default(), failures: 0.into() };
+        let session = |_| Session { options: options.clone(), begin: "BEGIN", connection: Mutex::default(), failures: 0.into() };
+        let reader = Self(std::array::from_fn(session));
         let ask = query_as("SELECT * FROM pragma_application_id, pragma_user_version");
-        match session.transaction((), |db, ()| Box::pin(ask.fetch_one(db))).await? {
-            (APPLICATION_ID, FORMAT) => Ok(Self(session)),
+        match reader.0[0].transaction((), |db, ()| Box::pin(ask.fetch_one(db))).await? {
+            (APPLICATION_ID, FORMAT) => Ok(reader),
             (APPLICATION_ID, newer) => Err(invalid(&format!("it has format {newer}; use a newer build"))),
             _ => Err(invalid(&"it is not a database of objects")),
         }
@@ -37,6 +38,7 @@ impl Source for Reader {
             has_table: "EXISTS (SELECT 1 FROM sqlite_schema WHERE name = $1)",
             has_column: "EXISTS (SELECT 1 FROM pragma_table_info($1) WHERE name = $2)",
             millis: str::to_owned,
+            time: str::to_owned,
             hex: |bytes| format!("iif({bytes} IS NULL, NULL, lower(hex({bytes})))"),
         }
     }
@@ -44,6 +46,7 @@ impl Source for Reader {
     async fn select(&self, sql: String, parameters: &[&str]) -> Result<Vec<String>, Error> {
         let statement = query_scalar(AssertSqlSafe(sql));
         let statement = parameters.iter().fold(statement, |statement, it| statement.bind((*it).to_owned()));
-        self.0.transaction((), |db, ()| Box::pin(statement.fetch_all(db))).await
+        let free = self.0.iter().find(|it| it.connection.try_lock().is_ok());
+        free.unwrap_or(&self.0[0]).transaction((), |db, ()| Box::pin(statement.fetch_all(db))).await
     }
 }

@@ -1,6 +1,6 @@
 //! `shard-manager objects distribute`.
 
-use super::text::tell;
+use super::tell;
 use crate::cli::{Exit, Failure, number, say};
 use crate::up::database_url;
 use leasehold_persistence::objects::Error;

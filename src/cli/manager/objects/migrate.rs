@@ -1,10 +1,11 @@
 //! `shard-manager objects migrate`. Each object's owner stores what `migrate` makes of its state, in a turn (J11).
 
-use super::change::{self, MAX_REASON};
-use super::namespace::{HttpsArgs, Namespace, NamespaceArgs, unread};
+use crate::operator::change::{self, MAX_REASON};
+use crate::operator::namespace::{HttpsArgs, Namespace, unread};
 use super::rollout::RolloutCheck;
-use super::text::{count, line, quoted, tell};
-use super::usage;
+use crate::operator::text::{count, line, quoted};
+use super::{NamespaceArgs, tell};
+use crate::operator::usage;
 use crate::cli::config::ConfigOptions;
 use crate::cli::{Exit, Failure, Signals, number, show};
 use futures::{StreamExt, stream};
@@ -109,7 +110,7 @@ pub(super) async fn run(args: MigrateArgs, options: &ConfigOptions) -> Result<Ex
     let namespace = namespace.open(options).await?;
     let start = after.clone().unwrap_or_default();
     let total = namespace.inspector.count_keys(&namespace.name, &kind, &start).await.map_err(unread)?;
-    let owners = change::reach_owners(&namespace, https).await?;
+    let owners = namespace.reach_owners(https).await?;
     let report = RefCell::new(Report { kind: kind.clone(), after, ..Report::default() });
     let (migration, mut signals) = (Migration { namespace, owners, kind, concurrency }, Signals::listen()?);
     let ended = tokio::select! {

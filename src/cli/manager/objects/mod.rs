@@ -1,24 +1,40 @@
-//! `shard-manager objects`. Reads come from the database, and changes go through the object's owner (U9).
+//! `shard-manager objects`: its arguments and its output. The work that the page shares is in [`crate::operator`].
 
-mod change;
 mod distribute;
 mod drop;
 mod list;
 mod migrate;
-mod namespace;
 mod retry;
 mod rollout;
 mod show;
-mod text;
 
+use super::Ask;
 use crate::cli::config::ConfigOptions;
 use crate::cli::{Exit, Failure, number, say};
+use crate::operator::change::{Change, Changed};
+use crate::operator::namespace::{HttpsArgs, Namespace};
+use crate::operator::object_id;
 use crate::up::database_url;
 use leasehold_objects_calls::{Operation, stored_secret};
-use leasehold_objects_storage::{Error, ObjectId, Settings, limits};
+use leasehold_objects_storage::{Error, ObjectId, Settings};
 use leasehold_persistence::objects::postgres_script;
-use namespace::{HttpsArgs, NamespaceArgs};
 use std::io::{self, Write};
+
+/// Where the objects are.
+#[derive(Debug, clap::Args)]
+struct NamespaceArgs {
+    /// The namespace of the objects [default: --name, or the only one in the database, or the cluster's name]
+    #[arg(long)]
+    namespace: Option<String>,
+    #[command(flatten)]
+    ask: Ask,
+}
+
+impl NamespaceArgs {
+    async fn open(self, options: &ConfigOptions) -> Result<Namespace, Failure> {
+        Namespace::open(self.ask.find(options).await?, self.namespace).await
+    }
+}
 
 /// One object, and where it is.
 #[derive(Debug, clap::Args)]
@@ -39,13 +55,16 @@ impl ObjectArgs {
     }
 }
 
-fn object_id(kind: &str, key: &str) -> Result<ObjectId, Failure> {
-    let id = ObjectId { kind: kind.into(), key: key.into() };
-    limits::check_keys(&id, None).map(|()| id).map_err(usage)
+/// Makes a change that has been checked, and prints how it has ended.
+async fn apply(change: &Change, namespace: &Namespace, https: HttpsArgs) -> Result<Exit, Failure> {
+    let Changed { is_done, report, text } = change.apply(namespace, https).await?;
+    crate::cli::show(&report, namespace.ask.json, || text)?;
+    Ok(if is_done { Exit::Fine } else { Exit::Failed })
 }
 
-fn usage(error: Error) -> Failure {
-    Failure::new(Exit::Usage, error.to_string())
+/// Shows progress. A closed standard error must not end the work.
+fn tell(text: &str) {
+    drop(writeln!(io::stderr(), "{text}"));
 }
 
 #[derive(Debug, clap::Subcommand)]
@@ -93,7 +112,10 @@ pub(super) async fn run(command: ObjectsCommand, options: &ConfigOptions) -> Res
     match command {
         ObjectsCommand::List(list) => list::run(list, options).await?,
         ObjectsCommand::Show { object, limit } => return show::run(object, limit, options).await,
-        ObjectsCommand::Delete(object) => return change::run(object, Operation::Delete, options).await,
+        ObjectsCommand::Delete(object) => {
+            let change = Change::Operate(object.id()?, Operation::Delete);
+            return apply(&change, &object.namespace.open(options).await?, object.https).await;
+        }
         ObjectsCommand::Drop(args) => return drop::run(args, options).await,
         ObjectsCommand::Migrate(args) => return migrate::run(args, options).await,
         ObjectsCommand::Retry(retry) => return retry::run(retry, options).await,

@@ -3,9 +3,9 @@
 //! An owner with older code finds nothing to change, and no process knows which code is newer. So every owner gets the stored
 //! states, and says which ones its own `migrate` would change.
 
-use super::change::MAX_REASON;
-use super::namespace::{Namespace, unread};
-use super::text::line;
+use crate::operator::change::MAX_REASON;
+use crate::operator::namespace::{Namespace, unread};
+use crate::operator::text::line;
 use crate::cli::{Exit, Failure};
 use leasehold_model::message::RoutingTable;
 use leasehold_model::{ExecutorId, ShardId};

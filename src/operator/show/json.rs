@@ -2,7 +2,8 @@
 
 use super::Shown;
 use super::task::Task;
-use leasehold_persistence::objects::inspect::{Collection, EntryStart, Sent};
+use leasehold_persistence::objects::inspect::{Collection, EntryStart, Sent, Work};
+use leasehold_persistence::objects::tasks::task_of;
 use serde::Serialize;
 use serde_json::value::RawValue;
 use serde_json::{Value, json};
@@ -27,7 +28,7 @@ struct Listed<'a> {
 }
 
 #[derive(Serialize)]
-struct Document<'a> {
+pub struct Document<'a> {
     #[serde(flatten)]
     fields: Value,
     state: Option<WithValue<'a>>,
@@ -35,6 +36,24 @@ struct Document<'a> {
     timers: Listed<'a>,
     messages: Listed<'a>,
     tasks: Listed<'a>,
+}
+
+impl Document<'_> {
+    /// Moves each value to `start`, as text. A browser would round the numbers in it.
+    pub fn with_values_as_text(mut self) -> Self {
+        let lists = self.entries.iter_mut().chain([&mut self.timers, &mut self.messages, &mut self.tasks]);
+        for item in lists.flat_map(|it| &mut it.items).chain(&mut self.state) {
+            item.start = item.start.or(item.value.take().map(RawValue::get));
+        }
+        self
+    }
+}
+
+/// A task, message or timer with its object, and without its arguments.
+pub fn work(Work { kind, key, sent }: &Work) -> Value {
+    let mut fields = if task_of(&sent.method).is_some() { task(sent) } else { message(sent) }.fields;
+    fields["object"] = json!({ "kind": kind, "key": key });
+    fields
 }
 
 /// `text` is the start of a value of so many `bytes`.
@@ -82,7 +101,7 @@ fn sent((count, first): &(u64, Vec<Sent>), item: fn(&Sent) -> WithValue<'_>) -> 
     Listed { fields: json!({ "count": count }), items: first.iter().map(item).collect() }
 }
 
-pub(super) fn of<'a>(Shown { namespace, id, shard, stored, live }: &'a Shown<'_>) -> impl Serialize + 'a {
+pub fn of<'a>(Shown { namespace, id, shard, stored, live }: &'a Shown<'_>) -> Document<'a> {
     let (row, known) = (stored.row.as_ref(), live.as_ref().ok());
     let alarm = row.and_then(|row| {
         Some(json!({ "at_ms": row.summary.alarm?, "failures": row.alarm_failures, "retry_ms": row.alarm_retry_at }))

@@ -1,22 +1,16 @@
-//! Prints what users have stored. A key or a state must not be able to steer a terminal, or to pass for another line.
+//! Formats what users have stored. A key or a state must not be able to steer a terminal, or to pass for another line.
 
 use leasehold_persistence::objects::inspect::MAX_COUNTED;
 use std::fmt::Write;
-use std::io::{self, Write as _};
-
-/// Shows progress. A closed standard error must not end the work.
-pub(super) fn tell(text: &str) {
-    drop(writeln!(io::stderr(), "{text}"));
-}
 
 /// A kind, key or name: as it is if it is one plain word, and else in quotes with escapes.
-pub(super) fn quoted(text: &str) -> String {
+pub fn quoted(text: &str) -> String {
     let is_plain = |letter: char| !letter.is_whitespace() && letter != '"' && letter != '\\' && is_printable(letter);
     if !text.is_empty() && text.chars().all(is_plain) { text.to_owned() } else { format!("{text:?}") }
 }
 
 /// JSON or prose on one line, cut after `most` characters.
-pub(super) fn line(text: &str, most: usize) -> String {
+pub fn line(text: &str, most: usize) -> String {
     let mut shown = String::new();
     for letter in text.chars().take(most) {
         match letter {
@@ -38,7 +32,7 @@ fn is_printable(letter: char) -> bool {
 }
 
 /// A count, which may have stopped at its bound.
-pub(super) fn count(counted: u64) -> String {
+pub fn count(counted: u64) -> String {
     if counted < MAX_COUNTED { counted.to_string() } else { format!("{MAX_COUNTED} or more") }
 }
 

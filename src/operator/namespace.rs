@@ -1,33 +1,26 @@
 //! Finds the database and the namespace that a command means, and the way to the owners of its objects.
 
 use super::text::quoted;
-use crate::cli::config::ConfigOptions;
-use crate::cli::manager::{Ask, Asked};
+use crate::cli::manager::Asked;
 use crate::cli::{Exit, Failure};
 use leasehold_actors::extension::Reach;
 use leasehold_model::status::{ClusterStatus, Detail};
 use leasehold_model::unit::ServiceTls;
 use leasehold_model::{ShardCount, ShardId, routing};
 use leasehold_objects_calls::{Client, SecretSource};
+use leasehold_objects_storage::Settings;
 use leasehold_persistence::objects::Error as StoreError;
 use leasehold_persistence::objects::inspect::Inspector;
 use leasehold_rpc::channel::Dialer;
 use leasehold_rpc::manager::Manager;
 use std::path::PathBuf;
 
-/// Where the objects are.
-#[derive(Debug, clap::Args)]
-pub(super) struct NamespaceArgs {
-    /// The namespace of the objects [default: --name, or the only one in the database, or the cluster's name]
-    #[arg(long)]
-    namespace: Option<String>,
-    #[command(flatten)]
-    ask: Ask,
-}
+const NO_SECRET: &str =
+    "the owner cannot be asked until the namespace has a secret; `shard-manager objects secret` makes one";
 
 /// How the owners' servers are reached.
-#[derive(Debug, clap::Args)]
-pub(super) struct HttpsArgs {
+#[derive(Debug, Clone, Default, clap::Args)]
+pub struct HttpsArgs {
     /// Executors serve HTTPS at their addresses, as with the option calls_over_https
     #[arg(long)]
     calls_over_https: bool,
@@ -39,18 +32,13 @@ pub(super) struct HttpsArgs {
     calls_server_name: Option<String>,
 }
 
-/// A namespace that a service has used.
-pub(super) struct Namespace {
+/// A namespace that a service has used. Clones share their sessions.
+#[derive(Clone)]
+pub struct Namespace {
     pub name: String,
     pub inspector: Inspector,
     pub ask: Asked,
     shard_count: ShardCount,
-}
-
-impl NamespaceArgs {
-    pub async fn open(self, options: &ConfigOptions) -> Result<Namespace, Failure> {
-        Namespace::open(self.ask.find(options).await?, self.namespace).await
-    }
 }
 
 impl Namespace {
@@ -80,13 +68,14 @@ impl Namespace {
     }
 }
 
-async fn status(ask: &Asked) -> Result<ClusterStatus, Failure> {
+/// The brief status of the cluster that is meant.
+pub async fn status(ask: &Asked) -> Result<ClusterStatus, Failure> {
     let status = ask.answer(ask.manager().status(Detail::Brief)).await?;
     ask.check_cluster(&status).map(|()| status)
 }
 
 /// The database was not read.
-pub(super) fn unread(error: StoreError) -> Failure {
+pub fn unread(error: StoreError) -> Failure {
     let exit = match error {
         StoreError::Invalid(_) => Exit::BadConfiguration,
         StoreError::Unavailable(_) | StoreError::Unknown(_) => Exit::NobodyAnswers,
@@ -115,10 +104,25 @@ impl Namespace {
         }
         Ok((ask, status))
     }
+
+    /// The owners, for a change. It makes the namespace's secret if there is none.
+    pub async fn reach_owners(&self, https: HttpsArgs) -> Result<Client, Failure> {
+        let (ask, status) = self.cluster().await?;
+        let mut settings = Settings::new(ask.store()?.to_owned());
+        settings.namespace = Some(self.name.clone());
+        owners(ask, &status, SecretSource::Store(settings), https).await
+    }
+
+    /// The owners, for a question. It makes no secret, because that would make tables.
+    pub async fn ask_owners(&self, status: &ClusterStatus, https: HttpsArgs) -> Result<Client, Failure> {
+        let secret = self.inspector.secret(&self.name).await.map_err(unread)?;
+        let secret = secret.ok_or_else(|| Failure::new(Exit::Failed, NO_SECRET))?;
+        owners(&self.ask, status, SecretSource::Given(secret), https).await
+    }
 }
 
 /// Reaches the owners of the cluster that has this `status`, as a worker does.
-pub(super) async fn owners(
+async fn owners(
     ask: &Asked,
     status: &ClusterStatus,
     secret: SecretSource,

@@ -1,22 +1,32 @@
-//! One object for people.
+//! `shard-manager objects show`.
 
-use super::task::Task;
-use super::{Live, Shown};
-use crate::cli::manager::objects::text::{count, line, quoted};
+use super::ObjectArgs;
+use crate::cli::config::ConfigOptions;
+use crate::cli::{Exit, Failure, show};
+use crate::operator::show::{Live, Shown, Task, json};
+use crate::operator::text::{count, line, quoted};
 use crate::cli::status::when;
 use leasehold_objects_calls::RunningTurn;
-use leasehold_persistence::objects::inspect::{Collection, MAX_COLLECTIONS, Sent, StoredRow};
+use leasehold_persistence::objects::inspect::{Collection, Extent, MAX_COLLECTIONS, Sent, StoredRow};
 
 /// The characters that are shown of a state, of an entry or arguments, and of an error.
 const MAX_STATE: usize = 2000;
 const MAX_VALUE: usize = 200;
 const MAX_ERROR: usize = 500;
 
+pub(super) async fn run(object: ObjectArgs, limit: u32, options: &ConfigOptions) -> Result<Exit, Failure> {
+    let (id, https) = (object.id()?, object.https);
+    let namespace = object.namespace.open(options).await?;
+    let shown = Shown::read(&namespace, &id, Extent::all(limit), Some(https)).await?;
+    show(&json::of(&shown), namespace.ask.json, || text(&shown))?;
+    Ok(if shown.is_there() { Exit::Fine } else { Exit::Failed })
+}
+
 fn field(name: &str, value: &str) -> String {
     format!("{name:<9} {value}")
 }
 
-pub(super) fn text(Shown { namespace, id, shard, stored, live }: &Shown<'_>) -> String {
+fn text(Shown { namespace, id, shard, stored, live }: &Shown<'_>) -> String {
     let mut lines = vec![format!("{} {} in namespace {}, shard {shard}", id.kind, quoted(&id.key), quoted(namespace))];
     match &stored.row {
         Some(stored) => lines.extend(row(stored)),

@@ -3,7 +3,7 @@
 use leasehold_persistence::objects::inspect::Sent;
 use leasehold_persistence::objects::tasks::{NEVER, TaskRecord, task_of};
 
-pub(super) struct Task<'a> {
+pub struct Task<'a> {
     /// The name of its definition.
     pub task: &'a str,
     /// `waiting`, `running` or `failed`.

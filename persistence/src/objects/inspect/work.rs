@@ -1,0 +1,158 @@
+//! Counts and lists the tasks of a namespace, and its failing messages and timers.
+//!
+//! No index has them by their definition. So each statement reads a bounded number of rows from one range of an index. What
+//! fails, what is due and what comes later have a range each, so that millions of one sort hide nothing of the others.
+
+use super::{Inspector, Sent};
+use crate::objects::Error;
+use crate::objects::tasks::{METHOD_PREFIX, NEVER};
+use serde::{Deserialize, Serialize};
+
+/// The most groups that are counted in one range.
+const MAX_GROUPS: u32 = 1000;
+const TIME: &str = "coalesce(retry_at, due_at)";
+/// The timers and tasks of a deleted object stay in the table until they are swept.
+const IS_ALIVE: &str = "(life IS NULL OR life NOT IN (SELECT life FROM ended_lives LIMIT 10000))";
+
+/// What a task does. Of messages and timers, only failing ones are read.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum WorkState {
+    /// It has an attempt.
+    Running,
+    /// It is due.
+    Waiting,
+    /// It is due later.
+    Scheduled,
+    /// It has failed, and will be tried again.
+    Failing,
+    /// It has no try left.
+    Failed,
+}
+
+/// How many of one method or task are in one state.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct WorkCount {
+    /// The kind that runs them.
+    pub kind: String,
+    /// Their method, as it is stored.
+    pub method: String,
+    /// `None` for rows that were read and do not count.
+    state: Option<WorkState>,
+    /// How many.
+    pub count: u64,
+    /// When the first of them is or was due.
+    pub first_ms: i64,
+}
+
+/// See [`Inspector::work_counts`].
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
+pub struct WorkCounts {
+    /// In no order.
+    pub counts: Vec<WorkCount>,
+    /// The states in which there may be more, because counting has stopped at its bound.
+    pub incomplete: Vec<WorkState>,
+}
+
+/// What to list.
+#[derive(Debug, Clone, Copy)]
+pub enum WorkSelection<'a> {
+    /// All that is failing or has failed.
+    Failures,
+    /// The tasks of a kind and a definition that are in a state.
+    Tasks(&'a str, &'a str, WorkState),
+}
+
+/// A task, message or timer, with the object that has it.
+#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
+pub struct Work {
+    /// That object's kind.
+    pub kind: String,
+    /// Its key.
+    pub key: String,
+    /// The row.
+    #[serde(flatten)]
+    pub sent: Sent,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Range {
+    Failures,
+    Due,
+    Later,
+}
+
+impl WorkState {
+    const ALL: [Self; 5] = [Self::Running, Self::Waiting, Self::Scheduled, Self::Failing, Self::Failed];
+
+    /// A task stays due while it runs.
+    const fn range(self) -> Range {
+        match self {
+            Self::Running | Self::Waiting => Range::Due,
+            Self::Scheduled => Range::Later,
+            Self::Failing | Self::Failed => Range::Failures,
+        }
+    }
+
+    /// Its name, as a literal of SQL.
+    fn sql(self) -> String {
+        format!("'{self:?}'").to_lowercase()
+    }
+}
+
+impl Inspector {
+    /// Counts by method and state, at the time `now`.
+    pub async fn work_counts(&self, namespace: &str, now: i64) -> Result<WorkCounts, Error> {
+        let mut all = WorkCounts::default();
+        if !self.has_table("messages").await? {
+            return Ok(all);
+        }
+        let first = (self.dialect.millis)("min(next_at)");
+        let fields = format!("'kind', to_kind, 'method', method, 'state', state, 'count', count(*), 'first_ms', {first}");
+        for range in [Range::Failures, Range::Due, Range::Later] {
+            let from = format!("FROM {} GROUP BY to_kind, method, state LIMIT {MAX_GROUPS}", self.scan(range, now).await?);
+            let counts: Vec<WorkCount> = self.rows(&fields, &from, &[namespace]).await?;
+            if counts.len() == MAX_GROUPS as usize || counts.iter().map(|it| it.count).sum::<u64>() >= self.max_counted {
+                all.incomplete.extend(WorkState::ALL.into_iter().filter(|it| it.range() == range));
+            }
+            all.counts.extend(counts.into_iter().filter(|it| it.state.is_some()));
+        }
+        Ok(all)
+    }
+
+    /// Up to `limit` of those that are counted. Failures begin with the newest, and others with the first that is due.
+    pub async fn work(&self, namespace: &str, selection: WorkSelection<'_>, now: i64, limit: u32) -> Result<Vec<Work>, Error> {
+        if !self.has_table("messages").await? {
+            return Ok(Vec::new());
+        }
+        let (range, condition, parameters) = match selection {
+            WorkSelection::Failures => (Range::Failures, "state IS NOT NULL".to_owned(), vec![namespace]),
+            WorkSelection::Tasks(kind, task, state) => {
+                let condition = format!("to_kind = $2 AND method = '{METHOD_PREFIX}' || $3 AND state = {}", state.sql());
+                (state.range(), condition, vec![namespace, kind, task])
+            }
+        };
+        let order = if range == Range::Failures { "ORDER BY due_at DESC, id" } else { "ORDER BY due_at, id" };
+        let ids = format!("SELECT id FROM {} WHERE {condition} {order} LIMIT {limit}", self.scan(range, now).await?);
+        let fields = format!("'kind', kind, 'key', key, {}", self.sent_fields().await?);
+        self.rows(&fields, &format!("FROM messages WHERE id IN ({ids}) {order}"), &parameters).await
+    }
+
+    /// A subquery for the first rows of `range` in the namespace `$1`, each with its state.
+    async fn scan(&self, range: Range, now: i64) -> Result<String, Error> {
+        let [now, never] = [now, NEVER].map(|it| (self.dialect.time)(&it.to_string()));
+        let timed = |comparison| format!("(life IS NOT NULL OR retry_at IS NOT NULL) AND {TIME} {comparison} {now}");
+        let others = format!("WHEN failures > 0 OR method NOT LIKE '{METHOD_PREFIX}%' THEN NULL");
+        let (rows, states) = match range {
+            Range::Failures => ("failures > 0".to_owned(), format!("WHEN next_at >= {never} THEN 'failed' ELSE 'failing'")),
+            Range::Due => (timed("<="), format!(r#"{others} WHEN record LIKE '%"running":{{%' THEN 'running' ELSE 'waiting'"#)),
+            Range::Later => (timed(">"), format!("{others} ELSE 'scheduled'")),
+        };
+        let (record, limit) = (self.task_record().await?, self.max_counted);
+        Ok(format!(
+            "(SELECT id, to_kind, method, due_at, next_at, CASE WHEN NOT {IS_ALIVE} THEN NULL {states} END AS state FROM \
+             (SELECT id, to_kind, method, due_at, {TIME} AS next_at, life, failures, CAST({record} AS TEXT) AS record \
+             FROM messages WHERE namespace = $1 AND {rows} LIMIT {limit}) first_rows) scanned"
+        ))
+    }
+}

@@ -1,0 +1,173 @@
+//! Which managers a command asks, and with which tokens.
+
+use super::cluster;
+use crate::cli::config::ConfigOptions;
+use crate::cli::target::{ManagerArgs, named};
+use crate::cli::wrong_port::{self, Wanted};
+use crate::cli::{Exit, Failure};
+use crate::serve::load_security;
+use crate::up::secret::{token_file, write_tokens};
+use leasehold_config::{Configuration as _, ManagerConfig, typed};
+use leasehold_gateway::router::WITHIN_MOST;
+use leasehold_model::error::CallError;
+use leasehold_model::status::{ClusterStatus, Detail};
+use leasehold_model::{Address, ClusterName};
+use leasehold_persistence::election::ClusterValues;
+use leasehold_rpc::channel::Dialer;
+use leasehold_rpc::manager::Manager;
+use leasehold_rpc::managers::Managers;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use tempfile::TempDir;
+
+/// Whom to ask, and how to show the answer.
+#[derive(Debug, Clone, clap::Args)]
+pub(crate) struct Ask {
+    #[command(flatten)]
+    managers: ManagerArgs,
+    #[command(flatten)]
+    cluster: cluster::ClusterArgs,
+    /// How long to wait for an answer, whoever is asked
+    #[arg(long, value_parser = typed::duration, default_value = "5s")]
+    timeout: Duration,
+    /// For programs
+    #[arg(long)]
+    json: bool,
+}
+
+/// An [`Ask`] that changes the cluster.
+#[derive(Debug, Clone, clap::Args)]
+pub(super) struct Change {
+    /// Why, for the manager's audit line; at most 256 characters
+    #[arg(long, value_name = "TEXT")]
+    reason: Option<String>,
+    #[command(flatten)]
+    ask: Ask,
+}
+
+impl Change {
+    pub async fn find(self, options: &ConfigOptions) -> Result<Asked, Failure> {
+        if self.reason.as_ref().is_some_and(|reason| reason.chars().count() > 256) {
+            return Err(Failure::new(Exit::Usage, "--reason: at most 256 characters are accepted"));
+        }
+        let (asked, user) = (self.ask.find(options).await?, std::env::var("USER").ok());
+        // If there is no status, the change itself reports why.
+        if asked.cluster.is_some()
+            && let Ok(status) = asked.answer(asked.manager().status(Detail::Brief)).await
+        {
+            asked.check_cluster(&status)?;
+        }
+        Ok(Asked { dialer: asked.dialer.audited(user.as_deref(), self.reason.as_deref()), ..asked })
+    }
+}
+
+/// An [`Ask`] that knows whom.
+#[derive(Clone)]
+pub(crate) struct Asked {
+    pub dialer: Dialer,
+    pub managers: Vec<Address>,
+    pub timeout: Duration,
+    pub json: bool,
+    store: Option<String>,
+    cluster: Option<ClusterName>,
+    /// The files of the tokens that the database has given.
+    _tokens: Option<Arc<TempDir>>,
+}
+
+/// Stands for the managers of a cluster that has none. It is never dialled.
+const NO_UNIT: &str = "no-unit.invalid:1";
+
+impl Ask {
+    pub async fn find(self, options: &ConfigOptions) -> Result<Asked, Failure> {
+        let cluster = self.cluster.clone().find().await?;
+        let found = if self.managers.told()?.is_empty() { cluster.managers().await? } else { None };
+        let managers = match found {
+            Some(managers) if managers.is_empty() => vec![Address::new(NO_UNIT)?],
+            Some(managers) => managers,
+            None => self.managers.find(ManagerConfig::BINARY, options)?,
+        };
+        let cluster::Cluster { store, name, secret, .. } = cluster;
+        let (mut security, mut _tokens) = (options.security(ManagerConfig::BINARY)?, None);
+        if let Some((secret, name)) = secret.zip(name.as_ref()) {
+            let failed = |error| Failure::new(Exit::Failed, format!("cannot make a temporary folder: {error}"));
+            let folder = _tokens.insert(TempDir::new().map(Arc::new).map_err(failed)?).path();
+            write_tokens(folder, name, &[&secret])?;
+            security.join_token_file.get_or_insert_with(|| token_file(folder, "join"));
+            security.admin_token_file.get_or_insert_with(|| token_file(folder, "admin"));
+        }
+        let (dialer, Self { timeout, json, .. }) = (Dialer::tcp().secured(&load_security(&security)?), self);
+        let store = store.or_else(|| Some(crate::dev::worker_options(managers.first()).ok()?.store));
+        Ok(Asked { dialer, managers, timeout, json, store, cluster: name, _tokens })
+    }
+}
+
+impl Asked {
+    /// For `dev`, which knows its manager and its database.
+    pub fn of_dev(manager: Address, store: String) -> Self {
+        let (dialer, managers, timeout) = (Dialer::tcp(), vec![manager], Duration::from_secs(5));
+        Self { dialer, managers, timeout, json: false, store: Some(store), cluster: None, _tokens: None }
+    }
+
+    /// The database of the objects: as given, or that of the `dev` whose manager is asked.
+    pub fn store(&self) -> Result<&str, Failure> {
+        let absent = || Failure::new(Exit::Usage, "--store: give the database of the objects, or set LEASEHOLD_STORE");
+        self.store.as_deref().ok_or_else(absent)
+    }
+
+    /// The cluster's name, if it was given or the database has only one.
+    pub const fn cluster(&self) -> Option<&ClusterName> {
+        self.cluster.as_ref()
+    }
+
+    /// Refuses the status of another cluster than `--name`.
+    pub fn check_cluster(&self, status: &ClusterStatus) -> Result<(), Failure> {
+        let Some(name) = self.cluster.as_ref().filter(|name| **name != status.cluster) else { return Ok(()) };
+        let why = format!("{} belongs to the cluster {}, and --name is {name}", named(&self.managers), status.cluster);
+        Err(Failure::new(Exit::BadConfiguration, why))
+    }
+
+    pub fn manager(&self) -> Managers {
+        Managers::dial(self.dialer.clone(), &self.managers).deadline(self.timeout.min(WITHIN_MOST))
+    }
+
+    /// What the database of `--store` has of the cluster, if that is PostgreSQL.
+    pub fn values(&self) -> Option<ClusterValues> {
+        let store = self.store.as_ref().filter(|url| !url.starts_with("sqlite:"))?;
+        crate::up::secret::values(store, self.cluster.as_ref()?).ok()
+    }
+
+    /// What keeps the managers from using the database of `--store`, if that is PostgreSQL and shows it.
+    async fn diagnose(&self) -> Option<String> {
+        self.values()?.diagnose().await
+    }
+
+    /// Awaits the managers' answer; says of whom it was asked, and whether there can be a manager at all, when there is none.
+    pub async fn answer<T>(&self, call: impl Future<Output = Result<T, CallError>>) -> Result<T, Failure> {
+        if let (Some(name), NO_UNIT) = (&self.cluster, self.managers[0].as_str()) {
+            let why = self.diagnose().await.unwrap_or_else(|| {
+                format!(
+                    "no unit of {name} runs, as far as the database knows; start one, or give --manager. \
+                     If units do run, check their network, and look for \"password refused\" or \"database full\" in their log"
+                )
+            });
+            return Err(Failure::new(Exit::NobodyAnswers, why));
+        }
+        let began = Instant::now();
+        let error = match call.await {
+            Ok(answer) => return Ok(answer),
+            Err(error) => error,
+        };
+        let looks = match &error {
+            CallError::Refused(_) => false,
+            // Of several, the error is the last one's. Of one, no answer in time is nothing odd.
+            CallError::Unknown(_) => self.managers.len() > 1 || began.elapsed() < self.timeout,
+            CallError::Unreachable(_) => self.managers.len() > 1,
+        };
+        let is_explained = matches!(error, CallError::Refused(_));
+        let mut failure = Failure::from(error).about(&named(&self.managers));
+        if !is_explained && let Some(cause) = self.diagnose().await {
+            failure.message += &format!("; {cause}");
+        }
+        Err(if looks { wrong_port::explained(failure, &self.managers, Wanted::Manager).await } else { failure })
+    }
+}

@@ -1,0 +1,125 @@
+//! Deletes, drops and retries. The owners of the objects carry them out.
+
+use super::namespace::{HttpsArgs, Namespace};
+use super::text::line;
+use super::{drop, object_id, retry, usage};
+use crate::cli::{Exit, Failure};
+use leasehold_objects_calls::Operation;
+use leasehold_objects_storage::{Error, ObjectId, limits, problems};
+use leasehold_persistence::objects::inspect::TaskSelection;
+use serde_json::{Value, json};
+
+/// The characters that are shown of what an owner says.
+pub const MAX_REASON: usize = 1000;
+
+/// What an operator asks for.
+#[derive(Debug)]
+pub enum Change {
+    /// Has the owner change one object.
+    Operate(ObjectId, Operation),
+    /// Retries all that `status` lists of one object.
+    RetryObject(ObjectId),
+    /// Retries a method's messages, a definition's tasks, or else the kind's alarms.
+    RetryAll { kind: String, method: Option<String>, task: Option<String> },
+    /// Drops a definition's tasks, of one object or of the whole kind.
+    DropTasks { kind: String, task: String, key: Option<String>, only_failed: bool },
+}
+
+/// How a change has ended.
+pub struct Changed {
+    /// `false` if there was nothing to change.
+    pub is_done: bool,
+    /// For programs.
+    pub report: Value,
+    /// For people.
+    pub text: String,
+}
+
+impl Change {
+    pub fn retry_all(kind: String, method: Option<String>, task: Option<String>) -> Result<Self, Failure> {
+        limits::check_name("kind", &kind).map_err(usage)?;
+        method.iter().try_for_each(|method| limits::check_name("--method", method)).map_err(usage)?;
+        task.iter().try_for_each(|task| limits::check_name("--task", task)).map_err(usage)?;
+        Ok(Self::RetryAll { kind, method, task })
+    }
+
+    /// Without a key, it drops only failed tasks, unless `all` is set.
+    pub fn drop_tasks(kind: String, task: String, key: Option<String>, all: bool) -> Result<Self, Failure> {
+        limits::check_name("kind", &kind).and(limits::check_name("--task", &task)).map_err(usage)?;
+        key.as_ref().map(|key| object_id(&kind, key)).transpose()?;
+        Ok(Self::DropTasks { only_failed: key.is_none() && !all, kind, task, key })
+    }
+
+    /// Only a failure with [`Exit::TryAgain`] leaves open whether something has changed.
+    pub async fn apply(&self, namespace: &Namespace, https: HttpsArgs) -> Result<Changed, Failure> {
+        match self {
+            Self::Operate(id, operation) => operate(namespace, https, id, *operation).await,
+            Self::RetryObject(id) => {
+                let name = problems::name(id);
+                Ok(Changed { is_done: true, text: retry::object(&name, &namespace.ask).await?, report: json!(name) })
+            }
+            Self::RetryAll { kind, method, task } => {
+                retry::all(namespace, https, kind, method.as_deref(), task.as_deref()).await
+            }
+            Self::DropTasks { kind, task, key, only_failed } => {
+                let selection = TaskSelection { kind, task, key: key.as_deref(), only_failed: *only_failed };
+                drop::tasks(namespace, https, selection).await
+            }
+        }
+    }
+}
+
+async fn operate(namespace: &Namespace, https: HttpsArgs, id: &ObjectId, operation: Operation) -> Result<Changed, Failure> {
+    let (name, owners) = (problems::name(id), namespace.reach_owners(https).await?);
+    let (what, done) = match operation {
+        Operation::Delete => (name.to_string(), "deleted"),
+        Operation::Migrate => (name.to_string(), "migrated"),
+        Operation::DropAlarm => (format!("the alarm of {name}"), "dropped"),
+        Operation::DropMessage(id) => (format!("message {id} of {name}"), "dropped"),
+        Operation::RetryMessage(id) => (format!("message {id} of {name}"), "retried"),
+        Operation::RestartTasks => (format!("each running task of {name}"), "retried"),
+    };
+    let found = match (owners.operate(id.clone(), operation, namespace.ask.timeout).await, operation) {
+        (Err(Error::UnknownMethod(_)), Operation::RetryMessage(_)) => {
+            let why = format!("its owner is older than 0.1.5; retry the whole object with `{}`", name.retry_command());
+            return Err(Failure::new(Exit::Failed, format!("{what} is not {done}: {why}")));
+        }
+        (answer, _) => answer.map_err(|error| failure(&what, done, &error))?,
+    };
+    let text = match (found, operation) {
+        (true, _) => format!("{what} is {done}"),
+        (false, Operation::Delete) => format!("{what} had no row; any stored results are deleted"),
+        (false, Operation::Migrate) => format!("{what} is unchanged"),
+        (false, Operation::RestartTasks) => format!("{name} has no running task"),
+        (false, Operation::DropAlarm) => format!("{name} has no alarm"),
+        (false, Operation::DropMessage(id)) => {
+            format!("{name} has no message {id}: it has run or is gone, or another object has sent it")
+        }
+        (false, Operation::RetryMessage(id)) => format!("{name} has no message {id} that waits after a failure"),
+    };
+    let report = json!({ "kind": name.kind, "key": name.key, "found": found });
+    Ok(Changed { is_done: found || operation == Operation::Delete, report, text })
+}
+
+/// Whether nothing has happened, and waiting may help.
+pub const fn is_unserved(error: &Error) -> bool {
+    matches!(error, Error::Unreachable(_) | Error::StoreUnavailable(_) | Error::Overloaded(_))
+}
+
+/// Only exit code 75 leaves open whether something has changed.
+pub fn failure(what: &str, done: &str, error: &Error) -> Failure {
+    let why = line(&error.to_string(), MAX_REASON);
+    if matches!(error, Error::OutcomeUnknown(_)) {
+        return Failure::new(Exit::TryAgain, format!("{what} may have been {done}: {why}; run the command again"));
+    }
+    let exit = if is_unserved(error) {
+        Exit::NobodyAnswers
+    } else if matches!(error, Error::BadSecret(_)) {
+        Exit::BadConfiguration
+    } else if matches!(error, Error::InvalidField(_)) {
+        Exit::Usage
+    } else {
+        Exit::Failed
+    };
+    Failure::new(exit, format!("{what} is not {done}: {why}"))
+}

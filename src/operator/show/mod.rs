@@ -1,0 +1,66 @@
+//! All that is known of one object. The database has most of it, so it needs neither a manager nor the owner.
+
+pub mod json;
+mod task;
+
+pub use task::Task;
+
+use super::namespace::{HttpsArgs, Namespace, unread};
+use crate::cli::Failure;
+use leasehold_model::message::ShardExplanation;
+use leasehold_model::problem::ProblemStatus;
+use leasehold_objects_calls::RunningTurn;
+use leasehold_objects_storage::{ObjectId, problems};
+use leasehold_persistence::objects::inspect::{Details, Extent};
+use leasehold_rpc::manager::Manager;
+
+/// See the module.
+pub struct Shown<'a> {
+    pub namespace: &'a str,
+    pub id: &'a ObjectId,
+    pub shard: u32,
+    pub stored: Details,
+    /// Or why no manager has said it.
+    pub live: Result<Live, String>,
+}
+
+/// What the cluster knows.
+pub struct Live {
+    pub shard: ShardExplanation,
+    pub problems: Vec<ProblemStatus>,
+    /// Or why the owner has not said it.
+    pub turn: Result<Option<RunningTurn>, String>,
+}
+
+impl<'a> Shown<'a> {
+    /// Reads the database. With `https`, it also asks the managers and the owner.
+    pub async fn read(namespace: &'a Namespace, id: &'a ObjectId, extent: Extent, https: Option<HttpsArgs>) -> Result<Self, Failure> {
+        let shard = namespace.shard_of(&id.key).0;
+        let stored = namespace.inspector.details(&namespace.name, id, shard, extent).await.map_err(unread)?;
+        let live = match https {
+            Some(https) => ask_cluster(namespace, id, https).await.map_err(|failure| failure.message),
+            None => Err("the cluster was not asked".to_owned()),
+        };
+        Ok(Self { namespace: &namespace.name, id, shard, stored, live })
+    }
+
+    /// Whether anything is stored, or a turn runs.
+    pub fn is_there(&self) -> bool {
+        self.stored != Details::default() || self.live.as_ref().is_ok_and(|it| matches!(it.turn, Ok(Some(_))))
+    }
+}
+
+async fn ask_cluster(namespace: &Namespace, id: &ObjectId, https: HttpsArgs) -> Result<Live, Failure> {
+    let (ask, status) = namespace.cluster().await?;
+    let shard = ask.answer(ask.manager().explain(namespace.shard_of(&id.key))).await?;
+    let turn = async {
+        if shard.owner.is_none() {
+            return Ok(None);
+        }
+        let owners = namespace.ask_owners(&status, https).await.map_err(|it| it.message)?;
+        owners.running_turn(id.clone(), ask.timeout).await.map_err(|error| error.to_string())
+    };
+    let (turn, name) = (turn.await, problems::name(id));
+    let problems = status.problems.into_iter().filter(|it| it.problem.object.as_ref() == Some(&name)).collect();
+    Ok(Live { shard, problems, turn })
+}
