@@ -2,6 +2,8 @@
 
 mod access;
 mod exchange;
+mod families;
+mod metrics;
 mod overflow;
 mod server;
 mod socket;
@@ -10,17 +12,15 @@ mod targets;
 mod tests;
 
 pub(crate) use access::Guarded;
+pub(crate) use metrics::{Metrics, UnitMetrics};
 pub(crate) use server::{Closing, bind, serve};
 
-use crate::log_queue;
 use axum::Router;
 use axum::extract::{Request, State};
 use axum::http::{HeaderMap, StatusCode, Uri, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use leasehold_actors::manager::LeaderStatus;
-use prometheus_client::encoding::{prometheus_text, text as open_metrics};
-use prometheus_client::registry::Registry;
 use std::sync::Arc;
 use tokio::sync::watch;
 
@@ -28,17 +28,15 @@ use tokio::sync::watch;
 pub(crate) struct Operations {
     /// Why the process cannot serve at the moment; `None` when it can.
     pub(crate) not_ready: Box<dyn Fn() -> Option<String> + Send + Sync>,
-    /// Every metric. The registry itself has no prefix.
-    pub(crate) registry: Registry,
+    pub(crate) metrics: Metrics,
 }
 
 /// `/livez`, `/readyz` and `/metrics`.
-pub(crate) fn operations(mut operations: Operations) -> Router {
-    log_queue::register(&mut operations.registry);
+pub(crate) fn operations(operations: Operations) -> Router {
     Router::new()
         .route("/livez", get(|| async { "ok\n" }))
         .route("/readyz", get(readyz))
-        .route("/metrics", get(metrics))
+        .route("/metrics", get(scrape))
         .with_state(Arc::new(operations))
 }
 
@@ -90,18 +88,8 @@ fn readiness(not_ready: Option<String>) -> Response {
     }
 }
 
-async fn metrics(State(operations): State<Arc<Operations>>, headers: HeaderMap) -> Response {
-    let (mut text, registry) = (String::new(), &operations.registry);
-    let wanted = quality(&headers, "application/openmetrics-text");
-    let (kind, encoded) = if wanted > 0.0 && wanted >= quality(&headers, "text/plain") {
-        ("application/openmetrics-text; version=1.0.0; charset=utf-8", open_metrics::encode(&mut text, registry))
-    } else {
-        ("text/plain; version=0.0.4; charset=utf-8", prometheus_text::encode(&mut text, registry))
-    };
-    match encoded {
-        Ok(()) => ([(header::CONTENT_TYPE, kind), (header::VARY, "accept")], text).into_response(),
-        Err(error) => (StatusCode::INTERNAL_SERVER_ERROR, format!("{error}\n")).into_response(),
-    }
+async fn scrape(State(operations): State<Arc<Operations>>, uri: Uri, headers: HeaderMap) -> Response {
+    operations.metrics.respond(&uri, &headers).await
 }
 
 /// The weight that `Accept` gives to `media_type` by name: 0 if it does not name it.

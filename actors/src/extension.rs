@@ -14,7 +14,7 @@ use leasehold_rpc::security::Security;
 use prometheus_client::registry::Registry;
 use std::collections::BTreeSet;
 use std::os::unix::net::UnixStream;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::MutexGuard;
 use std::time::{Duration, Instant};
 use tokio::sync::watch;
@@ -30,6 +30,12 @@ pub fn options_from_env() -> Result<JoinOptions, String> {
     let absent = |_| format!("{VARIABLE} is not set: start this program by `shard-manager up` or `shard-manager dev`");
     let unreadable = |_| format!("{VARIABLE} is not as `shard-manager up` or `shard-manager dev` sets it");
     serde_json::from_str(&std::env::var(VARIABLE).map_err(absent)?).map_err(unreadable)
+}
+
+/// Where an executor that reports to `unit` serves its metrics. Each connection gets them as OpenMetrics text.
+#[must_use]
+pub fn metrics_socket(unit: &Path) -> PathBuf {
+    unit.with_extension("prom")
 }
 
 /// How a process reaches its cluster.
@@ -185,6 +191,9 @@ pub trait ShardsExt<L, R> {
 
     /// The last heartbeat of the process that shards are delegated to. A unit hears it in place of this process's own.
     fn note_heartbeat(&self, number: u64, stall_timeout: Duration);
+
+    /// The metrics that only that process knows, as OpenMetrics text. A unit gets them before this process's own.
+    fn note_metrics(&self, text: String);
 }
 
 /// Has `status` show a problem until the result is dropped.

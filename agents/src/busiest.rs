@@ -1,5 +1,6 @@
 //! The busiest shards and agents of an executor, in bounded memory and with a bounded number of series.
 
+use leasehold_actors::labels::shows_keys;
 use leasehold_model::{AgentId, ShardId};
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::DescriptorEncoder;
@@ -43,7 +44,9 @@ impl Busiest {
     pub fn count(&self, shard: ShardId, agent: &AgentId) {
         let current = &mut self.windows().current;
         count(&mut current.shards, &shard);
-        count(&mut current.agents, agent);
+        if shows_keys() {
+            count(&mut current.agents, agent);
+        }
     }
 
     /// The windows, moved on to the present.

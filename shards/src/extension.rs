@@ -39,6 +39,10 @@ impl<H: Handler> ShardsExt<Lease, NotMine> for Shards<H> {
     fn note_heartbeat(&self, number: u64, stall_timeout: Duration) {
         self.host.member.heartbeats.delegate(number, stall_timeout);
     }
+
+    fn note_metrics(&self, text: String) {
+        *lock(&self.host.member.delegated_metrics) = text;
+    }
 }
 
 impl LeaseExt for Lease {

@@ -68,6 +68,7 @@ mod isolate;
 mod layer;
 mod lease;
 mod member;
+mod metrics;
 mod new_key;
 mod not_mine;
 mod port;

@@ -95,6 +95,8 @@ pub(crate) struct Member {
     /// Hand-overs that ended before `on_revoked` returned.
     pub(crate) unflushed: Counter,
     pub(crate) metrics: Mutex<Registry>,
+    /// In a holder: the last metrics of its application, as text.
+    pub(crate) delegated_metrics: Mutex<String>,
     /// Answers that the lease thread has not picked up yet.
     answers: Mutex<Answers>,
     answered: Notify,
@@ -162,6 +164,7 @@ impl Member {
             calls: AtomicU32::new(0),
             unflushed,
             metrics: Mutex::new(metrics),
+            delegated_metrics: Mutex::default(),
             answers: Mutex::default(),
             answered: Notify::new(),
             failures: Mutex::default(),

@@ -220,10 +220,7 @@ impl<H: Handler> Shards<H> {
     /// The lease's metrics in the OpenMetrics text format, under the names that `shard-executor` uses.
     #[must_use]
     pub fn metrics(&self) -> String {
-        let mut text = String::new();
-        prometheus_client::encoding::text::encode(&mut text, &lock(&self.host.member.metrics))
-            .expect("writing to a string cannot fail");
-        text
+        crate::metrics::text(&self.host.member)
     }
 
     /// Waits for `signal`, then [leaves](Self::leave). Stop your server after this returns, so that it can redirect, and

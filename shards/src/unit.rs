@@ -2,14 +2,15 @@
 
 use crate::host::Host;
 use crate::member::Member;
-use crate::{Error, Handler, lock};
+use crate::{Error, Handler, lock, metrics};
+use leasehold_actors::extension::metrics_socket;
 use leasehold_model::unit::{
     ADMITTED, Announcement, Heartbeat, Order, Report, STORE_FAILING, Service, announcement_socket,
 };
 use std::convert::Infallible;
 use std::io::{self, ErrorKind, Write};
 use std::os::unix::net::UnixStream;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
@@ -26,6 +27,7 @@ pub(crate) struct Unit {
     stream: UnixStream,
     /// Without its kinds, which the member has.
     service: Service,
+    metrics_socket: PathBuf,
     _announcement: Option<UnixStream>,
 }
 
@@ -49,7 +51,8 @@ impl Unit {
             let socket = socket.display();
             Error::Failed(format!("the `shard-manager` that started this process does not answer at {socket}: {error}"))
         };
-        Ok(Self { stream: stream.map_err(gone)?, service, _announcement: announcement })
+        let metrics_socket = metrics_socket(socket);
+        Ok(Self { stream: stream.map_err(gone)?, service, metrics_socket, _announcement: announcement })
     }
 
     /// Reports until it is dropped. If the unit ends first, the executor leaves, since nobody supervises it.
@@ -60,7 +63,10 @@ impl Unit {
             let (reader, writer) = stream.split();
             tokio::try_join!(listen(reader, member), report(writer, host, self.service), beat(host))
         };
-        let Err(error) = talk.await;
+        let Err(error) = tokio::select! {
+            end = talk => end,
+            never = metrics::serve_unit(&self.metrics_socket, member) => match never {},
+        };
         tracing::warn!(%error, "the `shard-manager` that started this process has gone; leaving the cluster");
         member.leaving.set(()).ok();
         std::future::pending().await

@@ -16,6 +16,7 @@ pub(crate) use setup::Setup;
 
 use crate::agents::{AgentTypes, shipped};
 use crate::cli::{Exit, Failure};
+use crate::http::UnitMetrics;
 use crate::serve::gateway::{GatewayProcess, service_dialer};
 use crate::serve::manager::ManagerProcess;
 use crate::unit::join_options;
@@ -126,7 +127,8 @@ impl Cluster {
         let types = types.map_err(|why| Failure::new(Exit::Usage, format!("--uses {why}")))?;
         let (manager, name) = setup.manager(plan).await?;
         let has_started = Arc::default();
-        let (gateway, loaded) = setup.gateway(plan, manager.grpc, &has_started).await?;
+        let metrics = Arc::new(UnitMetrics { manager: Some(manager.metrics.clone()), copies: Default::default() });
+        let (gateway, loaded) = setup.gateway(plan, manager.grpc, &has_started, &metrics).await?;
         let worker = setup.program.as_ref().map(|program| join_options(&loaded, name.as_str(), &program.store));
         let (executors, security) = (BTreeMap::new(), setup.security.clone());
         let mut cluster = Self { manager, gateway, executors, types, security, worker, has_started };
@@ -141,6 +143,8 @@ impl Cluster {
         if let Some(options) = &cluster.worker {
             let dialer = service_dialer(&loaded, &setup.security)?.unwrap_or_else(Dialer::tcp);
             let copies = copies::start(&setup, options, &cluster.manager.handle, &dialer).await?;
+            let socket = |number| copies[&executor_name(number)].application.metrics_socket.clone();
+            metrics.copies.get_or_init(|| (1..=copies.len()).map(socket).collect());
             cluster.executors.extend(copies.into_iter().map(|(name, copy)| (name, Slot::Application(Box::new(copy)))));
         }
         Ok(cluster)

@@ -3,6 +3,7 @@
 use super::{ANY_PORT, Plan, Program};
 use crate::agents::QuotaUse;
 use crate::cli::{Exit, Failure};
+use crate::http::UnitMetrics;
 use crate::serve::gateway::{GatewayProcess, Public};
 use crate::serve::manager::ManagerProcess;
 use crate::unit::{GATEWAY_DEFAULTS, Settings};
@@ -88,6 +89,7 @@ impl Setup {
         plan: &Plan,
         manager: SocketAddr,
         has_started: &Arc<AtomicBool>,
+        metrics: &Arc<UnitMetrics>,
     ) -> Result<(GatewayProcess, Loaded<GatewayConfig>), Failure> {
         let start = async |[grpc, http, api]: [SocketAddr; 3]| {
             let http = self.port.map_or(http, |port| SocketAddr::new(http.ip(), port));
@@ -104,6 +106,7 @@ impl Setup {
                 health_path: "/readyz".to_owned(),
                 not_ready: Arc::new(not_ready),
                 executor: Arc::new(|| None),
+                metrics: Arc::clone(metrics),
             });
             let gateway = GatewayProcess::launch_for(public, &loaded, &self.security).await?;
             loaded.warnings.iter().for_each(|warning| tracing::warn!("{warning}"));

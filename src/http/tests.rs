@@ -6,6 +6,7 @@ use super::socket::DRAIN_MOST;
 use super::*;
 use axum::body::{Body, Bytes};
 use axum::routing::post;
+use prometheus_client::registry::Registry;
 use std::time::{Duration, SystemTime};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
 use tokio::net::{TcpListener, TcpStream};
@@ -22,7 +23,7 @@ fn open(routes: Router) -> super::Guarded {
 }
 
 fn ready() -> Router {
-    operations(Operations { not_ready: Box::new(|| None), registry: Registry::default() })
+    operations(Operations { not_ready: Box::new(|| None), metrics: Metrics::new(Registry::default()) })
 }
 
 #[tokio::test]

@@ -8,7 +8,7 @@ use super::{aside, bind, certificate, limits, store_url};
 use crate::agents::Quotas;
 use crate::bridge::{Bridge, BridgeSettings};
 use crate::cli::{Exit, Failure};
-use crate::http::{self, Guarded, Operations};
+use crate::http::{self, Guarded, Metrics, Operations};
 use leasehold_actors::clock::HolderClock;
 use leasehold_actors::holder::lease_holder::Crash;
 use leasehold_agents::agent_core::AgentLimits;
@@ -98,7 +98,8 @@ impl ExecutorProcess {
         let mut servers = Servers::default();
         let server = || ExecutorServer::new(front.clone(), front.clone()).limits(limits(&config.limits));
         let tunnel = tunnel.map(|tunnel| tunnel.serve(server().tunnel_service(), &mut servers, &mut registry));
-        let routes = http::operations(Operations { not_ready: not_ready(&front, tunnel), registry });
+        let metrics = Metrics::new(registry);
+        let routes = http::operations(Operations { not_ready: not_ready(&front, tunnel), metrics });
         let routes = http::only(routes, "/livez, /readyz and /metrics");
         let connections = config.limits.connections as usize;
         let calls = server().access(&access).serve(grpc_listener, servers.shutdown());

@@ -3,7 +3,7 @@
 use super::load_security;
 use crate::cli::target::router;
 use crate::cli::{Exit, Failure};
-use crate::http::{Closing, Guarded, Operations};
+use crate::http::{Closing, Guarded, Metrics, Operations, UnitMetrics};
 use crate::serve::servers::Servers;
 use crate::serve::{bind, certificate, limits};
 use axum::serve::Listener;
@@ -45,6 +45,8 @@ pub(crate) struct Public {
     pub executor: Arc<dyn Fn() -> Option<Owner> + Send + Sync>,
     /// As [`forward::Unit::is_aside`].
     pub is_aside: Arc<dyn Fn() -> bool + Send + Sync>,
+    /// What its own `/metrics` adds.
+    pub metrics: Arc<UnitMetrics>,
 }
 
 impl Public {
@@ -139,7 +141,7 @@ impl GatewayProcess {
         }
         let managers = || Managers::dial(dialer.clone(), &config.route.managers);
         let reservations = ReservationClient::new(managers, config.limits.calls, servers.shutdown());
-        let operations = operations(&router, &forwarder, tunnels.as_ref(), security);
+        let operations = operations(&router, &forwarder, tunnels.as_ref(), security, public.as_ref());
         let routes = http::routes(router.clone(), reservations, deadline, operations);
         let connections = config.limits.connections as usize;
         let server = AgentServer::new(Arc::new(router.clone())).limits(limits).access(&access);
@@ -248,7 +250,13 @@ async fn start_tunnels(
 }
 
 /// Health and metrics. A gateway is ready once it has a routing table and, with tunnels, has joined.
-fn operations(router: &Router, forwarder: &Forwarder, tunnels: Option<&Tunnels>, security: &Security) -> axum::Router {
+fn operations(
+    router: &Router,
+    forwarder: &Forwarder,
+    tunnels: Option<&Tunnels>,
+    security: &Security,
+    public: Option<&Public>,
+) -> axum::Router {
     let mut registry = Registry::default();
     certificate::register_expiry(&mut registry, security, None);
     let own = registry.sub_registry_with_prefix("leasehold");
@@ -259,5 +267,6 @@ fn operations(router: &Router, forwarder: &Forwarder, tunnels: Option<&Tunnels>,
     }
     let (asked, joining) = (router.clone(), tunnels.map(Tunnels::readiness));
     let not_ready = move || asked.not_ready().or_else(|| joining.as_ref()?()).map(str::to_owned);
-    crate::http::operations(Operations { not_ready: Box::new(not_ready), registry })
+    let metrics = Metrics::new(registry).with_unit(public.map(|it| Arc::clone(&it.metrics)));
+    crate::http::operations(Operations { not_ready: Box::new(not_ready), metrics })
 }

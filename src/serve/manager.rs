@@ -4,7 +4,7 @@ use super::executor::make_folder;
 use super::servers::Servers;
 use super::{aside, bind, certificate, limits, load_security, store_url};
 use crate::cli::{Exit, Failure};
-use crate::http::{self, Guarded, Operations};
+use crate::http::{self, Guarded, Metrics, Operations};
 use crate::page::{self, Source};
 use leasehold_actors::clock::GranterClock;
 use leasehold_actors::manager::{
@@ -47,6 +47,7 @@ pub struct ManagerProcess {
     pub grpc: SocketAddr,
     /// Where HTTP is served.
     pub http: SocketAddr,
+    pub(crate) metrics: Metrics,
     /// The way to its actors.
     pub handle: ManagerHandle,
     ended: watch::Receiver<Option<LeadershipEnd>>,
@@ -158,7 +159,8 @@ impl ManagerProcess {
         let connections = config.limits.connections as usize;
         let source = Source::Local(handle.clone(), grpc.to_string());
         let page = page::routes(source, security, connections, servers.stopping(), &mut registry);
-        let routes = http::operations(Operations { not_ready, registry }).merge(page);
+        let metrics = Metrics::new(registry);
+        let routes = http::operations(Operations { not_ready, metrics: metrics.clone() }).merge(page);
         let routes = http::only(
             routes.merge(lookup::at_manager(handle.clone())),
             "/, /v1/status, /v1/may-restart, /v1/where/KEY, /v1/presence/NAME, /livez, /readyz and /metrics",
@@ -170,7 +172,7 @@ impl ManagerProcess {
         servers
             .serve("HTTP", http::serve(http_listener, routes, connections, servers.shutdown(), http::Closing::QUICK));
         tracing::info!(%grpc, %http, "serving");
-        Ok(Self { grpc, http, handle, ended, servers })
+        Ok(Self { grpc, http, metrics, handle, ended, servers })
     }
 
     /// Why the leadership ended, once it has, or why nobody can call this process any more.

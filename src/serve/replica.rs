@@ -11,7 +11,7 @@ use super::proven_witnesses::ProvenWitnesses;
 use super::servers::{Servers, told};
 use super::{bind, certificate, limits, load_security};
 use crate::cli::{Exit, Failure};
-use crate::http::{self, Guarded, Operations};
+use crate::http::{self, Guarded, Metrics, Operations};
 use crate::page::{self, Source};
 use crate::runtime::on_own_thread;
 use actix::Addr;
@@ -44,6 +44,7 @@ pub struct ReplicaProcess {
     pub grpc: SocketAddr,
     /// Where HTTP is served.
     pub http: SocketAddr,
+    pub(crate) metrics: Metrics,
     pub(crate) status: watch::Receiver<LeaderStatus>,
     election: Addr<Election>,
     ended: watch::Receiver<Option<ElectionEnd>>,
@@ -165,7 +166,8 @@ impl ReplicaProcess {
         let (front, status) = (front.with_unit(unit.as_ref().map(|it| it.host.clone())), standing.clone());
         let source = Source::Replica(front.clone(), roster, address.clone());
         let page = page::routes(source, security, connections, servers.stopping(), &mut registry);
-        let routes = http::operations(Operations { not_ready, registry }).merge(page);
+        let metrics = Metrics::new(registry);
+        let routes = http::operations(Operations { not_ready, metrics: metrics.clone() }).merge(page);
         let routes = routes.merge(http::leaderz(standing.clone(), address.clone()));
         let routes = Guarded::new(http::only(routes.merge(lookup::at_manager(front.clone())), PATHS), &access);
         match leadership.standby_grpc {
@@ -186,7 +188,7 @@ impl ReplicaProcess {
         servers
             .serve("HTTP", http::serve(http_listener, routes, connections, servers.shutdown(), http::Closing::PATIENT));
         tracing::info!(%grpc, %http, "serving");
-        Ok(Self { grpc, http, status, election, ended, signs, witness, _witness_names, servers })
+        Ok(Self { grpc, http, metrics, status, election, ended, signs, witness, _witness_names, servers })
     }
 
     /// Why it can never lead, or not be reached where it does, once that is known.

@@ -8,6 +8,7 @@ use super::watchdog::{self, HungAfter, Verdict, Watchdog};
 use super::{ServiceCheck, Status, StopTimes};
 use crate::cli::{Exit, Failure};
 use futures::future::OptionFuture;
+use leasehold_actors::extension::metrics_socket;
 use leasehold_config::typed;
 use leasehold_hold::unit_folders::UnitFolder;
 use leasehold_model::backoff::doubled;
@@ -18,7 +19,7 @@ use rustix::process::Signal;
 use std::convert::Infallible;
 use std::ffi::OsString;
 use std::net::SocketAddr;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 use tempfile::TempDir;
@@ -68,6 +69,7 @@ enum Order {
 
 /// An application that is kept running. Dropping it begins its stop.
 pub(crate) struct Application {
+    pub metrics_socket: PathBuf,
     status: watch::Receiver<Status>,
     orders: watch::Sender<Order>,
     ended: Arc<SetOnce<Result<(), Failure>>>,
@@ -100,7 +102,7 @@ impl Application {
         tokio::task::spawn_local(
             async move { own.set(supervisor.run_beside(link, announcements, own_orders).await).ok() },
         );
-        Ok(Self { status: watched, orders, ended, _folder: folder })
+        Ok(Self { metrics_socket: metrics_socket(&socket), status: watched, orders, ended, _folder: folder })
     }
 
     pub(crate) fn status(&self) -> watch::Receiver<Status> {

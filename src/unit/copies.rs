@@ -6,6 +6,7 @@ use futures::future::{join_all, try_join_all};
 use leasehold_model::message::Owner;
 use rustix::process::Signal;
 use std::os::unix::process::ExitStatusExt;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use tokio::sync::watch;
@@ -21,6 +22,10 @@ impl Copies {
 
     pub(crate) fn statuses(&self) -> Arc<Statuses> {
         Arc::new(Statuses { all: self.0.iter().map(Application::status).collect(), turns: AtomicUsize::new(0) })
+    }
+
+    pub(crate) fn metrics_sockets(&self) -> Vec<PathBuf> {
+        self.0.iter().map(|copy| copy.metrics_socket.clone()).collect()
     }
 
     /// Fails as soon as one cannot go on.

@@ -12,6 +12,7 @@ mod settings;
 pub(crate) use settings::{Options, Plan};
 
 use crate::cli::{Exit, Failure};
+use crate::http::UnitMetrics;
 use crate::serve::gateway::{GatewayProcess, Public, service_dialer};
 use crate::serve::replica::{InUnit, ReplicaProcess};
 use crate::serve::{bind, load_security};
@@ -127,6 +128,10 @@ impl Unit {
             }),
             executor: Arc::new(move || own.next_serving()),
             is_aside: Arc::new(move || for_reports.borrow().not_ready.is_some()),
+            metrics: Arc::new(UnitMetrics {
+                manager: self.manager.as_ref().map(|it| it.metrics.clone()),
+                copies: self.copies.metrics_sockets().into(),
+            }),
         })
     }
 

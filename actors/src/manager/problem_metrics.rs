@@ -1,5 +1,6 @@
 //! The problems that `status` lists, as a metric (U9). That list is bounded, and so are the series.
 
+use crate::labels::shows_keys;
 use leasehold_model::problem::ProblemStatus;
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::family::Family;
@@ -34,6 +35,7 @@ impl ProblemMetrics {
         let mut counts = BTreeMap::new();
         for ProblemStatus { problem, .. } in listed {
             let (kind, key) = problem.object.clone().map(|it| (it.kind, it.key)).unwrap_or_default();
+            let key = if shows_keys() { key } else { String::new() };
             *counts.entry(Labels { sort: problem.what.clone(), kind, key }).or_default() += 1;
         }
         let mut shown = self.shown.lock().unwrap_or_else(PoisonError::into_inner);

@@ -1,6 +1,7 @@
 //! Names a slow callback in the log and the metrics. It is never cancelled for being slow.
 
 use super::Storage;
+use leasehold_actors::labels::shows_keys;
 use leasehold_persistence::objects::ObjectId;
 use std::sync::Arc;
 use std::time::Duration;
@@ -43,7 +44,7 @@ async fn report(
     count.inc();
     loop {
         name = name.or_else(|| storage.slow_names.try_acquire().ok());
-        if name.is_some() {
+        if name.is_some() && shows_keys() {
             metrics.alarm_running.get_or_create(&labels).set(began.elapsed().as_secs().cast_signed());
         }
         if timeout(UPDATE_EVERY, &mut ended).await.is_ok() {

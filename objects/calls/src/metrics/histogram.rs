@@ -46,8 +46,7 @@ impl TypedMetric for Times {
 impl EncodeMetric for Times {
     fn encode(&self, mut encoder: MetricEncoder) -> std::fmt::Result {
         let (counts, sum) = (self.buckets(), Duration::from_micros(self.0.sum_us.load(Ordering::Relaxed)));
-        // The encoder writes `f64::MAX` as `+Inf`.
-        let buckets = Vec::from_iter(self.0.bounds.iter().copied().chain([f64::MAX]).zip(counts));
+        let buckets = Vec::from_iter(self.0.bounds.iter().copied().chain([f64::INFINITY]).zip(counts));
         encoder.encode_histogram::<NoLabelSet>(sum.as_secs_f64(), counts.iter().sum(), &buckets, None)
     }
 
