@@ -38,7 +38,8 @@ async def j11_what_migrate_makes_is_committed_with_its_unknown_fields(row, migra
     async with migrating(row, migrate) as second:
         await answer(second, "commit", 1, type="committed", version=4)
         [commit] = second.sent("commit")
-        assert (commit["json"], commit["runs"]) == (stored, [{"run": 1, "outcome": '{"result":true}'}])
+        [run] = commit["runs"]
+        assert (commit["json"], run["run"], run["outcome"]) == (stored, 1, '{"result":true}')
         assert (await second.request("ran"))["outcome"] == '{"result":true}'
 
 

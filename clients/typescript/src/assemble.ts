@@ -47,6 +47,7 @@ export function assemble<S>(setup: Setup<S>): Parts<S> {
   const member: Member<S, Lease> = new Member({ name, hasUnit, handler, logger, clock, newLease });
   const admission = new Admission(member, { hash, notMine });
   const objects = setup.objects && new ObjectsLayer(admission, setup.objects, (kind) => member.addKind(kind));
+  if (objects) member.metrics = () => objects.metrics.text();
   for (const kind of setup.kinds) objects?.bind(kind);
   const shards: Shards<S> = new Shards(member, admission, objects);
   const secondConnection: LinkSetup["secondConnection"] =

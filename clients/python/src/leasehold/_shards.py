@@ -106,6 +106,9 @@ class HandlerService:
     def kinds(self) -> list[str]:
         return self._shards._objects.kind_names()
 
+    def metrics(self) -> str:
+        return self._shards._objects.metrics()
+
     def drop_cache(self, number: int) -> None:
         self._shards._objects.store.catch_up_with_drop(number)
 

@@ -16,6 +16,7 @@ const MAX_UNANSWERED = 256;
 const SHARDS_PER_MS = 200;
 /** The same after an answer. The holder then waits for a claim, and each step of a drain with it. */
 const AWAITED_SHARDS_PER_MS = 4000;
+const SEND_METRICS_MS = 500;
 
 export interface MemberSetup<S, L> extends TableSetup<S, L> {
   readonly name: string;
@@ -44,6 +45,9 @@ export class Member<S, L> {
   settled = false;
   leaving = false;
   unfit: string | undefined;
+  /** The metrics of objects that only this process knows, as OpenMetrics text. */
+  metrics: () => string = () => "";
+  #metricsAt = Number.NEGATIVE_INFINITY;
   readonly #hasUnit: boolean;
   /** The names of the declared kinds, by which a unit knows the service. */
   #kinds: readonly string[] | undefined;
@@ -105,6 +109,7 @@ export class Member<S, L> {
       ...unscoped(() => this.table.holdings()),
       reservations: this.reservations.open(),
       kinds: this.#kinds,
+      metrics: this.#dueMetrics(),
       unfit: this.unfit,
       leave: this.leaving || undefined,
       resume: this.stall.asking || undefined,
@@ -113,6 +118,15 @@ export class Member<S, L> {
     const line = this.requests.send(claim);
     if (line !== undefined && this.#sent.length < MAX_UNANSWERED) this.#sent.push({ line, at });
     return line !== undefined;
+  }
+
+  /** The holder keeps them for the unit, so that a scrape never waits for this process. */
+  #dueMetrics(): string | undefined {
+    const { table } = this;
+    if (!this.#hasUnit || table.clock() < this.#metricsAt + SEND_METRICS_MS) return undefined;
+    this.#metricsAt = table.clock();
+    const name = "leasehold_executor_unflushed_handovers";
+    return `${this.metrics()}# TYPE ${name} counter\n${name}_total ${table.unflushed}\n`;
   }
 
   addKind(name: string): void {

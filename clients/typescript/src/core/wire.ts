@@ -81,6 +81,7 @@ export interface Claim extends Holdings {
   seen: number;
   reservations: number[];
   kinds?: readonly string[];
+  metrics?: string;
   unfit?: string;
   leave?: true;
   resume?: true;

@@ -90,7 +90,7 @@ export interface Change extends WireState {
   sends?: Send[];
   cancels?: string[];
   outputs?: NewOutput[];
-  runs?: { run: number; outcome: string }[];
+  runs?: { run: number; outcome: string; elapsed_us?: number }[];
 }
 
 export type Commit = { type: "commit"; version: WireInteger; base?: string } & Address & Change;
@@ -152,7 +152,7 @@ export type Notice =
   | { type: "alarms"; kind: string; max: number }
   | ({ type: "alarm_done" } & AlarmOutcome & Address)
   | { type: "cache_dropped"; drop: number }
-  | ({ type: "ran"; run: number } & Verdict)
+  | ({ type: "ran"; run: number; elapsed_us?: number } & Verdict)
   | ({ type: "peeked"; run: number } & WireState)
   | TaskLine
   | TimeUsed

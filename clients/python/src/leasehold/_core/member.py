@@ -35,6 +35,7 @@ GATHER_PER_SHARD_S, GATHER_PER_MOVING_SHARD_S = 1e-6, 15e-6
 BATCH_SHARDS = 128
 # The event loop's timers stop while the machine sleeps, so the deadline is also checked this often.
 WATCH_S = 1.0
+SEND_METRICS_S = 0.5
 SAMPLE_LOAD_S = 1.0
 MAX_UNANSWERED_CLAIMS = 4096
 
@@ -80,7 +81,7 @@ class Member:
         self._have, self._calls, self._load = ShardNumbers(), ShardNumbers(), ShardNumbers()
         # The shards whose count of calls has changed since the last claim. Any thread adds to it.
         self.called: set[int] = set()
-        self._sampled_at = -math.inf
+        self._sampled_at = self._metrics_at = -math.inf
 
         self._sent_at: OrderedDict[int, float] = OrderedDict()
         self._claim_due: asyncio.Handle | None = None
@@ -368,7 +369,15 @@ class Member:
         claim = {"type": "claim", "seen": self._seen, "have": self._have}
         if "unit" in self._options:
             claim["kinds"] = self.service.kinds()
+            optional["metrics"] = self._due_metrics()
         return claim | {name: value for name, value in optional.items() if value}
+
+    def _due_metrics(self) -> str | None:
+        """The holder keeps them for the unit, so that a scrape never waits for this process."""
+        if now() < self._metrics_at + SEND_METRICS_S:
+            return None
+        self._metrics_at, name = now(), "leasehold_executor_unflushed_handovers"
+        return f"{self.service.metrics()}# TYPE {name} counter\n{name}_total {self.unflushed}\n"
 
     def _objections(self) -> tuple[dict[int, Message], dict[int, int]]:
         """The refusals and the floors of the shards that the holder still lists."""

@@ -61,7 +61,7 @@ class Runtime:
         store, cache = self.store, self.store.cache
         turns = {
             f'_total{{kind="{kind.name}",outcome="{outcome}"}}': count
-            for kind in self._kinds.values()
+            for kind in list(self._kinds.values())
             for outcome, count in kind.turns.items()
         }
         families = [

@@ -130,7 +130,8 @@ export class Batch {
     for (const { run, execution, changes } of this.#parts) {
       const { verdict, failure } = execution;
       const isStored = changes || run.line.keep || (run.consumesMessage && !failure);
-      if (isStored && "outcome" in verdict) runs.push({ run: run.line.run, outcome: verdict.outcome });
+      if (isStored && "outcome" in verdict)
+        runs.push({ run: run.line.run, outcome: verdict.outcome, elapsed_us: run.elapsedUs });
     }
     if (runs.length === 0) return void this.#access.check();
     const change = changeBetween(this.#row, this.#next, this.#writes);

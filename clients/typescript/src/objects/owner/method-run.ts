@@ -65,6 +65,7 @@ export class MethodRun {
   /** Unset once the method has had them, and may have changed them. */
   #args: unknown[] | undefined;
   #interruption: Refusal | undefined;
+  #began: number | undefined;
 
   constructor(line: RunLine, { kind, method, args, trace, reply }: RunSetup) {
     this.line = line;
@@ -84,6 +85,11 @@ export class MethodRun {
   /** Whether it has a stored message or timer, which only a commit removes. Nobody reads its result. */
   get consumesMessage(): boolean {
     return Boolean(this.line.message) && this.method !== this.method.kind.migration;
+  }
+
+  /** The time since its last execution began. The holder's metrics take the rest for its wait. */
+  get elapsedUs(): number | undefined {
+    return this.#began === undefined ? undefined : Math.round((performance.now() - this.#began) * 1000);
   }
 
   /** They end before the first that cannot share a commit. */
@@ -133,6 +139,7 @@ export class MethodRun {
   #execute(access: Access, row: Row): Execution | Promise<Execution> {
     const { line, method, trace } = this;
     this.stage = "begun";
+    this.#began = performance.now();
     access.until = "half the grace";
     trace?.step("method");
     const cause: Cause = {

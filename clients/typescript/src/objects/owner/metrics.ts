@@ -21,6 +21,10 @@ export class Metrics {
 
   /** Adds them to the holder's text. */
   addTo(text: string): string {
+    return `${text.replace(/# EOF\n?$/, "")}${this.text()}# EOF\n`;
+  }
+
+  text(): string {
     const { count, bytes, evictions } = this.#cache;
     const turns = [...this.#turns].flatMap(([kind, counts]) =>
       Object.entries(counts).map(([outcome, value]) => `_total{kind="${kind}",outcome="${outcome}"} ${value}`),
@@ -32,7 +36,7 @@ export class Metrics {
       family("cached_bytes", "gauge", "The encoded size of the objects in memory", [` ${bytes}`]),
       family("evictions", "counter", "Objects that left a full cache or were idle", [`_total ${evictions}`]),
     ];
-    return `${text.replace(/# EOF\n?$/, "")}${families.join("")}# EOF\n`;
+    return families.join("");
   }
 }
 

@@ -81,7 +81,8 @@ export class RunIntake {
     if (this.#open.get(id) !== run) return;
     this.#open.take(id);
     if (run instanceof MethodRun && run.isCommitted && this.#context.store.has("ends_at_commit")) return;
-    this.#context.store.tell({ type: "ran", run: id, ...verdict });
+    const elapsedUs = run instanceof MethodRun ? run.elapsedUs : undefined;
+    this.#context.store.tell({ type: "ran", run: id, elapsed_us: elapsedUs, ...verdict });
   };
 
   async #queue(run: MethodRun): Promise<void> {

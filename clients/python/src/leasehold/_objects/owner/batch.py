@@ -38,7 +38,8 @@ class Uncommitted:
         self.data: Encoded | None = cached.data
         self.alarm, self.encoded_here = cached.alarm, cached.encoded_here
         self.logs: Mapping[str, int] = cached.logs
-        self.change = Change(runs=[])
+        self.change = Change()
+        self._stored: list[Run] = []
         self.size = 0
 
     def decode(self) -> Any:
@@ -56,9 +57,14 @@ class Uncommitted:
             self.alarm = later.alarm if later.sets_alarm else self.alarm
             self.logs = later.logs_after(self.logs)
         if is_stored:
-            assert self.change.runs is not None
-            self.change.runs.append({"run": run.line["run"], "outcome": run.outcome})
+            self._stored.append(run)
             self.size += len(run.outcome)
+
+    def finish(self) -> Change:
+        self.change.runs = [
+            {"run": run.line["run"], "outcome": run.outcome, "elapsed_us": run.elapsed_us()} for run in self._stored
+        ]
+        return self.change
 
 
 class Batch(TurnAccess):
@@ -194,7 +200,7 @@ class Batch(TurnAccess):
             await self.end_block(cancelled)
             raise
         await self.end_block(None)
-        return base.change
+        return base.finish()
 
     def _run_plain(self, base: Uncommitted, begun: list[Run]) -> None:
         most, began = 1 if self._alone else MAX_RUNS, now()

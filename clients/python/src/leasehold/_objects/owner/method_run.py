@@ -10,6 +10,7 @@ from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any
 
 from ..._core.channel import Message
+from ..._core.clock import now
 from ..._core.errors import LeaseholdError, LeaseOver, QuotaError
 from ..._core.not_mine import NotMine
 from ..errors import NOT_FOUND_CODE, NotRun, ObjectError, Rejected
@@ -35,7 +36,7 @@ PASSING = ("BACKLOG_FULL", "OVERLOADED", "STORE_UNAVAILABLE", "UNREACHABLE")
 class Run:
     """`attempt` may come again, if a shared commit was refused."""
 
-    __slots__ = ("_arguments", "_result", "change", "failure", "is_error", "line", "method", "outcome", "trace")
+    __slots__ = ("_arguments", "_result", "began", "change", "failure", "is_error", "line", "method", "outcome", "trace")
 
     def __init__(self, line: Message, method: Method[*tuple[Any, ...], Any]) -> None:
         """Raises `ObjectError` if the arguments do not fit."""
@@ -46,6 +47,7 @@ class Run:
         self.failure: ObjectError | None = None
         self.outcome, self.is_error = "", False
         self.change: Change | None = None
+        self.began: float | None = None
 
     @property
     def has_failed(self) -> bool:
@@ -78,6 +80,10 @@ class Run:
         """A successor is then left to a later delivery."""
         if self.is_successor and self.trace is not None:
             self.trace.end("it is left to a later delivery")
+
+    def elapsed_us(self) -> int | None:
+        """The time since its last attempt began. The holder's metrics take the rest for its wait."""
+        return None if self.began is None else int((now() - self.began) * 1e6)
 
     def must_be_stored(self) -> bool:
         """Whether its outcome is committed even if nothing has changed."""
@@ -114,7 +120,7 @@ class Run:
 
     @contextmanager
     def _turn(self, access: TurnAccess, base: Base, load: tuple[int, int] | None) -> Iterator[Turn[Any] | None]:
-        self.failure, self.change, self.is_error = None, None, False
+        self.failure, self.change, self.is_error, self.began = None, None, False, now()
         if self.method._must_exist and base.data is None:
             self.outcome = error_outcome(Rejected(f"{access.cached} does not exist", NOT_FOUND_CODE))
             yield None

@@ -119,10 +119,10 @@ class RunIntake:
         if self._open.get(number, (None,))[0] is not run:
             return
         del self._open[number]
-        if failure is None:
-            self._store.channel.tell({"type": "ran", "run": number, "outcome": outcome})
-        else:
-            self._tell_refusal(number, failure)
+        end: Message = {"outcome": outcome} if failure is None else refusal_fields(failure)
+        if isinstance(run, Run):
+            end["elapsed_us"] = run.elapsed_us()
+        self._store.channel.tell({"type": "ran", "run": number} | end)
 
     def _tell_refusal(self, number: int, refusal: ObjectError) -> None:
         self._store.channel.tell({"type": "ran", "run": number} | refusal_fields(refusal))
