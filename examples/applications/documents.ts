@@ -16,6 +16,7 @@ import { openStorage } from "./storage.ts";
 const TABLES = "CREATE TABLE IF NOT EXISTS document (name text PRIMARY KEY, title text NOT NULL, content bytea)";
 const CREATE = "INSERT INTO document SELECT $4, $5 FROM owner";
 const STORE = "UPDATE document SET content = $5 FROM owner WHERE name = $4";
+const MAX_UNSENT_BYTES = 32 * 1024 * 1024;
 
 const [managers, address, database, ...rest] = process.argv.slice(2);
 if (!managers || !address || !database || rest.length > 0) {
@@ -74,7 +75,13 @@ const server = createServer(async (request, response) => {
   return response.writeHead(201, { location: `/documents/${name}` }).end(name);
 });
 
-new WebSocketServer({ server }).on("connection", (socket, request) => {
+const sockets = new WebSocketServer({ server });
+// Hocuspocus does not wait for a slow editor. One that is far behind connects again, and gets only what it lacks.
+setInterval(() => {
+  for (const socket of sockets.clients) if (socket.bufferedAmount > MAX_UNSENT_BYTES) socket.terminate();
+}, 1000).unref();
+
+sockets.on("connection", (socket, request) => {
   socket.on("error", (error) => console.error(`a connection broke: ${error.message}`));
   const { key, state: hocuspocus } = middleware.entry(request);
   const headers = request.headers as Record<string, string>;

@@ -6,6 +6,7 @@ import { test } from "node:test";
 import pg from "pg";
 import { launch, shows } from "../../../tests/page/harness.mjs";
 import { BIN, freePort, Processes } from "./processes.mjs";
+import { reconnectsOnlyWhenSilent } from "./silence.mjs";
 
 const CHAT = resolve("clients/typescript/build/examples/chat.js");
 // One room for each shard, so that every move takes a room with it.
@@ -248,4 +249,14 @@ test("the chat in Chromium, behind round robin", async (t) => {
     await page.press("input", "Enter");
     await shows(page, "#unsent", /spam \(slow down\)/);
   });
+});
+
+test("the chat's page replaces a silent socket, keeps an idle one, and lists more than 100 users", async (t) => {
+  const chat = new Chat();
+  await chat.start(t);
+  await reconnectsOnlyWhenSilent(t, chat.browser, `http://${chat.proxy}`, "#lines");
+  const { page } = await chat.openTab("full", "zed");
+  const visit = (_, at) => fetch(`http://${chat.proxy}/rooms/full/visits?user=u${at}`, { method: "POST" });
+  await Promise.all(Array.from({ length: 120 }, visit));
+  await shows(page, "#here", /^Here: (u\d+, ){120}zed$/);
 });

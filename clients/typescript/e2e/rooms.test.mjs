@@ -5,6 +5,7 @@ import { test } from "node:test";
 import pg from "pg";
 import { launch } from "../../../tests/page/harness.mjs";
 import { freePort, Processes } from "./processes.mjs";
+import { reconnectsOnlyWhenSilent } from "./silence.mjs";
 
 const binary = (name) => resolve(process.env.BIN || `${process.env.CARGO_TARGET_DIR ?? "target"}/debug`, name);
 const ROOMS = resolve("clients/typescript/build/examples/rooms.js");
@@ -45,7 +46,7 @@ async function startChat(t) {
   };
   const copies = await Promise.all([1, 2, 3].map(async () => startCopy(`127.0.0.1:${await freePort()}`)));
   const tabs = await Promise.all(["ann", "bob"].map((name) => openTab(browser, `${gateway}/rooms/caf%C3%A9`, name)));
-  return { world, database, startCopy, copies, tabs };
+  return { browser, gateway, world, database, startCopy, copies, tabs };
 }
 
 async function bothHearEachOther({ world, tabs }) {
@@ -98,3 +99,9 @@ for (const [event, signal, exitCode] of [
     await nothingIsLostOrDoubled(t, chat);
   });
 }
+
+test("the page replaces a silent socket, and keeps an idle one", async (t) => {
+  const { browser, gateway, tabs } = await startChat(t);
+  for (const { page } of tabs) await page.close();
+  await reconnectsOnlyWhenSilent(t, browser, gateway, "#messages");
+});

@@ -35,3 +35,14 @@ export const visit = rooms.method("visit", { args: [Name] }, (room, user) => {
 });
 
 const expire = rooms.method("expire", (room, user: string) => room.map("here").delete(user));
+
+/** Everybody in a room. One page may not have them all. */
+export async function present(room: string): Promise<string[]> {
+  const here = rooms.at(room).map("here");
+  const names: string[] = [];
+  for (;;) {
+    const page = await here.page({ after: names.at(-1), limit: 1000 });
+    if (page.length === 0) return names;
+    names.push(...page.map(([name]) => name));
+  }
+}

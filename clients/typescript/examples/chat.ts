@@ -11,7 +11,9 @@ import { readFileSync } from "node:fs";
 import websocket from "@fastify/websocket";
 import Fastify from "fastify";
 import { CursorLost, join, ShardMiddleware } from "leasehold";
-import { post, rooms, users, visit } from "./chat-kinds.js";
+import { post, present, rooms, users, visit } from "./chat-kinds.js";
+
+const HEARTBEAT_MS = 5000;
 
 interface Route {
   Params: { room: string };
@@ -40,12 +42,15 @@ app.post<Route>("/rooms/:room/lines", ({ params, query, headers, body }) =>
 
 app.post<Route>("/rooms/:room/visits", async ({ params, query }) => {
   await visit.call(params.room, query.user);
-  return (await rooms.at(params.room).map("here").page()).map(([user]) => user);
+  return present(params.room);
 });
 
 app.get<Route>("/rooms/:room/lines", { websocket: true }, async (socket, { params, query }) => {
   const closed = new AbortController();
   socket.on("close", () => closed.abort());
+  // An empty message tells the page that the connection works. Scripts cannot see pings.
+  const heartbeat = setInterval(() => socket.bufferedAmount === 0 && socket.send(""), HEARTBEAT_MS);
+  socket.on("close", () => clearInterval(heartbeat));
   const lines = rooms.at(params.room).log("lines");
   try {
     for await (const line of lines.follow({ after: query.after, last: 100, signal: closed.signal })) {

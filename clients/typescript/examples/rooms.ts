@@ -26,6 +26,7 @@ const STORE = `WITH owner AS (SELECT FROM room_shard WHERE shard = $1 AND epoch 
   FROM owner ON CONFLICT (room, id) DO UPDATE SET id = $5 RETURNING number, id, body`;
 const BATCH = 100;
 const READ = `SELECT number, id, body FROM room_message WHERE room = $1 AND number > $2 ORDER BY number LIMIT ${BATCH}`;
+const HEARTBEAT_MS = 5000;
 const CLOSE = { invalid: 1008, failed: 1011 };
 
 interface Message {
@@ -155,6 +156,9 @@ sockets.shouldHandle = ({ url = "" }) => ROUTE.test(url);
 sockets.on("connection", (socket, request) => {
   const { key } = middleware.entry(request);
   const after = Number(ROUTE.exec(request.url ?? "")?.[1] ?? 0);
+  // An empty message tells the page that the connection works. Scripts cannot see pings.
+  const heartbeat = setInterval(() => socket.bufferedAmount === 0 && socket.send(""), HEARTBEAT_MS);
+  socket.on("close", () => clearInterval(heartbeat));
   // The last write may outlast the connection, so the loop has an entry of its own.
   shards
     .enter(key, (entry) => chat(entry, key, after, socket))

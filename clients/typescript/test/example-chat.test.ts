@@ -3,7 +3,7 @@
 import assert from "node:assert/strict";
 import { type TestContext, test } from "node:test";
 import { TestShards } from "leasehold/testkit";
-import { post, rooms, users, visit } from "../examples/chat-kinds.js";
+import { post, present, rooms, users, visit } from "../examples/chat-kinds.js";
 
 async function start(t: TestContext) {
   const cluster = new TestShards(undefined, 1, { kinds: [rooms, users] });
@@ -14,7 +14,7 @@ async function start(t: TestContext) {
 
 const lines = async (room: string) =>
   (await rooms.at(room).log("lines").page()).map(([, { user, text }]) => `${user}: ${text}`);
-const here = async () => (await rooms.at("lobby").map("here").page()).map(([user]) => user);
+const here = () => present("lobby");
 
 test("a line that is posted twice, or whose commit gets no answer, reaches the room once", async (t) => {
   const cluster = await start(t);
@@ -55,4 +55,11 @@ test("an empty or long line and a bad name are refused", async (t) => {
   for (const text of ["", "x".repeat(2001)]) await assert.rejects(post.call("ann", "lobby", text), refused);
   await assert.rejects(post.call("ann", "", "hi"), refused);
   await assert.rejects(visit.call("lobby", "x".repeat(33)), refused);
+});
+
+test("a room lists more users than one page has", async (t) => {
+  await start(t);
+  const names = Array.from({ length: 1001 }, (_, at) => `user-${at}`).sort();
+  for (const name of names) await visit.call("lobby", name);
+  assert.deepEqual(await here(), names);
 });
