@@ -1,6 +1,6 @@
 /** The kind that plays the scripts of tests/contract/README.md. */
 
-import { Kind, Rejected, type Task, type TaskFailure, type Turn } from "leasehold";
+import { Kind, type OutputTask, Rejected, type Task, type TaskFailure, type Turn } from "leasehold";
 import { unlessAborted } from "#internal/core/waiting";
 import { gate } from "./support.js";
 
@@ -45,7 +45,11 @@ export class Boxes {
   readonly methods: Record<string, Json>;
   /** The scenario's time 0. */
   start = 0;
-  readonly #tasks: Record<string, Json>;
+  /** The cursor of the last event that an `output` step has taken. */
+  cursor: string | undefined;
+  readonly tasks: Record<string, Json>;
+  /** The ids that `start` has returned. */
+  readonly started: string[] = [];
   readonly #ids: string[] = [];
   readonly #flags = new Map<string, ReturnType<typeof gate> & { isSet?: true }>();
 
@@ -82,10 +86,12 @@ export class Boxes {
         return parts;
       }),
     };
-    this.#tasks = {
+    this.tasks = {
       work: kind.task("work", { tries: 3, timeoutMs: 60_000, limit: 2, then: run, onFailure }, work),
       once: kind.task("once", { tries: 1, then: run, onFailure }, work),
       bare: kind.task("bare", work),
+      stream: kind.task("stream", { tries: 2, timeoutMs: 60_000, limit: 2, then: run, onFailure, output: true }, work),
+      brief: kind.task("brief", { tries: 1, onFailure, output: true, keepOutputMs: 10_000 }, work),
     };
   }
 
@@ -163,7 +169,10 @@ export class Boxes {
         else box.schedule(this.#timing(when), this.methods[method], key, sent);
       },
       again: (ms) => box.schedule({ at: new Date(Number(box.due) + ms) }, this.methods.run, box.key, script),
-      start: (task, sent, when = {}) => this.#tasks[task].with(this.#timing(when)).start(box, sent),
+      start: (task, sent, when = {}) => {
+        const id = this.tasks[task].with(this.#timing(when)).start(box, sent);
+        if (id !== undefined) this.started.push(id);
+      },
       append: (of, value) => collection(box, of).append(this.#value(box, value)),
       put: (of, position, value) => collection(box, of).put(position, this.#value(box, value)),
       remove: (of, position) => collection(box, of).delete(position),
@@ -182,6 +191,10 @@ export class Boxes {
           throw error;
         }),
       own_call: async (script) => void this.marks.push(...((await task.call(this.methods.run, script)) as unknown[])),
+      emit: (value) => (task as OutputTask).emit(this.#value(task, value)),
+      emit_many: async (count) => {
+        for (let item = 1; item <= count; item++) await (task as OutputTask).emit(item);
+      },
       return: (script) => script,
       in_attempt: (number, action) => (task.attempt === number ? act(this.#inTask(task), action) : undefined),
     };

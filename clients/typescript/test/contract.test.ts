@@ -3,10 +3,11 @@
 import assert from "node:assert/strict";
 import { readdirSync, readFileSync } from "node:fs";
 import { test } from "node:test";
+import type { OutputEvent, OutputTask } from "leasehold";
 import type { TestShards } from "leasehold/testkit";
 import { running } from "./chat.js";
 import { Boxes, collection, type Json } from "./contract-boxes.js";
-import { until } from "./support.js";
+import { collect, until } from "./support.js";
 
 /** This file runs from build/test. */
 const FOLDER = new URL("../../../../tests/contract/", import.meta.url);
@@ -14,6 +15,16 @@ const FOLDER = new URL("../../../../tests/contract/", import.meta.url);
 function toHex(bytes: unknown): string {
   assert.ok(bytes instanceof Uint8Array);
   return Buffer.from(bytes).toString("hex");
+}
+
+async function readOutput(boxes: Boxes, { output: key, name, started, resume, after, take }: Json): Promise<unknown[]> {
+  const options = { name, id: boxes.started[started - 1], after: resume ? boxes.cursor : after };
+  const events = await collect<OutputEvent>(boxes.tasks.stream.output(key, options), take);
+  boxes.cursor = events.at(-1)?.cursor;
+  return events.map((event) => {
+    if (event.type === "end") return { end: event.status, error: event.failure?.error ?? null };
+    return event.type === "item" ? { item: event.value } : { restart: event.attempt };
+  });
 }
 
 async function perform(cluster: TestShards, boxes: Boxes, step: Json): Promise<unknown> {
@@ -25,6 +36,12 @@ async function perform(cluster: TestShards, boxes: Boxes, step: Json): Promise<u
       methods[method]?.with({ idempotencyKey, timeoutMs }).call(key, step.do) ?? kind.at(key).call(method, step.do),
     open: (key) => boxes.open(key, step.do),
     late_call: (number) => (attempts[number - 1] ?? assert.fail("no such attempt")).call(methods[method], step.do),
+    late_emit: (number) => (attempts[number - 1] as OutputTask).emit(0),
+    output: () => readOutput(boxes, step),
+    async follow(key) {
+      const entries = collection(kind.at(key), step.of).follow({ after: step.after });
+      return (await collect<Json>(entries, step.take)).map(({ value }) => value);
+    },
     bytes: async (key) => (await methods[method].call(key, step.parts.map(fromHex))).map(toHex),
     read: (key) => kind.at(key).read(),
     blobs: async (key) => (await kind.at(key).log("blobs").page()).map(([, bytes]) => toHex(bytes)),

@@ -152,3 +152,26 @@ test("M7: a follower of a new object gets nothing that was kept of a deleted one
   assert.notDeepEqual((await second)[0]?.value, old?.value);
   await Promise.all([earlier.return?.(), later.return?.()]);
 });
+
+test("M7: a follower begins after an entry's number, and is told if that leaves a gap", async () => {
+  const { rooms, post } = await lobby();
+  const log = rooms.at("lobby").log("chat");
+  await post(4);
+  assert.deepEqual(numbers(await take(log.follow({ after: 0, last: 1 }), 2)), [1, 2]);
+  assert.deepEqual(numbers(await take(await log.startFollowing({ after: 2 }), 2)), [3, 4]);
+  await rooms.open("lobby", (room) => room.log("chat").deleteRange({ before: 3 }));
+  await assert.rejects(log.startFollowing({ after: 1 }), { code: "LOG_TRIMMED" });
+  await assert.rejects(log.startFollowing({ after: 5 }), { code: "LOG_REWOUND" });
+  for (const after of [-1, 1.5, Number.NaN, 2 ** 53]) {
+    await assert.rejects(log.startFollowing({ after }), { code: "INVALID_FIELD", message: /^after: / });
+  }
+});
+
+test("M7: throwOnStop gives an error in place of the quiet end, only to the follower that asks", async () => {
+  const { follow, shards } = await lobby();
+  const told = assert.rejects(follow({ throwOnStop: true }).next(), { name: "NotRun", code: "UNREACHABLE" });
+  const quiet = follow().next();
+  await turns();
+  await Promise.all([shards.leave(), told]);
+  assert.equal((await quiet).done, true);
+});

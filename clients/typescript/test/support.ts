@@ -155,3 +155,10 @@ export class ScriptedHolder {
     return fields.left ? {} : this.line("claim", ({ seen }) => seen === answer);
   }
 }
+
+/** Ends the iteration after `count` values. */
+export async function collect<T>(values: AsyncIterable<T>, count?: number): Promise<T[]> {
+  const taken: T[] = [];
+  for await (const value of values) if (taken.push(value) === count) break;
+  return taken;
+}
