@@ -68,6 +68,7 @@ FIGURES = {
     "message_late_ms": Plan(lateness.of_messages, max, settings=lateness.SETTINGS),
     "follow_late_ms": Plan(lateness.of_followers, max, settings=lateness.SETTINGS),
     "task_vs_message": Plan(tasks.against_messages, LOWEST_RATIO),
+    "emit_vs_call": Plan(tasks.emits_against_calls, LOWEST_RATIO),
     "task_late_ms": Plan(tasks.lateness, max, settings=lateness.SETTINGS),
 }
 

@@ -1,5 +1,6 @@
-"""What a task costs, and how soon it begins."""
+"""What a task costs, how fast it stores items, and how soon it begins."""
 
+import itertools
 import time
 from concurrent.futures import ThreadPoolExecutor
 
@@ -33,6 +34,25 @@ def against_messages(bench: Bench) -> Figure:
     figure = compare(bench, *sides)
     assert executor.ask("GET /runs") == {it.name: sum(it.calls) for it in sides}, "not each has run once"
     return figure
+
+
+def emits_against_calls(bench: Bench) -> Figure:
+    """Items that one task stores in a second, by `emit` and by `task.call`. The time runs until its row is gone."""
+    [executor], keys = bench.start_executors("task_writer"), itertools.count()
+
+    def side(way: str) -> Side:
+        def load(seconds: int) -> tuple[int, float]:
+            began, key = time.monotonic(), next(keys)
+            executor.ask(f"POST /start/{key}/{way}/{seconds}")
+            wait_for("the task to end", lambda: bench.value(ROWS) == 0, 0.01)
+            took = time.monotonic() - began
+            written, stored = executor.ask(f"GET /counts/{key}/{way}")
+            assert written == stored > 0, f"{written} items were written by {way}, and {stored} stored"
+            return stored, took
+
+        return Side(way, load)
+
+    return compare(bench, side("emit"), side("call"), round_s=2)
 
 
 def lateness(bench: Bench) -> Figure:
