@@ -88,6 +88,7 @@ fn reply(to: u64, answer: Answer) -> Reply {
         | Answer::Heard
         | Answer::Delivered
         | Answer::DeliveredWith(_)
+        | Answer::Failed(..)
         | Answer::Operated(_)
         | Answer::Turn(_) => Reply::refusal(to, "UNREACHABLE", "the owner has answered another request"),
     }

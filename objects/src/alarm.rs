@@ -2,10 +2,11 @@
 
 use crate::Error;
 use crate::cache::{Cache, InUse};
+use crate::methods::panic_text;
 use crate::turn::Changes;
 use futures::FutureExt;
 use leasehold_actors::extension::LeaseExt;
-use leasehold_objects_storage::{Change, Due, Ending, Routine};
+use leasehold_objects_storage::{Change, Due, Ending, ErrorReport, Routine};
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -43,7 +44,9 @@ pub(crate) async fn run(
             if is_still_set(&cache, &object, at).await.map_err(|error| error.to_string())? {
                 let called =
                     AssertUnwindSafe(IN_CALLBACK.scope((), pass.run(lease.watched(callback)))).catch_unwind().await;
-                let called = called.unwrap_or_else(|_| Err("it panicked".to_owned()));
+                let called = called.unwrap_or_else(|why| {
+                    Err(panic_text(&*why).map_or_else(|| "it panicked".to_owned(), |it| format!("it panicked: {it}")))
+                });
                 // A hand-over may be what made it fail.
                 if called.is_ok() || lease.ending().now_or_never().is_none() {
                     finished.send(()).ok();
@@ -66,7 +69,7 @@ pub(crate) async fn run(
         );
     }
     let ending = if has_finished.await.is_ok() { Ending::Finished } else { Ending::Unfinished };
-    due.end(ending, failure).await;
+    due.end(ending, failure.as_deref().map(ErrorReport::plain)).await;
 }
 
 async fn is_still_set(cache: &Arc<Cache>, object: &InUse, at: i64) -> Result<bool, Error> {

@@ -187,7 +187,7 @@ impl TestStore {
         }
         for Waiting { pair, method, error, .. } in failed.iter().filter(|it| !reported.contains(&(it.id, it.failures)))
         {
-            let why = error.as_deref().unwrap_or_default();
+            let why = error.as_ref().map_or("", |it| &it.summary);
             match task_of(method) {
                 Some(task) => panic!("the task {}.{task} of {:?} failed: {why}", pair.to.kind, pair.to.key),
                 None => assert!(!with_undelivered, "a message or timer has failed: {method}: {why}"),

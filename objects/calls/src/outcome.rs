@@ -26,6 +26,12 @@ pub enum Outcome<R> {
         name: String,
         /// Its text.
         message: String,
+        /// From the outermost to the root cause. Only tasks and messages have them, since no caller reads those outcomes.
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        causes: Vec<String>,
+        /// Where it was raised. The same holds.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        traceback: Option<String>,
     },
 }
 
@@ -39,7 +45,7 @@ impl<R> Outcome<R> {
             Self::Result(result) => Ok(result),
             Self::Rejected { code, message } if code == NOT_FOUND_CODE => Err(Error::NotFound(message)),
             Self::Rejected { code, message } => Err(Error::Rejected { code, message }),
-            Self::Error { name, message } => Err(Error::MethodError { name, message }),
+            Self::Error { name, message, .. } => Err(Error::MethodError { name, message }),
         }
     }
 }

@@ -5,6 +5,7 @@ use leasehold_shards::{NotMine, QuotaError};
 use std::any::{Any, type_name};
 use std::fmt::{self, Display};
 use std::ops::Deref;
+use std::panic::Location;
 
 const MAX_TEXT_CHARS: usize = 2000;
 
@@ -19,27 +20,51 @@ pub type MethodResult<R = ()> = Result<R, MethodError>;
 ///
 /// For `anyhow::Error` and boxed errors, use [`OrFail`].
 #[derive(Debug)]
-pub struct MethodError(Error);
+pub struct MethodError(pub(super) Box<Raised>);
+
+#[derive(Debug)]
+pub(super) struct Raised {
+    /// Its message lacks the causes.
+    pub error: Error,
+    /// From the outermost to the root cause.
+    pub causes: Vec<String>,
+    /// Where the user's code has made it.
+    pub location: Option<&'static Location<'static>>,
+}
 
 impl MethodError {
     /// The method has failed. That is logged, and a message is tried again.
+    #[track_caller]
     pub fn new(name: impl Display, message: impl Display) -> Self {
-        Self(Error::MethodError { name: cut(name), message: cut(message) })
+        Self::of(Error::MethodError { name: cut(name), message: cut(message) }).at(Location::caller())
     }
 
     /// The method refuses on purpose. The caller gets [`Error::Rejected`], and a message is consumed.
     pub fn rejected(code: impl Display, message: impl Display) -> Self {
-        Self(Error::Rejected { code: cut(code), message: cut(message) })
+        Self::of(Error::Rejected { code: cut(code), message: cut(message) })
     }
 
     pub(crate) fn panic(payload: &(dyn Any + Send)) -> Self {
-        let text = payload.downcast_ref::<&str>().copied().or_else(|| Some(payload.downcast_ref::<String>()?));
-        Self::new("panic", text.unwrap_or("the method panicked"))
+        let message = cut(panic_text(payload).unwrap_or("the method panicked"));
+        Self::of(Error::MethodError { name: "panic".to_owned(), message })
     }
 
-    /// What the caller gets.
-    pub(crate) fn into_error(self) -> Error {
-        self.0
+    fn of(error: Error) -> Self {
+        Self(Box::new(Raised { error, causes: Vec::new(), location: None }))
+    }
+
+    fn at(mut self, location: &'static Location<'static>) -> Self {
+        self.0.location = Some(location);
+        self
+    }
+
+    /// What the caller gets. Its message has the causes.
+    pub(crate) fn to_error(&self) -> Error {
+        let mut error = self.0.error.clone();
+        if let Error::MethodError { message, .. } = &mut error {
+            *message = cut(self.0.causes.iter().fold(message.clone(), |text, cause| text + ": " + cause));
+        }
+        error
     }
 
     /// M2: an error of ours that may pass is a refusal, and so is not stored as the call's outcome.
@@ -53,10 +78,10 @@ impl MethodError {
         } else if let InvalidField(_) | InvalidState(_) | Overloaded(_) | StoreUnavailable(_) | TurnCancelled(_)
         | BacklogFull(_) | VersionConflict(_) = error
         {
-            Self(error.clone())
+            Self::of(error.clone())
         } else if let Error::NotMine(_) | Unreachable(_) | UnknownMethod(_) | BadSecret(_) | OutcomeUnknown(_) = error {
             // These are about another object. The caller would take their codes for those of its own call.
-            Self(Unreachable(cut(error)))
+            Self::of(Unreachable(cut(error)))
         } else {
             Self::new(error.code(), error)
         }
@@ -65,23 +90,28 @@ impl MethodError {
     /// `None` unless `error` is one of ours with a meaning for the caller.
     fn of_known(error: &(dyn std::error::Error + 'static)) -> Option<Self> {
         if error.is::<NotMine>() || matches!(error.downcast_ref(), Some(QuotaError::NoLease { .. })) {
-            return Some(Self(Error::Unreachable(cut(error))));
+            return Some(Self::of(Error::Unreachable(cut(error))));
         }
         if let Some(QuotaError::Exhausted { .. } | QuotaError::QueueFull { .. }) = error.downcast_ref() {
-            return Some(Self(Error::Overloaded(cut(error))));
+            return Some(Self::of(Error::Overloaded(cut(error))));
         }
         error.downcast_ref().map(Self::of_library)
     }
 
     fn with_causes(name: &str, error: &(dyn std::error::Error + 'static)) -> Self {
-        Self::new(name, Vec::from_iter(chain(error).map(ToString::to_string)).join(": "))
+        let mut failure = Self::new(name, error);
+        failure.0.causes = chain(error).skip(1).map(cut).collect();
+        failure
     }
 }
 
 impl<E: std::error::Error + 'static> From<E> for MethodError {
+    #[track_caller]
     fn from(error: E) -> Self {
         let name = type_name::<E>().split('<').next().and_then(|path| path.rsplit("::").next());
-        Self::of_known(&error).unwrap_or_else(|| Self::with_causes(name.unwrap_or_default(), &error))
+        Self::of_known(&error)
+            .unwrap_or_else(|| Self::with_causes(name.unwrap_or_default(), &error))
+            .at(Location::caller())
     }
 }
 
@@ -96,17 +126,24 @@ pub trait OrFail<T> {
 }
 
 impl<T, E: Deref<Target = dyn std::error::Error + Send + Sync>> OrFail<T> for Result<T, E> {
+    #[track_caller]
     fn or_fail(self) -> MethodResult<T> {
+        let location = Location::caller();
         self.map_err(|error| {
-            chain(&*error).find_map(MethodError::of_known).unwrap_or_else(|| MethodError::with_causes("Error", &*error))
+            let known = chain(&*error).find_map(MethodError::of_known);
+            known.unwrap_or_else(|| MethodError::with_causes("Error", &*error)).at(location)
         })
     }
 }
 
 impl Display for MethodError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.fmt(f)
+        self.to_error().fmt(f)
     }
+}
+
+pub(crate) fn panic_text(payload: &(dyn Any + Send)) -> Option<&str> {
+    payload.downcast_ref::<&str>().copied().or_else(|| Some(payload.downcast_ref::<String>()?))
 }
 
 fn cut(text: impl Display) -> String {
@@ -129,9 +166,7 @@ mod tests {
     fn anyhow_and_boxed_errors_fail_a_method_with_their_causes() {
         let charge = || Err::<(), _>(anyhow!("the bank is away")).context("cannot charge");
         for failed in [charge().or_fail(), charge().map_err(tower::BoxError::from).or_fail()] {
-            let Error::MethodError { name, message } = failed.unwrap_err().into_error() else {
-                panic!("another error")
-            };
+            let Error::MethodError { name, message } = failed.unwrap_err().to_error() else { panic!("another error") };
             assert_eq!((&*name, &*message), ("Error", "cannot charge: the bank is away"));
         }
     }
@@ -140,7 +175,7 @@ mod tests {
     fn an_error_that_may_pass_stays_one_inside_anyhow() {
         let busy = || Err::<(), _>(Error::Overloaded("busy".to_owned()));
         for wrapped in [busy().map_err(anyhow::Error::from), busy().context("cannot charge")] {
-            assert!(matches!(wrapped.or_fail().unwrap_err().into_error(), Error::Overloaded(_)));
+            assert!(matches!(wrapped.or_fail().unwrap_err().to_error(), Error::Overloaded(_)));
         }
     }
 }

@@ -9,6 +9,7 @@ pub(crate) mod outcome;
 
 pub use args::Args;
 pub use definition::{Kind, Method};
+pub(crate) use error::panic_text;
 pub use error::{MethodError, MethodResult, OrFail};
 pub use handler::{AsyncHandler, Handler, TaskHandler};
 

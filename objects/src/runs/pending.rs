@@ -6,7 +6,7 @@ use crate::object::{Object, Waiting};
 use crate::trace::RunTrace;
 use crate::turn::{Base, Changes};
 use crate::{Error, MethodError};
-use leasehold_objects_calls::{NOT_FOUND_CODE, Run, Successor};
+use leasehold_objects_calls::{MIGRATE_METHOD, NOT_FOUND_CODE, Run, Successor, WOULD_MIGRATE_METHOD};
 use leasehold_objects_storage::Row;
 use std::sync::Arc;
 use tokio::time::Instant;
@@ -104,18 +104,20 @@ impl Pending {
     }
 
     fn ended(&self, attempt: Returned) -> (Ended, Option<Changes>) {
-        let error = match attempt {
+        let (error, raised) = match attempt {
             Ok((result, changes)) => {
                 return (Ended { outcome: Ok(outcome::text(Ok(&result))), failure: None }, Some(changes));
             }
-            Err(error) => error.into_error(),
+            Err(raised) => (raised.to_error(), raised),
         };
         let ended = if let Error::Rejected { .. } = error {
             Ended { outcome: Ok(outcome::text(Err(&error))), failure: None }
         } else if let Error::MethodError { name, message } = &error {
             let (kind, key, method) = (&*self.run.object.kind, &*self.run.object.key, &*self.run.method);
             tracing::error!(kind, key, method, error = name, why = message, "a method failed");
-            Ended { outcome: Ok(outcome::text(Err(&error))), failure: Some(error) }
+            let has_caller = !self.run.is_message || [MIGRATE_METHOD, WOULD_MIGRATE_METHOD].contains(&method);
+            let outcome = if has_caller { outcome::text(Err(&error)) } else { outcome::with_evidence(&raised) };
+            Ended { outcome: Ok(outcome), failure: Some(error) }
         } else {
             Ended::refused(error)
         };

@@ -134,6 +134,7 @@ async fn run(
     };
     let caught = AssertUnwindSafe(until_stopped.instrument(span.clone())).catch_unwind().await;
     let ended = caught.unwrap_or_else(|why| Ok(Err(MethodError::panic(&*why))));
-    let returned = ended.inspect_err(|error| trace::fail(&span, error))?.map_err(MethodError::into_error);
-    Ok(outcome::text(returned.as_deref().inspect_err(|error| trace::fail(&span, error))))
+    let returned = ended.inspect_err(|error| trace::fail(&span, error))?;
+    let returned = returned.as_deref().inspect_err(|error| trace::fail(&span, &error.to_error()));
+    Ok(returned.map_or_else(outcome::with_evidence, |result| outcome::text(Ok(result))))
 }

@@ -197,7 +197,7 @@ impl Schedule {
         for alarm in alarms.iter().filter(|alarm| alarm.failures > 0) {
             if let Some(lease) = leases.iter().find(|lease| lease.shard() == alarm.shard) {
                 let id = || ObjectId { kind: self.kind.clone(), key: alarm.key.clone() };
-                storage.failing_alarms.note(lease, id, alarm.failures, None);
+                storage.failing_alarms.note(lease, id, alarm.failures);
             }
         }
     }

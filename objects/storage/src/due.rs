@@ -5,7 +5,7 @@ use super::alarms::Slot;
 use super::breaker::Refusal;
 use super::marks::{Ending, Run};
 use super::slow::Stopwatch;
-use crate::Error;
+use crate::{Error, ErrorReport, Evidence};
 use futures::future::try_join_all;
 use leasehold_model::backoff::doubled;
 use leasehold_persistence::objects::{Alarm, Change, Commit, Error as StoreError, ObjectId};
@@ -60,13 +60,13 @@ impl Due {
             let storage = &self.storage;
             storage.metrics.alarm_lateness.observe(storage.now_ms().saturating_sub(self.due) as f64 / 1000.0);
             self.stopwatch = Some(Stopwatch::start(storage, &self.id));
-            return Some(self);
+            return if self.run.crashes() == 0 { Some(self) } else { self.with_crash_evidence().await };
         };
         // A task of its own, since a write must run to its end.
         tokio::spawn(async move {
             match refusal {
                 Refusal::HeldUntil(until) => {
-                    _ = self.postpone(until.min(self.storage.now_ms() + HELD_FOR_MS), self.failures).await
+                    _ = self.postpone(until.min(self.storage.now_ms() + HELD_FOR_MS), self.failures, None).await
                 }
                 Refusal::Store(error) => tracing::debug!(%error, "an alarm cannot be marked; trying again"),
                 Refusal::Busy => {}
@@ -78,23 +78,37 @@ impl Due {
         None
     }
 
+    /// A process that ends can store nothing. So after a crash, each attempt stores its evidence before it begins.
+    async fn with_crash_evidence(self) -> Option<Self> {
+        let report = ErrorReport::plain("Crashed: this attempt began after a crash, and has not finished");
+        // A task of its own, since a write must run to its end.
+        let write = tokio::spawn(async move {
+            self.postpone(self.storage.now_ms(), self.failures, Some(report)).await;
+            self
+        });
+        write.await.ok()
+    }
+
     /// Stores how it has ended, and frees its slot. It comes again unless it was cleared: with an `error`, after a pause.
-    pub async fn end(mut self, ending: Ending, error: Option<String>) {
+    pub async fn end(mut self, ending: Ending, error: Option<ErrorReport>) {
         self.stopwatch = None;
         if error.is_some() {
             let (storage, pause) = (&self.storage, doubled(FIRST_RETRY, self.failures, LONGEST_RETRY));
             storage.metrics.alarm_failures.get_or_create(&[("kind", self.id.kind.clone())]).inc();
             let failures = (self.failures + 1).min(i32::MAX.cast_unsigned());
-            if self.postpone(storage.now_ms().saturating_add_unsigned(pause.as_secs() * 1000), failures).await {
-                storage.failing_alarms.note(&self.lease, || self.id.clone(), failures, error);
+            if self.postpone(storage.now_ms().saturating_add_unsigned(pause.as_secs() * 1000), failures, error).await {
+                storage.failing_alarms.note(&self.lease, || self.id.clone(), failures);
             }
         }
         self.run.end(ending, || self.slot.make_room()).await;
     }
 
     /// The pause is stored in the row, so any number of pausing alarms cost no memory and no slot. Returns whether it is.
-    async fn postpone(&self, until: i64, failures: u32) -> bool {
-        let commit = Commit::new(self.id.clone(), 0, Change::Postpone { until, failures });
+    async fn postpone(&self, until: i64, failures: u32, error: Option<ErrorReport>) -> bool {
+        let (at_ms, process) = (self.storage.now_ms(), Some(self.storage.process.clone()));
+        let attempt = self.failures.saturating_add(self.run.crashes()).saturating_add(1);
+        let error = error.map(|report| Arc::new(Evidence { at_ms, process, attempt, report }));
+        let commit = Commit::new(self.id.clone(), 0, Change::Postpone { until, failures, error });
         match self.storage.write(&self.lease, &commit, self.storage.deadline()).await {
             Ok(_) => return true,
             Err(Error::TurnCancelled(_)) => {}

@@ -4,10 +4,10 @@
 //! that row regularly, so the problem ends with the alarm, whoever clears that.
 
 use crate::problems::{self, Shown};
-use crate::{Change, Commit, Error, ObjectId, Storage, lock};
+use crate::{Change, Commit, Error, Evidence, ObjectId, Storage, lock};
 use leasehold_actors::extension::{LeaseExt, OpenProblem};
-use leasehold_model::host_report::MAX_REASON;
 use leasehold_model::problem::Problem;
+use leasehold_persistence::objects::operations::AlarmStatus;
 use leasehold_shards::Lease;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -27,10 +27,8 @@ struct Failing {
     failures: u32,
     /// The count at an operator's retry. It is shown again after the next failure.
     retried_at: Option<u32>,
-    /// Its last error in this process.
-    error: Option<String>,
-    /// With the error that it has.
-    shown: Option<(Option<String>, Shown)>,
+    /// With its advice.
+    shown: Option<(String, Shown)>,
 }
 
 #[derive(Default)]
@@ -41,7 +39,7 @@ pub(super) struct FailingAlarms {
 
 impl FailingAlarms {
     /// The row of `id` has this count of failures.
-    pub fn note(&self, lease: &Lease, id: impl FnOnce() -> ObjectId, failures: u32, error: Option<String>) {
+    pub fn note(&self, lease: &Lease, id: impl FnOnce() -> ObjectId, failures: u32) {
         if failures < MIN_FAILURES {
             return;
         }
@@ -49,12 +47,8 @@ impl FailingAlarms {
         known.retain(|_, it| it.lease.shard() != lease.shard() || it.lease.epoch() >= lease.epoch());
         let id = id();
         if known.len() < MAX_REPORTED || known.contains_key(&id) {
-            let new = || Failing { lease: lease.clone(), failures, retried_at: None, error: None, shown: None };
-            let failing = known.entry(id).or_insert_with(new);
-            failing.error = error
-                .filter(|it| !it.is_empty())
-                .map(|it| it[..it.floor_char_boundary(MAX_REASON)].to_owned())
-                .or(failing.error.take());
+            let new = || Failing { lease: lease.clone(), failures, retried_at: None, shown: None };
+            known.entry(id).or_insert_with(new);
             self.added.notify_one();
         }
     }
@@ -81,16 +75,15 @@ impl Storage {
                 },
             );
             match read.await {
-                Ok(alarms) => {
-                    ids.iter().zip(alarms).for_each(|((_, id), it)| self.update(id, it.map_or(0, |it| it.failures)))
-                }
+                Ok(alarms) => ids.iter().zip(alarms).for_each(|((_, id), it)| self.update(id, it)),
                 Err(error) => tracing::debug!(%error, "failing alarms cannot be read; trying again"),
             }
             sleep(READ_PAUSE).await;
         }
     }
 
-    fn update(self: &Arc<Self>, id: &ObjectId, failures: u32) {
+    fn update(self: &Arc<Self>, id: &ObjectId, alarm: Option<AlarmStatus>) {
+        let (failures, evidence) = alarm.map_or((0, None), |(alarm, evidence)| (alarm.failures, evidence));
         let mut known = lock(&self.failing_alarms.known);
         let is_held = |it: &&mut Failing| self.held_under(&it.lease);
         let Some(failing) = known.get_mut(id).filter(is_held).filter(|_| failures >= MIN_FAILURES) else {
@@ -98,10 +91,11 @@ impl Storage {
             return;
         };
         failing.failures = failures;
-        let is_outdated = failing.shown.as_ref().is_none_or(|(error, _)| *error != failing.error);
+        let advice = self.alarm_advice(evidence.as_ref());
+        let is_outdated = failing.shown.as_ref().is_none_or(|(shown, _)| *shown != advice);
         if failing.retried_at.take_if(|retried_at| failures > *retried_at).is_some() || is_outdated {
-            let shown = self.show_failing_alarm(failing.lease.clone(), id.clone(), failing.error.as_deref());
-            failing.shown = Some((failing.error.clone(), shown));
+            let shown = self.show_failing_alarm(failing.lease.clone(), id.clone(), &advice);
+            failing.shown = Some((advice, shown));
         }
     }
 
@@ -109,10 +103,16 @@ impl Storage {
         lock(&self.shards).contains_key(&(lease.shard(), lease.epoch()))
     }
 
-    fn show_failing_alarm(self: &Arc<Self>, lease: Lease, id: ObjectId, error: Option<&str>) -> Shown {
-        let why = error.map_or_else(|| ", and the service's log says why".to_owned(), |error| format!(": {error}"));
-        let advice = problems::advice(&format!("its callback has failed {MIN_FAILURES} times or more in a row{why}"));
-        let problem = lease.report(Problem::new("alarm failing", Some(problems::name(&id)), &advice, true));
+    fn alarm_advice(&self, evidence: Option<&Evidence>) -> String {
+        let subject = format!("its callback has failed {MIN_FAILURES} times or more in a row");
+        match evidence.filter(|it| !it.report.error.is_empty()) {
+            Some(evidence) => problems::failure_advice(&subject, evidence, &self.process),
+            None => problems::advice(&format!("{subject}, and the service's log says why")),
+        }
+    }
+
+    fn show_failing_alarm(self: &Arc<Self>, lease: Lease, id: ObjectId, advice: &str) -> Shown {
+        let problem = lease.report(Problem::new("alarm failing", Some(problems::name(&id)), advice, true));
         let own = Arc::clone(self);
         problems::spawn(async move {
             let retry = async {
@@ -133,7 +133,7 @@ impl Storage {
     async fn end_pause(self: &Arc<Self>, lease: &Lease, id: &ObjectId) -> Result<(), Error> {
         let known = &self.failing_alarms.known;
         let Some(failures) = lock(known).get(id).map(|it| it.failures) else { return Ok(()) };
-        let commit = Commit::new(id.clone(), 0, Change::Postpone { until: self.now_ms(), failures });
+        let commit = Commit::new(id.clone(), 0, Change::Postpone { until: self.now_ms(), failures, error: None });
         // A task of its own, since a write must run to its end.
         let (own, under) = (Arc::clone(self), lease.clone());
         let write = tokio::spawn(async move { own.write(&under, &commit, own.deadline()).await });

@@ -1,5 +1,6 @@
 //! Problems that `status` shows for as long as a shard is held.
 
+use crate::Evidence;
 use futures::FutureExt;
 use futures::future::RemoteHandle;
 use leasehold_actors::extension::LeaseExt;
@@ -7,6 +8,8 @@ use leasehold_model::host_report::MAX_REASON;
 use leasehold_model::problem::{ObjectName, Problem};
 use leasehold_persistence::objects::ObjectId;
 use leasehold_shards::Lease;
+
+const REMEDY: &str = ". Fix the cause";
 
 /// A problem is shown until this is dropped, or its lease is over.
 pub type Shown = RemoteHandle<()>;
@@ -20,8 +23,18 @@ pub fn name(ObjectId { kind, key }: &ObjectId) -> ObjectName {
 /// As much of `cause` as fits a problem. `status` adds the command that retries it.
 #[must_use]
 pub fn advice(cause: &str) -> String {
-    const REMEDY: &str = ". Fix the cause";
     format!("{}{REMEDY}", &cause[..cause.floor_char_boundary(MAX_REASON - REMEDY.len())])
+}
+
+/// The same for a failure of `subject`. `status` names the `reporter`, so this says if another process has run it.
+#[must_use]
+pub fn failure_advice(subject: &str, Evidence { process, report, .. }: &Evidence, reporter: &str) -> String {
+    let start = match process.as_deref().filter(|it| *it != reporter) {
+        Some(other) => format!("it ran on {other}, not here; {subject}: "),
+        None => format!("{subject}: "),
+    };
+    let summary = report.summary_within(MAX_REASON.saturating_sub(start.len() + REMEDY.len()));
+    advice(&(start + &summary))
 }
 
 /// Shows a problem that cannot be retried.

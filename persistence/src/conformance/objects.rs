@@ -176,7 +176,8 @@ pub async fn k7_alarms_come_in_order_and_one_that_is_postponed_comes_later(store
     .await;
     assert_eq!(first("cart", 2).await, ["b 10 10 0", "c 20 20 0"]);
     assert_eq!(first("room", 9).await, [""; 0]);
-    write(store, ["b", "d", "e"].map(|key| commit(key, 0, Change::Postpone { until: 40, failures: 3 }))).await;
+    write(store, ["b", "d", "e"].map(|key| commit(key, 0, Change::Postpone { until: 40, failures: 3, error: None })))
+        .await;
     assert_eq!(write(store, [commit("b", 1, save("2")), commit("c", 1, set(None))]).await, [Applied; 2]);
     assert_eq!(first("cart", 9).await, ["a 30 30 0", "b 10 40 3"]);
     write(store, [commit("b", 2, set(Some(11))), commit("a", 1, Change::Delete)]).await;

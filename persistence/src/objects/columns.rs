@@ -2,9 +2,11 @@
 
 use super::effects::Expiry;
 use super::entries::Logs;
+use super::evidence::Evidence;
 use super::messages::{Message, Note, Pair, Routine, Waiting};
 use super::tasks::{Task, TaskChange};
 use super::{Alarm, Change, Encoded, Fence, Found, ObjectId, Row, Wanted};
+use std::sync::Arc;
 
 /// The column `generation` has the fence's count of writes in its low bits, so the tables are still those of 0.1.2.
 /// Only the owner that wrote the column compares it.
@@ -88,7 +90,7 @@ pub(super) fn waiting(row: WaitingColumns) -> Waiting {
         backlog,
     ) = row;
     let (pair, failures) = (pair((shard, kind, key, to_kind, to_key)), failures.max(0).cast_unsigned());
-    let backlog = backlog.unsigned_abs();
+    let (backlog, error) = (backlog.unsigned_abs(), error.map(|column| Arc::new(column.into())));
     Waiting { id, pair, method: method.into(), due, is_timer, is_cancelled, retry_at, failures, error, backlog }
 }
 
@@ -147,7 +149,7 @@ pub(super) fn task(row: TaskColumns) -> (i64, Task) {
 }
 
 /// The record, failures and error of a task that stays.
-pub(super) fn recorded(change: &TaskChange) -> (Option<&str>, i32, Option<&str>) {
+pub(super) fn recorded(change: &TaskChange) -> (Option<&str>, i32, Option<&Evidence>) {
     let TaskChange::Record { record, failures, error, .. } = change else { return (None, 0, None) };
     (Some(record), (*failures).try_into().unwrap_or(i32::MAX), error.as_deref())
 }
@@ -156,7 +158,7 @@ pub(super) const KEYS: &str =
     "SELECT key FROM objects WHERE namespace = $1 AND kind = $2 AND key > $3 ORDER BY key LIMIT $4";
 
 /// The action, time, count and error of a note.
-pub(super) fn note(note: &Note) -> (&'static str, Option<i64>, i32, Option<&str>) {
+pub(super) fn note(note: &Note) -> (&'static str, Option<i64>, i32, Option<&Evidence>) {
     match note {
         Note::Postpone { until, failures, error } => {
             ("postpone", Some(*until), failures.cast_signed(), error.as_deref())

@@ -2,6 +2,7 @@
 //!
 //! Nothing here is fenced: what a stale owner reads or notes can delay a message, and never lose or double it.
 
+use super::evidence::{Evidence, LastFailure};
 use super::{Error, ObjectId};
 use async_trait::async_trait;
 use std::fmt;
@@ -79,8 +80,8 @@ pub struct Waiting {
     pub retry_at: Option<i64>,
     /// How often it has failed.
     pub failures: u32,
-    /// Why it failed last.
-    pub error: Option<String>,
+    /// Why it failed last, without the traceback.
+    pub error: Option<Arc<LastFailure>>,
     /// How many messages its pair has from this one on. It is 1 for a timer.
     pub backlog: u64,
 }
@@ -158,7 +159,7 @@ pub enum Note {
         /// How often it has failed.
         failures: u32,
         /// Why. `None` keeps the last reason.
-        error: Option<String>,
+        error: Option<Arc<Evidence>>,
     },
     /// Sets its crash marks.
     Marks(u32),

@@ -1,5 +1,6 @@
 //! What an owner asks of the store for its operators (U9).
 
+use super::evidence::Evidence;
 use super::{Alarm, Error, Fence, ObjectId};
 use async_trait::async_trait;
 use std::sync::Arc;
@@ -46,6 +47,9 @@ impl Erasure {
     }
 }
 
+/// An alarm, and the evidence of its last failure without the traceback.
+pub type AlarmStatus = (Alarm, Option<Evidence>);
+
 /// See the module. None of these makes a table.
 #[async_trait]
 pub trait OperationStore {
@@ -56,7 +60,7 @@ pub trait OperationStore {
     async fn erase(&self, namespace: &str, erasure: &Erasure) -> Result<Erased, Error>;
 
     /// The alarm of each object, if it has one.
-    async fn alarms_of(&self, namespace: &str, ids: &[&ObjectId]) -> Result<Vec<Option<Alarm>>, Error>;
+    async fn alarms_of(&self, namespace: &str, ids: &[&ObjectId]) -> Result<Vec<Option<AlarmStatus>>, Error>;
 
     /// Each shard that has a record, with its epoch, in order.
     async fn epochs(&self, namespace: &str) -> Result<Vec<(u32, u64)>, Error>;

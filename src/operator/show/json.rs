@@ -81,7 +81,8 @@ fn message(
 ) -> WithValue<'_> {
     let fields = json!({
         "id": id.to_string(), "kind": to_kind, "key": to_key, "method": method, "due_ms": due, "name": name,
-        "failures": failures, "retry_ms": retry_at, "error": error,
+        "failures": failures, "retry_ms": retry_at, "error": error.as_ref().map(|it| &it.summary),
+        "evidence": error.as_ref().map(|it| &it.evidence),
     });
     with_value(fields, Some(args), *bytes)
 }
@@ -92,7 +93,8 @@ fn task(row: &Sent) -> WithValue<'_> {
     let fields = json!({
         "id": row.id.to_string(), "task": task, "name": row.name, "state": state, "next_ms": next,
         "attempt": record.attempts, "used_tries": record.used_tries, "crashes": record.crashes,
-        "process": running.map(|it| &it.process), "since_ms": running.map(|it| it.since), "error": row.error,
+        "process": running.map(|it| &it.process), "since_ms": running.map(|it| it.since),
+        "error": row.error.as_ref().map(|it| &it.summary), "evidence": row.error.as_ref().map(|it| &it.evidence),
     });
     with_value(fields, Some(&row.args), row.bytes)
 }
@@ -104,7 +106,10 @@ fn sent((count, first): &(u64, Vec<Sent>), item: fn(&Sent) -> WithValue<'_>) -> 
 pub fn of<'a>(Shown { namespace, id, shard, stored, live }: &'a Shown<'_>) -> Document<'a> {
     let (row, known) = (stored.row.as_ref(), live.as_ref().ok());
     let alarm = row.and_then(|row| {
-        Some(json!({ "at_ms": row.summary.alarm?, "failures": row.alarm_failures, "retry_ms": row.alarm_retry_at }))
+        Some(json!({
+            "at_ms": row.summary.alarm?, "failures": row.alarm_failures, "retry_ms": row.alarm_retry_at,
+            "evidence": row.alarm_evidence,
+        }))
     });
     let owner = known.and_then(|it| {
         let owner = it.shard.owner.as_ref()?;

@@ -2,12 +2,14 @@
 
 mod attempts;
 mod bundles;
+mod deliveries;
 mod early;
 mod network;
 mod post;
 mod tasks;
 mod timing;
 
+pub(crate) use deliveries::Undelivered;
 pub use network::{Posted, TestNetwork};
 
 use crate::metrics::{MethodStatistics, Metrics};
@@ -296,23 +298,6 @@ impl Client {
         limits::check_keys(&object, None)?;
         let answer = self.send(&self.0.calls, object, Wants::Turn, checked(timeout)?).await?;
         if let Answer::Turn(turn) = answer { Ok(turn) } else { Err(mixed_up()) }
-    }
-
-    /// Has the message `id` run by its receiver, and up to so many `successors`. Returns when those were sent that have.
-    pub(crate) async fn deliver(
-        &self,
-        retrier: &Retrier,
-        to: ObjectId,
-        (sender_shard, id): (u32, i64),
-        successors: u32,
-    ) -> Result<Vec<i64>, Error> {
-        let request = Request {
-            successors: (successors > 0).then_some(successors),
-            sender_shard: Some(sender_shard),
-            ..Request::new(to, Wants::Delivery(id), DELIVERY_TIMEOUT)
-        };
-        let answer = self.run(retrier, request, DELIVERY_TIMEOUT).await?;
-        Ok(if let Answer::DeliveredWith(times) = answer { times } else { Vec::new() })
     }
 
     fn send<'a>(

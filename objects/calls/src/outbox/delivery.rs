@@ -2,10 +2,11 @@
 
 use super::shares::WINDOW_STEP;
 use super::{Outbox, STORE_PAUSE, Work};
+use crate::client::Undelivered::{self, Failed, Refused};
 use futures::FutureExt;
 use leasehold_gateway::retry::Retrier;
 use leasehold_model::backoff::{doubled, jittered};
-use leasehold_objects_storage::{Error, error};
+use leasehold_objects_storage::{Error, ErrorReport, Evidence};
 use leasehold_persistence::objects::messages::{Note, Pair, Waiting};
 use leasehold_persistence::objects::tasks::task_of;
 use std::sync::{Arc, MutexGuard};
@@ -144,8 +145,8 @@ impl Outbox {
                     sleep(STORE_PAUSE).await;
                     return Some(message.time());
                 }
-                Err(Error::Unreachable(why)) => self.postponement(message, Error::Overloaded(why)).await,
-                Err(error) => self.postponement(message, error).await,
+                Err(Error::Unreachable(why)) => self.postponement(message, Refused(Error::Overloaded(why))).await,
+                Err(error) => self.postponement(message, Refused(error)).await,
             },
             Some(_) => self.attempt(message, retrier).await?,
         };
@@ -186,16 +187,24 @@ impl Outbox {
     }
 
     /// `None` if `error` is the message's failure.
-    fn blameless_pause(&self, message: &Waiting, error: &Error) -> Option<Duration> {
-        if matches!(error, Error::StoreUnavailable(_)) && self.storage.has_partitions() {
+    fn blameless_pause(&self, message: &Waiting, error: &Undelivered) -> Option<Duration> {
+        if matches!(error, Refused(Error::StoreUnavailable(_))) && self.storage.has_partitions() {
             let waited =
                 Duration::from_millis(self.storage.now_ms().saturating_sub(message.due).max(0).cast_unsigned());
             return Some((waited / 4).clamp(BUSY_PAUSE, LONGEST_OUTAGE_PAUSE));
         }
-        matches!(error, Error::Overloaded(_)).then_some(BUSY_PAUSE)
+        matches!(error, Refused(Error::Overloaded(_))).then_some(BUSY_PAUSE)
     }
 
-    async fn postponement(&self, message: &Waiting, error: Error) -> Note {
+    fn evidence(&self, message: &Waiting, error: Undelivered) -> Evidence {
+        let (process, report) = match error {
+            Refused(error) => (None, ErrorReport::plain(&error.to_string())),
+            Failed(process, report) => (Some(process), *report),
+        };
+        Evidence { at_ms: self.storage.now_ms(), process, attempt: message.failures + 1, report }
+    }
+
+    async fn postponement(&self, message: &Waiting, error: Undelivered) -> Note {
         let Waiting { id, pair: Pair { from, to, .. }, method, failures, .. } = message;
         let (outcome, pause, error) = match self.blameless_pause(message, &error) {
             Some(pause) => {
@@ -203,7 +212,8 @@ impl Outbox {
                 ("postponed", jittered(pause, rand::random()), None)
             }
             None => {
-                let (pause, why) = (self.pause_after_failure(message).await, error::storable(&error.to_string()));
+                let evidence = self.evidence(message, error);
+                let (pause, why) = (self.pause_after_failure(message).await, evidence.report.summary());
                 let (kind, key, to_kind, to_key, method) = (&*from.kind, &*from.key, &*to.kind, &*to.key, &**method);
                 if let Some(task) = task_of(method) {
                     tracing::warn!(kind, key, task, id, why, ?pause, "a task cannot begin, and waits");
@@ -220,7 +230,7 @@ impl Outbox {
                         "a message failed, and is sent again after a pause"
                     );
                 }
-                ("failed", pause, Some(why))
+                ("failed", pause, Some(Arc::new(evidence)))
             }
         };
         self.metrics.messages.get_or_create(&[("outcome", outcome)]).inc();
@@ -230,7 +240,7 @@ impl Outbox {
     }
 
     /// Returns the times of the successors that have taken effect with it.
-    async fn send(&self, message: &Waiting, retrier: &Retrier) -> Result<Vec<i64>, Error> {
+    async fn send(&self, message: &Waiting, retrier: &Retrier) -> Result<Vec<i64>, Undelivered> {
         let (to, mut offered) = (&message.pair.to, self.work().offers.next(message));
         if self.storage.has_partitions() {
             // A later message may be visible before the node's replica has it.
@@ -239,7 +249,7 @@ impl Outbox {
         let ahead = *self.work().receivers.entry(to.clone()).and_modify(|count| *count += 1).or_insert(1) - 1;
         let delivered = match ahead < MAX_FOR_ONE_RECEIVER {
             true => self.client.deliver(retrier, to.clone(), (message.pair.shard, message.id), offered).await,
-            false => Err(Error::Overloaded("the receiver has too many deliveries".to_owned())),
+            false => Err(Refused(Error::Overloaded("the receiver has too many deliveries".to_owned()))),
         };
         let mut work = self.work();
         delivered.iter().for_each(|taken| work.offers.note(message, offered, taken.len().min(offered as usize) as u32));

@@ -40,15 +40,15 @@ impl Problems {
     }
 }
 
-fn advice(Waiting { id, pair: Pair { to, .. }, method, failures, error, .. }: &Waiting) -> String {
+fn advice(Waiting { id, pair: Pair { to, .. }, method, failures, error, .. }: &Waiting, reporter: &str) -> String {
     let key = &to.key[..to.key.floor_char_boundary(MAX_KEY_SHOWN)];
-    let method = task_of(method).unwrap_or(method);
-    let cause = format!(
-        "id {id}, {method} of {} {key:?}, attempt {failures}: {}",
-        to.kind,
-        error.as_deref().unwrap_or_default()
-    );
-    problems::advice(&cause)
+    // The problem names a task's object already.
+    let work = task_of(method).map_or_else(|| format!("{method} of {} {key:?}", to.kind), str::to_owned);
+    let subject = format!("id {id}, {work}, attempt {failures}");
+    match error.as_ref().and_then(|it| it.evidence.as_ref()) {
+        Some(evidence) => problems::failure_advice(&subject, evidence, reporter),
+        None => problems::advice(&format!("{subject}: {}", error.as_ref().map_or("", |it| &it.summary))),
+    }
 }
 
 /// Failed tasks stay for good, and must not hide what fails later.
@@ -103,7 +103,8 @@ impl Outbox {
             (false, true) => "timer failing",
             (false, false) => "message failing",
         };
-        let problem = lease.report(Problem::new(what, Some(name(&message.pair.from)), &advice(&message), true));
+        let advice = advice(&message, self.storage.process());
+        let problem = lease.report(Problem::new(what, Some(name(&message.pair.from)), &advice, true));
         let (own, Waiting { id, pair, due, retry_at, .. }) = (Arc::clone(self), message);
         spawn(async move {
             let retry = async {

@@ -9,7 +9,7 @@ use crate::outcome::Outcome;
 use crate::wire::Answer;
 use futures::FutureExt;
 use futures::future::join_all;
-use leasehold_objects_storage::{Ending, Error, Incoming, MessageMark, ObjectId, error, lock};
+use leasehold_objects_storage::{Ending, Error, ErrorReport, Incoming, MessageMark, ObjectId, error, lock};
 use leasehold_persistence::objects::messages::{Message, MessageId};
 use leasehold_shards::{Lease, Over};
 use serde::de::IgnoredAny;
@@ -26,6 +26,7 @@ pub(super) struct Delivery {
     pub sender_shard: Option<u32>,
     /// The most successors.
     pub offered: u32,
+    pub takes_evidence: bool,
 }
 
 /// A message that may run, with its crash mark if it needs one.
@@ -60,7 +61,7 @@ impl Admitted {
     }
 
     /// Fails unless `outcome` has consumed the message.
-    fn judge(&self, lease: &Lease, outcome: &str) -> Result<(), Error> {
+    fn judge(&self, lease: &Lease, outcome: &str) -> Result<(), ErrorReport> {
         let (id, to, method) = (self.incoming.id(), &self.message.pair.to, &*self.message.method);
         match serde_json::from_str::<Outcome<IgnoredAny>>(outcome) {
             Ok(Outcome::Result(_)) => Ok(()),
@@ -69,8 +70,10 @@ impl Admitted {
                 tracing::warn!(kind, key, method, id, code, why, "a method has rejected a message, which is consumed");
                 Ok(())
             }
-            Ok(Outcome::Error { name, message }) => Err(Error::InvalidState(format!("{name}: {message}"))),
-            Err(why) => Err(Error::InvalidState(error::about(to, lease, format!("outcome: {why}")))),
+            Ok(Outcome::Error { name, message, causes, traceback }) => {
+                Err(ErrorReport::new(&format!("{name}: {message}"), &causes, traceback.as_deref()))
+            }
+            Err(why) => Err(ErrorReport::plain(&error::about(to, lease, format!("outcome: {why}")))),
         }
     }
 
@@ -100,7 +103,7 @@ impl Owner {
         &self,
         lease: Lease,
         object: ObjectId,
-        Delivery { id, sender_shard, offered }: Delivery,
+        Delivery { id, sender_shard, offered, takes_evidence }: Delivery,
         deadline: Instant,
     ) -> Result<Answer, Error> {
         let too_old = || Error::InvalidField("the database has partitions, so senders need 0.1.4 or later".to_owned());
@@ -127,9 +130,9 @@ impl Owner {
         lock(&consumed).messages.extend([&first].into_iter().chain(&successors).map(|it| it.incoming.clone()));
         let (ended, shared_times) = self.run_counted(ticket, first.run(&lease, &successors), deadline).await?;
         let ending = if ended.is_ok() { Ending::Finished } else { Ending::Unfinished };
-        if let Err(failure) = ended.and_then(|outcome| first.judge(&lease, &outcome)) {
+        if let Some(failure) = ended.map(|outcome| first.judge(&lease, &outcome).err()).transpose() {
             tokio::join!(first.stays(&lease, ending), all_stay(&lease, successors));
-            return Err(failure);
+            return self.failed(failure, takes_evidence);
         }
         first.mark.into_iter().for_each(MessageMark::consumed);
         let Consumed { messages, outcomes } = std::mem::take(&mut *lock(&consumed));
@@ -138,9 +141,23 @@ impl Owner {
             self.methods.count(&(object.kind.clone(), it.message.method.clone()), Ok(outcome), shared_times);
         }
         let time = |(it, outcome): (&Admitted, &Arc<str>)| it.judge(&lease, outcome).map(|()| it.message.due);
-        let times = successors.iter().zip(outcomes.iter().skip(1)).map(time).collect::<Result<Vec<_>, _>>()?;
+        let times = successors.iter().zip(outcomes.iter().skip(1)).map(time).collect::<Result<Vec<_>, _>>();
+        let times = times.map_err(|report| Error::InvalidState(report.summary()))?;
         self.storage.acknowledge(&messages[..outcomes.len()]).await?;
         Ok(if times.is_empty() { Answer::Delivered } else { Answer::DeliveredWith(times) })
+    }
+
+    /// The answer after the method's error, or the refusal of its turn. A refusal that may pass stays one.
+    fn failed(&self, failure: Result<ErrorReport, Error>, takes_evidence: bool) -> Result<Answer, Error> {
+        use Error::{BacklogFull, InvalidArgument, InvalidField, InvalidState};
+        let report = match failure {
+            _ if !takes_evidence => return Err(InvalidState(failure?.summary())),
+            Err(InvalidState(why) | InvalidField(why) | InvalidArgument(why) | BacklogFull(why)) => {
+                ErrorReport::plain(&why)
+            }
+            other => other?,
+        };
+        Ok(Answer::Failed(self.shards.name().to_owned(), Box::new(report)))
     }
 
     async fn admit(

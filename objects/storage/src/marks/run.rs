@@ -58,6 +58,11 @@ impl Run {
         &self.marks
     }
 
+    /// How many earlier runs of its key were in a crash.
+    pub fn crashes(&self) -> u32 {
+        self.marks.history.borrow().marks(&self.key)
+    }
+
     /// Waits for the breaker, and stores its mark if the key is watched. The work must not run unless this succeeds.
     pub async fn mark(&mut self, due: i64) -> Result<(), Refusal> {
         let Marks { storage, history, work, kind, .. } = &self.marks;

@@ -2,10 +2,11 @@
 
 use super::{Inspector, Summary};
 use crate::objects::entries::Place;
+use crate::objects::evidence::{Evidence, LastFailure};
 use crate::objects::messages::MessageId;
 use crate::objects::operations::{ARGUMENTS_PREFIX, KEYED_PREFIX};
 use crate::objects::tasks::METHOD_PREFIX;
-use crate::objects::{Error, ObjectId};
+use crate::objects::{Error, ObjectId, RESULTS_KEPT_MS};
 use serde::Deserialize;
 
 /// The most logs and maps that are read of one object.
@@ -32,6 +33,9 @@ pub struct StoredRow {
     pub alarm_failures: u32,
     /// When the pause of its alarm ends.
     pub alarm_retry_at: Option<i64>,
+    /// Why its alarm failed last.
+    #[serde(skip)]
+    pub alarm_evidence: Option<Evidence>,
 }
 
 /// A log or a map that has entries.
@@ -89,7 +93,7 @@ pub struct Sent {
     /// When its pause ends.
     pub retry_at: Option<i64>,
     /// Why it failed last.
-    pub error: Option<String>,
+    pub error: Option<LastFailure>,
     /// The record of a task that has had an attempt.
     pub task: Option<String>,
 }
@@ -123,8 +127,10 @@ impl Inspector {
     /// Reads the object `id` of `shard`, with up to `limit` entries of each log and map, timers, messages and tasks.
     pub async fn details(&self, namespace: &str, id: &ObjectId, shard: u32, limit: u32) -> Result<Details, Error> {
         let object = [namespace, &id.kind, &id.key];
-        let (row, results) =
-            (self.row(&object).await?, self.count(&format!("FROM results WHERE {OF_OBJECT}"), &object).await?);
+        let (row, results) = (
+            self.row(&object).await?,
+            self.count(&format!("FROM results WHERE {OF_OBJECT} AND idempotency_key <> ''"), &object).await?,
+        );
         if !self.has_table("lives").await? {
             return Ok(Details { row, results, ..Details::default() });
         }
@@ -150,7 +156,21 @@ impl Inspector {
             (self.dialect.hex)(&format!("substr(bytes, 1, {MAX_STATE_CHARS})")),
             (self.dialect.millis)("alarm_retry_at")
         );
-        Ok(self.rows(&fields, &format!("FROM objects WHERE {OF_OBJECT}"), object).await?.pop())
+        let mut row: Option<StoredRow> =
+            self.rows(&fields, &format!("FROM objects WHERE {OF_OBJECT}"), object).await?.pop();
+        if let Some(row) = &mut row
+            && let (Some(_), Some(pause_end)) = (row.summary.alarm, row.alarm_retry_at)
+        {
+            row.alarm_evidence = self.alarm_evidence(object, pause_end).await?;
+        }
+        Ok(row)
+    }
+
+    async fn alarm_evidence(&self, object: &[&str], pause_end: i64) -> Result<Option<Evidence>, Error> {
+        let (expiry, expected) = ((self.dialect.millis)("expires_at"), pause_end.saturating_add(RESULTS_KEPT_MS));
+        let from = format!("FROM results WHERE {OF_OBJECT} AND idempotency_key = '' AND {expiry} = {expected}");
+        let json = self.values::<String>("CAST(result AS TEXT)", &from, object).await?.pop();
+        Ok(json.as_deref().and_then(Evidence::from_json))
     }
 
     /// Jumps from one log or map to the next. A place of a log begins with `l`, and one of a map with `m`.

@@ -1,8 +1,10 @@
 //! What an owner asks of the store in memory for its operators.
 
 use super::MemoryObjectStore;
-use crate::objects::operations::{CALL_PREFIX, ERASED_OUTCOME, Erased, Erasure, KEYED_PREFIX, OperationStore};
-use crate::objects::{Alarm, Error, ObjectId};
+use crate::objects::operations::{
+    AlarmStatus, CALL_PREFIX, ERASED_OUTCOME, Erased, Erasure, KEYED_PREFIX, OperationStore,
+};
+use crate::objects::{Error, ObjectId};
 use async_trait::async_trait;
 
 #[async_trait]
@@ -24,8 +26,14 @@ impl OperationStore for MemoryObjectStore {
         })
     }
 
-    async fn alarms_of(&self, namespace: &str, ids: &[&ObjectId]) -> Result<Vec<Option<Alarm>>, Error> {
-        self.within(namespace, |it| ids.iter().map(|id| it.objects.get(id)?.alarm(id)).collect())
+    async fn alarms_of(&self, namespace: &str, ids: &[&ObjectId]) -> Result<Vec<Option<AlarmStatus>>, Error> {
+        self.within(namespace, |it| {
+            let status = |id: &&ObjectId| {
+                let stored = it.objects.get(id)?;
+                Some((stored.alarm(id)?, stored.retry.2.as_ref().map(|evidence| evidence.without_traceback())))
+            };
+            ids.iter().map(status).collect()
+        })
     }
 
     async fn epochs(&self, namespace: &str) -> Result<Vec<(u32, u64)>, Error> {

@@ -1,6 +1,7 @@
 //! Messages and timers in PostgreSQL.
 
 use super::{Columns, PostgresObjectStore, Statement, each};
+use crate::objects::evidence::Evidence;
 use crate::objects::messages::{
     Message, MessageId, MessageRead, MessageStore, Note, Pair, Routine, TimedRead, Waiting,
 };
@@ -16,7 +17,7 @@ macro_rules! waiting {
         concat!(
             "SELECT m.shard, m.kind, m.key, m.to_kind, m.to_key, m.id, m.method, (extract(epoch FROM m.due_at) * 1000)::bigint, \
                  m.life IS NOT NULL, m.life IS NOT NULL AND (SELECT true FROM lives WHERE life = m.life) IS NULL, \
-                 (extract(epoch FROM m.retry_at) * 1000)::bigint, m.failures, m.error, \
+                 (extract(epoch FROM m.retry_at) * 1000)::bigint, m.failures, split_part(m.error, chr(31), 1), \
                  CASE WHEN m.number IS NULL THEN 1 ELSE 1 - m.number + (SELECT number FROM messages WHERE number IS NOT NULL \
                      AND (namespace, shard, kind, key, to_kind, to_key) = ($1, m.shard, m.kind, m.key, m.to_kind, m.to_key) \
                      ORDER BY number DESC LIMIT 1) END ",
@@ -185,7 +186,7 @@ impl MessageStore for PostgresObjectStore {
             .bind(each(notes, |(_, note)| columns::note(note).0))
             .bind(each(notes, |(_, note)| columns::note(note).1))
             .bind(each(notes, |(_, note)| columns::note(note).2))
-            .bind(each(notes, |(_, note)| columns::note(note).3));
+            .bind(each(notes, |(_, note)| columns::note(note).3.map(Evidence::column)));
         let changed =
             HashSet::<(MessageId,)>::from_iter(self.run_on(&self.effects, &self.writers, statement, 0).await?);
         Ok(each(notes, |(id, _)| changed.contains(&(*id,))))

@@ -1,8 +1,9 @@
 //! What an owner asks of PostgreSQL for its operators.
 
 use super::{PostgresObjectStore, each, fenced};
-use crate::objects::operations::{ERASED_OUTCOME, Erased, Erasure, OperationStore};
-use crate::objects::{Alarm, Error, ObjectId, columns};
+use crate::objects::evidence::Evidence;
+use crate::objects::operations::{AlarmStatus, ERASED_OUTCOME, Erased, Erasure, OperationStore};
+use crate::objects::{Error, ObjectId, RESULTS_KEPT_MS, columns};
 use async_trait::async_trait;
 use sqlx::query_as;
 
@@ -29,18 +30,23 @@ impl OperationStore for PostgresObjectStore {
         })
     }
 
-    async fn alarms_of(&self, namespace: &str, ids: &[&ObjectId]) -> Result<Vec<Option<Alarm>>, Error> {
+    async fn alarms_of(&self, namespace: &str, ids: &[&ObjectId]) -> Result<Vec<Option<AlarmStatus>>, Error> {
         const ALARMS: &str = "SELECT n, shard, g.key, (extract(epoch FROM alarm_at) * 1000)::bigint, \
-                 (extract(epoch FROM greatest(alarm_at, alarm_retry_at)) * 1000)::bigint, alarm_failures \
+                 (extract(epoch FROM greatest(alarm_at, alarm_retry_at)) * 1000)::bigint, alarm_failures, \
+                 (SELECT (result::jsonb - 'traceback')::text FROM results WHERE namespace = $1 AND kind = g.kind AND key = g.key \
+                     AND idempotency_key = '' AND expires_at - alarm_retry_at = $4::bigint * interval '1 ms') \
              FROM unnest($2::text[], $3::text[]) WITH ORDINALITY AS g (kind, key, n), LATERAL ( \
                  SELECT shard, alarm_at, alarm_retry_at, alarm_failures FROM objects \
                  WHERE namespace = $1 AND kind = g.kind AND key = g.key LIMIT 1 \
              ) o WHERE alarm_at IS NOT NULL";
         let statement = query_as(ALARMS).bind(namespace).bind(each(ids, |it| &*it.kind)).bind(each(ids, |it| &*it.key));
-        let rows: Vec<(i64, i32, String, i64, i64, i32)> = self.run(&self.readers, statement).await?;
+        let rows: Vec<(i64, _, _, _, _, _, Option<String>)> =
+            self.run(&self.readers, statement.bind(RESULTS_KEPT_MS)).await?;
         let mut alarms = vec![None; ids.len()];
-        for (number, shard, key, at, due, failures) in rows {
-            alarms[number.unsigned_abs() as usize - 1] = Some(columns::alarm((shard, key, at, due, failures)));
+        for (number, shard, key, at, due, failures, evidence) in rows {
+            let evidence = evidence.as_deref().and_then(Evidence::from_json);
+            alarms[number.unsigned_abs() as usize - 1] =
+                Some((columns::alarm((shard, key, at, due, failures)), evidence));
         }
         Ok(alarms)
     }

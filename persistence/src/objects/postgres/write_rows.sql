@@ -22,6 +22,21 @@
 ), postponed AS (
     UPDATE objects o SET alarm_failures = j.failures, alarm_retry_at = j.at
     FROM judged j WHERE j.outcome = 'applied' AND j.action = 'postpone' AND o.ctid = j.place
+), kept_evidence AS (
+    -- evidence.rs describes this row. Without new evidence, that of the last pause is carried over.
+    INSERT INTO results (namespace, kind, key, idempotency_key, result, expires_at)
+    SELECT $1, kind, key, '', evidence, at + $17::bigint * interval '1 ms' FROM (
+        SELECT kind, key, at, coalesce(result::json, (
+            SELECT result FROM results WHERE namespace = $1 AND kind = j.kind AND key = j.key AND idempotency_key = ''
+                AND expires_at - (SELECT alarm_retry_at FROM objects WHERE ctid = j.place) = $17::bigint * interval '1 ms'
+        )) AS evidence FROM judged j WHERE outcome = 'applied' AND action = 'postpone' AND place IS NOT NULL OFFSET 0
+    ) e WHERE evidence IS NOT NULL
+    ON CONFLICT (namespace, kind, key, idempotency_key) DO UPDATE SET result = excluded.result, expires_at = excluded.expires_at
+), deleted_evidence AS (
+    DELETE FROM results WHERE ctid = ANY (ARRAY(
+        SELECT (SELECT ctid FROM results WHERE namespace = $1 AND kind = j.kind AND key = j.key AND idempotency_key = '')
+        FROM judged j WHERE outcome = 'applied' AND action = 'delete'
+    ))
 ), deleted AS (
     DELETE FROM objects o USING judged j WHERE j.outcome = 'applied' AND j.action = 'delete' AND o.ctid = j.place
 -- #if partition

@@ -2,6 +2,7 @@
 
 use super::SqliteObjectStore;
 use crate::objects::effects::{Effects, Receipt};
+use crate::objects::evidence::Evidence;
 use crate::objects::messages::{
     Message, MessageId, MessageRead, MessageStore, Note, Pair, Routine, TimedRead, Waiting,
 };
@@ -25,7 +26,8 @@ macro_rules! waiting {
     ($($from:expr),*) => {
         concat!(
             "SELECT shard, kind, key, to_kind, to_key, id, method, due_at, life IS NOT NULL, \
-                 life IS NOT NULL AND NOT EXISTS (SELECT 1 FROM lives WHERE life = m.life), retry_at, failures, error, \
+                 life IS NOT NULL AND NOT EXISTS (SELECT 1 FROM lives WHERE life = m.life), retry_at, failures, \
+                 substr(error, 1, instr(error || char(31), char(31)) - 1), \
                  iif(number IS NULL, 1, 1 - number + (SELECT max(number) FROM messages WHERE number IS NOT NULL \
                      AND (namespace, shard, kind, key, to_kind, to_key) = (?1, m.shard, m.kind, m.key, m.to_kind, m.to_key))) FROM ",
             $($from),*
@@ -179,9 +181,13 @@ async fn note(db: &mut SqliteConnection, namespace: &str, notes: &[&(MessageId, 
             _ if *note == Note::Discard => {
                 query("DELETE FROM messages WHERE namespace = ? AND id = ?").bind(namespace).bind(id)
             }
-            (action, time, count, error) => {
-                query(CHANGE).bind(namespace).bind(id).bind(action).bind(time).bind(count).bind(error)
-            }
+            (action, time, count, error) => query(CHANGE)
+                .bind(namespace)
+                .bind(id)
+                .bind(action)
+                .bind(time)
+                .bind(count)
+                .bind(error.map(Evidence::column)),
         };
         answers.push(statement.execute(&mut *db).await?.rows_affected() > 0);
     }

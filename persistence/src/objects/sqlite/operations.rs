@@ -1,8 +1,9 @@
 //! What an owner asks of SQLite for its operators.
 
 use super::{SqliteObjectStore, recorded};
-use crate::objects::operations::{ERASED_OUTCOME, Erased, Erasure, OperationStore};
-use crate::objects::{Alarm, Error, ObjectId, columns};
+use crate::objects::evidence::Evidence;
+use crate::objects::operations::{AlarmStatus, ERASED_OUTCOME, Erased, Erasure, OperationStore};
+use crate::objects::{Error, ObjectId, RESULTS_KEPT_MS, columns};
 use async_trait::async_trait;
 use sqlx::sqlite::SqliteConnection;
 use sqlx::{query, query_as, query_scalar};
@@ -37,13 +38,19 @@ async fn erase(
 async fn alarms_of(
     db: &mut SqliteConnection,
     &(namespace, ids): &(&str, &[&ObjectId]),
-) -> sqlx::Result<Vec<Option<Alarm>>> {
-    const ALARM: &str = "SELECT shard, key, alarm_at, max(alarm_at, coalesce(alarm_retry_at, 0)), alarm_failures \
-         FROM objects WHERE namespace = ? AND kind = ? AND key = ? AND +alarm_at IS NOT NULL";
+) -> sqlx::Result<Vec<Option<AlarmStatus>>> {
+    const ALARM: &str = "SELECT shard, key, alarm_at, max(alarm_at, coalesce(alarm_retry_at, 0)), alarm_failures, \
+             (SELECT json_remove(result, '$.traceback') FROM results WHERE namespace = ?1 AND kind = ?2 AND key = ?3 \
+                 AND idempotency_key = '' AND expires_at - alarm_retry_at = ?4) \
+         FROM objects WHERE namespace = ?1 AND kind = ?2 AND key = ?3 AND +alarm_at IS NOT NULL";
     let mut alarms = Vec::new();
     for id in ids {
         let select = query_as(ALARM).bind(namespace).bind(&*id.kind).bind(&*id.key);
-        alarms.push(select.fetch_optional(&mut *db).await?.map(columns::alarm));
+        let row: Option<(_, _, _, _, _, Option<String>)> =
+            select.bind(RESULTS_KEPT_MS).fetch_optional(&mut *db).await?;
+        alarms.push(row.map(|(shard, key, at, due, failures, evidence)| {
+            (columns::alarm((shard, key, at, due, failures)), evidence.as_deref().and_then(Evidence::from_json))
+        }));
     }
     Ok(alarms)
 }
@@ -55,7 +62,7 @@ impl OperationStore for SqliteObjectStore {
         self.writer.transaction((namespace, erasure, has_effects), |db, it| Box::pin(erase(db, it))).await
     }
 
-    async fn alarms_of(&self, namespace: &str, ids: &[&ObjectId]) -> Result<Vec<Option<Alarm>>, Error> {
+    async fn alarms_of(&self, namespace: &str, ids: &[&ObjectId]) -> Result<Vec<Option<AlarmStatus>>, Error> {
         self.reader.transaction((namespace, ids), |db, it| Box::pin(alarms_of(db, it))).await
     }
 

@@ -2,11 +2,12 @@
 
 use super::ObjectArgs;
 use crate::cli::config::ConfigOptions;
+use crate::cli::status::when;
 use crate::cli::{Exit, Failure, show};
 use crate::operator::show::{Live, Shown, Task, json};
 use crate::operator::text::{count, line, quoted};
-use crate::cli::status::when;
 use leasehold_objects_calls::RunningTurn;
+use leasehold_objects_storage::Evidence;
 use leasehold_persistence::objects::inspect::{Collection, Extent, MAX_COLLECTIONS, Sent, StoredRow};
 
 /// The characters that are shown of a state, of an entry or arguments, and of an error.
@@ -47,7 +48,7 @@ fn text(Shown { namespace, id, shard, stored, live }: &Shown<'_>) -> String {
     lines.join("\n")
 }
 
-fn row(StoredRow { summary, json, hex, alarm_failures, alarm_retry_at }: &StoredRow) -> [String; 3] {
+fn row(StoredRow { summary, json, hex, alarm_failures, alarm_retry_at, alarm_evidence }: &StoredRow) -> Vec<String> {
     let text = json.as_deref().or(hex.as_deref()).unwrap_or_default();
     let form = if hex.is_some() { "hex " } else { "" };
     let is_cut = text.chars().nth(MAX_STATE).is_some();
@@ -55,7 +56,22 @@ fn row(StoredRow { summary, json, hex, alarm_failures, alarm_retry_at }: &Stored
     let alarm =
         summary.alarm.map_or_else(|| "none".to_owned(), |at| when(at) + &failed(*alarm_failures, *alarm_retry_at));
     let state = format!("{form}{}{size}", line(text, MAX_STATE));
-    [field("state", &state), field("version", &summary.version.to_string()), field("alarm", &alarm)]
+    let fields = [field("state", &state), field("version", &summary.version.to_string()), field("alarm", &alarm)];
+    fields.into_iter().chain(alarm_evidence.iter().flat_map(evidence)).collect()
+}
+
+fn error(text: &str) -> String {
+    format!("    error: {}", line(text, MAX_ERROR))
+}
+
+fn evidence(Evidence { at_ms, process, attempt, report }: &Evidence) -> Vec<String> {
+    let place = process.as_ref().map(|it| format!(" on {}", quoted(it))).unwrap_or_default();
+    let mut lines = vec![error(&report.error)];
+    lines.extend(report.causes.iter().map(|cause| format!("    caused by: {}", line(cause, MAX_ERROR))));
+    lines.push(format!("    failed: {}{place}, attempt {attempt}", when(*at_ms)));
+    let traceback = report.traceback.iter().flat_map(|it| it.lines());
+    lines.extend(traceback.map(|text| format!("    | {}", line(text, MAX_ERROR))));
+    lines
 }
 
 fn failed(failures: u32, retry_at: Option<i64>) -> String {
@@ -106,7 +122,9 @@ fn sent(title: &str, (all, first): &(u64, Vec<Sent>), describe: impl Fn(&Sent) -
     for row in first {
         lines.push(format!("  id {}: {}", row.id, describe(row)));
         lines.push(format!("    arguments: {}", line(&row.args, MAX_VALUE)));
-        lines.extend(row.error.iter().map(|error| format!("    error: {}", line(error, MAX_ERROR))));
+        if let Some(failure) = &row.error {
+            lines.extend(failure.evidence.as_ref().map_or_else(|| vec![error(&failure.summary)], evidence));
+        }
     }
     lines
 }
