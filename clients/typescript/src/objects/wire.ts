@@ -138,9 +138,16 @@ export interface TaskLine {
   keep_output_ms?: number;
 }
 
+/** What a failed task, message or alarm adds to its error. */
+export interface Evidence {
+  /** From the outermost to the root cause. */
+  causes?: string[];
+  traceback?: string;
+}
+export type WireError = { name: string; message: string } & Evidence;
+
 /** What the text of an outcome holds. */
-export type Outcome =
-  { result: unknown } | { rejected: { code: string; message: string } } | { error: { name: string; message: string } };
+export type Outcome = { result: unknown } | { rejected: { code: string; message: string } } | { error: WireError };
 export type Refusal = { code: string; message: string };
 export type Verdict = { outcome: string } | Refusal;
 
@@ -165,7 +172,7 @@ export interface LongTurn extends Address {
   /** A block has none. */
   method?: string;
 }
-export interface AlarmOutcome {
+export interface AlarmOutcome extends Evidence {
   /** Whether the callback ran to its end. */
   finished: boolean;
   /** The alarm must be repeated after a pause. */

@@ -4,7 +4,7 @@ import type { HeldShard } from "../core/interface.js";
 import type { Commit, Outcome, Send, Verdict } from "../objects/wire.js";
 import { idOf, type Name, type Retry } from "./database.js";
 import { Names } from "./names.js";
-import { isPassing, type Job, type Running } from "./runner.js";
+import { isPassing, type Job, messageWithCauses, type Running } from "./runner.js";
 import { missingShard, type Setup } from "./setup.js";
 import { Timetable } from "./timetable.js";
 
@@ -131,7 +131,7 @@ export class Outbox {
     if (isPassing(verdict) || (code === "OUTCOME_UNKNOWN" && !exactTime)) return message.send.at ?? 0;
     if (code !== "OUTCOME_UNKNOWN") {
       const error = "code" in verdict ? { name: code, message: verdict.message } : JSON.parse(verdict.outcome).error;
-      fail(`${describe(message)} failed: ${error.name}: ${error.message}`);
+      fail(`${describe(message)} failed: ${error.name}: ${messageWithCauses(error)}`);
     }
     message.retry = database.retryAfter(message.retry);
     return message.retry.at;

@@ -3,7 +3,7 @@
 import type { HeldShard } from "../core/interface.js";
 import { Deferred } from "../core/waiting.js";
 import type { Endpoint } from "../objects/channel.js";
-import type { RunLine, Verdict } from "../objects/wire.js";
+import type { RunLine, Verdict, WireError } from "../objects/wire.js";
 
 /** After these nothing was stored, and a call or a message is simply tried again. */
 const PASSING = ["NOT_MINE", "TURN_CANCELLED", "VERSION_CONFLICT"];
@@ -50,4 +50,8 @@ export class Runner {
 
 export function isPassing(verdict: Verdict): boolean {
   return "code" in verdict && PASSING.includes(verdict.code);
+}
+
+export function messageWithCauses({ message, causes = [] }: WireError): string {
+  return [message, ...causes].join(": ");
 }

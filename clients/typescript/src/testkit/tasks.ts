@@ -8,7 +8,7 @@ import { idOf, type Name, type Retry } from "./database.js";
 import { Names } from "./names.js";
 import type { Outbox } from "./outbox.js";
 import type { TestOutput } from "./outputs.js";
-import type { Job } from "./runner.js";
+import { type Job, messageWithCauses } from "./runner.js";
 import { missingShard, type Setup } from "./setup.js";
 import { Timetable } from "./timetable.js";
 
@@ -178,7 +178,7 @@ export class Tasks {
     } else {
       const outcome: Outcome = JSON.parse(escapesToMarks(verdict.outcome));
       if ("result" in outcome) this.#succeed(attempt, outcome.result);
-      else if ("error" in outcome) this.#useTry(attempt, outcome.error.name, outcome.error.message);
+      else if ("error" in outcome) this.#useTry(attempt, outcome.error.name, messageWithCauses(outcome.error));
       else this.#giveUp(attempt, "Rejected", outcome.rejected.message, outcome.rejected.code);
     }
   }

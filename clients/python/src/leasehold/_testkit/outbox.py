@@ -9,7 +9,7 @@ from collections.abc import Hashable
 
 from .._core.channel import Message
 from .names import Names
-from .runner import PASSING, Runner
+from .runner import PASSING, Runner, message_with_causes
 from .tables import MIN_BACKOFF_MS, Name, Tables, name_in, next_pause
 from .timetable import Timetable
 
@@ -137,7 +137,7 @@ class Stored:
         elif code not in PASSING and self.is_wanted():
             self._back_off()
             error = {"name": code, "message": line["message"]} if code else json.loads(line["outcome"])["error"]
-            tables.note_failure(f"{self} failed: {error['name']}: {error['message']}")
+            tables.note_failure(f"{self} failed: {error['name']}: {message_with_causes(error)}")
         self._outbox.end_run(self)
 
     def _back_off(self) -> None:

@@ -73,5 +73,9 @@ class Runner:
         self.tell(answer | {"to": request["line"]})
 
 
+def message_with_causes(error: Message) -> str:
+    return ": ".join([error["message"], *error.get("causes", ())])
+
+
 def not_served(request: Message) -> str:
     return f"{request['kind']} {request['key']!r}: the test has not assigned its shard"

@@ -16,7 +16,7 @@ from .calls import ATTEMPT_ENDED, Calls, PretendCall
 from .names import Names
 from .outbox import Outbox
 from .outputs import Output, Outputs
-from .runner import Runner
+from .runner import Runner, message_with_causes
 from .tables import Name, Tables, name_in, next_pause
 from .timetable import Timetable
 
@@ -175,7 +175,7 @@ class Tasks:
         elif rejected := outcome.get("rejected"):
             self._give_up(task, "Rejected", rejected["message"], rejected["code"])
         else:
-            self._use_try(task, outcome["error"]["name"], outcome["error"]["message"])
+            self._use_try(task, outcome["error"]["name"], message_with_causes(outcome["error"]))
 
     def _use_try(self, task: StoredTask, error: str, message: str) -> None:
         task.used_tries += 1

@@ -44,7 +44,7 @@ export interface TaskFailure {
   readonly name: string | null;
   /** The name of the last error, such as `TypeError`, `Timeout` or `Rejected`. */
   readonly error: string;
-  /** The text of that error. */
+  /** The text of that error, and of its causes. */
   readonly message: string;
   /** The code of a rejection. */
   readonly code: string | null;

@@ -9,6 +9,7 @@ import { hasCode } from "../errors.js";
 import type { AlarmOutcome, DueAlarm } from "../wire.js";
 import { Access } from "./access.js";
 import type { OwnerContext } from "./context.js";
+import { evidenceOf } from "./evidence.js";
 import type { Job } from "./scheduler.js";
 
 /** An alarm may arrive before its shard is loaded here. After this long it is given back, and comes again. */
@@ -71,7 +72,7 @@ export class Alarms {
         logger.error(`leasehold: the alarm of ${due.kind} ${JSON.stringify(due.key)} failed: ${inspect(error)}`);
       }
       return stays
-        ? { finished: progress.called, failed: true, error: summaryOf(error) }
+        ? { finished: progress.called, failed: true, error: summaryOf(error), ...evidenceOf(error) }
         : { finished: progress.returned };
     } finally {
       job.end();

@@ -99,7 +99,7 @@ export class Attempt {
     } catch (error) {
       if (signal.aborted) return { verdict: thrown(signal.reason) };
       const isFailure = !(error instanceof Rejected || error instanceof AttemptEnded);
-      return { verdict: thrown(error), failure: isFailure ? { error } : undefined };
+      return { verdict: thrown(error, { withEvidence: true }), failure: isFailure ? { error } : undefined };
     } finally {
       this.#hasReturned = true;
     }

@@ -165,7 +165,7 @@ export class MethodRun {
       throw new TypeError(`${method.fullName} returned a promise; declare it async`);
     } catch (error) {
       draft?.close();
-      return failed(error);
+      return failed(error, this.consumesMessage);
     }
   }
 
@@ -174,7 +174,7 @@ export class MethodRun {
       return this.#returned(draft, await access.wait(running));
     } catch (error) {
       draft.close();
-      return failed(error);
+      return failed(error, this.consumesMessage);
     }
   }
 
@@ -194,10 +194,10 @@ function refusalCodeOf(error: unknown): Reason | undefined {
   return error instanceof LeaseOver ? "UNREACHABLE" : undefined;
 }
 
-function failed(error: unknown): Execution {
+function failed(error: unknown, withEvidence: boolean): Execution {
   const code = refusalCodeOf(error);
   if (code) return { verdict: { ...refusalFor(error), code }, failure: { error } };
-  return { verdict: thrown(error), failure: error instanceof Rejected ? undefined : { error } };
+  return { verdict: thrown(error, { withEvidence }), failure: error instanceof Rejected ? undefined : { error } };
 }
 
 function notFound({ kind, key }: RunLine): Rejected {

@@ -3,6 +3,7 @@
 import { describe } from "../../core/errors.js";
 import { ObjectError, Rejected } from "../errors.js";
 import type { Refusal, Verdict } from "../wire.js";
+import { evidenceOf } from "./evidence.js";
 
 const MAX_MESSAGE_LENGTH = 2000;
 
@@ -11,11 +12,11 @@ export function returned(result: string): Verdict {
   return { outcome: `{"result":${result}}` };
 }
 
-export function thrown(error: unknown): Verdict {
+export function thrown(error: unknown, { withEvidence = false } = {}): Verdict {
   const message = messageOf(error);
   if (error instanceof Rejected) return { outcome: JSON.stringify({ rejected: { code: cut(error.code), message } }) };
   const name = cut(error instanceof Error ? String(error.name) : "Error");
-  return { outcome: JSON.stringify({ error: { name, message } }) };
+  return { outcome: JSON.stringify({ error: { name, message, ...(withEvidence && evidenceOf(error)) } }) };
 }
 
 export function refusalFor(error: unknown): Refusal {

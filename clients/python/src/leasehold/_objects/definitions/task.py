@@ -36,7 +36,7 @@ class TaskFailure:
     error: str
     """The name of the last exception's class, such as `Rejected`, or else `Timeout`."""
     message: str
-    """What went wrong, for people."""
+    """What went wrong, with its causes, for people."""
     code: str | None
     """The code of a `Rejected`."""
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from contextlib import closing
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from traceback import format_exception_only
 from typing import TYPE_CHECKING
 
@@ -21,6 +21,7 @@ from ..scheduler import Job
 from .access import Access, ShardLeft
 from .block import last_turn
 from .change import Change
+from .evidence import evidence_fields, well_formed
 
 if TYPE_CHECKING:
     from .store import Store
@@ -38,7 +39,7 @@ class _Outcome:
     finished: bool = False
     # The holder then gets no answer, so the alarm keeps its crash mark.
     ends_process: bool = False
-    error: str = ""
+    failure: Message = field(default_factory=dict)
 
 
 class Alarms:
@@ -69,7 +70,7 @@ class Alarms:
             del self._running[kind, key, epoch]
         if not outcome.ends_process:
             done = {"type": "alarm_done", "kind": kind.name, "key": key, "epoch": epoch, "finished": outcome.finished}
-            self._store.channel.tell(done | {"failed": True, "error": outcome.error} if failed else done)
+            self._store.channel.tell(done | {"failed": True, **outcome.failure} if failed else done)
 
     async def _serving(self, key: str, epoch: int) -> HeldShard | None:
         membership = self._store.membership
@@ -89,7 +90,7 @@ class Alarms:
             if not assignment.ending or not _is_interruption(error):
                 log.exception("the alarm of %s %r failed, and will run again", kind.name, key)
             described = "".join(format_exception_only(error)).strip()
-            outcome.error = described[:MAX_ERROR_CHARS].encode(errors="replace").decode()
+            outcome.failure = {"error": well_formed(described[:MAX_ERROR_CHARS]), **evidence_fields(error)}
             return not assignment.ending
         finally:
             assignment.end_work()

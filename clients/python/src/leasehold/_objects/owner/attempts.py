@@ -137,7 +137,7 @@ async def _run(
         is_signal = task.has_ended and isinstance(error, asyncio.CancelledError)
         if not is_signal and not isinstance(error, Rejected | AttemptEnded):
             log.exception("%s failed", task)
-        return {"outcome": error_outcome(error)}
+        return {"outcome": error_outcome(error, with_evidence=not is_signal)}
     finally:
         task._end("its function is over")
 

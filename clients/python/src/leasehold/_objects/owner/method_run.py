@@ -160,7 +160,7 @@ class Run:
         else:
             if not self.is_successor:
                 log.error("%s failed on %s", self.method, access.cached, exc_info=error)
-            self.outcome, self.is_error = error_outcome(error), True
+            self.outcome, self.is_error = error_outcome(error, with_evidence=self.consumes_message), True
 
 
 def _refusal_for(error: Exception) -> ObjectError | None:

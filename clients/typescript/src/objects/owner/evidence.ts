@@ -1,0 +1,49 @@
+/** The causes and the stack of an error, for operators (V5). The outcome of a call never has them. */
+
+import { inspect } from "node:util";
+import type { Evidence } from "../wire.js";
+
+const MAX_CAUSES = 8;
+const MAX_CAUSE_LENGTH = 500;
+const MAX_TRACEBACK_LENGTH = 8000;
+/** A getter can make a chain without end. */
+const MAX_DEPTH = 100;
+
+/** Other properties of an error are left out, since they often hold a request with its credentials. */
+export function evidenceOf(error: unknown): Evidence {
+  try {
+    const causes = causesOf(error).filter((_, at, all) => at < MAX_CAUSES - 1 || at === all.length - 1);
+    const stacks = [error, ...causes].flatMap((it) => (it instanceof Error && it.stack ? [it.stack] : []));
+    return {
+      causes: causes.map((it) => textOf(it).slice(0, MAX_CAUSE_LENGTH).toWellFormed()),
+      traceback: bothEnds(stacks.join("\nCaused by: ")).toWellFormed() || undefined,
+    };
+  } catch {
+    // The holder must get an answer.
+    return { traceback: "reading the causes of the error threw another" };
+  }
+}
+
+function causesOf(error: unknown): unknown[] {
+  const chain = new Set([error]);
+  for (const it of chain) {
+    const cause = causeOf(it);
+    if (cause !== undefined && cause !== null && chain.size < MAX_DEPTH) chain.add(cause);
+  }
+  return [...chain].slice(1);
+}
+
+function causeOf(error: unknown): unknown {
+  if (error instanceof AggregateError) return error.cause ?? error.errors[0];
+  return error instanceof Error ? error.cause : undefined;
+}
+
+function textOf(cause: unknown): string {
+  if (cause instanceof Error) return String(cause).replace(/^Error: /, "");
+  return typeof cause === "string" ? cause : inspect(cause, { depth: 0, breakLength: Infinity });
+}
+
+function bothEnds(text: string): string {
+  const half = MAX_TRACEBACK_LENGTH / 2;
+  return text.length <= MAX_TRACEBACK_LENGTH ? text : `${text.slice(0, half)}…${text.slice(-half)}`;
+}
