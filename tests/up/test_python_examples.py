@@ -24,10 +24,11 @@ def use_shop(address):
 def use_conversation(address):
     assert "<title>Agent</title>" in call(address, "GET /").text
     assert call(address, "PUT /conversations/ann").status == 200
-    assert call(address, "POST /conversations/ann/prompts", {"prompt": "Why?"}).status == 202
-    with contextlib.closing(send(address, "GET /conversations/ann/events")) as stream:
+    asked = call(address, "POST /conversations/ann/prompts", {"prompt": "Why?"})
+    assert asked.status == 202
+    with contextlib.closing(send(address, f"GET /conversations/ann/answers/{json.loads(asked.text)['id']}")) as stream:
         events = (json.loads(it.removeprefix(b"data:")) for it in stream.getresponse() if it.startswith(b"data:"))
-        assert [next(events)["type"] for _ in range(4)] == ["opened", "prompt", "begin", "text"]
+        assert next(filter(None, events))["type"] == "item"
 
 
 EXAMPLES = {"bank": use_bank, "shop.server": use_shop, "conversation.server": use_conversation}

@@ -1,6 +1,6 @@
 """An agent service. Its answers are streamed, and go on through a reload of the page and through a deployment.
 
-It needs fastapi, uvicorn and httpx2. Run this in the folder above, and open http://127.0.0.1:7491:
+It needs fastapi, sse-starlette, uvicorn and httpx2. Run this in the folder above, and open http://127.0.0.1:7491:
 
     shard-manager dev -- python -m conversation.server
 

@@ -13,8 +13,8 @@ from . import provider
 from .provider import Answer
 
 APPROVAL_TIME = timedelta(minutes=1)
-# How many of the last prompts and answers the model sees.
-CONTEXT = 20
+# The model sees the prompts and answers among so many of the last events.
+CONTEXT = 30
 
 Status = Literal["new", "idle", "answering", "offering", "paying"]
 
@@ -50,31 +50,20 @@ def sign_up(account: Turn[Account]) -> None:
 
 
 @conversations.method(must_exist=True)
-def ask(account: Turn[Account], prompt: str) -> int:
+async def ask(account: Turn[Account], prompt: str) -> str:
     if account.state.status != "idle":
         raise Rejected(f"the agent is still {account.state.status}", code="BUSY")
-    account.log("history", str).append(f"user: {prompt}")
-    think.start(account, name="answer")
-    return publish(account, Event("prompt", prompt, "answering"))
-
-
-@conversations.method
-async def begin(account: Turn[Account]) -> list[str]:
-    """Returns the model's context. A model cannot resume, so the page drops the text of any earlier attempt."""
-    publish(account, Event("begin", "", "answering"))
-    newest = await account.log("history", str).page(reverse=True, limit=CONTEXT)
-    return [line for _, line in reversed(newest)]
-
-
-@conversations.method
-def append(account: Turn[Account], text: str) -> None:
-    publish(account, Event("text", text, "answering"))
+    publish(account, Event("prompt", prompt, "answering"))
+    newest = await account.log("events", Event).page(reverse=True, limit=CONTEXT)
+    context = [f"{it.type}: {it.text}" for _, it in reversed(newest) if it.type in ("prompt", "answer")]
+    task_id = think.start(account, context, name="answer")
+    publish(account, Event("thinking", task_id, "answering"))
+    return task_id
 
 
 @conversations.method
 def answered(account: Turn[Account], answer: Answer) -> None:
-    account.log("history", str).append(f"agent: {answer.text}")
-    publish(account, Event("done", "", "idle"))
+    publish(account, Event("answer", answer.text, "idle"))  # The output stays only for an hour.
     if answer.price is not None:
         account.state.price = answer.price
         account.state.offer = publish(account, Event("offer", str(answer.price), "offering"))
@@ -88,11 +77,9 @@ def gave_up(account: Turn[Account], failure: TaskFailure) -> None:
     publish(account, Event("failed", reason, "idle"))
 
 
-@conversations.task(tries=3, timeout=300, then=answered, on_failure=gave_up)
-async def think(task: Task) -> Answer:
-    """Each `append` is a commit, so gather the tokens of a fast model."""
-    context = await task.call(begin)
-    return await provider.answer(context, task.id, on_text=lambda text: task.call(append, text))
+@conversations.task(tries=3, timeout=300, output=str, then=answered, on_failure=gave_up)
+async def think(task: Task, context: list[str]) -> Answer:
+    return await provider.answer(context, task.id, on_text=task.emit)
 
 
 @conversations.method(must_exist=True)
@@ -132,7 +119,7 @@ async def pay(task: Task, price: int) -> str:
 
 @conversations.method(must_exist=True)
 def delete(account: Turn[Account]) -> None:
-    """Its logs, its timer and its running answer go with it. Stopping a payment would not take the charge back."""
+    """Its log, its timer and its running answer go with it. Stopping a payment would not take the charge back."""
     if account.state.status == "paying":
         raise Rejected("the agent is still paying", code="BUSY")
     account.delete()

@@ -7,19 +7,21 @@ import sys
 from collections.abc import AsyncIterator
 from dataclasses import asdict
 from pathlib import Path
-from typing import Annotated
+from typing import Annotated, Any
 
 import leasehold
 import uvicorn
 from fastapi import Body, FastAPI, Header
-from fastapi.responses import FileResponse, StreamingResponse
+from fastapi.responses import FileResponse
 from leasehold.asgi import ShardMiddleware
+from sse_starlette import EventSourceResponse, ServerSentEvent
 
 from . import objects
 from .mock import Mock
 
 Prompt = Annotated[str, Body(embed=True, min_length=1, max_length=1000)]
 OptionalHeader = Annotated[str | None, Header()]
+HEARTBEAT, HEARTBEAT_S = ServerSentEvent("{}", event="heartbeat"), 5
 
 app = FastAPI()
 
@@ -40,8 +42,8 @@ async def delete(key: str, idempotency_key: OptionalHeader = None) -> None:
 
 
 @app.post("/conversations/{key}/prompts", status_code=202)
-async def ask(key: str, prompt: Prompt, idempotency_key: OptionalHeader = None) -> dict[str, int]:
-    return {"number": await objects.ask.call(key, prompt, idempotency_key=idempotency_key)}
+async def ask(key: str, prompt: Prompt, idempotency_key: OptionalHeader = None) -> dict[str, str]:
+    return {"id": await objects.ask.call(key, prompt, idempotency_key=idempotency_key)}
 
 
 @app.post("/conversations/{key}/cancel")
@@ -55,17 +57,25 @@ async def approve(key: str, number: int, idempotency_key: OptionalHeader = None)
 
 
 @app.get("/conversations/{key}/events")
-async def stream(key: str, last_event_id: OptionalHeader = None) -> StreamingResponse:
+async def events(key: str, after: str = "", last_event_id: OptionalHeader = None) -> EventSourceResponse:
     # Awaited, so that a bad or lost cursor is answered with its status, and not with a broken stream.
-    events = await objects.conversations.at(key).log("events", objects.Event).follow(after=last_event_id)
+    log = await objects.conversations.at(key).log("events", objects.Event).follow(after=last_event_id or after)
+    return stream(asdict(event) | {"cursor": cursor, "number": cursor.number} async for cursor, event in log)
 
-    async def lines() -> AsyncIterator[str]:
-        yield "retry: 500\n\n"
-        with contextlib.suppress(leasehold.CursorLost):  # The browser connects again, and gets that status.
-            async for cursor, event in events:
-                yield f"id: {cursor}\ndata: {json.dumps(asdict(event) | {'number': cursor.number})}\n\n"
 
-    return StreamingResponse(lines(), media_type="text/event-stream")
+@app.get("/conversations/{key}/answers/{id}")
+async def answer(key: str, id: str, after: str = "", last_event_id: OptionalHeader = None) -> EventSourceResponse:
+    output = await objects.think.output(key, id=id, after=last_event_id or after)
+    return stream(asdict(event) | {"failure": None} async for event in output)  # A failure may name our servers.
+
+
+def stream(events: AsyncIterator[dict[str, Any]]) -> EventSourceResponse:
+    async def messages() -> AsyncIterator[ServerSentEvent]:
+        with contextlib.suppress(leasehold.CursorLost, leasehold.NotRun):  # The browser asks again, and is told.
+            async for event in events:  # The next one is taken when this one is sent, so nothing piles up.
+                yield ServerSentEvent(json.dumps(event), id=event["cursor"], retry=500)
+
+    return EventSourceResponse(messages(), ping=HEARTBEAT_S, ping_message_factory=lambda: HEARTBEAT, send_timeout=60)
 
 
 def main(managers: str | None = None, address: str | None = None, store: str | None = None) -> None:
