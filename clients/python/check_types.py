@@ -9,7 +9,7 @@ from datetime import timedelta
 from typing import Any, assert_type
 
 import leasehold
-from leasehold import Cursor, Task, TaskDefinition, TaskFailure, Turn
+from leasehold import Cursor, Task, TaskDefinition, TaskFailure, TaskWithOutput, Turn
 from leasehold.testkit import TestShards
 
 
@@ -101,6 +101,35 @@ async def with_another_result(task: Task) -> None: ...
 
 @rooms.task(on_failure=summed_up)  # type: ignore[arg-type]
 async def with_another_failure(task: Task) -> None: ...
+
+
+@rooms.task(output=Line, then=summed_up)
+async def narrate(task: Task, lines: int) -> str:
+    await task.emit(Line("hi"))
+    return ""
+
+
+@rooms.task(output=Line | int, keep_output=timedelta(days=1))
+def with_a_union(task: Task) -> None: ...
+
+
+@rooms.task(output=str, then=summed_up)  # type: ignore[arg-type]
+async def with_an_output_and_another_result(task: Task) -> None: ...
+
+
+async def outputs(room: Turn[Room]) -> None:
+    assert_type(narrate, TaskWithOutput[Line, int])
+    assert_type(with_a_union.output("lobby", id="1"), leasehold.OutputReader[Any])
+    assert_type(narrate.start(room, 10), str)
+    narrate.start(room, "10")  # type: ignore[arg-type]
+    sum_up.output("lobby", name="summary")  # type: ignore[attr-defined]
+    async for event in await narrate.output("lobby", name="story"):
+        if event.type == "item":
+            assert_type(event.value, Line)
+        elif event.type == "end":
+            assert_type(event.failure, TaskFailure | None)
+        else:
+            assert_type(event.attempt, int)
 
 
 async def calls() -> None:

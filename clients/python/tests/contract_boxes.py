@@ -5,6 +5,7 @@ import json
 from collections import defaultdict
 from dataclasses import asdict
 from datetime import timedelta
+from typing import Any
 
 from leasehold import Kind, Rejected, Task, TaskFailure
 
@@ -27,6 +28,8 @@ class Boxes:
         self.kind = Kind("box", initial=list, on_alarm=self.on_alarm)
         self.alarm_script, self.start = on_alarm, None
         self.marks, self.attempts, self.ids, self.flags = [], [], {}, defaultdict(asyncio.Event)
+        # The ids of the tasks with an output, and the cursor of the last event that a step has taken.
+        self.started, self.cursor = [], None
         method, task = self.kind.method, self.kind.task
         self.methods = {
             "run": method(self.run),
@@ -40,6 +43,8 @@ class Boxes:
             "work": task(tries=3, timeout=60, limit=2, **ends)(self.work),
             "once": task(name="once", tries=1, **ends)(self.work),
             "bare": task(name="bare")(self.work),
+            "stream": task(name="stream", tries=2, timeout=60, limit=2, output=Any, **ends)(self.work),
+            "brief": task(name="brief", tries=1, on_failure=ends["on_failure"], output=Any, keep_output=10)(self.work),
             "echo": task(then=self.methods["keep"])(self.echo),
         }
 
@@ -132,7 +137,8 @@ class Boxes:
             case ["send", key, sent, when]:
                 actor.send(self.methods[when.get("method", "run")], key, sent, **self.timing(when))
             case ["start", task, sent, when]:
-                self.tasks[task].start(actor, sent, **self.timing(when))
+                if task_id := self.tasks[task].start(actor, sent, **self.timing(when)):
+                    self.started.append(task_id)
             case ["again", ms]:
                 actor.send(self.methods["run"], actor.key, script, at=actor.due + ms * MS)
             case ["append", of, value]:
@@ -170,6 +176,11 @@ class Boxes:
             case ["own_call", sent]:
                 given = await actor.call(self.methods["run"], sent)
                 self.marks.extend(given)
+            case ["emit", value]:
+                await actor.emit(self.value(actor, value))
+            case ["emit_many", count]:
+                for number in range(1, count + 1):
+                    await actor.emit(number)
             case ["in_attempt", number, inner]:
                 return await self.act_async(actor, inner, script) if actor.attempt == number else []
             case _:

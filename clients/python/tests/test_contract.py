@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+from contextlib import aclosing
 from pathlib import Path
 
 import pytest
@@ -18,6 +19,26 @@ SCENARIOS = {
 assert SCENARIOS
 
 
+async def take(reader, count):
+    async with aclosing(reader):
+        return [it async for it in reader] if count is None else [await anext(reader) for _ in range(count)]
+
+
+def described(event):
+    if event.type == "end":
+        return {"end": event.status, "error": event.failure and event.failure.error}
+    return {"item": event.value} if event.type == "item" else {"restart": event.attempt}
+
+
+async def read_output(boxes, key, step):
+    task_id = boxes.started[step["started"] - 1] if "started" in step else None
+    after = boxes.cursor if step.get("resume") else step.get("after")
+    reader = boxes.tasks["stream"].output(key, name=step.get("name"), id=task_id, after=after)
+    events = await take(reader, step.get("take"))
+    boxes.cursor = events[-1].cursor
+    return list(map(described, events))
+
+
 async def perform(test, boxes, step):
     kind = boxes.kind
     match step:
@@ -28,6 +49,12 @@ async def perform(test, boxes, step):
             return await boxes.open(key, script)
         case {"late_call": number, "do": script}:
             return await boxes.attempts[number - 1].call(boxes.methods[step.get("method", "run")], script)
+        case {"late_emit": number}:
+            await boxes.attempts[number - 1].emit(0)
+        case {"output": key}:
+            return await read_output(boxes, key, step)
+        case {"follow": key, "of": of, "after": number, "take": count}:
+            return [value for _, value in await take(collection(kind.at(key), of).follow(after=number), count)]
         case {"bytes": key, "method": method, "parts": parts}:
             return [it.hex() for it in await boxes.methods[method].call(key, [bytes.fromhex(it) for it in parts])]
         case {"read": key}:

@@ -47,6 +47,23 @@ async def m7_a_follower_begins_at_a_cursor_or_with_the_last_entries():
             assert await texts(whole, 301) == [*range(1, 301), "new"]
 
 
+async def m7_a_follower_begins_after_a_number():
+    async with opened(), following(after=0) as whole, following(after=2) as rest:
+        await say(*"abc")
+        assert (await texts(whole, 1), await texts(rest, 1)) == (["a"], ["c"])
+        for bad in (-1, 2**63, True, 1.5):
+            with raises(NotRun, "INVALID_FIELD", "after"):
+                following(after=bad)
+
+
+async def m7_a_follower_can_ask_for_an_error_when_its_process_stops():
+    async with opened() as shop, following(raise_on_stop=True) as follower:
+        waiting = await started(anext(follower))
+        await shop.test.__aexit__(None, None, None)
+        with raises(NotRun, "UNREACHABLE", "stopping"):
+            await waiting
+
+
 async def m7_followers_share_one_request_and_a_slow_one_holds_up_nobody(monkeypatch):
     async def read(count):
         async with following() as follower:
