@@ -44,6 +44,9 @@ class Service(Protocol):
     def kinds(self) -> list[str]:
         """The names of the kinds of object that it has declared so far."""
 
+    def metrics(self) -> str:
+        """The metrics of objects that only this process knows, as OpenMetrics text."""
+
 
 class Stage(Enum):
     """What a hand-over has to wait for next."""
