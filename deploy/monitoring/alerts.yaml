@@ -121,6 +121,17 @@ groups:
           summary: A method's messages keep waiting.
           runbook: Run shard-manager status for the method. Make it faster, or add executors.
 
+      # Without the key, since the object that stands for a waiting task may change.
+      - alert: LeaseholdTaskWaiting
+        expr: >-
+          max by (job, sort, kind) (leasehold_problems{sort="task waiting"}
+          and on (job, instance) (leasehold_is_leader == 1)) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: A task keeps waiting after crashes, or for a quota, an owner, the database or the CPU.
+          runbook: Run shard-manager status for the task and the cause.
+
       - alert: LeaseholdRidingThrough
         expr: max by (job) (leasehold_witness_riding_through) > 0
         for: 1m

@@ -16,7 +16,7 @@ def check_alerts(check):
     print(run("promtool", "test", "rules", MONITORING / "alerts-test.yaml"), end="")
 
     panels = json.loads((MONITORING / "dashboard.json").read_text())["panels"]
-    queries = [target["expr"].replace("$__rate_interval", "1m") for panel in panels for target in panel["targets"]]
+    queries = [target["expr"].replace("$__rate_interval", "1m") for it in panels for target in it.get("targets", ())]
     rules = [{"record": f"query_{number}", "expr": query} for number, query in enumerate(queries)]
     (check.folder / "dashboard.yaml").write_text(json.dumps({"groups": [{"name": "dashboard", "rules": rules}]}))
     print(run("promtool", "check", "rules", "dashboard.yaml", cwd=check.folder), end="")
