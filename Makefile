@@ -199,7 +199,7 @@ demo-bank: $(if $(BIN),,protoc) ## three languages move money between objects th
 
 .PHONY: test-up demo-up soak
 test-up: $(if $(BIN),,protoc) ## `up` and `dev` with real applications (root); SHORT=1 needs no root, and is part of `make test`
-	@scripts/install.sh $(POSTGRES) pgbouncer:/usr/sbin/pgbouncer iproute2:ip $(if $(SHORT),,faketime:faketime haproxy:/usr/sbin/haproxy) && scripts/python-env.sh && scripts/node-env.sh
+	@scripts/install.sh $(POSTGRES) pgbouncer:/usr/sbin/pgbouncer iproute2:ip $(if $(SHORT),,faketime:faketime haproxy:/usr/sbin/haproxy prometheus:prometheus) && scripts/python-env.sh && scripts/node-env.sh
 	$(if $(BIN),,$(BUILD) $(if $(SHORT),,--example visits-up --example up-crowd --example hanging-app --example up-job --example up-worker --example bank --example counter))
 	$(PYTEST_SHARED) tests/up $(if $(SHORT),-m short)
 

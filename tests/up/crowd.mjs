@@ -4,7 +4,7 @@ import { appendFileSync } from "node:fs";
 import { createServer } from "node:http";
 import { json } from "node:stream/consumers";
 import { setTimeout as sleep } from "node:timers/promises";
-import { join, Kind, ShardMiddleware } from "../../clients/typescript/dist/index.js";
+import { join, Kind, Rejected, ShardMiddleware } from "../../clients/typescript/dist/index.js";
 
 const jobs = new Kind("job", { initial: () => "" });
 const then = jobs.method("done", (job) => {
@@ -16,6 +16,13 @@ const onFailure = jobs.method("failed", (job, { error, message }) => {
 const slow = jobs.method("slow", async (job, ms) => {
   job.log("calls").append(ms);
   await sleep(ms);
+});
+const end = jobs.method("end", (_, how) => {
+  if (how === "rejected") throw new Rejected("as ordered", { code: "ORDERED" });
+  if (how === "failed") throw new Error("as ordered");
+});
+jobs.method("send_ends", (job, how, count) => {
+  for (let sent = 0; sent < count; sent++) job.send(end, job.key, how);
 });
 
 const note = (change) => appendFileSync(process.env.CROWD_SLOTS, `${Date.now()} ${change}\n`);

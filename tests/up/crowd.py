@@ -39,6 +39,20 @@ async def slow(job, ms):
     await asyncio.sleep(ms / 1000)
 
 
+@jobs.method
+def end(job, how):
+    if how == "rejected":
+        raise leasehold.Rejected("as ordered", "ORDERED")
+    if how == "failed":
+        raise RuntimeError("as ordered")
+
+
+@jobs.method
+def send_ends(job, how, count):
+    for _ in range(count):
+        job.send(end, job.key, how)
+
+
 def note(change):
     with open(os.environ["CROWD_SLOTS"], "a") as file:
         file.write(f"{time.time_ns() // 1_000_000} {change}\n")

@@ -2,7 +2,9 @@
 
 use axum::extract::State;
 use axum::{Router, routing::post};
-use leasehold_objects::{Client, Error, Kind, Method, MethodResult, Methods, Task, TaskDefinition, TaskFailure, Turn};
+use leasehold_objects::{
+    Client, Error, Kind, Method, MethodError, MethodResult, Methods, Task, TaskDefinition, TaskFailure, Turn,
+};
 use leasehold_shards::Quotas;
 use std::env::var;
 use std::io::Write;
@@ -16,6 +18,8 @@ const JOBS: Kind<String> = Kind::new("job");
 const DONE: Method<String, ((),)> = JOBS.method("done");
 const FAILED: Method<String, (TaskFailure,)> = JOBS.method("failed");
 const SLOW: Method<String, (u64,)> = JOBS.method("slow");
+const END: Method<String, (String,)> = JOBS.method("end");
+const SEND_ENDS: Method<String, (String, u32)> = JOBS.method("send_ends");
 const ORDER: Method<String, (String, Steps)> = JOBS.method("order");
 const TASKS: [(&str, Work); 3] = [define("wide", 3, 256), define("narrow", 3, 3), define("long", 300, 256)];
 
@@ -37,6 +41,18 @@ async fn slow(job: &mut Turn<String>, ms: u64) -> MethodResult {
     job.log::<u64>("calls").append(&ms)?;
     sleep(Duration::from_millis(ms)).await;
     Ok(())
+}
+
+fn end(_: &mut Turn<String>, how: String) -> MethodResult {
+    match how.as_str() {
+        "rejected" => Err(MethodError::rejected("ORDERED", "as ordered")),
+        "failed" => Err(std::io::Error::other("as ordered").into()),
+        _ => Ok(()),
+    }
+}
+
+fn send_ends(job: &mut Turn<String>, how: String, count: u32) -> MethodResult {
+    Ok((0..count).try_for_each(|_| job.send(END, &job.key(), (how.clone(),)))?)
 }
 
 fn order(job: &mut Turn<String>, task: String, steps: Steps) -> MethodResult {
@@ -96,7 +112,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
         let handles = (store.client(), shards.quotas().clone());
         methods = methods.task(task, move |task, steps| play(task, steps, handles.clone()));
     }
-    store.serve(methods)?;
+    store.serve(methods.method(END, end).method(SEND_ENDS, send_ends))?;
     let routes = Router::new().route("/order", post(post_order)).with_state(store.client());
     let listener = tokio::net::TcpListener::bind((var("HOST")?, var("PORT")?.parse()?)).await?;
     Ok(shards.serve_until_signal(listener, routes.layer(store.layer()).layer(shards.layer())).await?)

@@ -27,6 +27,12 @@ JOB = {
     "node": ("--", NODE, SOURCE.with_name("job.mjs")),
     "rust": ("--", BIN / "examples/up-job"),
 }
+# By language: methods and tasks that do as they are told.
+CROWD = {
+    "python": ("--", PYTHON, SOURCE.with_name("crowd.py")),
+    "node": ("--", NODE, SOURCE.with_name("crowd.mjs")),
+    "rust": ("--", BIN / "examples/up-crowd"),
+}
 
 
 def listed(count):

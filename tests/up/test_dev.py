@@ -65,6 +65,8 @@ def test_u8_dev_runs_the_application_twice_and_kills_and_starts_it(dev):
     variables = call(dev.address, "GET /metrics").value["variables"]
     assert variables["HOST"] == "127.0.0.1" and json.loads(variables["LEASEHOLD_JOIN"])["store"].startswith("sqlite:")
     wait_for("the access log", lambda: "status=200" in dev.process.log.read_text())
+    metrics = call(re.search(r"own routes http://(\S+)", dev.process.log.read_text())[1], "GET /metrics?scope=unit").text
+    assert all(it in metrics for it in ("is_leader 1", 'loads_total{copy="1"}', 'loads_total{copy="2"}'))
 
     killed = dev.adopt(dev.pid_of(key := dev.key_of("executor-2")))
     commands.output(dev.control("kill", "executor-2"))
