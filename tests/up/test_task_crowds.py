@@ -9,18 +9,12 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 from conftest import on_new_database
-from programs import SOURCE, key_of
+from programs import CROWD, key_of
 
 from testbed.calls import call
-from testbed.paths import BIN, NODE, PYTHON
 from testbed.stores.postgres import postgres_server
 from testbed.waiting import wait_for
 
-PROGRAMS = {
-    "python": (PYTHON, SOURCE.with_name("crowd.py")),
-    "node": (NODE, SOURCE.with_name("crowd.mjs")),
-    "rust": (BIN / "examples/up-crowd",),
-}
 SEEDS = [int(it) for it in os.environ.get("CROWD_SEEDS", "0").split()]
 SLOTS = 2
 QUOTAS = (
@@ -42,7 +36,7 @@ ALL_END_WITHIN_S = 300
 class Crowd:
     def __init__(self, units, language, count, *flags):
         self.units, self.keys, self.slots = units, [], units.folder / "slots"
-        self._command = (*(f"--set=quota.{it}" for it in QUOTAS), *flags, "--", *PROGRAMS[language])
+        self._command = (*(f"--set=quota.{it}" for it in QUOTAS), *flags, *CROWD[language])
         self.slots.touch()
         units.await_start(*(self.add_unit() for _ in range(count)))
 
@@ -84,7 +78,7 @@ def draw_crowd(draw, name):
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-@pytest.mark.parametrize("language", PROGRAMS)
+@pytest.mark.parametrize("language", CROWD)
 def test_j12_no_task_fails_and_no_quota_is_exceeded_through_crowds_stops_moves_and_outages(folder, language, seed):
     draw, without_leases = random.Random(f"{language} {seed}"), []
     with postgres_server("fsync=off") as server, on_new_database(server, folder) as units:
@@ -108,14 +102,14 @@ def test_j12_no_task_fails_and_no_quota_is_exceeded_through_crowds_stops_moves_a
         assert max(used for at, used in crowd.slots_in_use() if not began < at < ended) == SLOTS
 
 
-@pytest.mark.parametrize("language", PROGRAMS)
+@pytest.mark.parametrize("language", CROWD)
 def test_j12_tasks_that_compute_between_their_waits_do_not_use_up_each_others_timeouts(units, language):
     crowd = Crowd(units, language, 1)
     crowd.order({str(n): ("wide", [("sleep", 500), *[("compute", 40), ("sleep", 1)] * 4]) for n in range(100)})
     assert set(crowd.ends().values()) == {"done"}
 
 
-@pytest.mark.parametrize("language", PROGRAMS)
+@pytest.mark.parametrize("language", CROWD)
 def test_j12_a_stopping_unit_hands_its_shards_over_and_keeps_its_slots_until_its_attempts_end(units, language):
     crowd = Crowd(units, language, 2)
     staying, stopping = units.running()
@@ -127,7 +121,7 @@ def test_j12_a_stopping_unit_hands_its_shards_over_and_keeps_its_slots_until_its
     assert [used for _, used in crowd.slots_in_use()] == [1, 0] * 3
 
 
-@pytest.mark.parametrize("language", [pytest.param(it, marks=[pytest.mark.short] * (it != "rust")) for it in PROGRAMS])
+@pytest.mark.parametrize("language", [pytest.param(it, marks=[pytest.mark.short] * (it != "rust")) for it in CROWD])
 def test_j12_a_tasks_own_time_a_rejection_a_spent_budget_and_its_own_deadline_each_use_a_try(units, language):
     crowd = Crowd(units, language, 1)
     crowd.order({"spends": ("long", [("keep budget", 0)])})
