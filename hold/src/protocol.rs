@@ -20,6 +20,7 @@ pub(crate) const FEATURES: &[&str] = &[
     "tasks",
     "keys",
     "stopwatches",
+    "outputs",
 ];
 /// Bytes of one line without its end. A claim of 65,536 shards takes about half.
 pub(crate) const MAX_LINE: usize = 8 * 1024 * 1024;
@@ -262,6 +263,9 @@ pub(crate) enum Reply {
     Entries {
         to: u64,
         entries: Listing,
+    },
+    Emitted {
+        to: u64,
     },
     Outcome {
         to: u64,

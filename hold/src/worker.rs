@@ -40,6 +40,7 @@ pub(crate) async fn serve(Greeted { mut connection, hello, .. }: Greeted) {
             | Request::LongTurns(_)
             | Request::Task(_)
             | Request::AttemptCall { .. }
+            | Request::Emit { .. }
             | Request::AttemptDone { .. }
             | Request::TimeUsed { .. }
             | Request::Peeked(..)

@@ -27,6 +27,7 @@
 //! | read, watch or follow from any process | [`Client::at`] |
 //! | send a message, or set a timer | [`Turn::send`], [`Turn::schedule`] |
 //! | run slow work that outlives a deployment | [`TaskDefinition`], [`Methods::task`], [`Turn::start`] |
+//! | stream what a task produces | [`Task::emit`], [`Remote::output`] |
 //! | pass or keep bytes | [`Bytes`] |
 //! | list the objects of a kind | [`Client::keys`] |
 //! | store a type without serde | [`State`] |
@@ -65,7 +66,9 @@ extern crate self as leasehold_objects;
 mod tests;
 
 pub use binary::Bytes;
-pub use client::{Appended, Call, Client, Remote, RemoteLog, RemoteMap, Secret, Start};
+pub use client::{
+    Appended, Call, Client, Output, OutputEvent, Remote, RemoteLog, RemoteMap, Secret, Start, TaskEnd, TaskRef,
+};
 pub use database::{Database, Options, connect, connect_from_env};
 pub use kind_options::KindOptions;
 pub use layer::{CallLayer, CallService};

@@ -2,9 +2,9 @@
 
 use crate::protocol::{Numbered, Reply, read};
 use base64::prelude::{BASE64_STANDARD, Engine};
-use leasehold_objects_calls::{Call as MethodCall, Follow, LongTurn, Query, TaskDefinition};
+use leasehold_objects_calls::{Call as MethodCall, Follow, LongTurn, OutputRead, Query, TaskDefinition, WhichTask};
 use leasehold_objects_storage::entries::{self, Changes, Collection, EntryChanges, Position, Range};
-use leasehold_objects_storage::{Change, Commit, Draft, Encoded, Error, ObjectId, Outgoing, Row};
+use leasehold_objects_storage::{Change, Commit, Draft, Encoded, Error, NewOutput, ObjectId, Outgoing, Row};
 use serde::{Deserialize, Deserializer};
 use std::sync::Arc;
 use std::time::Duration;
@@ -55,6 +55,11 @@ pub(crate) enum Request {
         method: Arc<str>,
         args: Arc<str>,
         trace: Option<Arc<str>>,
+    },
+    /// Items for the output of that attempt.
+    Emit {
+        attempt: u64,
+        items: Vec<Arc<str>>,
     },
     /// How the function of that attempt has ended.
     AttemptDone {
@@ -137,6 +142,7 @@ enum Type {
     Keys,
     Task,
     AttemptCall,
+    Emit,
     AttemptDone,
     TimeUsed,
     #[serde(other)]
@@ -207,6 +213,10 @@ struct Fields {
     then: Option<Arc<str>>,
     on_failure: Option<Arc<str>>,
     attempt: Option<u64>,
+    keep_output_ms: Option<i64>,
+    outputs: Option<Vec<NewOutput>>,
+    output: Option<WhichTask>,
+    items: Option<Vec<Arc<str>>>,
     #[serde(default)]
     lost_slots: bool,
     #[serde(default)]
@@ -259,11 +269,7 @@ impl Fields {
                 )));
             }
             Type::Page => return Ok(Request::Ask(Ask::Query(id?, Query::Page(self.range()), timeout?))),
-            Type::Follow => {
-                let (log, wait) = (required("log", self.log)?, self.wait.unwrap_or(false));
-                let follow = Follow { log, cursor: self.cursor, last: self.last, wait };
-                return Ok(Request::Ask(Ask::Query(id?, Query::Follow(follow), timeout?)));
-            }
+            Type::Follow => return Ok(Request::Ask(Ask::Query(id?, self.follow()?, timeout?))),
             Type::Abandon => return Ok(Request::Abandon(required("request", self.request)?)),
             Type::Serve => {
                 return line.and(Ok(Request::Serve {
@@ -278,6 +284,10 @@ impl Fields {
                 let (method, args) = (required("method", self.method)?, required("args", self.args)?);
                 let attempt = required("attempt", self.attempt)?;
                 return line.and(Ok(Request::AttemptCall { attempt, method, args, trace: self.trace }));
+            }
+            Type::Emit => {
+                let (attempt, items) = (required("attempt", self.attempt)?, required("items", self.items)?);
+                return Ok(Request::Emit { attempt, items });
             }
             Type::AttemptDone => {
                 let (attempt, has_lost_slots) = (required("attempt", self.attempt)?, self.lost_slots);
@@ -312,6 +322,14 @@ impl Fields {
         ))
     }
 
+    fn follow(self) -> Result<Query, String> {
+        let (cursor, wait) = (self.cursor, self.wait.unwrap_or(false));
+        Ok(match self.output {
+            Some(task) => Query::Output(OutputRead { task, cursor, wait }),
+            None => Query::Follow(Follow { log: required("log", self.log)?, cursor, last: self.last, wait }),
+        })
+    }
+
     fn ended(self) -> Result<Result<Arc<str>, Error>, String> {
         Ok(match self.outcome {
             Some(outcome) => Ok(outcome),
@@ -337,6 +355,7 @@ impl Fields {
             limit: required("limit", self.limit)?,
             then: self.then,
             on_failure: self.on_failure,
+            keep_output_ms: self.keep_output_ms,
         })
     }
 
@@ -364,7 +383,8 @@ impl Fields {
             Ok(EntryChanges { of, last: it.last, changes })
         });
         let (sends, cancels) = (self.sends.take().unwrap_or_default(), self.cancels.take().unwrap_or_default());
-        Ok(Draft { entries: entries.collect::<Result<_, _>>()?, sends, cancels })
+        let outputs = self.outputs.take().unwrap_or_default();
+        Ok(Draft { entries: entries.collect::<Result<_, _>>()?, sends, cancels, outputs })
     }
 
     fn state(&mut self) -> Result<Option<Encoded>, String> {

@@ -217,6 +217,7 @@ impl Server {
                     );
                 })
             }
+            Request::Emit { attempt, items } => self.emit(line, attempt, items),
             Request::TimeUsed { attempts, runs } => {
                 self.count_time(attempts, runs);
                 Ok(())
@@ -243,6 +244,20 @@ impl Server {
             call.stopwatch = self.calls.tasks().stopwatch(*attempt);
         }
         self.asks.begin(to, ask, self.replies())
+    }
+
+    fn emit(&mut self, line: Option<u64>, attempt: u64, items: Vec<Arc<str>>) -> Result<(), Error> {
+        let (to, room) = match (line, self.calls.tasks().emit(attempt, items)) {
+            (Some(to), room) => (to, room?),
+            // After these errors the attempt is over, and its function is told so.
+            (None, Ok(_) | Err(Error::AttemptEnded(_) | Error::InvalidState(_))) => return Ok(()),
+            (None, Err(error)) => return Err(error),
+        };
+        let replies = self.replies();
+        self.asks.spawn(async move {
+            let reply = room.await.map_or_else(|error| refusal(to, &error), |()| Reply::Emitted { to });
+            send(replies.as_ref(), reply);
+        })
     }
 
     fn count_time(&self, attempts: Vec<(u64, u64)>, runs: Vec<(u64, u64)>) {

@@ -31,7 +31,10 @@ pub use owner::{LONG_TURN, LongTurn, MAX_LONG_TURNS, MIGRATE_METHOD, Run, Runner
 pub use secret::{SecretSource, stored_secret};
 pub use split::refuse_other_store;
 pub use tasks::{Attempt, StopReason, TaskDefinition, Tasks};
-pub use wire::{Answer, Appended, CONTENT_TYPE, Follow, MAX_REQUEST_BYTES, Operation, Query, RunningTurn, State};
+pub use wire::{
+    Answer, Appended, CONTENT_TYPE, Follow, MAX_REQUEST_BYTES, Operation, OutputRead, Query, RunningTurn, State,
+    WhichTask,
+};
 
 use futures::FutureExt;
 use http::StatusCode;
@@ -133,14 +136,11 @@ impl Calls {
         if draft.is_empty() && runs.is_empty() {
             return Ok(commit);
         }
-        let mut effects = draft.into_effects(self.storage.now_ms())?;
-        // The clock of a database may be set forward.
-        effects.receipt_kept_ms =
-            (self.storage.timeout() + wire::CLOCK_MARGIN).as_millis().try_into().unwrap_or(i64::MAX);
-        self.owner.runs.complete(&commit, runs, &mut effects)?;
-        if commit.change == Change::Keep && !effects.entries.is_empty() {
+        if commit.change == Change::Keep && !draft.entries.is_empty() {
             commit.change = Change::Save { state: None, alarm: None };
         }
+        let mut effects = self.owner.effects_of(draft)?;
+        self.owner.runs.complete(&commit, runs, &mut effects)?;
         if matches!(commit.change, Change::Save { .. }) {
             let needed_until = unix_ms(SystemTime::now() + self.storage.timeout() + wire::CLOCK_MARGIN / 2);
             let lasts = |expiry| match expiry {

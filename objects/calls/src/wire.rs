@@ -6,7 +6,8 @@ use crate::MethodStatistics;
 use base64::prelude::{BASE64_STANDARD, Engine};
 use leasehold_model::ExecutorId;
 use leasehold_objects_storage::entries::{Listing, Range};
-use leasehold_objects_storage::{Encoded, Error, ObjectId, unix_ms};
+use leasehold_objects_storage::{Encoded, Error, ObjectId, TaskId, unix_ms};
+use leasehold_persistence::objects::outputs::Offset;
 use leasehold_persistence::objects::tasks::TaskChange;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
@@ -67,6 +68,7 @@ pub(crate) enum Wants {
         is_repeat: bool,
         trace: Option<Arc<str>>,
     },
+    Emit(Emit),
     /// How long the method of the call with this [`Request::timing`] has run so far.
     MethodTime(u64),
     /// The attempt lives.
@@ -101,6 +103,14 @@ pub(crate) enum Wants {
 pub(crate) struct AttemptId {
     pub task: i64,
     pub token: i64,
+}
+
+/// Items for the output of a task. They have fixed places, so it may be repeated.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) struct Emit {
+    pub attempt: AttemptId,
+    pub after: Offset,
+    pub items: Arc<[Arc<str>]>,
 }
 
 /// What an attempt has left for the owner: its task, or the timer with its result.
@@ -167,6 +177,8 @@ pub enum Query {
     Page(Range),
     /// What was appended to one of its logs.
     Follow(Follow),
+    /// What was added to the output of one of its tasks.
+    Output(OutputRead),
     /// Keys of its kind. Its own key only leads to an executor.
     Keys {
         /// The last key of the page before.
@@ -189,6 +201,27 @@ pub struct Follow {
     pub wait: bool,
 }
 
+/// See [`Query::Output`].
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct OutputRead {
+    /// The task. A cursor has its own, which counts before a name.
+    pub task: WhichTask,
+    /// What the reader has seen. `None`: it begins with the latest attempt.
+    pub cursor: Option<String>,
+    /// Whether it waits a while for an event.
+    pub wait: bool,
+}
+
+/// One of the tasks of an object.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum WhichTask {
+    /// The one with this id.
+    Id(TaskId),
+    /// The one that was last started under this name.
+    Name(Arc<str>),
+}
+
 /// What an owner has done.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -207,11 +240,11 @@ pub enum Answer {
     State(State),
     /// Of [`Query::Page`].
     Entries(Listing),
-    /// Of [`Query::Follow`].
+    /// Of [`Query::Follow`], and of [`Query::Output`], where events other than items have the number 0.
     Appended(Appended),
     /// Of [`Query::Keys`].
     Keys(Vec<Arc<str>>),
-    /// Of the heartbeat or the end of an attempt.
+    /// Of the heartbeat, the items or the end of an attempt.
     Heard,
     /// Of an [`Operation`]: whether the row, the alarm or the message was there.
     Operated(bool),
@@ -268,7 +301,12 @@ pub struct Appended {
 impl Query {
     /// Whether the owner may hold it back.
     pub(crate) const fn waits(&self) -> bool {
-        matches!(self, Self::State { seen: Some(_), .. } | Self::Follow(Follow { wait: true, .. }))
+        matches!(
+            self,
+            Self::State { seen: Some(_), .. }
+                | Self::Follow(Follow { wait: true, .. })
+                | Self::Output(OutputRead { wait: true, .. })
+        )
     }
 }
 

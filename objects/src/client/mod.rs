@@ -3,18 +3,21 @@
 mod call;
 mod feeds;
 mod follow;
+mod output;
 mod remote;
 mod watch;
 
 pub use call::Call;
 pub(crate) use call::result_of;
 pub use follow::{Appended, Start};
+pub use output::{Output, OutputEvent, TaskEnd, TaskRef};
 pub use remote::{Remote, RemoteLog, RemoteMap};
 
 use crate::{Args, Error, Kind, Method, Options};
 use feeds::Feeds;
-use futures::FutureExt;
 use futures::future::BoxFuture;
+use futures::stream::BoxStream;
+use futures::{FutureExt, Stream, StreamExt, stream};
 use leasehold_actors::extension::BuilderExt;
 use leasehold_objects_calls::{self as calls, SecretSource};
 use leasehold_objects_storage::AnyShards;
@@ -105,6 +108,20 @@ impl Client {
     pub async fn keys<T>(&self, kind: Kind<T>, after: Option<&str>, limit: u32) -> Result<Vec<String>, Error> {
         let keys = self.calls.keys(kind.name().into(), after.map(Arc::from), limit, DEFAULT_TIMEOUT).await?;
         Ok(keys.iter().map(ToString::to_string).collect())
+    }
+
+    /// Ends `items` with an error when the executor leaves the cluster.
+    fn fail_on_stop<V: 'static>(
+        &self,
+        items: impl Stream<Item = Result<V, Error>> + Send + 'static,
+    ) -> BoxStream<'static, Result<V, Error>> {
+        let mut items = items.boxed().take_until(self.left());
+        let stopped =
+            |()| Err(Error::Unreachable("this process is stopping; go on from the cursor at another".to_owned()));
+        stream::poll_fn(move |cx| {
+            items.poll_next_unpin(cx).map(|item| item.or_else(|| items.take_result().map(stopped)))
+        })
+        .boxed()
     }
 
     /// Waits until the executor has left the cluster.

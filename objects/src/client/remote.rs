@@ -1,10 +1,10 @@
 //! One object, as any process sees it through its owner (M7).
 
 use super::feeds::{Asker, unexpected};
-use super::{Appended, Call, Client, DEFAULT_TIMEOUT, Start, follow, watch};
+use super::{Appended, Call, Client, DEFAULT_TIMEOUT, Output, Start, TaskRef, follow, output, watch};
 use crate::codec::Codec;
 use crate::page::{Named, only};
-use crate::{Encoded, Error, Kind, Page, State};
+use crate::{Encoded, Error, Kind, Page, State, limits};
 use futures::{Stream, StreamExt};
 use leasehold_objects_calls::{Answer, Query};
 use leasehold_objects_storage::ObjectId;
@@ -41,12 +41,27 @@ impl<T> Remote<T> {
 
     /// Its log with this name, whose entries are `V`.
     pub fn log<V>(&self, name: &str) -> RemoteLog<V> {
-        RemoteLog(self.entries(true, name), PhantomData)
+        RemoteLog { entries: self.entries(true, name), fails_on_stop: false, value: PhantomData }
     }
 
     /// Its map with this name.
     pub fn map<V>(&self, name: &str) -> RemoteMap<V> {
         RemoteMap(self.entries(false, name), PhantomData)
+    }
+
+    /// What one of its tasks [emits](crate::Task::emit), each item once and in order, before, during or after the run. It
+    /// begins `after` an [`Output::cursor`], or else with the latest attempt. The stream ends only after
+    /// [`OutputEvent::End`](crate::OutputEvent::End) or an error.
+    ///
+    /// # Errors
+    /// [`Error::NotFound`] if there is no such output. Here or from the stream, [`Error::CursorLost`] if it has been removed.
+    /// From the stream, [`Error::Unreachable`] when this executor leaves the cluster.
+    pub async fn output<V: DeserializeOwned + Send + Sync + 'static>(
+        &self,
+        task: TaskRef<'_>,
+        after: Option<&str>,
+    ) -> Result<impl Stream<Item = Result<Output<V>, Error>> + Send + Unpin + use<T, V>, Error> {
+        Ok(self.client.fail_on_stop(output::read(&self.client.feeds, &self.asker, task, after).await?))
     }
 
     /// Calls a method that has no definition here, with plain JSON.
@@ -115,17 +130,26 @@ impl Entries {
 
 /// A log of a [`Remote`] object.
 #[must_use]
-pub struct RemoteLog<V>(Entries, PhantomData<fn() -> V>);
+pub struct RemoteLog<V> {
+    entries: Entries,
+    fails_on_stop: bool,
+    value: PhantomData<fn() -> V>,
+}
 
 impl<V: DeserializeOwned> RemoteLog<V> {
     /// The entry with this number.
     pub async fn get(&self, number: u64) -> Result<Option<V>, Error> {
-        self.0.named.first(&self.0.read(only(Position::Number(number))).await?)
+        self.entries.named.first(&self.entries.read(only(Position::Number(number))).await?)
     }
 
     /// Some entries, each with its number.
     pub async fn page(&self, page: Page<u64>) -> Result<Vec<(u64, V)>, Error> {
-        self.0.named.numbered(&self.0.read(page.range()).await?)
+        self.entries.named.numbered(&self.entries.read(page.range()).await?)
+    }
+
+    /// Its followers get [`Error::Unreachable`] when this executor leaves the cluster, in place of a quiet end.
+    pub fn fail_on_stop(self) -> Self {
+        Self { fails_on_stop: true, ..self }
     }
 
     /// Each entry that is appended, once and in order, through moves and crashes. It gets no edits. The followers in one
@@ -141,8 +165,10 @@ impl<V: DeserializeOwned> RemoteLog<V> {
     where
         V: Send + Sync + 'static,
     {
-        let Entries { client, asker, named } = &self.0;
-        Ok(follow::follow(&client.feeds, asker, named, start).await?.take_until(client.left()).boxed())
+        let Entries { client, asker, named } = &self.entries;
+        limits::check_name("log", &named.of.name)?;
+        let entries = follow::follow(&client.feeds, asker, named.clone(), start).await?;
+        Ok(if self.fails_on_stop { client.fail_on_stop(entries) } else { entries.take_until(client.left()).boxed() })
     }
 }
 
@@ -176,7 +202,7 @@ impl<T> fmt::Debug for Remote<T> {
 
 impl<V> fmt::Debug for RemoteLog<V> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("RemoteLog").field(&self.0.named).finish()
+        f.debug_tuple("RemoteLog").field(&self.entries.named).finish()
     }
 }
 

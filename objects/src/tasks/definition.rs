@@ -11,6 +11,7 @@ use std::time::Duration;
 const DEFAULT_TRIES: u32 = 5;
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(300);
 const DEFAULT_LIMIT: u32 = 256;
+const DEFAULT_KEEP_OUTPUT: Duration = Duration::from_secs(3600);
 
 /// The names of a kind and of its method.
 type MethodName = (&'static str, &'static str);
@@ -52,6 +53,7 @@ pub struct TaskDefinition<T, A = (), R = ()> {
     limit: u32,
     then: Option<MethodName>,
     on_failure: Option<MethodName>,
+    keep_output: Option<Duration>,
 }
 
 /// Why a task has failed for good. See [`TaskDefinition::on_failure`].
@@ -79,6 +81,7 @@ impl<T, A, R> TaskDefinition<T, A, R> {
             limit: DEFAULT_LIMIT,
             then: None,
             on_failure: None,
+            keep_output: None,
         }
     }
 
@@ -107,6 +110,20 @@ impl<T, A, R> TaskDefinition<T, A, R> {
     /// This method of the same object gets the last error, once. Without it, a failed task stays, and `status` names it.
     pub const fn on_failure<U>(self, method: Method<T, (TaskFailure,), U>) -> Self {
         Self { on_failure: Some((method.kind().name(), method.name())), ..self }
+    }
+
+    /// It has an output, which is kept for an hour after its end. See [`Task::emit`](crate::Task::emit).
+    pub const fn output(self) -> Self {
+        self.keep_output(DEFAULT_KEEP_OUTPUT)
+    }
+
+    /// It has an output, which is kept for this long after its end, 1 s to 365 days.
+    pub const fn keep_output(self, keep: Duration) -> Self {
+        Self { keep_output: Some(keep), ..self }
+    }
+
+    pub(crate) fn keep_output_ms(&self) -> Option<i64> {
+        self.keep_output.map(|it| it.as_millis().try_into().unwrap_or(i64::MAX))
     }
 
     /// Its kind.
@@ -140,6 +157,7 @@ impl<T, A, R> TaskDefinition<T, A, R> {
             tries: self.tries,
             timeout_ms: self.timeout.as_millis().try_into().unwrap_or(u64::MAX),
             limit: self.limit,
+            keep_output_ms: self.keep_output_ms(),
             then: self.then.map(|method| served("then", method)).transpose()?,
             on_failure: self.on_failure.map(|method| served("on_failure", method)).transpose()?,
         };

@@ -2,8 +2,9 @@
 
 use crate::client::result_of;
 use crate::turn::check_not_nested;
-use crate::{Args, Error, Method, trace};
+use crate::{Args, Error, Method, format, trace};
 use leasehold_objects_calls::{Attempt, Calls};
+use serde::Serialize;
 use serde::de::DeserializeOwned;
 use std::fmt;
 use std::marker::PhantomData;
@@ -69,6 +70,17 @@ impl<T> Task<T> {
             result_of(&object.kind, name, &outcome)
         };
         call.instrument(span.clone()).await.inspect_err(|error| trace::fail(&span, error))
+    }
+
+    /// Adds `item` to the task's [output](crate::Remote::output). It waits only while the buffer is full. All items are stored
+    /// before the task ends.
+    ///
+    /// # Errors
+    /// [`Error::AttemptEnded`] as for [`call`](Self::call), [`Error::InvalidField`] if the definition has no
+    /// [`output`](crate::TaskDefinition::output), and [`Error::InvalidState`] for an item that could not be an entry.
+    pub async fn emit<V: Serialize + DeserializeOwned>(&self, item: V) -> Result<(), Error> {
+        let text = format::encode(&item).map_err(|why| Error::InvalidState(format!("item: {why}")))?;
+        self.calls.tasks().emit(self.attempt.number, vec![text])?.await
     }
 }
 

@@ -39,7 +39,7 @@ impl Changes {
                 self.draft.keep_messages();
                 self.change = if committed.version == 0 { Change::Keep } else { Change::Delete };
             }
-            Change::Keep | Change::Postpone { .. } => {}
+            Change::Keep | Change::Output | Change::Postpone { .. } => {}
         }
         Ok(())
     }

@@ -2,7 +2,7 @@
 
 use crate::limits::{MAX_DRAFT_BYTES, MAX_ENTRY_CHANGES, MAX_SENDS};
 use leasehold_objects_storage::entries::{Collection, EntryChanges, Place};
-use leasehold_objects_storage::{self as storage, Outgoing};
+use leasehold_objects_storage::{self as storage, NewOutput, Outgoing};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -26,18 +26,21 @@ pub(crate) struct Draft {
     timers: BTreeMap<Arc<str>, Option<Outgoing>>,
     /// Also those that were set again, since only a cancel stops the `then` of an earlier task.
     cancelled: BTreeSet<Arc<str>>,
+    outputs: Vec<NewOutput>,
     changes: usize,
     bytes: usize,
 }
 
 impl Draft {
     pub fn is_empty(&self) -> bool {
-        self.entries.is_empty() && self.sends.is_empty() && self.timers.is_empty()
+        self.entries.is_empty() && self.sends.is_empty() && self.timers.is_empty() && self.outputs.is_empty()
     }
 
     /// Whether it has something that ends with the object's row.
     pub fn needs_row(&self) -> bool {
-        !self.entries.is_empty() || self.sends.iter().chain(self.timers.values().flatten()).any(|it| it.at.is_some())
+        !self.entries.is_empty()
+            || !self.outputs.is_empty()
+            || self.sends.iter().chain(self.timers.values().flatten()).any(|it| it.at.is_some())
     }
 
     pub fn entries(&self, of: &Collection) -> Option<&EntryChanges> {
@@ -69,6 +72,14 @@ impl Draft {
         Ok(())
     }
 
+    /// The output stays if the task is cancelled in this commit, so that its readers are told.
+    pub fn start_with_output(&mut self, task: Outgoing, output: NewOutput) -> Result<(), TooMuch> {
+        self.make_room(2, 0, self.bytes)?;
+        self.send(task).inspect_err(|_| self.changes -= 2)?;
+        self.outputs.push(output);
+        Ok(())
+    }
+
     pub fn set_timer(&mut self, name: Arc<str>, timer: Option<Outgoing>) -> Result<(), TooMuch> {
         let size = |timer: &Option<Outgoing>| timer.as_ref().map_or(0, |it| it.args.len());
         let earlier = self.timers.get(&name).map(size);
@@ -89,6 +100,7 @@ impl Draft {
         self.sends.extend(later.sends);
         self.timers.extend(later.timers);
         self.cancelled.extend(later.cancelled);
+        self.outputs.extend(later.outputs);
         Ok(())
     }
 
@@ -101,7 +113,7 @@ impl Draft {
     pub fn into_stored(self) -> storage::Draft {
         let (mut sends, cancels) = (self.sends, self.cancelled.into_iter().collect());
         sends.extend(self.timers.into_values().flatten());
-        storage::Draft { entries: self.entries.into_values().collect(), sends, cancels }
+        storage::Draft { entries: self.entries.into_values().collect(), sends, cancels, outputs: self.outputs }
     }
 
     fn entries_mut(&mut self, of: &Collection) -> &mut EntryChanges {

@@ -17,7 +17,7 @@ use crate::object::Object;
 use crate::objects::Declared;
 use crate::{Args, Error, Method, State, TaskDefinition, limits, trace};
 use draft::Draft;
-use leasehold_objects_storage::{Change, Outgoing, Row, system_time, unix_ms};
+use leasehold_objects_storage::{Change, NewOutput, Outgoing, Row, TaskId, random_id, system_time, unix_ms};
 use origins::Origins;
 use std::fmt;
 use std::panic::AssertUnwindSafe;
@@ -135,7 +135,7 @@ impl<T> Turn<T> {
         if self.is_deleted {
             self.base.kind.warn_of_dropped_timer();
         }
-        self.add_timed(timer, self.outgoing(method, key, &args)?)
+        self.add(self.timed(timer, self.outgoing(method, key, &args)?))
     }
 
     /// Starts `task` on this object, if and only if this turn commits. Deleting the object cancels it.
@@ -156,11 +156,33 @@ impl<T> Turn<T> {
         task: TaskDefinition<T, A, R>,
         args: A,
     ) -> Result<(), Error> {
+        self.start_with_id(timer, task, args).map(drop)
+    }
+
+    /// Like [`start_with`](Self::start_with), and returns the task's [id](crate::Task::id), by which its
+    /// [output](crate::Remote::output) can be read.
+    ///
+    /// # Errors
+    /// As [`start`](Self::start).
+    pub fn start_with_id<A: Args, R>(
+        &mut self,
+        timer: Timer,
+        task: TaskDefinition<T, A, R>,
+        args: A,
+    ) -> Result<String, Error> {
         task.signature.check_kind("task", &self.base.object.id)?;
         if self.is_deleted {
             return Err(self.base.object.invalid("task", DELETED));
         }
-        self.add_timed(timer, Outgoing { task: true, ..self.outgoing(task.signature, &self.key(), &args)? })
+        let id = TaskId(random_id());
+        let send = self
+            .timed(timer, Outgoing { task: true, id: Some(id), ..self.outgoing(task.signature, &self.key(), &args)? });
+        send.check()?;
+        let added = match task.keep_output_ms().map(|keep_ms| NewOutput { id, name: send.name.clone(), keep_ms }) {
+            Some(output) => self.draft.start_with_output(send, output),
+            None => self.draft.send(send),
+        };
+        added.map(|()| id.into()).map_err(|why| self.base.object.invalid("send", why))
     }
 
     /// Cancels the timer or task of this object that has this name, if there is one. That also stops a task's `then`.
@@ -187,12 +209,13 @@ impl<T> Turn<T> {
             trace: trace::current(),
             spare: self.base.is_message,
             task: false,
+            id: None,
         })
     }
 
-    fn add_timed(&mut self, timer: Timer, send: Outgoing) -> Result<(), Error> {
+    fn timed(&self, timer: Timer, send: Outgoing) -> Outgoing {
         let at = Some(timer.unix_ms(self.base.object.storage.now_ms()));
-        self.add(Outgoing { at, name: timer.name, ..send })
+        Outgoing { at, name: timer.name, ..send }
     }
 
     fn add(&mut self, send: Outgoing) -> Result<(), Error> {

@@ -2,13 +2,57 @@
 
 use crate::limits::{self, MAX_BACKLOG, MAX_DRAFT_BYTES, MAX_ENTRY_CHANGES, MAX_SENDS, MAX_SPARE_BACKLOG};
 use crate::{Error, ObjectId};
-use leasehold_persistence::objects::effects::Effects;
+use leasehold_persistence::objects::effects::{CallOutcome, Effects, Expiry};
 use leasehold_persistence::objects::entries::EntryChanges;
 use leasehold_persistence::objects::messages::NewMessage;
+use leasehold_persistence::objects::outputs::{self, Offset, OutputStatus};
 use leasehold_persistence::objects::tasks::METHOD_PREFIX;
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 use std::collections::HashSet;
 use std::sync::Arc;
+
+/// The id of a task. It travels as text, because JavaScript's numbers are too short.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(try_from = "String", into = "String")]
+pub struct TaskId(pub i64);
+
+impl TryFrom<String> for TaskId {
+    type Error = Error;
+
+    fn try_from(text: String) -> Result<Self, Error> {
+        let invalid = || Error::InvalidField("id: expected the id of a task".to_owned());
+        text.parse().ok().filter(|id| *id > 0).map(Self).ok_or_else(invalid)
+    }
+}
+
+impl From<TaskId> for String {
+    fn from(id: TaskId) -> Self {
+        id.0.to_string()
+    }
+}
+
+/// The output of a task that a turn starts.
+#[derive(Debug, Clone, Deserialize)]
+pub struct NewOutput {
+    /// The task's id.
+    pub id: TaskId,
+    /// The name under which it is started.
+    pub name: Option<Arc<str>>,
+    /// How long it is kept after the task's end.
+    pub keep_ms: i64,
+}
+
+impl NewOutput {
+    fn add_to(&self, effects: &mut Effects) -> Result<(), Error> {
+        limits::check_keep_output(self.keep_ms)?;
+        self.name.iter().try_for_each(|name| limits::check_text("name", name, limits::MAX_TIMER_NAME_BYTES))?;
+        let (TaskId(task), status) = (self.id, OutputStatus::open(self.name.clone(), self.keep_ms));
+        let expiry = Expiry::After(status.first_check_ms());
+        effects.outcomes.push(CallOutcome { id: outputs::status_id(task), outcome: status.text(), expiry });
+        effects.entries.push(Offset { attempt: 1, number: 0 }.append(task, &[]));
+        Ok(())
+    }
+}
 
 /// A message, a timer or a task, as a turn sends it.
 #[derive(Debug, Clone, Deserialize)]
@@ -33,6 +77,8 @@ pub struct Outgoing {
     /// Whether `method` names a task of the sender. That is a timer, also without a time.
     #[serde(default)]
     pub task: bool,
+    /// The id of a task, if its turn has drawn one.
+    pub id: Option<TaskId>,
 }
 
 impl Outgoing {
@@ -52,10 +98,11 @@ impl Outgoing {
     }
 
     fn stored(self, now_ms: i64) -> NewMessage {
-        let (to, Self { method, args, at, name, trace, spare, task, .. }) = (self.receiver(), self);
+        let (to, Self { method, args, at, name, trace, spare, task, id, .. }) = (self.receiver(), self);
         let method = if task { format!("{METHOD_PREFIX}{method}").into() } else { method };
         let (due, max_backlog) = (at.unwrap_or(now_ms), if spare { MAX_SPARE_BACKLOG } else { MAX_BACKLOG });
-        NewMessage { id: random_id(), to, method, args, due, is_timer: task || at.is_some(), name, trace, max_backlog }
+        let id = id.map_or_else(random_id, |it| it.0);
+        NewMessage { id, to, method, args, due, is_timer: task || at.is_some(), name, trace, max_backlog }
     }
 }
 
@@ -68,13 +115,15 @@ pub struct Draft {
     pub sends: Vec<Outgoing>,
     /// The names of timers.
     pub cancels: Vec<Arc<str>>,
+    /// In order. They include those of tasks that a later turn of this commit has cancelled.
+    pub outputs: Vec<NewOutput>,
 }
 
 impl Draft {
     /// Whether it stores nothing.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.entries.is_empty() && self.sends.is_empty() && self.cancels.is_empty()
+        self.entries.is_empty() && self.sends.is_empty() && self.cancels.is_empty() && self.outputs.is_empty()
     }
 
     /// Checks it, and gives it its ids.
@@ -85,7 +134,13 @@ impl Draft {
         self.check_names()?;
         self.check_amounts().map_err(Error::InvalidState)?;
         let sends = self.sends.into_iter().map(|send| send.stored(now_ms)).collect();
-        Ok(Effects { receipt: random_id(), entries: self.entries, sends, cancels: self.cancels, ..Effects::default() })
+        let mut effects =
+            Effects { receipt: random_id(), entries: self.entries, sends, cancels: self.cancels, ..Effects::default() };
+        self.outputs.iter().try_for_each(|it| it.add_to(&mut effects))?;
+        effects
+            .entries
+            .extend(outputs::naming(self.outputs.iter().filter_map(|it| Some((it.name.as_deref()?, it.id.0)))));
+        Ok(effects)
     }
 
     fn check_names(&self) -> Result<(), Error> {
@@ -111,7 +166,7 @@ impl Draft {
     }
 
     fn check_amounts(&self) -> Result<(), String> {
-        let changes: usize = self.entries.iter().map(|it| it.changes.len()).sum();
+        let changes = self.entries.iter().map(|it| it.changes.len()).sum::<usize>() + 2 * self.outputs.len();
         let sends = self.sends.len() + self.only_cancelled().count();
         if changes > MAX_ENTRY_CHANGES {
             return Err(format!("entries: a turn changes {changes}; the limit is {MAX_ENTRY_CHANGES}"));

@@ -77,7 +77,7 @@ pub enum Error {
     /// A follower cannot go on from its cursor.
     #[error("{1}")]
     CursorLost(CursorLoss, String),
-    /// The method requires its object, and that does not exist.
+    /// The method requires its object, and that does not exist. Or a task's output does not.
     #[error("{0}")]
     NotFound(String),
     /// The attempt of a task has ended, or was cancelled or replaced. It can store nothing more.
@@ -113,6 +113,7 @@ impl Error {
             "UNKNOWN_METHOD" => Self::UnknownMethod(why),
             "INVALID_ARGUMENT" => Self::InvalidArgument(why),
             "BAD_SECRET" => Self::BadSecret(why),
+            "NOT_FOUND" => Self::NotFound(why),
             "ATTEMPT_ENDED" => Self::AttemptEnded(why),
             "OBJECT_DELETED" => Self::CursorLost(CursorLoss::ObjectDeleted, why),
             "LOG_TRIMMED" => Self::CursorLost(CursorLoss::LogTrimmed, why),

@@ -46,7 +46,7 @@ mod timetable;
 pub use backlog::Backlog;
 pub use breaker::Trial;
 pub use connect::{Database, Settings};
-pub use draft::{Draft, Outgoing, random_id};
+pub use draft::{Draft, NewOutput, Outgoing, TaskId, random_id};
 pub use due::Due;
 pub use error::Error;
 pub use inbox::Incoming;

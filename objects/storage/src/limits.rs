@@ -33,6 +33,7 @@ const MAX_IDEMPOTENCY_KEY_BYTES: usize = 256;
 /// The name of a timer.
 pub const MAX_TIMER_NAME_BYTES: usize = 256;
 const MAX_TRACE_BYTES: usize = 256;
+const MAX_KEEP_OUTPUT_MS: i64 = 365 * 24 * 3600 * 1000;
 /// The end of the year 9999.
 const LATEST_MS: i64 = 253_402_300_799_999;
 
@@ -74,6 +75,12 @@ pub fn check_count(field: &str, count: u64, most: u64) -> Result<(), Error> {
     (1..=most).contains(&count).then_some(()).ok_or_else(invalid)
 }
 
+/// Checks for how long a task's output is kept.
+pub fn check_keep_output(ms: i64) -> Result<(), Error> {
+    let invalid = || Error::InvalidField(format!("keep_output: {ms} ms; expected 1 s to 365 days"));
+    (1000..=MAX_KEEP_OUTPUT_MS).contains(&ms).then_some(()).ok_or_else(invalid)
+}
+
 /// Checks what a call and a message have in common.
 pub fn check_call(to: &ObjectId, method: &str, args: &str, trace: Option<&str>) -> Result<(), Error> {
     check_keys(to, None)?;
@@ -106,7 +113,8 @@ pub(crate) fn check_values(commit: &Commit) -> Result<(), String> {
 
 fn check_effects(commit: &Commit, effects: &Effects) -> Result<(), String> {
     let has_row = commit.change != Change::Delete && (commit.version > 0 || commit.change.state().is_some());
-    if effects.needs_life() && !has_row {
+    // The check of its attempt shows that an output's object is stored.
+    if effects.needs_life() && !has_row && commit.change != Change::Output {
         return Err("state: entries and timers need an object that is stored".to_owned());
     }
     if effects.sends.iter().any(|send| task_of(&send.method).is_some() && send.to != commit.id) {
@@ -120,7 +128,8 @@ fn check_effects(commit: &Commit, effects: &Effects) -> Result<(), String> {
     effects.outcomes.iter().try_for_each(|it| check_json("outcome", &it.outcome, MAX_OUTCOME_BYTES))
 }
 
-fn check_json(field: &str, text: &str, most: usize) -> Result<(), String> {
+/// Checks the size and the syntax of a value.
+pub fn check_json(field: &str, text: &str, most: usize) -> Result<(), String> {
     check_size(field, text.len(), most)?;
     serde_json::from_str::<IgnoredAny>(text).map(drop).map_err(|error| format!("{field}: it is not JSON: {error}"))
 }

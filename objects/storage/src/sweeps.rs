@@ -20,9 +20,13 @@ impl Storage {
 
     async fn sweep_partition(self: &Arc<Self>, partition: &Partition) {
         let (store, never, is_full) = (&*partition.store, Notify::new(), |removed| removed == u64::from(SWEPT_AT_ONCE));
+        let outcomes_and_outputs = || async move {
+            Ok(is_full(store.remove_expired_outcomes(SWEPT_AT_ONCE).await?)
+                || store.sweep_outputs(self.now_ms(), SWEPT_AT_ONCE).await?)
+        };
         tokio::join!(
             sweep("expired results of objects", &never, || store.remove_expired_results(SWEPT_AT_ONCE).map_ok(is_full)),
-            sweep("expired outcomes of calls", &never, || store.remove_expired_outcomes(SWEPT_AT_ONCE).map_ok(is_full)),
+            sweep("expired outcomes of calls", &never, outcomes_and_outputs),
             sweep("expired crash marks", &never, || self.remove_expired_marks(store, SWEPT_AT_ONCE).map_ok(is_full)),
             sweep("entries of deleted objects", &partition.erased, || store.remove_ended_lives(SWEPT_AT_ONCE)),
             OptionFuture::from(self.has_partitions().then(|| self.sweep_inbox(partition))),

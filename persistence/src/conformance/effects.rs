@@ -7,6 +7,7 @@ use crate::objects::effects::{CallOutcome, Effects, Expiry};
 use crate::objects::entries::{Collection, EntryChanges, Page, PageRead, Place};
 use crate::objects::messages::{MessageId, MessageRead, NewMessage, Note, Pair, Routine, TimedRead, Waiting};
 use crate::objects::operations::{ERASED_OUTCOME, Erased, Erasure};
+use crate::objects::outputs::{self, Offset, OutputStatus};
 use crate::objects::tasks::{Swapped, TaskChange, TaskRead, TaskSwap};
 use crate::objects::{Alarm, Change, Encoded, Found, ObjectStore, Read, Row, SecretChange, Wanted, Write};
 use std::sync::Arc;
@@ -20,6 +21,7 @@ macro_rules! effects_conformance {
             j2_only_the_recorded_attempt_commits_and_none_after_a_deletion,
             j3_a_task_ends_once_and_only_a_cancel_stops_its_result,
             j11_keys_are_listed_by_pages_in_byte_order,
+            j13_an_output_needs_the_attempt_but_no_version_and_is_swept_once_it_has_expired,
             m2_an_outcome_is_stored_once_and_not_after_its_expiry,
             m4_the_secret_is_made_once_and_can_be_replaced,
             m6_entries_are_paged_both_ways_within_their_bounds,
@@ -400,7 +402,7 @@ fn records(record: &str) -> TaskChange {
 }
 
 async fn swap(store: &dyn ObjectStore, id: MessageId, old: Option<&str>, change: TaskChange) -> Swapped {
-    store.swap_tasks(NAMESPACE, &[&TaskSwap { id, old: old.map(Into::into), change }]).await.unwrap()[0]
+    store.swap_tasks(NAMESPACE, &[&TaskSwap::new(id, old.map(Into::into), change)]).await.unwrap()[0]
 }
 
 pub async fn j2_only_the_recorded_attempt_commits_and_none_after_a_deletion(store: &dyn ObjectStore) {
@@ -453,4 +455,32 @@ pub async fn j11_keys_are_listed_by_pages_in_byte_order(store: &dyn ObjectStore)
     for (kind, after, expected) in [(&*own, "", "Zab"), (&own, "b", "é"), (&own, "é", ""), ("0", "", "")] {
         assert_eq!(store.keys(NAMESPACE, kind, after, 3).await.unwrap().concat(), expected);
     }
+}
+
+pub async fn j13_an_output_needs_the_attempt_but_no_version_and_is_swept_once_it_has_expired(store: &dyn ObjectStore) {
+    let emits = |task, record: &str| {
+        let items = Offset { attempt: 1, number: 0 }.append(task, &["1".into(), "2".into()]);
+        let entries = [items].into_iter().chain(outputs::naming([("answer", task)])).collect();
+        with("a", 0, Change::Output, Effects { entries, attempts: vec![(task, record.into())], ..Effects::default() })
+    };
+    let count = async |of| page(store, PageRead { of, ..whole(false) }).await.entries.len();
+    assert_eq!(write(store, [commit("a", 0, save("1"))]).await, [Applied]);
+    for (task, until, left) in [(1, 1001, (3, 1)), (2, 1000, (0, 0))] {
+        assert_eq!(write(store, [with("a", 1, Change::Keep, starts(task))]).await, [Applied]);
+        assert_eq!(swap(store, task, None, records("first")).await, Swapped::Applied);
+        for (record, expected) in [("rival", Conflict), ("first", Applied), ("first", Applied)] {
+            assert_eq!(write(store, [emits(task, record)]).await, [expected]);
+        }
+        // With this time to keep, the sweep looks at it at once.
+        let output = Some(OutputStatus { until: Some(until), ..OutputStatus::open(Some("answer".into()), -3_600_000) });
+        let end = TaskSwap { id: task, old: Some("first".into()), change: TaskChange::Remove, output };
+        assert_eq!(store.swap_tasks(NAMESPACE, &[&end]).await.unwrap(), [Swapped::Applied]);
+        assert_eq!(store.remove_expired_outcomes(10).await, Ok(0));
+        for _ in 0..3 {
+            store.sweep_outputs(1000, 2).await.unwrap();
+        }
+        assert_eq!(store.sweep_outputs(1000, 2).await, Ok(false));
+        assert_eq!((count(outputs::items(task)).await, count(outputs::names()).await), left);
+    }
+    assert_eq!(count(outputs::items(1)).await, 3);
 }

@@ -172,7 +172,7 @@ impl Namespace {
         let retry = match commit.change {
             Change::Postpone { until, failures } => (until, failures),
             Change::Save { alarm: Some(_), .. } => (0, 0),
-            Change::Save { alarm: None, .. } | Change::Keep | Change::Delete => retry,
+            Change::Save { alarm: None, .. } | Change::Keep | Change::Output | Change::Delete => retry,
         };
         self.put(&commit.id, Stored { shard: fence.shard, row: commit.applied_to(&row), retry });
         self.results.extend(result);

@@ -13,6 +13,7 @@ pub mod marks;
 mod memory;
 pub mod messages;
 pub mod operations;
+pub mod outputs;
 #[cfg(feature = "postgres")]
 mod postgres;
 #[cfg(feature = "sqlite")]
@@ -180,6 +181,8 @@ pub enum Change {
     },
     /// Removes it.
     Delete,
+    /// Leaves it as it is, whatever its version. The commit only adds to a task's output, and so needs no turn.
+    Output,
     /// Holds its alarm back, if it has one. The version is neither checked nor raised.
     Postpone {
         /// Until when.
@@ -194,7 +197,7 @@ impl Change {
     #[must_use]
     pub fn applied_to(&self, row: &Row) -> Row {
         match self {
-            Self::Keep | Self::Postpone { .. } => row.clone(),
+            Self::Keep | Self::Output | Self::Postpone { .. } => row.clone(),
             Self::Delete => Row::default(),
             Self::Save { state, alarm } => Row {
                 version: row.version + 1,
@@ -261,7 +264,7 @@ impl Commit {
     #[must_use]
     pub const fn version_after(&self) -> u64 {
         match self.change {
-            Change::Keep | Change::Postpone { .. } => self.version,
+            Change::Keep | Change::Output | Change::Postpone { .. } => self.version,
             Change::Save { .. } => self.version + 1,
             Change::Delete => 0,
         }
@@ -277,7 +280,7 @@ impl Commit {
 
     /// Whether it may be applied to a row of this version.
     const fn follows(&self, version: u64) -> bool {
-        self.version == version || matches!(self.change, Change::Postpone { .. })
+        self.version == version || matches!(self.change, Change::Output | Change::Postpone { .. })
     }
 }
 
@@ -348,6 +351,7 @@ pub trait ObjectStore:
     + entries::EntryStore
     + messages::MessageStore
     + operations::OperationStore
+    + outputs::OutputStore
     + tasks::TaskStore
     + Send
     + Sync

@@ -6,6 +6,7 @@ pub(super) mod inspect;
 mod marks;
 mod messages;
 mod operations;
+mod outputs;
 mod tasks;
 
 use super::{
@@ -268,7 +269,7 @@ async fn apply(db: &mut SqliteConnection, namespace: &str, shard: u32, commit: &
     let Commit { id, version, change, result, .. } = commit;
     let about = |sql: &'static str| query(sql).bind(namespace).bind(&*id.kind).bind(&*id.key);
     let change = match *change {
-        Change::Keep => None,
+        Change::Keep | Change::Output => None,
         Change::Save { alarm, .. } => {
             let save = about(if *version == 0 { CREATE } else { SAVE }).bind(shard).bind(columns::json(change));
             Some(save.bind(columns::bytes(change)).bind(alarm.is_some()).bind(alarm.flatten()))

@@ -5,6 +5,7 @@
 
 use super::Error;
 use super::messages::{Message, MessageId, MessageRead};
+use super::outputs::OutputStatus;
 use async_trait::async_trait;
 use leasehold_model::ExecutorId;
 use serde::{Deserialize, Serialize};
@@ -95,6 +96,16 @@ pub struct TaskSwap {
     pub old: Option<Arc<str>>,
     /// What becomes of it.
     pub change: TaskChange,
+    /// The new status of its output.
+    pub output: Option<OutputStatus>,
+}
+
+impl TaskSwap {
+    /// It leaves the output as it is.
+    #[must_use]
+    pub const fn new(id: MessageId, old: Option<Arc<str>>, change: TaskChange) -> Self {
+        Self { id, old, change, output: None }
+    }
 }
 
 /// See [`TaskSwap`].

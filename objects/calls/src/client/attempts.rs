@@ -2,7 +2,7 @@
 
 use super::Shared;
 use super::post::{Destination, Part};
-use crate::wire::{Answer, Request, Response, Wants};
+use crate::wire::{Answer, Query, Request, Response, Wants};
 use futures::FutureExt;
 use leasehold_gateway::direct::Course;
 use leasehold_gateway::retry::{Call, Deadline, Repeat, Target, Unanswered};
@@ -86,7 +86,7 @@ impl<'a> Attempts<'a> {
                 let late = if ended.out_of_time { format!("not served within {timeout:?}: ") } else { String::new() };
                 Error::Unreachable(format!("{kind} {key:?}: {late}{cause}"))
             }
-            Some(Error::UnknownMethod(why)) if self.is_long_poll() => Error::Unreachable(why),
+            Some(Error::UnknownMethod(why)) if self.outlasts_older_owner() => Error::Unreachable(why),
             Some(refusal) => refusal,
         }
     }
@@ -106,8 +106,9 @@ impl<'a> Attempts<'a> {
         self.breaks > 1 && matches!(self.request.wants, Wants::AttemptCall { .. })
     }
 
-    fn is_long_poll(&self) -> bool {
-        matches!(&self.request.wants, Wants::Query(query) if query.waits())
+    fn outlasts_older_owner(&self) -> bool {
+        matches!(self.request.wants, Wants::Emit(_) | Wants::Query(Query::Output(_)))
+            || matches!(&self.request.wants, Wants::Query(query) if query.waits())
     }
 
     async fn ask(&mut self, way: Way, deadline: &Deadline) -> Result<Result<Answer, Error>, Outcome> {
@@ -176,6 +177,7 @@ impl Call for Attempts<'_> {
             Wants::Query(_)
             | Wants::Turn
             | Wants::MethodTime(_)
+            | Wants::Emit(_)
             | Wants::AttemptCall { .. }
             | Wants::Heartbeat(_)
             | Wants::AttemptEnd { .. } => u32::MAX,
@@ -236,8 +238,7 @@ impl Call for Attempts<'_> {
             Some(Error::BadSecret(_)) => {
                 self.proof_refused_at.get_or_insert_with(Instant::now).elapsed() < SECRET_PATIENCE
             }
-            // A follower outlasts an owner of an older release.
-            Some(Error::UnknownMethod(_)) => self.is_long_poll(),
+            Some(Error::UnknownMethod(_)) => self.outlasts_older_owner(),
             // Only an owner that has looked the id up can turn "unknown" into an answer.
             Some(Error::StoreUnavailable(_) | Error::Overloaded(_)) => self.may_have_run,
             Some(_) => false,

@@ -77,6 +77,7 @@ impl Shared {
             | Wants::Call { .. }
             | Wants::Delivery(_)
             | Wants::AttemptCall { .. }
+            | Wants::Emit(_)
             | Wants::AttemptEnd { .. } => true,
             Wants::Query(query) => !query.waits(),
             Wants::Collect(_)

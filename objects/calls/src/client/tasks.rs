@@ -3,7 +3,7 @@
 use super::attempts::Attempts;
 use super::timing::Timing;
 use super::{Client, outcome_in};
-use crate::wire::{Answer, AttemptId, CLOCK_MARGIN, Remainder, Request, Wants};
+use crate::wire::{Answer, AttemptId, CLOCK_MARGIN, Emit, Remainder, Request, Wants};
 use futures::future::BoxFuture;
 use leasehold_actors::stopwatch::Stopwatch;
 use leasehold_gateway::retry::Deadline;
@@ -17,6 +17,8 @@ use tokio::time::{Instant, sleep};
 /// outlasts a round may run again, so they are as long as the call's id allows for two.
 const ROUND: Duration = Duration::from_secs(140);
 const ROUND_PAUSE: Duration = Duration::from_millis(250);
+/// Items that have had no answer for this long are sent again.
+const EMIT_WITHIN: Duration = Duration::from_secs(30);
 const REPORT_WITHIN: Duration = Duration::from_secs(5);
 
 impl Client {
@@ -57,6 +59,21 @@ impl Client {
             }
         }
         Err(None)
+    }
+
+    /// Stores items of an output, however long the owner or the database is away.
+    pub(crate) async fn emit(&self, object: &ObjectId, emit: Emit) -> Result<(), Error> {
+        use Error::{OutcomeUnknown, Overloaded, StoreUnavailable, Unreachable};
+        loop {
+            let request = Request::new(object.clone(), Wants::Emit(emit.clone()), EMIT_WITHIN);
+            match self.run(&self.0.task_calls, request, EMIT_WITHIN).await {
+                Err(Unreachable(why) | OutcomeUnknown(why) | StoreUnavailable(why) | Overloaded(why)) => {
+                    tracing::debug!(id = emit.attempt.task, why, "the output of a task waits");
+                    sleep(jittered(ROUND_PAUSE, rand::random())).await;
+                }
+                answer => return answer.map(drop),
+            }
+        }
     }
 
     /// The owner holds it back for a while, unless the attempt has ended.

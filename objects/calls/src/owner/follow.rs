@@ -10,7 +10,7 @@ use leasehold_shards::Lease;
 use std::fmt;
 
 /// The entries of one answer.
-const PAGE: u32 = 256;
+pub(super) const PAGE: u32 = 256;
 
 /// What a follower has seen. Users store its text, so that must stay readable.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -7,6 +7,7 @@ mod follow;
 mod listening;
 mod long_turns;
 mod operations;
+mod outputs;
 mod reads;
 mod runs;
 mod timings;
@@ -21,7 +22,7 @@ pub use runs::{Run, Runner, Successor};
 pub(crate) use watches::Watches;
 
 use crate::metrics::{MethodMetrics, Metrics, RunTimes};
-use crate::wire::{Answer, AttemptId, Request, Wants};
+use crate::wire::{Answer, AttemptId, CLOCK_MARGIN, Remainder, Request, Wants};
 use arguments::Arguments;
 use bundles::Uncollected;
 use deliveries::Delivery;
@@ -29,9 +30,9 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use leasehold_actors::stopwatch::Stopwatches;
 use leasehold_gateway::router::WITHIN_MOST;
-use leasehold_objects_storage::{AnyShards, Commit, Error, Routine, Storage, limits};
+use leasehold_objects_storage::{AnyShards, Commit, Draft, Error, ObjectId, Routine, Storage, limits};
 use leasehold_persistence::objects::RESULTS_KEPT_MS;
-use leasehold_persistence::objects::effects::Expiry;
+use leasehold_persistence::objects::effects::{Effects, Expiry};
 use leasehold_persistence::objects::operations::{CALL_PREFIX, ERASED_OUTCOME, KEYED_PREFIX};
 use leasehold_shards::Lease;
 use long_turns::LongTurns;
@@ -125,10 +126,8 @@ impl Owner {
             Wants::Heartbeat(attempt) => {
                 self.watches.heartbeat(&lease, &object, attempt, deadline).boxed().await.map(|()| Answer::Heard)
             }
-            Wants::AttemptEnd { attempt, remainder } => {
-                self.watches.end(&lease, &object, attempt, remainder);
-                Ok(Answer::Heard)
-            }
+            Wants::AttemptEnd { attempt, remainder } => Ok(self.note_end(&lease, &object, attempt, remainder)),
+            Wants::Emit(emit) => self.detached(own.store_items(lease, object, emit, deadline).boxed()).await,
             Wants::Call { holds: false, .. } | Wants::AttemptCall { .. } | Wants::Delivery(_) | Wants::Operation(_)
                 if is_leaving =>
             {
@@ -233,6 +232,19 @@ impl Owner {
         let current = watch.current(&run.lease, deadline).await?;
         // The commit may have found another record. If so, the repeat of the call hears that.
         self.call((run, timing), id, Some(current), deadline).await.inspect_err(|_| watch.doubt())
+    }
+
+    fn note_end(&self, lease: &Lease, object: &ObjectId, attempt: AttemptId, remainder: Remainder) -> Answer {
+        self.watches.end(lease, object, attempt, remainder);
+        self.waits.wake_output(object, attempt.task);
+        Answer::Heard
+    }
+
+    /// Checks `draft`, and gives it a receipt.
+    pub fn effects_of(&self, draft: Draft) -> Result<Effects, Error> {
+        // The clock of a database may be set forward.
+        let receipt_kept_ms = (self.storage.timeout() + CLOCK_MARGIN).as_millis().try_into().unwrap_or(i64::MAX);
+        Ok(Effects { receipt_kept_ms, ..draft.into_effects(self.storage.now_ms())? })
     }
 
     /// `commit` is stored, or may be.

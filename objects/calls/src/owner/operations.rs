@@ -161,6 +161,7 @@ impl Owner {
         }
         let discarded = self.storage.note(lease.shard(), id, Note::Discard).await;
         self.watches.doubt(sender, |it| it.task == id);
+        self.waits.wake_output(sender, id);
         // The messages behind it may go now.
         self.storage.look_for_work(lease.shard());
         match discarded.map_err(|why| Error::OutcomeUnknown(why.to_string()))? {

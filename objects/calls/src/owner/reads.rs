@@ -2,6 +2,7 @@
 //! A cached read asks the application first.
 
 use super::Owner;
+use super::waits::Subject;
 use crate::wire::{Answer, LONG_POLL, Query, State};
 use futures::FutureExt;
 use leasehold_objects_storage::entries::Changes;
@@ -39,8 +40,12 @@ impl Owner {
         if !query.waits() {
             return Ok(self.read_now(lease, object, query).await?.0);
         }
-        let log = if let Query::Follow(follow) = query { Some(follow.log.clone()) } else { None };
-        let (wait, until) = (self.waits.begin(object, log)?, deadline.min(Instant::now() + LONG_POLL));
+        let subject = match query {
+            Query::Follow(follow) => Subject::Log(follow.log.clone()),
+            Query::Output(read) => Subject::Output(self.task_of(lease, object, read).await?),
+            Query::State { .. } | Query::Page(_) | Query::Keys { .. } => Subject::State,
+        };
+        let (wait, until) = (self.waits.begin(object, subject)?, deadline.min(Instant::now() + LONG_POLL));
         loop {
             let (answer, is_news) = self.read_now(lease, object, query).await?;
             if is_news {
@@ -69,6 +74,11 @@ impl Owner {
             }
             Query::Keys { after, limit } => {
                 (Answer::Keys(self.storage.keys(&object.kind, after.as_deref(), *limit, deadline).await?), true)
+            }
+            Query::Output(read) => {
+                let events = self.read_output(lease, object, read).boxed().await?;
+                let is_news = !events.entries.is_empty() || read.cursor.as_ref() != Some(&events.cursor);
+                (Answer::Appended(events), is_news)
             }
             Query::Follow(follow) => {
                 let appended = self.appended(lease, object, follow).await?;

@@ -1,6 +1,8 @@
 //! The long polls that wait for a commit.
 
 use leasehold_objects_storage::{Change, Commit, Error, ObjectId, lock};
+use leasehold_persistence::objects::messages::MessageId;
+use leasehold_persistence::objects::outputs;
 use prometheus_client::metrics::gauge::Gauge;
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
@@ -8,8 +10,15 @@ use tokio::sync::Notify;
 
 const MAX_WAITS: i64 = 16_384;
 
-/// Each waits for a log of its object, or else for the state.
-type Waiting = Vec<(Option<Arc<str>>, Arc<Notify>)>;
+/// What of its object a long poll waits for.
+#[derive(PartialEq, Eq)]
+pub(super) enum Subject {
+    State,
+    Log(Arc<str>),
+    Output(MessageId),
+}
+
+type Waiting = Vec<(Subject, Arc<Notify>)>;
 
 pub(super) struct Waits {
     by_object: Mutex<HashMap<ObjectId, Waiting>>,
@@ -28,23 +37,35 @@ impl Waits {
         Self { by_object: Mutex::default(), count }
     }
 
-    pub fn begin<'a>(&'a self, object: &'a ObjectId, log: Option<Arc<str>>) -> Result<Wait<'a>, Error> {
+    pub fn begin<'a>(&'a self, object: &'a ObjectId, subject: Subject) -> Result<Wait<'a>, Error> {
         if self.count.get() >= MAX_WAITS {
             return Err(Error::Overloaded(format!("{MAX_WAITS} followers and watchers wait at the owner; try again")));
         }
         let changed = Arc::new(Notify::new());
-        lock(&self.by_object).entry(object.clone()).or_default().push((log, Arc::clone(&changed)));
+        lock(&self.by_object).entry(object.clone()).or_default().push((subject, Arc::clone(&changed)));
         self.count.inc();
         Ok(Wait { waits: self, object, changed })
     }
 
     pub fn wake(&self, Commit { id, change, effects, .. }: &Commit) {
-        let changes =
-            |log: &Arc<str>| effects.iter().flat_map(|it| &it.entries).any(|it| it.of.is_log && it.of.name == *log);
-        for (log, changed) in lock(&self.by_object).get(id).into_iter().flatten() {
-            if *change == Change::Delete || log.as_ref().map_or(change.state().is_some(), changes) {
-                changed.notify_one();
-            }
+        let changed = || effects.iter().flat_map(|it| &it.entries).map(|it| &it.of);
+        let may_cancel = || effects.iter().any(|it| it.ended_timers().next().is_some());
+        self.wake_if(id, |subject| match subject {
+            _ if *change == Change::Delete => true,
+            Subject::State => change.state().is_some(),
+            Subject::Log(log) => changed().any(|it| it.is_log && it.name == *log),
+            Subject::Output(task) => may_cancel() || changed().any(|it| *it == outputs::items(*task)),
+        });
+    }
+
+    /// The task may have ended.
+    pub fn wake_output(&self, object: &ObjectId, task: MessageId) {
+        self.wake_if(object, |subject| *subject == Subject::Output(task));
+    }
+
+    fn wake_if(&self, object: &ObjectId, is_meant: impl Fn(&Subject) -> bool) {
+        for (_, changed) in lock(&self.by_object).get(object).into_iter().flatten().filter(|(it, _)| is_meant(it)) {
+            changed.notify_one();
         }
     }
 

@@ -9,7 +9,7 @@ use futures::FutureExt;
 use futures::future::try_join_all;
 use leasehold_objects_storage::{AnyShards, Change, Commit, Error, ObjectId, Storage, lock};
 use leasehold_persistence::objects::messages::MessageId;
-use leasehold_persistence::objects::tasks::{TaskChange, TaskRecord, TaskSwap};
+use leasehold_persistence::objects::tasks::{TaskRecord, TaskSwap};
 use leasehold_rpc::manager::Manager;
 use leasehold_rpc::managers::Managers;
 use leasehold_shards::Lease;
@@ -126,9 +126,18 @@ impl Watches {
     }
 
     pub fn has(&self, lease: &Lease, object: &ObjectId, task: MessageId) -> bool {
+        self.knows(lease, object, task, |it| !matches!(it, Known::Ended))
+    }
+
+    /// Whether `task` has an attempt whose end this owner will hear of.
+    pub(super) fn is_running(&self, lease: &Lease, object: &ObjectId, task: MessageId) -> bool {
+        self.knows(lease, object, task, |it| matches!(it, Known::Current(_)))
+    }
+
+    fn knows(&self, lease: &Lease, object: &ObjectId, task: MessageId, that: fn(&Known) -> bool) -> bool {
         let [first, last] = [i64::MIN, i64::MAX].map(|token| (lease.epoch(), AttemptId { task, token }));
-        let is_open = |(_, watch): (_, &Arc<Watch>)| !matches!(*watch.known.borrow(), Known::Ended);
-        lock(&self.state).all.get(object).is_some_and(|own| own.range(first..=last).any(is_open))
+        let fits = |(_, watch): (_, &Arc<Watch>)| that(&watch.known.borrow());
+        lock(&self.state).all.get(object).is_some_and(|own| own.range(first..=last).any(fits))
     }
 
     /// Watches `attempt`, whose silence begins now. `time` is that of its task, or `None` if the attempt itself has called.
@@ -183,7 +192,7 @@ impl Watches {
         let restart = |AttemptId { task: id, token }| async move {
             let old = self.storage.task(lease.shard(), id, false).await?.and_then(|task| task.record);
             let record = TaskRecord::read(old.as_deref());
-            let swap = TaskSwap { id, old, change: given_back(&record, self.storage.now_ms()) };
+            let swap = TaskSwap::new(id, old, given_back(&record, self.storage.now_ms()));
             let is_running = record.running.is_some_and(|it| it.token == token);
             Ok::<_, Error>(is_running && self.storage.swap_task(lease.shard(), &swap).await?)
         };
@@ -334,17 +343,10 @@ impl Watches {
                 () = watch.fell_silent.notified() => {}
                 () = sleep(REREAD_EVERY) => continue,
             }
-            let now = self.storage.now_ms();
-            let mut change = crashed(&record, lock(&self.state).most_overdue, now);
-            // After a first crash that is proved, the silence has been pause enough.
-            if let TaskChange::Record { time, .. } = &mut change
-                && record.crashes == 0
-                && lock(&watch.silence).has_crashed
-            {
-                *time = now;
-            }
+            let together = lock(&self.state).most_overdue;
+            let change = crashed(&record, together, lock(&watch.silence).has_crashed, self.storage.now_ms());
             let (kind, key, id, process) = (&*object.kind, &*object.key, attempt.task, &running.process);
-            match self.storage.swap_task(shard, &TaskSwap { id, old: Some(text), change }).await {
+            match self.storage.swap_task(shard, &TaskSwap::new(id, Some(text), change)).await {
                 Ok(true) => {
                     tracing::warn!(kind, key, id, process, "an attempt of a task has gone silent, and is replaced")
                 }

@@ -52,8 +52,9 @@ impl Slot {
 
     async fn settle(&self, recorded: &mut Recorded) {
         let store_end = async {
-            let (end, ()) = tokio::join!(self.ended(), self.record_company(&mut recorded.record));
-            self.store(recorded, end).await
+            let output = self.store_output(recorded.attempt.count);
+            let (end, output, ()) = tokio::join!(self.ended(), output, self.record_company(&mut recorded.record));
+            self.store(recorded, output.as_ref().err().unwrap_or(end)).await
         };
         let remainder = tokio::select! {
             biased;
@@ -87,7 +88,7 @@ impl Slot {
         note_company(&mut new);
         let time = new.running.as_ref().map_or(0, |it| it.since);
         let change = TaskChange::Record { record: new.text(), time, failures: 0, error: None };
-        match self.tasks.storage.swap_task(self.shard, &TaskSwap { id, old: Some(record.text()), change }).await {
+        match self.tasks.storage.swap_task(self.shard, &TaskSwap::new(id, Some(record.text()), change)).await {
             Ok(true) => {
                 *record = new;
                 self.tasks.state().suspects.allow_company(self.number);
@@ -117,8 +118,8 @@ impl Slot {
             () = self.timed_out() => drop(progress.end(End::Stopped(StopReason::Timeout))),
         }
         let end = progress.end.wait().await;
-        if let (End::Stopped(why), false) = (end, progress.returned.initialized()) {
-            runner.stop_attempt(self.number, *why);
+        if !progress.returned.initialized() {
+            runner.stop_attempt(self.number, if let End::Stopped(why) = end { *why } else { StopReason::Replaced });
         }
         tasks.metrics.task_attempts.get_or_create(&[("outcome", end.label())]).inc();
         progress.series.runs(end.label()).inc();
@@ -151,7 +152,8 @@ impl Slot {
     async fn offer(&self, recorded: &Recorded, end: &End, in_outage: bool) -> Result<Option<Remainder>, Error> {
         let (storage, Attempt { object, task, id, count, .. }) = (&self.tasks.storage, &recorded.attempt);
         let Some((change, error)) = recorded.after(end, in_outage, storage.now_ms()) else { return Ok(None) };
-        let swap = TaskSwap { id: *id, old: Some(recorded.record.text()), change };
+        let output = recorded.output_after(end, &change, storage.now_ms());
+        let swap = TaskSwap { id: *id, old: Some(recorded.record.text()), change, output };
         let is_stored = storage.swap_task(self.shard, &swap).await?;
         if let Some(why) = error.filter(|_| is_stored) {
             let (kind, key, task) = (&*object.kind, &*object.key, &**task);
@@ -181,7 +183,7 @@ impl Slot {
                 break;
             }
         }
-        progress.end(End::Stopped(StopReason::Replaced));
+        progress.interrupt(StopReason::Replaced);
         std::future::pending().await
     }
 

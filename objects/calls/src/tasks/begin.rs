@@ -1,5 +1,6 @@
 //! What the owner does with a task that is due: it records an attempt, or watches the one that runs.
 
+use super::output::Buffer;
 use super::rules::{self, End, Recorded};
 use super::suspects::Admission;
 use super::{Attempt, Progress, TaskDefinition, Tasks};
@@ -7,6 +8,7 @@ use crate::Runner;
 use crate::wire::AttemptId;
 use leasehold_objects_storage::{Ending, Error, random_id};
 use leasehold_persistence::objects::messages::Waiting;
+use leasehold_persistence::objects::outputs::OutputStatus;
 use leasehold_persistence::objects::tasks::{Running, Task, TaskChange, TaskRecord, TaskSwap};
 use leasehold_shards::Lease;
 use std::sync::Arc;
@@ -74,7 +76,7 @@ impl Tasks {
         }
         if record.has_failed {
             let change = rules::due_after_failure(&record, task.time == task.timer.due, now);
-            return self.swap(lease, TaskSwap { id: due.id, old: task.record, change }).await.map(|_| Some(task.time));
+            return self.swap(lease, TaskSwap::new(due.id, task.record, change)).await.map(|_| Some(task.time));
         }
         self.begin_attempt(lease, due, task, record).await
     }
@@ -98,7 +100,8 @@ impl Tasks {
         let (process, executor) = (self.shards.name().to_owned(), Some(self.shards.executor()));
         record.running = Some(Running { token: id.token, process, executor, since });
         let change = TaskChange::Record { record: record.text(), time, failures: 0, error: None };
-        let is_recorded = self.swap(lease, TaskSwap { id: due.id, old, change }).await;
+        let output = definition.keep_output_ms.map(|ms| OutputStatus::open(timer.name.clone(), ms));
+        let is_recorded = self.swap(lease, TaskSwap { id: due.id, old, change, output }).await;
         if is_recorded != Ok(true) {
             trial.into_iter().for_each(|trial| trial.end(Ending::Unfinished));
             return is_recorded.map(|_| Some(time));
@@ -168,7 +171,7 @@ impl Tasks {
                 return no_slot();
             }
         }
-        let (gets_company, end, returned, settled) = Default::default();
+        let (interrupted, gets_company, end, returned, settled) = Default::default();
         let progress = Arc::new(Progress {
             object: due.pair.to.clone(),
             id: AttemptId { task: due.id, token: random_id() },
@@ -179,6 +182,8 @@ impl Tasks {
             series: self.metrics.tasks.series(&definition.name(), true),
             stopwatch: self.stopwatches.create(),
             timeout: Duration::from_millis(definition.timeout_ms),
+            output: definition.keep_output_ms.map(|_| Buffer::default()),
+            interrupted,
             gets_company,
             end,
             returned,

@@ -2,7 +2,7 @@
 
 use crate::metrics::Name;
 use leasehold_actors::stopwatch::Stopwatch;
-use leasehold_objects_storage::limits::{check_count, check_name};
+use leasehold_objects_storage::limits::{check_count, check_keep_output, check_name};
 use leasehold_objects_storage::{Error, ObjectId, Routine};
 use leasehold_persistence::objects::tasks::METHOD_PREFIX;
 use serde::Serialize;
@@ -29,6 +29,8 @@ pub struct TaskDefinition {
     pub then: Option<Arc<str>>,
     /// The method that gets its last error.
     pub on_failure: Option<Arc<str>>,
+    /// How long its output is kept after its end. `None` if it has no output.
+    pub keep_output_ms: Option<i64>,
 }
 
 impl TaskDefinition {
@@ -42,6 +44,7 @@ impl TaskDefinition {
             return Err(Error::InvalidField(format!("timeout: {} ms; expected 1 ms to 7 days", self.timeout_ms)));
         }
         check_count("limit", self.limit.into(), MAX_LIMIT)?;
+        self.keep_output_ms.map_or(Ok(()), check_keep_output)?;
         self.then.iter().try_for_each(|method| check_name("then", method))?;
         self.on_failure.iter().try_for_each(|method| check_name("on_failure", method))
     }

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! outbox ─▶ begin: record it ─▶ attempt ─▶ Runner: the function ─▶ attempt: store its end
-//!                                  │ heartbeats        │ calls                │ notice
+//!                                  │ heartbeats        │ calls, output        │ notice
 //!                                  └───────────────────┴──────────────────────┴─▶ whoever owns the key: owner::watches
 //! ```
 //!
@@ -18,6 +18,7 @@
 mod attempt;
 mod begin;
 mod definition;
+mod output;
 mod rules;
 mod stop;
 mod suspects;
@@ -90,6 +91,10 @@ struct Progress {
     series: Arc<Series>,
     stopwatch: Stopwatch,
     timeout: Duration,
+    /// `None` if its task has no output.
+    output: Option<output::Buffer>,
+    /// Set when it waits no longer for its output to be stored.
+    interrupted: SetOnce<StopReason>,
     /// Set if it runs as the only suspect, and another may join it.
     gets_company: SetOnce<()>,
     end: SetOnce<End>,
@@ -105,14 +110,24 @@ impl Progress {
         self.end.set(end).is_ok()
     }
 
+    /// Ends it, even if its function has returned and its output is not stored yet. Returns whether the function was running.
+    fn interrupt(&self, why: StopReason) -> bool {
+        self.interrupted.set(why).ok();
+        self.end(End::Stopped(why))
+    }
+
     fn has_timed_out(&self) -> bool {
         self.stopwatch.used() >= self.timeout
     }
 
     fn end_function(&self, end: End) {
-        self.end(end);
         self.returned.set(()).ok();
+        self.end(end);
     }
+}
+
+fn ended() -> Error {
+    Error::AttemptEnded("this attempt of the task has ended, or was cancelled or replaced".to_owned())
 }
 
 impl State {
@@ -146,6 +161,10 @@ impl Tasks {
 
     fn state(&self) -> MutexGuard<'_, State> {
         lock(&self.state)
+    }
+
+    fn running(&self, number: u64) -> Result<Arc<Progress>, Error> {
+        self.state().attempts.get(&number).filter(|it| !it.end.initialized()).cloned().ok_or_else(ended)
     }
 
     /// The definitions and attempts of an earlier runner end with it.
@@ -211,9 +230,7 @@ impl Tasks {
         args: Arc<str>,
         trace: Option<Arc<str>>,
     ) -> Result<Arc<str>, Error> {
-        let ended =
-            || Error::AttemptEnded("this attempt of the task has ended, or was cancelled or replaced".to_owned());
-        let progress = self.state().attempts.get(&number).cloned().ok_or_else(ended)?;
+        let progress = self.running(number)?;
         let call =
             self.client.call_for_attempt((&progress.object, progress.id, &progress.stopwatch), method, args, trace);
         let why = tokio::select! {

@@ -17,8 +17,10 @@ use leasehold_model::backoff::doubled;
 use leasehold_objects_storage::error::storable;
 use leasehold_objects_storage::limits::{MAX_VALUE_BYTES, check_size};
 use leasehold_objects_storage::{Error, random_id};
+use leasehold_persistence::objects::outputs::OutputStatus;
 use leasehold_persistence::objects::tasks::{NEVER, TaskChange, TaskRecord};
 use serde_json::value::RawValue;
+use serde_json::{Value, json};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -114,34 +116,51 @@ impl Recorded {
                 (definition.then.as_ref().map_or(TaskChange::Remove, |then| finish(then, result, now)), None)
             }
             End::Finished(Err(failure)) => failed(failure),
-            End::Stopped(StopReason::Timeout) => {
-                let message = format!("it has not ended within {} ms", definition.timeout_ms);
-                failed(&Failure::new("Timeout", &message, None))
-            }
+            End::Stopped(StopReason::Timeout) => failed(&self.timeout()),
             End::Stopped(StopReason::GivenBack) => (given_back(record, now), None),
             End::Stopped(StopReason::Replaced) => return None,
             End::NotBegun(Error::Unreachable(_) | Error::Overloaded(_)) => {
                 (waits(record, later(now, retry_pause(0)), None), None)
             }
             End::NotBegun(error) => (waits(record, after_pause, Some(&error.to_string())), Some(error.to_string())),
-            End::Crashed(together) => (crashed(record, *together, now), None),
+            End::Crashed(together) => (crashed(record, *together, false, now), None),
         })
     }
 
-    fn failed(&self, Failure { error, message, code }: &Failure, now: i64) -> (TaskChange, Option<String>) {
-        let Self { definition, attempt, record } = self;
+    /// The status of the task's output, if it has one and `change` ends the task.
+    pub fn output_after(&self, end: &End, change: &TaskChange, now: i64) -> Option<OutputStatus> {
+        let goes_on = matches!(change, TaskChange::Record { time, .. } if *time != NEVER);
+        let keep_ms = self.definition.keep_output_ms.filter(|_| !goes_on)?;
+        let failed = |failure: &Failure| json!({"type": "end", "status": "failed", "failure": self.describe(failure)});
+        let event = match end {
+            End::Finished(Ok(_)) => json!({"type": "end", "status": "succeeded"}),
+            End::Finished(Err(failure)) => failed(failure),
+            End::Stopped(StopReason::Timeout) => failed(&self.timeout()),
+            End::Stopped(_) | End::NotBegun(_) | End::Crashed(_) => return None,
+        };
+        let (name, end) = (self.attempt.name.clone(), Some(event.to_string().into()));
+        Some(OutputStatus { name, keep_ms, end, until: Some(now + keep_ms) })
+    }
+
+    fn timeout(&self) -> Failure {
+        Failure::new("Timeout", &format!("it has not ended within {} ms", self.definition.timeout_ms), None)
+    }
+
+    /// What `on_failure` and the readers of the output get.
+    fn describe(&self, Failure { error, message, code }: &Failure) -> Value {
+        let (id, name) = (self.attempt.id.to_string(), &self.attempt.name);
+        json!({"id": id, "name": name, "error": error, "message": message, "code": code})
+    }
+
+    fn failed(&self, failure @ Failure { error, message, code }: &Failure, now: i64) -> (TaskChange, Option<String>) {
+        let Self { definition, record, .. } = self;
         let used_tries = if code.is_some() { definition.tries } else { record.used_tries.saturating_add(1) };
         let (has_failed, why) = (used_tries >= definition.tries, format!("{error}: {message}"));
         let record = TaskRecord { attempts: record.attempts, used_tries, has_failed, ..TaskRecord::default() };
         let change = match &definition.on_failure {
             _ if !has_failed => waits(&record, later(now, retry_pause(used_tries - 1)), Some(&why)),
             None => waits(&record, NEVER, Some(&why)),
-            Some(method) => {
-                let (id, name) = (attempt.id.to_string(), &attempt.name);
-                let failure =
-                    serde_json::json!({"id": id, "name": name, "error": error, "message": message, "code": code});
-                finish(method, &failure.to_string(), now)
-            }
+            Some(method) => finish(method, &self.describe(failure).to_string(), now),
         };
         (change, Some(why))
     }
@@ -152,8 +171,9 @@ pub(crate) fn given_back(record: &TaskRecord, now: i64) -> TaskChange {
     waits(record, now, None)
 }
 
-/// The attempt of `record` was one of `together` whose process has ended or gone silent.
-pub(crate) fn crashed(record: &TaskRecord, together: u32, now: i64) -> TaskChange {
+/// The attempt of `record` was one of `together` whose process has ended or gone silent. `is_proved` says that
+/// the leader knows of the crash, and the owner has waited for the attempt all the same.
+pub(crate) fn crashed(record: &TaskRecord, together: u32, is_proved: bool, now: i64) -> TaskChange {
     let crashes = record.crashes.saturating_add(1);
     let lone_crashes = record.lone_crashes.saturating_add((record.suspect_slots == Some(1)).into());
     let half = (record.suspect_slots.unwrap_or(u32::MAX).min(together) / 2).max(1);
@@ -164,7 +184,8 @@ pub(crate) fn crashed(record: &TaskRecord, together: u32, now: i64) -> TaskChang
         ..record.clone()
     };
     let Some(stops) = lone_crashes.checked_sub(LONE_CRASHES) else {
-        return waits(&record, later(now, retry_pause(crashes - 1).min(FIRST_STOP)), None);
+        let pause = if is_proved && crashes == 1 { Duration::ZERO } else { retry_pause(crashes - 1).min(FIRST_STOP) };
+        return waits(&record, later(now, pause), None);
     };
     let pause = doubled(FIRST_STOP, stops, LONGEST_STOP);
     waits(&record, later(now, pause), Some(&format!("it keeps ending processes, and is stopped for {pause:?}")))
@@ -209,7 +230,7 @@ mod tests {
             (Some(1), 60, 1),
             (Some(1), 120, 1),
         ] {
-            let TaskChange::Record { record: text, time, failures, .. } = crashed(&record, 8, 0) else {
+            let TaskChange::Record { record: text, time, failures, .. } = crashed(&record, 8, false, 0) else {
                 panic!("it is gone")
             };
             record = TaskRecord::read(Some(&text));

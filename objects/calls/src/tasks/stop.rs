@@ -1,6 +1,5 @@
 //! Lets the attempts of a stopping process run for as long as the stop allows, and then gives them back (J5).
 
-use super::rules::End;
 use super::{StopReason, Tasks};
 use leasehold_objects_storage::ObjectId;
 use std::sync::Arc;
@@ -43,7 +42,7 @@ impl Tasks {
         if self.shards.health().has_failed {
             self.state().end_in_crash();
         }
-        if let tasks @ 1.. = running.iter().filter(|it| it.end(End::Stopped(StopReason::GivenBack))).count() {
+        if let tasks @ 1.. = running.iter().filter(|it| it.interrupt(StopReason::GivenBack)).count() {
             tracing::warn!(tasks, "running tasks are given back, and begin again elsewhere");
         }
         let all_returned = futures::future::join_all(running.iter().map(|it| it.returned.wait()));

@@ -5,6 +5,9 @@ use super::messages::Messages;
 use crate::objects::effects::{Effects, Expiry, Receipt};
 use crate::objects::entries::{Collection, Entry, EntryStore, Page, PageRead, Place};
 use crate::objects::inbox::Received;
+use crate::objects::messages::MessageRead;
+use crate::objects::outputs::{self, OutputStatus, OutputStore};
+use crate::objects::tasks::{Swapped, TaskRead, TaskSwap};
 use crate::objects::{Change, Commit, Error, ObjectId, Written};
 use async_trait::async_trait;
 use std::collections::{BTreeMap, BTreeSet};
@@ -39,7 +42,34 @@ fn kept_ms(expiry: Expiry) -> i64 {
 impl Tables {
     pub fn age_outcomes(&mut self, by_ms: i64) {
         self.outcomes.values_mut().for_each(|(_, left)| *left = left.saturating_sub(by_ms));
-        self.outcomes.retain(|_, (_, left)| *left > 0);
+        self.outcomes.retain(|(_, id), (_, left)| *left > 0 || id.starts_with(outputs::STATUS_PREFIX));
+    }
+
+    pub fn swap_task(&mut self, swap: &TaskSwap) -> Swapped {
+        let task = self.messages.task(TaskRead(MessageRead { id: swap.id, max_bytes: 0 }));
+        let swapped = self.messages.swap(swap);
+        if let (Swapped::Applied, Some(task), Some(status)) = (swapped, task, &swap.output) {
+            self.outcomes
+                .insert((task.timer.pair.to, outputs::status_id(swap.id)), (status.text(), status.first_check_ms()));
+        }
+        swapped
+    }
+
+    fn sweep_outputs(&mut self, now: i64) {
+        self.outcomes.retain(|(object, id), (text, left)| {
+            let task = id.strip_prefix(outputs::STATUS_PREFIX).and_then(|it| it.parse().ok());
+            let Some(task) = task.filter(|_| *left <= 0) else { return true };
+            let Some(Life { entries, .. }) = self.lives.get_mut(object) else { return false };
+            let (mut status, items) = (OutputStatus::read(text), outputs::items(task));
+            let has_task = self.messages.task(TaskRead(MessageRead { id: task, max_bytes: 0 })).is_some();
+            if let Some(after) = status.check(has_task, entries.contains_key(&items), now) {
+                (*text, *left) = (status.text(), after);
+                return true;
+            }
+            entries.remove(&items);
+            entries.entry(outputs::names()).or_default().retain(|_, (_, named)| named.parse() != Ok(task));
+            false
+        });
     }
 
     pub fn refusal(&self, shard: u32, Commit { id, effects, .. }: &Commit) -> Option<Written> {
@@ -121,6 +151,14 @@ impl EntryStore for MemoryObjectStore {
 
     /// Nothing is left of them.
     async fn remove_ended_lives(&self, _: u32) -> Result<bool, Error> {
+        Ok(false)
+    }
+}
+
+#[async_trait]
+impl OutputStore for MemoryObjectStore {
+    async fn sweep_outputs(&self, now: i64, _: u32) -> Result<bool, Error> {
+        self.state().namespaces.values_mut().for_each(|it| it.effects.sweep_outputs(now));
         Ok(false)
     }
 }

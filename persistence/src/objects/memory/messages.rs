@@ -73,12 +73,12 @@ impl Messages {
         self.0.push(Stored { sent, waiting, marks: 0, record });
     }
 
-    fn task(&self, TaskRead(read): TaskRead) -> Option<Task> {
+    pub fn task(&self, TaskRead(read): TaskRead) -> Option<Task> {
         let Stored { waiting, record, .. } = self.0.get(read.id)?;
         Some(Task { timer: self.read(read)?, time: waiting.time(), record: record.clone() })
     }
 
-    fn swap(&mut self, TaskSwap { id, old, change }: &TaskSwap) -> Swapped {
+    pub fn swap(&mut self, TaskSwap { id, old, change, .. }: &TaskSwap) -> Swapped {
         let is_done =
             |it: &Stored| matches!(change, TaskChange::Record { record, .. } if it.record.as_ref() == Some(record));
         if !self.0.get(*id).is_some_and(|it| it.record == *old || is_done(it)) {
@@ -229,6 +229,6 @@ impl TaskStore for MemoryObjectStore {
     }
 
     async fn swap_tasks(&self, namespace: &str, swaps: &[&TaskSwap]) -> Result<Vec<Swapped>, Error> {
-        self.with_messages(namespace, |all| swaps.iter().map(|swap| all.swap(swap)).collect())
+        self.within(namespace, |it| swaps.iter().map(|swap| it.effects.swap_task(swap)).collect())
     }
 }

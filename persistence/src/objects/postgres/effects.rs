@@ -106,7 +106,8 @@ pub(super) fn bind_rest<'a, T>(binder: Binder<'a, T>, commits: &[&'a Commit]) ->
 impl PostgresObjectStore {
     pub(super) async fn remove_outcomes(&self, limit: u32) -> Result<u64, Error> {
         const REMOVE: &str = "DELETE FROM outcomes WHERE ctid = ANY (ARRAY(SELECT ctid FROM outcomes \
-             WHERE expires_at < now() - $2::bigint * interval '1 ms' ORDER BY expires_at LIMIT $1 FOR UPDATE SKIP LOCKED)) RETURNING 1";
+             WHERE expires_at < now() - $2::bigint * interval '1 ms' AND id NOT LIKE 'output:%' \
+             ORDER BY expires_at LIMIT $1 FOR UPDATE SKIP LOCKED)) RETURNING 1";
         if !self.is_there(&self.effects).await? {
             return Ok(0);
         }

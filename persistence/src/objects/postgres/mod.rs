@@ -12,6 +12,7 @@ mod lock_waits;
 mod marks;
 mod messages;
 mod operations;
+mod outputs;
 mod partitions;
 mod tasks;
 mod template;

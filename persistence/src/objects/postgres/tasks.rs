@@ -91,7 +91,9 @@ impl TaskStore for PostgresObjectStore {
             .bind(each(swaps, |it| columns::recorded(&it.change).2))
             .bind(each(swaps, |it| Some(finished(it)?.0)))
             .bind(each(swaps, |it| Some(finished(it)?.1)))
-            .bind(each(swaps, |it| Some(finished(it)?.2)));
+            .bind(each(swaps, |it| Some(finished(it)?.2)))
+            .bind(each(swaps, |it| Some(it.output.as_ref()?.text().to_string())))
+            .bind(each(swaps, |it| Some(it.output.as_ref()?.first_check_ms())));
         let bytes = swaps.iter().map(|it| it.change.bytes()).sum();
         let rows = self.with_task_column(self.run_on(&self.effects, &self.writers, statement, bytes)).await?;
         let answer = |row| match row {

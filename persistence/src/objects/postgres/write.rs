@@ -23,7 +23,7 @@ fn needs(commits: &[&Commit], is_partition: bool) -> [bool; PARTS.len()] {
     let (deletes, ends_timers) =
         (any(|it| it.change == Change::Delete), any_effects(|it| it.ended_timers().next().is_some()));
     [
-        any(|it| it.version == 0),
+        any(|it| it.version == 0 && it.change != Change::Output),
         deletes || any(|it| it.result.is_some() || matches!(it.change, Change::Postpone { .. })),
         any(|it| it.effects.is_some()),
         deletes || ends_timers || any_effects(Effects::needs_life),
@@ -45,6 +45,7 @@ fn variant(needs: [bool; PARTS.len()]) -> &'static Variant {
 const fn action(change: &Change) -> (&'static str, Option<i64>, i32) {
     match *change {
         Change::Keep => ("keep", None, 0),
+        Change::Output => ("output", None, 0),
         Change::Save { alarm, .. } => ("save", alarm.flatten(), 0),
         Change::Delete => ("delete", None, 0),
         Change::Postpone { until, failures } => ("postpone", Some(until), failures.cast_signed()),

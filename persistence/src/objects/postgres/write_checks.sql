@@ -25,7 +25,7 @@ WITH given AS (
                 AND (s.epoch, s.writer, s.generation >> 40) = (g.epoch, g.writer, g.generation >> 40) AND s.generation >= g.generation
             FOR NO KEY UPDATE SKIP LOCKED
         ) IS NULL THEN 'other fence'
-        WHEN g.action <> 'postpone' AND g.version <> coalesce(o.version, 0) THEN 'conflict'
+        WHEN g.action NOT IN ('postpone', 'output') AND g.version <> coalesce(o.version, 0) THEN 'conflict'
 -- #if uncommon
         WHEN g.idempotency_key IS NOT NULL AND (
             SELECT true FROM results WHERE namespace = $1 AND kind = g.kind AND key = g.key AND idempotency_key = g.idempotency_key

@@ -85,7 +85,7 @@ impl SqliteObjectStore {
 
     pub(super) async fn remove_outcomes(&self, limit: u32) -> Result<u64, Error> {
         const REMOVE: &str = "DELETE FROM outcomes WHERE rowid IN \
-             (SELECT rowid FROM outcomes WHERE expires_at < unixepoch() * 1000 - ? LIMIT ?)";
+             (SELECT rowid FROM outcomes WHERE expires_at < unixepoch() * 1000 - ? AND id NOT LIKE 'output:%' LIMIT ?)";
         if !self.can_use_effects().await? {
             return Ok(0);
         }

@@ -35,12 +35,15 @@ async fn swap(db: &mut SqliteConnection, &(namespace, swaps): &(&str, &[&TaskSwa
     const FINISH: &str = "UPDATE messages SET id = ?, method = ?, args = ?, due_at = ?, task = '{}', \
         retry_at = NULL, failures = 0, error = NULL, marks = 0 WHERE id = ?";
     let mut answers = Vec::new();
-    for TaskSwap { id, old, change } in swaps {
+    for TaskSwap { id, old, change, output } in swaps {
         let (new, failures, error) = columns::recorded(change);
         let fits = |it: Option<String>| it.as_deref() == old.as_deref() || (new.is_some() && it.as_deref() == new);
         if !record(db, namespace, *id).await?.is_some_and(fits) {
             answers.push(Swapped::Conflict);
             continue;
+        }
+        if let Some(status) = output {
+            super::outputs::set_status(db, *id, status).await?;
         }
         let statement = match change {
             TaskChange::Record { time, .. } => query(RECORD).bind(new).bind(time).bind(failures).bind(error),

@@ -1,0 +1,199 @@
+//! Stores the items of a task's output, and says what a reader gets next (J13). Neither needs a turn or the application.
+
+use super::Owner;
+use super::follow::PAGE;
+use super::watches::Current;
+use crate::wire::{Answer, Appended, Emit, OutputRead, WhichTask};
+use leasehold_objects_storage::entries::{Entry, Page, Place, Span};
+use leasehold_objects_storage::error::CursorLoss;
+use leasehold_objects_storage::{Change, Commit, Draft, Error, ObjectId, limits};
+use leasehold_persistence::objects::messages::MessageId;
+use leasehold_persistence::objects::outputs::{self, Offset, OutputStatus};
+use leasehold_shards::Lease;
+use std::fmt;
+use std::sync::Arc;
+use tokio::time::Instant;
+
+const CANCELLED: &str = r#"{"type":"end","status":"cancelled"}"#;
+/// The cursor of the end is that of the last entry, with this after it.
+const END_SUFFIX: &str = "-end";
+
+/// The last entry that a reader has seen. Users store its text, so that must stay readable.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct Cursor {
+    task: MessageId,
+    offset: Offset,
+    life: i64,
+    /// Of the commit that added the entry. 0 if the reader has not seen it.
+    receipt: i64,
+}
+
+impl fmt::Display for Cursor {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { task, offset: Offset { attempt, number }, life, receipt } = self;
+        write!(f, "{number}-{attempt}-{task:x}-{life:x}-{receipt:x}")
+    }
+}
+
+impl Cursor {
+    fn parse(text: &str) -> Option<Self> {
+        let text = text.strip_suffix(END_SUFFIX).unwrap_or(text);
+        let [number, attempt, task, life, receipt] = Vec::from_iter(text.splitn(6, '-')).try_into().ok()?;
+        let [task, life, receipt] = [task, life, receipt].map(|it| i64::from_str_radix(it, 16).ok());
+        let offset = Offset { attempt: attempt.parse().ok()?, number: number.parse().ok()? };
+        Some(Self { task: task?, offset, life: life?, receipt: receipt? })
+    }
+
+    fn of(read: &OutputRead) -> Result<Option<Self>, Error> {
+        let is_own = |it: &Self| !matches!(read.task, WhichTask::Id(id) if id.0 != it.task);
+        let invalid = || Error::InvalidField("after: expected a cursor of this task's output".to_owned());
+        read.cursor.as_deref().map(|text| Self::parse(text).filter(is_own).ok_or_else(invalid)).transpose()
+    }
+
+    /// The events of `page`, which begins at this cursor's entry. `None` if that is gone, or there is a gap after it.
+    fn read(self, page: &Page, end: Option<Arc<str>>) -> Option<Appended> {
+        let at = |entry: &Entry| Some(Self { offset: Offset::at(&entry.place)?, receipt: entry.receipt, ..self });
+        let (own, later) = page.entries.split_first()?;
+        let mut last = at(own).filter(|it| it.offset == self.offset && [0, it.receipt].contains(&self.receipt))?;
+        let mut entries = Vec::new();
+        for entry in later {
+            let next = Offset { number: last.offset.number + 1, ..last.offset };
+            last = at(entry).filter(|it| it.offset == next || it.offset.number == 0)?;
+            entries.push((last.to_string(), last.offset.number, entry.value.clone()?));
+        }
+        // Only an empty page shows that no item is left.
+        entries.extend(end.filter(|_| later.is_empty()).map(|end| (format!("{last}{END_SUFFIX}"), 0, end)));
+        Some(Appended { cursor: entries.last().map_or_else(|| last.to_string(), |it| it.0.clone()), entries })
+    }
+}
+
+#[derive(Default)]
+struct Progress {
+    /// The last event, if the task has ended.
+    end: Option<Arc<str>>,
+    has_expired: bool,
+}
+
+fn not_found(ObjectId { kind, key }: &ObjectId) -> Error {
+    Error::NotFound(format!("{kind} {key:?}: no such task was started with an output, or that has expired"))
+}
+
+impl Owner {
+    /// J2: the commit is refused unless the attempt is the recorded one.
+    pub(super) async fn store_items(
+        self: Arc<Self>,
+        lease: Lease,
+        object: ObjectId,
+        Emit { attempt, after, items }: Emit,
+        deadline: Instant,
+    ) -> Result<Answer, Error> {
+        let watch = self.watches.open(&lease, &object, attempt, None)?;
+        let Current { task, record, name } = watch.current(&lease, deadline).await?;
+        // The task may have been started before it had an output, or be retried after that has expired.
+        let naming = outputs::naming(name.as_deref().filter(|_| after.number == 0).map(|name| (name, task)));
+        let entries = naming.into_iter().chain([after.append(task, &items)]).collect();
+        let mut effects = self.effects_of(Draft { entries, ..Draft::default() })?;
+        effects.attempts.push((task, record));
+        let commit = Commit { effects: Some(Arc::new(effects)), ..Commit::new(object, 0, Change::Output) };
+        self.storage.commit(&lease, &commit, self.storage.deadline()).await.inspect_err(|_| watch.doubt())?;
+        self.waits.wake(&commit);
+        Ok(Answer::Heard)
+    }
+
+    /// The task that `read` means.
+    pub(super) async fn task_of(
+        &self,
+        lease: &Lease,
+        object: &ObjectId,
+        read: &OutputRead,
+    ) -> Result<MessageId, Error> {
+        let name = match (Cursor::of(read)?, &read.task) {
+            (Some(cursor), _) => return Ok(cursor.task),
+            (None, WhichTask::Id(id)) => return Ok(id.0),
+            (None, WhichTask::Name(name)) => name,
+        };
+        limits::check_text("name", name, limits::MAX_TIMER_NAME_BYTES)?;
+        let places = Place::key(name)..Place::key(name).next();
+        let span = Span { of: outputs::names(), places, reverse: false, limit: 1 };
+        let page = self.storage.page(lease, object, &span, true).await?;
+        page.entries.first().and_then(|it| it.value.as_deref()?.parse().ok()).ok_or_else(|| not_found(object))
+    }
+
+    pub(super) async fn read_output(
+        &self,
+        lease: &Lease,
+        object: &ObjectId,
+        read: &OutputRead,
+    ) -> Result<Appended, Error> {
+        let task = self.task_of(lease, object, read).await?;
+        // All items are stored before the end, so they are read after it.
+        let Progress { end, has_expired } = self.progress(lease, object, task).await?;
+        let of = outputs::items(task);
+        let mut span = Span { places: of.all(), of, reverse: false, limit: PAGE };
+        let cursor = match Cursor::of(read)? {
+            Some(cursor) => cursor,
+            None => {
+                let tail =
+                    self.storage.page(lease, object, &Span { reverse: true, limit: 1, ..span.clone() }, false).await?;
+                let last = tail.entries.first().and_then(|it| Offset::at(&it.place)).filter(|_| !has_expired);
+                let offset = Offset { number: 0, ..last.ok_or_else(|| not_found(object))? };
+                Cursor { task, offset, life: tail.life, receipt: 0 }
+            }
+        };
+        span.places.start = cursor.offset.place();
+        let page = self.storage.page(lease, object, &span, true).await?;
+        // A reader that has begun may finish what the sweep has left.
+        let may_read = !has_expired || (read.wait && end.is_some());
+        let (loss, why) = match cursor.read(&page, end) {
+            _ if page.life != cursor.life => (CursorLoss::ObjectDeleted, "the object was deleted"),
+            Some(events) if may_read => return Ok(events),
+            _ if has_expired => (CursorLoss::LogTrimmed, "it has expired"),
+            _ => (CursorLoss::LogRewound, "the database has gone back, and lost some of its items"),
+        };
+        Err(Error::CursorLost(loss, format!("{} {:?}, the output of task {task}: {why}", object.kind, object.key)))
+    }
+
+    async fn progress(&self, lease: &Lease, object: &ObjectId, task: MessageId) -> Result<Progress, Error> {
+        if self.watches.is_running(lease, object, task) {
+            return Ok(Progress::default());
+        }
+        // One transaction removes the task and stores its end. So in this order, a success never looks like a cancel.
+        let is_gone = self.storage.task(lease.shard(), task, false).await?.is_none();
+        let status = self.storage.outcome(lease, object, &outputs::status_id(task), self.storage.deadline()).await?;
+        Ok(match status.as_deref().map(OutputStatus::read) {
+            Some(OutputStatus { end, until, .. }) => Progress {
+                end: end.or_else(|| is_gone.then(|| CANCELLED.into())),
+                has_expired: until.is_some_and(|it| it <= self.storage.now_ms()),
+            },
+            None => Progress { end: None, has_expired: is_gone },
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn j13_a_reader_passes_no_gap_and_gets_the_end_only_after_the_last_item() {
+        let entry = |&(attempt, number): &(u32, u64)| Entry {
+            place: Offset { attempt, number }.place(),
+            receipt: 9,
+            bytes: 1,
+            value: Some("1".into()),
+        };
+        for (cursor, stored, expected) in [
+            ("5-1-a-7-9", &[(1, 5), (1, 6), (3, 0), (3, 1)][..], Some("1-3-a-7-9")),
+            ("5-1-a-7-9", &[(1, 5)], Some("5-1-a-7-9-end")),
+            ("5-1-a-7-9-end", &[(1, 5)], Some("5-1-a-7-9-end")),
+            ("5-1-a-7-8", &[(1, 5)], None),
+            ("5-1-a-7-9", &[(1, 6)], None),
+            ("5-1-a-7-9", &[(1, 5), (1, 7)], None),
+            ("5-1-a-7-9", &[(1, 5), (2, 6)], None),
+        ] {
+            let page = Page { life: 7, last: 0, entries: stored.iter().map(entry).collect() };
+            let events = Cursor::parse(cursor).unwrap().read(&page, Some(CANCELLED.into()));
+            assert_eq!(events.map(|it| it.cursor).as_deref(), expected, "{cursor} in {stored:?}");
+        }
+    }
+}

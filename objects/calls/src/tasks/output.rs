@@ -1,0 +1,137 @@
+//! Buffers what an attempt emits, and sends it to the key's owner, one batch at a time (J13).
+
+use super::begin::Slot;
+use super::rules::End;
+use super::{StopReason, Tasks, ended};
+use crate::wire::Emit;
+use leasehold_objects_storage::Error;
+use leasehold_objects_storage::limits::{MAX_VALUE_BYTES, check_json};
+use leasehold_persistence::objects::outputs::Offset;
+use std::collections::VecDeque;
+use std::sync::Arc;
+use tokio::sync::watch;
+
+/// Of one commit. `emit` waits while so much is buffered beside it.
+const BATCH_ITEMS: usize = 1000;
+const BATCH_BYTES: usize = MAX_VALUE_BYTES;
+/// Only a task that does not await `emit` gets this far.
+const MAX_ITEMS: usize = 100_000;
+const MAX_BYTES: usize = 64 << 20;
+
+pub(super) type Buffer = watch::Sender<Items>;
+
+#[derive(Default)]
+pub(super) struct Items {
+    texts: VecDeque<Arc<str>>,
+    bytes: usize,
+}
+
+impl Items {
+    fn push(&mut self, text: Arc<str>) -> Result<(), String> {
+        check_json("item", &text, MAX_VALUE_BYTES)?;
+        if self.texts.len() >= MAX_ITEMS || self.bytes + text.len() > MAX_BYTES {
+            return Err(format!("output: over {MAX_ITEMS} items or {} MiB wait; await each `emit`", MAX_BYTES >> 20));
+        }
+        self.bytes += text.len();
+        self.texts.push_back(text);
+        Ok(())
+    }
+
+    fn take_batch(&mut self) -> Arc<[Arc<str>]> {
+        let (mut batch, least_left) = (Vec::new(), self.bytes.saturating_sub(BATCH_BYTES));
+        while batch.len() < BATCH_ITEMS
+            && let Some(text) = self.texts.pop_front_if(|it| self.bytes - it.len() >= least_left)
+        {
+            self.bytes -= text.len();
+            batch.push(text);
+        }
+        batch.into()
+    }
+}
+
+impl Tasks {
+    /// Adds JSON texts to the output of an attempt, at once. The future waits until the buffer has room for more.
+    ///
+    /// # Errors
+    /// The attempt is over, or its task has no output. An item that is refused also fails the attempt, so no gap goes unnoticed.
+    pub fn emit(
+        &self,
+        number: u64,
+        items: Vec<Arc<str>>,
+    ) -> Result<impl Future<Output = Result<(), Error>> + use<>, Error> {
+        let (progress, mut pushed) = (self.running(number)?, Ok(()));
+        let undeclared = || Error::InvalidField("output: the task's definition declares none".to_owned());
+        let buffer = progress.output.as_ref().ok_or_else(undeclared)?;
+        buffer.send_modify(|it| pushed = items.into_iter().try_for_each(|text| it.push(text)));
+        pushed.inspect_err(|why| _ = progress.end(End::invalid(why))).map_err(Error::InvalidState)?;
+        let mut buffer = buffer.subscribe();
+        Ok(async move {
+            let _pause = progress.stopwatch.pause();
+            tokio::select! {
+                biased;
+                _ = buffer.wait_for(|it| it.texts.len() < BATCH_ITEMS && it.bytes < BATCH_BYTES) => Ok(()),
+                _ = progress.end.wait() => Err(ended()),
+            }
+        })
+    }
+}
+
+impl Slot {
+    /// Returns when the attempt has ended, and its items are stored or not needed.
+    ///
+    /// # Errors
+    /// They cannot be stored. The attempt then has this end, whatever its function has returned.
+    pub(super) async fn store_output(&self, attempt: u32) -> Result<(), End> {
+        let Some(buffer) = &self.progress.output else { return Ok(()) };
+        let not_needed = async {
+            if matches!(self.progress.end.wait().await, End::Finished(_) | End::Stopped(StopReason::Timeout)) {
+                std::future::pending().await
+            }
+        };
+        let end = tokio::select! {
+            biased;
+            () = not_needed => return Ok(()),
+            sent = Box::pin(self.send_items(buffer, attempt)) => match sent {
+                Ok(()) => return Ok(()),
+                Err(Error::AttemptEnded(_)) => End::Stopped(StopReason::Replaced),
+                Err(refusal) => End::invalid(&format!("output: {refusal}")),
+            },
+            why = self.progress.interrupted.wait() => End::Stopped(*why),
+        };
+        self.progress.end(end.clone());
+        Err(end)
+    }
+
+    /// The first batch may be empty. It tells readers that this attempt has begun.
+    async fn send_items(&self, buffer: &Buffer, attempt: u32) -> Result<(), Error> {
+        let (progress, mut after, mut changes) = (&self.progress, Offset { attempt, number: 0 }, buffer.subscribe());
+        loop {
+            let mut emit = Emit { attempt: progress.id, after, items: Arc::default() };
+            buffer.send_modify(|it| emit.items = it.take_batch());
+            after.number += emit.items.len() as u64;
+            self.tasks.client.emit(&progress.object, emit).await?;
+            tokio::select! {
+                _ = changes.wait_for(|it| !it.texts.is_empty()) => {}
+                _ = progress.end.wait() => {}
+            }
+            if buffer.borrow().texts.is_empty() {
+                return Ok(());
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn j13_the_buffer_and_its_batches_are_bounded() {
+        let largest = format!("\"{}\"", "x".repeat(MAX_VALUE_BYTES - 2));
+        for (text, most, batch) in [("1", MAX_ITEMS, BATCH_ITEMS), (&largest, 64, 1)] {
+            let (mut items, text) = (Items::default(), Arc::<str>::from(text));
+            assert_eq!((0..=most).filter(|_| items.push(text.clone()).is_ok()).count(), most);
+            assert_eq!((items.take_batch().len(), items.bytes), (batch, (most - batch) * text.len()));
+        }
+    }
+}
