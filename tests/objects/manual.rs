@@ -2,14 +2,18 @@
 
 #![allow(dead_code, unused_variables, clippy::let_unit_value, reason = "samples are compiled, and not all are run")]
 
+use axum::http::HeaderMap;
+use axum::response::IntoResponse;
+use axum::response::sse::{Event, Sse};
 use futures::{Stream, TryStreamExt};
 use leasehold_objects::testkit::TestStore;
 use leasehold_objects::{
-    Appended, Client, Kind, Method, MethodError, MethodResult, Methods, Page, Secret, Start, Task, TaskDefinition,
-    Timer, Turn,
+    Appended, Client, Error, Kind, Method, MethodError, MethodResult, Methods, Page, Secret, Start, Task,
+    TaskDefinition, TaskRef, Timer, Turn,
 };
 use leasehold_shards::testkit::TestShards;
 use serde::{Deserialize, Serialize};
+use serde_json::json;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -197,4 +201,24 @@ async fn the_manuals_task_streams_its_answer_and_ends() -> Done {
     test.deliver().await;
     assert_eq!(client.at(CHATS, "ann").read().await?, "hello, done");
     Ok(())
+}
+
+const REPLY: TaskDefinition<String, (String,)> = CHATS.task("reply").tries(3).output();
+
+async fn reply(task: Task<String>, prompt: String) -> MethodResult {
+    let mut answer = model(prompt);
+    while let Some(text) = answer.try_next().await? {
+        task.emit(text).await?;
+    }
+    Ok(())
+}
+
+fn prompt(chat: &mut Turn<String>, text: String) -> MethodResult<String> {
+    Ok(chat.start_with_id(Timer::now().name("answer"), REPLY, (text,))?)
+}
+
+async fn answer(client: Client, key: &str, id: &str, headers: HeaderMap) -> Result<impl IntoResponse + use<>, Error> {
+    let after = headers.get("last-event-id").and_then(|it| it.to_str().ok());
+    let events = client.at(CHATS, key).output::<String>(TaskRef::Id(id), after).await?;
+    Ok(Sse::new(events.map_ok(|it| Event::default().id(it.cursor).data(json!(it.event).to_string()))))
 }

@@ -107,13 +107,20 @@ function call({ key, method, args, once, timeout = 30 }) {
   return isTyped ? add.with(options).call(key, ...args) : rooms.at(key, options).call(method, ...args);
 }
 
-async function follow({ key, log: name, after, last, tag }, response) {
+async function follow({ key, log: name, output, after, last, tag, fail_on_stop: throwOnStop }, response) {
   const left = new AbortController();
   const { signal } = left;
   response.on("close", () => left.abort()).flushHeaders();
   try {
+    if (output) {
+      for await (const it of tasks.talker.output(key, { name: output, after, signal })) {
+        response.write(`${JSON.stringify([it.cursor, 0, it])}\n`);
+      }
+      return;
+    }
+    const options = { after, last, signal, throwOnStop };
     const room = rooms.at(key);
-    for await (const it of name ? room.log(name).follow({ after, last, signal }) : room.watch({ signal })) {
+    for await (const it of name ? room.log(name).follow(options) : room.watch({ signal })) {
       response.write(`${JSON.stringify(name ? [it.cursor, it.number, it.value] : it)}\n`);
       if (tag) await released(tag);
     }

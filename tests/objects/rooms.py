@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import dataclasses
 import json
 import os
 import time
@@ -178,12 +179,17 @@ async def pass_bytes(body: Body, _: Request) -> Any:
 
 async def followed(body: Body) -> AsyncIterator[Any]:
     room = rooms.at(body["key"])
+    if "output" in body:
+        async for event in TASKS["talker"].output(body["key"], name=body["output"], after=body.get("after")):
+            yield [event.cursor, 0, dataclasses.asdict(event)]
+        return
     if "log" not in body:
         async with contextlib.aclosing(room.watch()) as states:
             async for state in states:
                 yield state
         return
-    async with contextlib.aclosing(room.log(body["log"]).follow(after=body.get("after"), last=body.get("last"))) as log:
+    options = {"after": body.get("after"), "last": body.get("last"), "raise_on_stop": "fail_on_stop" in body}
+    async with contextlib.aclosing(room.log(body["log"]).follow(**options)) as log:
         async for cursor, value in log:
             yield [cursor, cursor.number, value]
 

@@ -6,7 +6,8 @@ use axum::{Json, Router, body::Body, routing::post};
 use futures::stream::{self, BoxStream};
 use futures::{StreamExt, TryStreamExt};
 use leasehold_objects::{
-    Bytes, Client, Error, Kind, Method, MethodResult, Methods, Objects, Page, Remote, Start, Store, Timer, Turn,
+    Bytes, Client, Error, Kind, Method, MethodResult, Methods, Objects, Page, Remote, Start, Store, TaskRef, Timer,
+    Turn,
 };
 use leasehold_shards::Shards;
 use serde::de::DeserializeOwned;
@@ -167,6 +168,8 @@ struct Asked {
     steps: Vec<Step>,
     step: Option<Step>,
     log: Option<String>,
+    output: Option<String>,
+    fail_on_stop: bool,
     after: Option<String>,
     last: Option<u32>,
     limit: u32,
@@ -236,9 +239,14 @@ async fn keys(State((client, _)): Process, Json(asked): Json<Asked>) -> Result<J
 }
 
 async fn followed(room: Remote<Room>, asked: Asked) -> Result<BoxStream<'static, Result<Value, Error>>, Error> {
+    if let Some(name) = &asked.output {
+        let events = room.output::<Value>(TaskRef::Name(name), asked.after.as_deref()).await?;
+        return Ok(events.map_ok(|it| json!([it.cursor, 0, it.event])).boxed());
+    }
     let Some(log) = asked.log else { return Ok(room.watch().await?.map_ok(|state| json!(state)).boxed()) };
     let start = asked.after.map(|cursor| Start::After(cursor.into())).or(asked.last.map(Start::Last));
-    let entries = room.log::<Value>(&log).follow(start.unwrap_or(Start::Oldest)).await?;
+    let log = if asked.fail_on_stop { room.log::<Value>(&log).fail_on_stop() } else { room.log(&log) };
+    let entries = log.follow(start.unwrap_or(Start::Oldest)).await?;
     Ok(entries.map_ok(|it| json!([it.cursor, it.number, it.value])).boxed())
 }
 

@@ -29,7 +29,15 @@ async function work(task, tag) {
   return task.attempt;
 }
 
+async function talk(task, tag) {
+  await task.emit(`begun ${task.attempt}`);
+  const result = await work(task, tag);
+  for (let number = 0; number < 3000; number++) await task.emit(number);
+  return result;
+}
+
 export function defineTasks() {
+  tasks.talker = rooms.task("talker", { then: done, tries: 1, output: true }, talk);
   for (const [name, options] of Object.entries({
     single: { tries: 1 },
     patient: { tries: 1000 },

@@ -6,6 +6,7 @@ The step `["start", TASK, TAG]` starts one of those in `define`, under the name 
   3. It takes the steps `crash` and `fail` with TAG.
   4. It prints `calling KEY`, appends "ended N", and returns N. If that call is refused, it prints `refused KEY`.
 `then` appends "result N", and `on_failure` appends "failure ERROR".
+The task `talker` has one try. It emits "begun N" before these steps, and the numbers below 3,000 after them.
 """
 
 import asyncio
@@ -47,7 +48,16 @@ async def work(task: Task, tag: str) -> int:
     return task.attempt
 
 
+async def talk(task: Task, tag: str) -> int:
+    await task.emit(f"begun {task.attempt}")
+    result = await work(task, tag)
+    for number in range(3000):
+        await task.emit(number)
+    return result
+
+
 def define() -> None:
+    TASKS["talker"] = rooms.task(name="talker", then=done, tries=1, output=str | int)(talk)
     for name, options in {
         "single": {"tries": 1},
         "patient": {"tries": 1000},

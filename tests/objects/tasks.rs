@@ -14,6 +14,7 @@ const TASKS: [TaskDefinition<Room, (String,), u32>; 4] = [
     ROOMS.task("hasty").then(DONE).tries(2).timeout(Duration::from_secs(4)).on_failure(GAVE_UP),
     ROOMS.task("narrow").then(DONE).tries(1).limit(3),
 ];
+const TALKER: TaskDefinition<Room, (String,), u32> = ROOMS.task("talker").then(DONE).tries(1).output();
 
 /// Notices the signal, which drops the attempt's future.
 struct Waiting(Option<(Task<Room>, String)>);
@@ -45,6 +46,15 @@ async fn work(task: Task<Room>, tag: String) -> MethodResult<u32> {
     Ok(finish(&task, &tag).await?)
 }
 
+async fn talk(task: Task<Room>, tag: String) -> MethodResult<u32> {
+    task.emit(format!("begun {}", task.attempt())).await?;
+    let result = work(task.clone(), tag).await?;
+    for number in 0..3000 {
+        task.emit(number).await?;
+    }
+    Ok(result)
+}
+
 async fn finish(task: &Task<Room>, tag: &str) -> Result<u32, Error> {
     if is_planned("crash", tag) {
         std::process::exit(3);
@@ -65,7 +75,11 @@ fn append(room: &mut Turn<Room>, text: &String) -> MethodResult<()> {
 }
 
 pub fn start(room: &mut Turn<Room>, name: &str, tag: &str) -> Result<(), Error> {
-    let task = TASKS.into_iter().find(|it| it.name() == name).ok_or_else(|| failure(format!("no task {name}")))?;
+    let task = TASKS
+        .into_iter()
+        .chain([TALKER])
+        .find(|it| it.name() == name)
+        .ok_or_else(|| failure(format!("no task {name}")))?;
     room.start_with(Timer::now().name(tag), task, (tag.to_owned(),))
 }
 
@@ -73,5 +87,5 @@ pub fn define(methods: Methods) -> Methods {
     let methods = methods
         .method(DONE, |room: &mut Turn<Room>, result: u32| append(room, &format!("result {result}")))
         .method(GAVE_UP, |room: &mut Turn<Room>, it: TaskFailure| append(room, &format!("failure {}", it.error)));
-    TASKS.into_iter().fold(methods, |methods, task| methods.task(task, work))
+    TASKS.into_iter().fold(methods.task(TALKER, talk), |methods, task| methods.task(task, work))
 }

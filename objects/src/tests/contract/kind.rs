@@ -21,6 +21,10 @@ const WORK: Scripted =
     BOXES.task("work").tries(3).timeout(Duration::from_secs(60)).limit(2).then(RUN).on_failure(GAVE_UP);
 const ONCE: Scripted = BOXES.task("once").tries(1).then(RUN).on_failure(GAVE_UP);
 const BARE: Scripted = BOXES.task("bare");
+pub const WITH_OUTPUT: [Scripted; 2] = [
+    BOXES.task("stream").tries(2).timeout(Duration::from_secs(60)).limit(2).then(RUN).on_failure(GAVE_UP).output(),
+    BOXES.task("brief").tries(1).on_failure(GAVE_UP).keep_output(Duration::from_secs(10)),
+];
 const ECHO: TaskDefinition<Notes, (Vec<Bytes>,), Vec<Bytes>> = BOXES.task("echo").then(KEEP);
 
 async fn run_async(turn: &mut Turn<Notes>, scripts: Arc<Scripts>, script: Value) -> MethodResult<Vec<Value>> {
@@ -66,6 +70,8 @@ pub fn methods(scripts: &Arc<Scripts>) -> Methods {
         .method(RELAY, relay)
         .task(WORK, work.clone())
         .task(ONCE, work.clone())
+        .task(WITH_OUTPUT[0], work.clone())
+        .task(WITH_OUTPUT[1], work.clone())
         .task(BARE, work)
         .task(ECHO, echo)
 }

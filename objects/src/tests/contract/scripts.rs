@@ -1,6 +1,6 @@
 //! Plays the actions of a script, in a turn or in an attempt.
 
-use super::kind::{BOXES, Notes, RUN};
+use super::kind::{BOXES, Notes, RUN, WITH_OUTPUT};
 use crate::{Client, Error, Objects, Page, Store, Task, Timer, Turn, lock};
 use leasehold_objects_storage::{system_time, unix_ms};
 use serde_json::{Value, json};
@@ -18,6 +18,8 @@ pub struct Scripts {
     pub attempts: Mutex<Vec<Task<Notes>>>,
     /// An error or a panic would not do for these, since a scenario may expect one.
     pub unknown_actions: Mutex<Vec<Value>>,
+    /// The ids of the tasks that were started with an output.
+    pub outputs: Mutex<Vec<String>>,
     ids: Mutex<Vec<String>>,
     start_ms: i64,
 }
@@ -89,6 +91,7 @@ impl Scripts {
             flags,
             attempts,
             unknown_actions,
+            outputs: Mutex::default(),
             ids,
         }
     }
@@ -140,6 +143,12 @@ impl Scripts {
                 "mark" => self.mark(self.in_attempt(task, &action[1])),
                 "call" => self.call(action).await?,
                 "own_call" => task.call(RUN, (action[1].clone(),)).await?.into_iter().for_each(|it| self.mark(it)),
+                "emit" => task.emit(self.in_attempt(task, &action[1])).await?,
+                "emit_many" => {
+                    for item in 1..=number(&action[1]) {
+                        task.emit(item).await?;
+                    }
+                }
                 "return" => return Ok(action[1].clone()),
                 "wait" => {
                     let stopped = OnDrop::new(|| self.mark(json!("stopped")));
@@ -174,8 +183,10 @@ impl Scripts {
                 turn.schedule(Timer::at(turn.due().unwrap() + millis(&first)), RUN, &turn.key(), (script.clone(),))?
             }
             ("start", _) => {
-                let task = BOXES.task::<_, Value>(name(&first));
-                turn.start_with(self.timer(&third).unwrap_or(Timer::now()), task, (second,))?
+                let with_output = WITH_OUTPUT.into_iter().find(|it| first == it.name());
+                let task = with_output.unwrap_or(BOXES.task(name(&first)));
+                let id = turn.start_with_id(self.timer(&third).unwrap_or(Timer::now()), task, (second,))?;
+                lock(&self.outputs).extend(with_output.map(|_| id));
             }
             ("append", ("log", log)) => given.push(json!(turn.log(log).append(&second)?)),
             ("put", ("log", log)) => turn.log(log).put(number(&second), &third)?,

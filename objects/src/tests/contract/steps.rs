@@ -4,8 +4,8 @@ use super::kind::{self, BOXES, RUN};
 use super::scripts::{Scripts, collection, limit, list, millis, name, number, page, text};
 use crate::testkit::TestStore;
 use crate::tests::{HOUR, start};
-use crate::{Bytes, Error, MethodError, Page, lock};
-use futures::FutureExt;
+use crate::{Bytes, Error, MethodError, OutputEvent, Page, Start, TaskRef, lock};
+use futures::{FutureExt, StreamExt, TryStreamExt};
 use leasehold_shards::testkit::TestShards;
 use serde_json::{Value, json};
 use std::cell::RefCell;
@@ -18,8 +18,8 @@ use tokio::task::{JoinHandle, spawn_local};
 use tokio::time::{sleep, timeout};
 
 /// The fields of a step beside the one that says what it does.
-const OPTIONS: &str =
-    "method do idempotency_key timeout parts of range wait_for_tasks sorted as gives count fails saying";
+const OPTIONS: &str = "method do idempotency_key timeout parts of range wait_for_tasks sorted name started after resume take \
+    as gives count fails saying";
 
 type Ended = Result<Value, Error>;
 
@@ -28,6 +28,8 @@ pub struct Player {
     cluster: TestShards<()>,
     scripts: Arc<Scripts>,
     background: RefCell<BTreeMap<String, JoinHandle<Ended>>>,
+    /// Of the last event that was read from an output.
+    cursor: RefCell<Option<Arc<str>>>,
 }
 
 impl Player {
@@ -42,7 +44,7 @@ impl Player {
             async move { own.play_block(&key, &script).await.map(drop) }
         };
         scripts.boxes.on_alarm(256, callback).unwrap();
-        Rc::new(Self { test, cluster, scripts, background: RefCell::default() })
+        Rc::new(Self { test, cluster, scripts, background: RefCell::default(), cursor: RefCell::default() })
     }
 
     pub async fn play(self: &Rc<Self>, step: &Value) -> Result<(), String> {
@@ -73,6 +75,10 @@ impl Player {
                 let attempt = lock(&scripts.attempts)[number(value) as usize - 1].clone();
                 let method = step.get("method").map_or(RUN, |it| BOXES.method(name(it)));
                 return Ok(json!(attempt.call(method, (step["do"].clone(),)).await?));
+            }
+            ("late_emit", _) => {
+                let attempt = lock(&scripts.attempts)[number(value) as usize - 1].clone();
+                attempt.emit(0).await?;
             }
             ("await", Some(name)) => {
                 let running = self.background.borrow_mut().remove(name).unwrap();
@@ -115,9 +121,39 @@ impl Player {
             }
             ("page", ("log", log)) => json!(object.log::<Value>(log).page(page(range, Value::as_u64)).await?),
             ("page", ("map", map)) => json!(object.map::<Value>(map).page(page(range, Value::as_str)).await?),
+            ("output", _) => self.read_output(key, step).await?,
+            ("follow", ("log", log)) => {
+                let entries = object.log::<Value>(log).follow(Start::after_number(number(&step["after"]))).await?;
+                Value::Array(
+                    entries.take(number(&step["take"]) as usize).map_ok(|it| json!(it.value)).try_collect().await?,
+                )
+            }
             ("interrupt", _) => json!(self.test.interrupt_tasks(BOXES, key).await),
             _ => panic!("this step is unknown: {step}"),
         })
+    }
+
+    async fn read_output(&self, key: &str, step: &Value) -> Ended {
+        let id = step.get("started").map(|nth| lock(&self.scripts.outputs)[number(nth) as usize - 1].clone());
+        let task = id.as_deref().map_or_else(|| TaskRef::Name(text(&step["name"])), TaskRef::Id);
+        let resumed = self.cursor.borrow().clone().filter(|_| step["resume"] == true);
+        let events = self
+            .scripts
+            .client
+            .at(BOXES, key)
+            .output::<Value>(task, resumed.as_deref().or(step["after"].as_str()))
+            .await?;
+        let given = events.take(step.get("take").map_or(u64::MAX, number) as usize).map_ok(|it| {
+            self.cursor.replace(Some(it.cursor));
+            match &*it.event {
+                OutputEvent::Item { value } => json!({ "item": value }),
+                OutputEvent::Restart { attempt } => json!({ "restart": attempt }),
+                OutputEvent::End(end) => {
+                    json!({ "end": json!(end)["status"], "error": json!(end)["failure"]["error"] })
+                }
+            }
+        });
+        Ok(Value::Array(given.try_collect().await?))
     }
 
     async fn take_marks(&self, least: usize, is_sorted: bool) -> Value {

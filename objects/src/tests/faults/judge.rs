@@ -1,18 +1,22 @@
 //! Compares the rows with what the callers were told. Of the faults, it knows only which processes have ended.
 
 use super::cell::{CallId, Event, MessageId};
-use super::tasks::{Begun, TRIES};
-use crate::Error;
+use super::tasks::{AttemptId, Begun, TRIES};
 use crate::tests::cluster::ProcessId;
+use crate::{Error, OutputEvent, TaskEnd};
 use leasehold_persistence::objects::inbox::Received;
 use leasehold_persistence::objects::messages::Waiting;
 use std::collections::BTreeMap;
+
+type Output = Vec<OutputEvent<(AttemptId, u8)>>;
 
 pub struct History {
     /// The journal of each life of one object, the present one last.
     pub lives: Vec<Vec<Event>>,
     /// How many events the present state has counted.
     pub counted: usize,
+    /// Of each task that has ended in the present life, with its last attempt.
+    pub outputs: Vec<(Begun, Output)>,
 }
 
 pub struct Record {
@@ -31,7 +35,8 @@ pub struct Record {
 /// Each begins with its rule.
 pub fn broken_rules(record: &Record) -> Vec<String> {
     let mut broken = [calls(record), messages(record), attempts(record)].concat();
-    for (key, History { lives, counted }) in &record.histories {
+    for (key, History { lives, counted, outputs }) in &record.histories {
+        broken.extend(outputs.iter().filter(|it| !is_whole(it)).map(|it| format!("J13: this output is wrong: {it:?}")));
         let stored = lives.last().map_or(0, Vec::len);
         broken.extend(
             (stored != *counted).then(|| format!("M5: {key} has counted {counted} events, and stored {stored}")),
@@ -57,6 +62,13 @@ pub fn broken_rules(record: &Record) -> Vec<String> {
         )
     }));
     broken
+}
+
+fn is_whole((last, output): &(Begun, Output)) -> bool {
+    let Some((OutputEvent::End(end), items)) = output.split_last() else { return false };
+    let emitted = (0..last.emitted).map(|nth| OutputEvent::Item { value: (last.attempt, nth) });
+    emitted.eq(items.iter().cloned())
+        && matches!((end, last.has_failed), (TaskEnd::Succeeded, false) | (TaskEnd::Failed(_), true))
 }
 
 /// Each event with its object, and its number in that object's life.

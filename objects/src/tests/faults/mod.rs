@@ -1,5 +1,5 @@
 //! Calls, messages, timers and tasks under random faults: two executors share one store, and its rows show that M2, M5, M8,
-//! M10 and J1 to J4 hold. `make test-calls` runs more seeds, and `make calls-bugs` plants bugs for it to find.
+//! M10, J1 to J4 and J13 hold. `make test-calls` runs more seeds, and `make calls-bugs` plants bugs for it to find.
 //!
 //! A seed gives the steps. Ids and the pauses between attempts stay random, so a failure may need several runs to show again.
 

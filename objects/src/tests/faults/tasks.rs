@@ -12,7 +12,7 @@ pub const NAMES: [&str; 2] = ["s", "t"];
 pub const TRIES: u32 = 2;
 
 pub const WORK: TaskDefinition<Cell, (CallId, Plan), (AttemptId, bool)> =
-    CELLS.task("work").tries(TRIES).limit(3).then(DONE).on_failure(GAVE_UP);
+    CELLS.task("work").tries(TRIES).limit(3).then(DONE).on_failure(GAVE_UP).keep_output(Duration::from_secs(86_400));
 const PROGRESS: Method<Cell, (AttemptId, u8)> = CELLS.method("progress");
 const DONE: Method<Cell, ((AttemptId, bool),)> = CELLS.method("done");
 const GAVE_UP: Method<Cell, (TaskFailure,)> = CELLS.method("gave_up");
@@ -35,6 +35,8 @@ pub struct Begun {
     pub attempt: AttemptId,
     pub process: ProcessId,
     pub has_failed: bool,
+    pub id: String,
+    pub emitted: u8,
 }
 
 async fn work(
@@ -45,12 +47,15 @@ async fn work(
     plan: Plan,
 ) -> MethodResult<(AttemptId, bool)> {
     let (attempt, index) = ((by, task.attempt()), lock(&notes.attempts).len());
-    lock(&notes.attempts).push(Begun { attempt, process, has_failed: false });
+    lock(&notes.attempts).push(Begun { attempt, process, has_failed: false, id: task.id().to_owned(), emitted: 0 });
+    let own = Arc::clone(&notes);
     // So the calls ignore the signal.
     let calls = tokio::spawn(async move {
         for nth in 0..plan.calls {
             sleep(Duration::from_millis(plan.pause_ms)).await;
             task.call(PROGRESS, (attempt, nth)).await?;
+            task.emit((attempt, nth)).await?;
+            lock(&own.attempts)[index].emitted += 1;
         }
         Ok(())
     });

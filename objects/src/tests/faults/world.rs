@@ -5,7 +5,8 @@ use super::judge::{History, Record};
 use super::steps::{KEYS, Step};
 use super::tasks;
 use crate::tests::cluster::{Cluster, ProcessId, Service, TICK};
-use crate::{Client, Error, Page, lock};
+use crate::{Client, Error, Page, TaskRef, lock};
+use futures::TryStreamExt;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::JoinHandle;
@@ -82,14 +83,13 @@ impl World {
                 sleep(TICK).await;
             }
         }
-        let mut histories = Vec::new();
+        let (mut histories, attempts) = (Vec::new(), lock(&self.notes.attempts).clone());
         for key in KEYS {
             // A commit that has hidden its outcome fails the next read.
-            let history = || history(cluster.executors[0].store.client(), key);
+            let history = || history(cluster.executors[0].store.client(), key, &attempts);
             histories.push((key, if let Ok(history) = history().await { history } else { history().await.unwrap() }));
         }
         let begun_too_late = lock(&self.notes.begun_too_late).clone();
-        let attempts = lock(&self.notes.attempts).clone();
         Record {
             calls,
             histories,
@@ -122,10 +122,17 @@ async fn call(
     }
 }
 
-async fn history(client: Client, key: &str) -> Result<History, Error> {
+async fn history(client: Client, key: &str, attempts: &[tasks::Begun]) -> Result<History, Error> {
     let cell = client.at(CELLS, key);
     let (mut lives, counted) = (client.at(ARCHIVES, key).read().await?, cell.read().await?.events);
     let journal = cell.log::<Event>(JOURNAL).page(Page::first(1000)).await?;
+    let mut outputs = Vec::new();
+    for last in attempts {
+        if journal.iter().any(|(_, it)| matches!(it, Event::Ended { attempt, .. } if *attempt == last.attempt)) {
+            let events = cell.output(TaskRef::Id(&last.id), None).await?;
+            outputs.push((last.clone(), events.map_ok(|it| Arc::unwrap_or_clone(it.event)).try_collect().await?));
+        }
+    }
     lives.push(journal.into_iter().map(|(_, event)| event).collect());
-    Ok(History { lives, counted })
+    Ok(History { lives, counted, outputs })
 }
