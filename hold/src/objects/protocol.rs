@@ -4,7 +4,9 @@ use crate::protocol::{Numbered, Reply, read};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use leasehold_objects_calls::{Call as MethodCall, Follow, LongTurn, OutputRead, Query, TaskDefinition, WhichTask};
 use leasehold_objects_storage::entries::{self, Changes, Collection, EntryChanges, Position, Range};
-use leasehold_objects_storage::{Change, Commit, Draft, Encoded, Error, NewOutput, ObjectId, Outgoing, Row};
+use leasehold_objects_storage::{
+    Change, Commit, Draft, Encoded, Error, ErrorReport, NewOutput, ObjectId, Outgoing, Row,
+};
 use serde::{Deserialize, Deserializer};
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,8 +27,8 @@ pub(crate) enum Request {
     AlarmDone {
         id: ObjectId,
         epoch: u64,
-        /// Why it has failed. It is empty if the client does not say.
-        error: Option<String>,
+        /// Why it has failed. Its text is empty if the client does not say.
+        error: Option<ErrorReport>,
         /// Whether the callback ran to its end. A client of 0.1.2 does not say.
         finished: Option<bool>,
     },
@@ -173,6 +175,9 @@ struct Fields {
     #[serde(default)]
     failed: bool,
     error: Option<String>,
+    #[serde(default)]
+    causes: Vec<String>,
+    traceback: Option<String>,
     finished: Option<bool>,
     entries: Option<Vec<ChangedEntries>>,
     sends: Option<Vec<Outgoing>>,
@@ -255,7 +260,7 @@ impl Fields {
         let call = match self.r#type {
             Type::Alarms => return Ok(Request::Alarms { kind: self.kind, max: required("max", self.max)? }),
             Type::AlarmDone => {
-                let error = self.failed.then(|| self.error.unwrap_or_default());
+                let error = self.failed.then(|| self.report());
                 return Ok(Request::AlarmDone { id: id?, epoch: epoch?, error, finished: self.finished });
             }
             Type::CacheDropped => return Ok(Request::CacheDropped(required("drop", self.drop)?)),
@@ -328,6 +333,10 @@ impl Fields {
             Some(task) => Query::Output(OutputRead { task, cursor, wait }),
             None => Query::Follow(Follow { log: required("log", self.log)?, cursor, last: self.last, wait }),
         })
+    }
+
+    fn report(&self) -> ErrorReport {
+        ErrorReport::new(self.error.as_deref().unwrap_or_default(), &self.causes, self.traceback.as_deref())
     }
 
     fn ended(self) -> Result<Result<Arc<str>, Error>, String> {

@@ -6,7 +6,7 @@ use crate::MethodStatistics;
 use base64::prelude::{BASE64_STANDARD, Engine};
 use leasehold_model::ExecutorId;
 use leasehold_objects_storage::entries::{Listing, Range};
-use leasehold_objects_storage::{Encoded, Error, ObjectId, TaskId, unix_ms};
+use leasehold_objects_storage::{Encoded, Error, ErrorReport, ObjectId, TaskId, unix_ms};
 use leasehold_persistence::objects::outputs::Offset;
 use leasehold_persistence::objects::tasks::TaskChange;
 use serde::{Deserialize, Serialize};
@@ -46,6 +46,9 @@ pub(crate) struct Request {
     /// Set if a task calls: the owner measures the method under this random number. Owners before 0.1.5 do not.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub timing: Option<u64>,
+    /// Whether the sender of a delivery can read [`Answer::Failed`]. Those before 0.1.5 cannot.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub takes_evidence: bool,
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -236,6 +239,8 @@ pub enum Answer {
     Delivered,
     /// So have its successors, which were sent at these times.
     DeliveredWith(Vec<i64>),
+    /// The message has failed in the executor of this name, and stays.
+    Failed(String, Box<ErrorReport>),
     /// Of [`Query::State`].
     State(State),
     /// Of [`Query::Page`].
@@ -324,6 +329,7 @@ impl Request {
             successors: None,
             sender_shard: None,
             timing: None,
+            takes_evidence: false,
         }
     }
 

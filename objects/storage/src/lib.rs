@@ -50,6 +50,7 @@ pub use draft::{Draft, NewOutput, Outgoing, TaskId, random_id};
 pub use due::Due;
 pub use error::Error;
 pub use inbox::Incoming;
+pub use leasehold_persistence::objects::evidence::{ErrorReport, Evidence};
 pub use leasehold_persistence::objects::messages::Routine;
 pub use leasehold_persistence::objects::{Change, Commit, Encoded, ObjectId, Row, Stamp};
 pub use marks::{Ending, MessageMark, RETRIED};
@@ -84,6 +85,8 @@ pub struct Storage {
     store: Arc<dyn ObjectStore>,
     partitions: Vec<Partition>,
     namespace: Arc<str>,
+    /// The name of this executor.
+    process: String,
     timeout: Duration,
     makes_secret: bool,
     /// By shard and epoch, until the lease is over.
@@ -131,6 +134,7 @@ impl Storage {
             partitions: Partition::all(&store),
             store,
             namespace,
+            process: shards.name().to_owned(),
             timeout: settings.store_timeout,
             makes_secret: settings.makes_secret,
             shards: Mutex::default(),
@@ -164,6 +168,12 @@ impl Storage {
     #[must_use]
     pub const fn timeout(&self) -> Duration {
         self.timeout
+    }
+
+    /// The name of this executor.
+    #[must_use]
+    pub fn process(&self) -> &str {
+        &self.process
     }
 
     /// See [`Settings::makes_secret`].

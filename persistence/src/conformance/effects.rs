@@ -5,6 +5,7 @@ use super::objects::{NAMESPACE, acquire, commit, fence, id, save, write};
 use crate::objects::Written::{Applied, Backlog, Conflict, Expired};
 use crate::objects::effects::{CallOutcome, Effects, Expiry};
 use crate::objects::entries::{Collection, EntryChanges, Page, PageRead, Place};
+use crate::objects::evidence::{ErrorReport, Evidence};
 use crate::objects::messages::{MessageId, MessageRead, NewMessage, Note, Pair, Routine, TimedRead, Waiting};
 use crate::objects::operations::{ERASED_OUTCOME, Erased, Erasure};
 use crate::objects::outputs::{self, Offset, OutputStatus};
@@ -248,7 +249,7 @@ pub async fn m9_a_scan_finds_each_pair_once_and_failures_are_listed(store: &dyn 
     write(store, [with("a", 0, save("1"), of_a), with("b", 0, Change::Keep, sends([message(5, "a")]))]).await;
     assert_eq!(store.pairs(NAMESPACE, &[(1, None), (0, None)], 2).await, Ok(vec![pair("a", "b"), pair("a", "c")]));
     assert_eq!(store.pairs(NAMESPACE, &[(0, Some(pair("a", "c")))], 2).await, Ok(vec![pair("b", "a")]));
-    let postpone = |failures, error: Option<&str>| Note::Postpone { until: 30, failures, error: error.map(Into::into) };
+    let postpone = |failures, error: Option<&str>| Note::Postpone { until: 30, failures, error: error.map(evidence) };
     let notes = [(2, postpone(1, Some("why"))), (9, postpone(1, None)), (5, Note::Discard), (1, Note::Marks(4))];
     assert_eq!(store.note(NAMESPACE, &notes.each_ref()).await, Ok(vec![true, false, true, true]));
     store.note(NAMESPACE, &[&(2, postpone(2, None))]).await.unwrap();
@@ -257,7 +258,8 @@ pub async fn m9_a_scan_finds_each_pair_once_and_failures_are_listed(store: &dyn 
     let [Waiting { id: 2, failures: 2, retry_at: Some(30), backlog: 2, error: Some(error), .. }] = &failing[..] else {
         panic!("{failing:?}")
     };
-    assert_eq!((error.as_str(), timed(store).await, first(store, "b", "a").await), ("why", vec![4, 2], None));
+    assert_eq!(error.evidence, Some(evidence("why").without_traceback()));
+    assert_eq!((error.summary.as_str(), timed(store).await, first(store, "b", "a").await), ("why", vec![4, 2], None));
     store.note(NAMESPACE, &[&(2, Note::Retry(3)), &(4, Note::Marks(1))]).await.unwrap();
     assert_eq!(timed(store).await, [2, 4]);
     store.note(NAMESPACE, &[&(1, Note::Retry(3))]).await.unwrap();
@@ -338,12 +340,24 @@ pub async fn u9_an_erasure_needs_the_fence_and_keeps_receipts_and_other_objects(
     assert_eq!(read(store, "a", Wanted::Outcome(receipt)).await.state, json("null"));
 }
 
+fn evidence(error: &str) -> Arc<Evidence> {
+    let report = ErrorReport::new(error, &[], Some("a traceback"));
+    Arc::new(Evidence { at_ms: 1, process: Some("unit-1".to_owned()), attempt: 2, report })
+}
+
 pub async fn u9_alarms_and_epochs_are_read_by_name(store: &dyn ObjectStore) {
     let set = Change::Save { state: Some(Encoded::Json("1".into())), alarm: Some(Some(7)) };
-    write(store, [commit("a", 0, save("1")), commit("b", 0, set)]).await;
-    write(store, [commit("b", 0, Change::Postpone { until: 9, failures: 3 })]).await;
+    write(store, [commit("a", 0, save("1")), commit("b", 0, set.clone())]).await;
+    let postpone = |until, error| [commit("b", 0, Change::Postpone { until, failures: 3, error })];
+    write(store, postpone(8, Some(evidence("why")))).await;
+    write(store, postpone(9, None)).await;
     let alarm = Alarm { shard: 0, key: "b".into(), at: 7, due: 9, failures: 3 };
-    assert_eq!(store.alarms_of(NAMESPACE, &[&id("a"), &id("b"), &id("c")]).await, Ok(vec![None, Some(alarm), None]));
+    let failed = (alarm.clone(), Some(evidence("why").without_traceback()));
+    assert_eq!(store.alarms_of(NAMESPACE, &[&id("a"), &id("b"), &id("c")]).await, Ok(vec![None, Some(failed), None]));
+    // The next alarm inherits no evidence.
+    write(store, [commit("b", 1, set)]).await;
+    write(store, postpone(10, None)).await;
+    assert_eq!(store.alarms_of(NAMESPACE, &[&id("b")]).await, Ok(vec![Some((Alarm { due: 10, ..alarm }, None))]));
     acquire(store, fence(3, 8)).await;
     assert_eq!(
         (store.epochs(NAMESPACE).await, store.epochs("other").await),

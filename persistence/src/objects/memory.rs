@@ -7,6 +7,7 @@ mod message_rows;
 mod messages;
 mod operations;
 
+use super::evidence::Evidence;
 use super::inbox::InboxStore;
 use super::{
     Acquired, Alarm, Change, Encoded, Error, Fence, Found, ObjectId, ObjectStore, RESULTS_KEPT_MS, Read, Row,
@@ -29,13 +30,13 @@ pub enum Fault {
 struct Stored {
     shard: u32,
     row: Row,
-    /// Until when its alarm is postponed, and how often that has failed.
-    retry: (i64, u32),
+    /// Until when its alarm is postponed, how often that has failed, and why.
+    retry: (i64, u32, Option<Arc<Evidence>>),
 }
 
 impl Stored {
     fn alarm(&self, id: &ObjectId) -> Option<Alarm> {
-        let (at, (until, failures)) = (self.row.alarm?, self.retry);
+        let (at, &(until, failures, _)) = (self.row.alarm?, &self.retry);
         Some(Alarm { shard: self.shard, key: id.key.clone(), at, due: at.max(until), failures })
     }
 }
@@ -157,7 +158,8 @@ impl Namespace {
     }
 
     fn write(&mut self, (fence, commit): &Write) -> Written {
-        let (row, retry) = self.objects.get(&commit.id).map(|it| (it.row.clone(), it.retry)).unwrap_or_default();
+        let (row, retry) =
+            self.objects.get(&commit.id).map(|it| (it.row.clone(), it.retry.clone())).unwrap_or_default();
         let result = commit.result.clone().map(|(key, json)| ((commit.id.clone(), key), (json, RESULTS_KEPT_MS)));
         if !fence.is_confirmed_by(self.fences.get(&fence.shard)) {
             return Written::OtherFence;
@@ -170,8 +172,8 @@ impl Namespace {
         }
         self.effects.apply(fence.shard, commit);
         let retry = match commit.change {
-            Change::Postpone { until, failures } => (until, failures),
-            Change::Save { alarm: Some(_), .. } => (0, 0),
+            Change::Postpone { until, failures, ref error } => (until, failures, error.clone().or(retry.2)),
+            Change::Save { alarm: Some(_), .. } => (0, 0, None),
             Change::Save { alarm: None, .. } | Change::Keep | Change::Output | Change::Delete => retry,
         };
         self.put(&commit.id, Stored { shard: fence.shard, row: commit.applied_to(&row), retry });

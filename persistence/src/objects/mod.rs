@@ -7,6 +7,7 @@
 mod columns;
 pub mod effects;
 pub mod entries;
+pub mod evidence;
 pub mod inbox;
 pub mod inspect;
 pub mod marks;
@@ -29,6 +30,7 @@ pub use stamp::Stamp;
 use crate::cause::Cause;
 use async_trait::async_trait;
 use effects::Effects;
+use evidence::Evidence;
 use leasehold_model::timeline::Timeline;
 use std::sync::Arc;
 use std::time::Duration;
@@ -189,6 +191,8 @@ pub enum Change {
         until: i64,
         /// How often the alarm has failed in a row.
         failures: u32,
+        /// Why. `None` keeps the last evidence.
+        error: Option<Arc<Evidence>>,
     },
 }
 
@@ -213,6 +217,12 @@ impl Change {
     #[must_use]
     pub const fn state(&self) -> Option<&Encoded> {
         if let Self::Save { state, .. } = self { state.as_ref() } else { None }
+    }
+
+    /// The evidence that it stores of a failed alarm.
+    #[must_use]
+    pub const fn evidence(&self) -> Option<&Arc<Evidence>> {
+        if let Self::Postpone { error, .. } = self { error.as_ref() } else { None }
     }
 
     /// The alarm that it sets or clears.

@@ -266,6 +266,14 @@ async fn apply(db: &mut SqliteConnection, namespace: &str, shard: u32, commit: &
         "UPDATE objects SET alarm_retry_at = ?4, alarm_failures = ?5 WHERE namespace = ?1 AND kind = ?2 AND key = ?3";
     const DELETE: &str = "DELETE FROM objects WHERE namespace = ?1 AND kind = ?2 AND key = ?3";
     const REMEMBER: &str = "INSERT INTO results VALUES (?1, ?2, ?3, ?4, ?5, unixepoch() * 1000 + ?6)";
+    // Without new evidence, that of the last pause is carried over.
+    const KEEP_EVIDENCE: &str = "REPLACE INTO results SELECT ?1, ?2, ?3, '', evidence, ?4 + ?5 FROM ( \
+             SELECT coalesce(?6, (SELECT result FROM results WHERE namespace = ?1 AND kind = ?2 AND key = ?3 \
+                 AND idempotency_key = '' AND expires_at - alarm_retry_at = ?5)) AS evidence \
+             FROM objects WHERE namespace = ?1 AND kind = ?2 AND key = ?3 \
+         ) WHERE evidence IS NOT NULL";
+    const DELETE_EVIDENCE: &str =
+        "DELETE FROM results WHERE namespace = ?1 AND kind = ?2 AND key = ?3 AND idempotency_key = ''";
     let Commit { id, version, change, result, .. } = commit;
     let about = |sql: &'static str| query(sql).bind(namespace).bind(&*id.kind).bind(&*id.key);
     let change = match *change {
@@ -274,8 +282,15 @@ async fn apply(db: &mut SqliteConnection, namespace: &str, shard: u32, commit: &
             let save = about(if *version == 0 { CREATE } else { SAVE }).bind(shard).bind(columns::json(change));
             Some(save.bind(columns::bytes(change)).bind(alarm.is_some()).bind(alarm.flatten()))
         }
-        Change::Delete => Some(about(DELETE)),
-        Change::Postpone { until, failures } => Some(about(POSTPONE).bind(until).bind(failures)),
+        Change::Delete => {
+            about(DELETE_EVIDENCE).execute(&mut *db).await?;
+            Some(about(DELETE))
+        }
+        Change::Postpone { until, failures, .. } => {
+            let evidence = change.evidence().map(|it| it.json());
+            about(KEEP_EVIDENCE).bind(until).bind(RESULTS_KEPT_MS).bind(evidence).execute(&mut *db).await?;
+            Some(about(POSTPONE).bind(until).bind(failures))
+        }
     };
     if let Some(change) = change {
         change.execute(&mut *db).await?;

@@ -4,6 +4,7 @@
 //! process's hold on the shard, so nothing here is fenced. Each change is a compare-and-swap of the record.
 
 use super::Error;
+use super::evidence::Evidence;
 use super::messages::{Message, MessageId, MessageRead};
 use super::outputs::OutputStatus;
 use async_trait::async_trait;
@@ -120,7 +121,7 @@ pub enum TaskChange {
         /// Above 0, it is listed as failing.
         failures: u32,
         /// Why. `None` keeps the last reason.
-        error: Option<String>,
+        error: Option<Arc<Evidence>>,
     },
     /// It becomes the timer that carries its result. That keeps the name, but a new task does not replace it.
     Finish {

@@ -34,6 +34,8 @@ pub(super) struct Attempts<'a> {
     course: Option<Course<'a>>,
     /// The lease of this process, if the last attempt stayed here.
     lease: Option<Lease>,
+    /// The executor that the last attempt of a delivery went to.
+    pub receiver: Option<String>,
     /// What the owner has said to the last attempt.
     refusal: Option<Error>,
     proof_refused_at: Option<Instant>,
@@ -55,6 +57,7 @@ impl<'a> Attempts<'a> {
             request,
             course: None,
             lease: None,
+            receiver: None,
             refusal: None,
             proof_refused_at: None,
             may_have_run: false,
@@ -191,7 +194,9 @@ impl Call for Attempts<'_> {
 
     fn locate(&mut self) -> (Target, Result<Way, Outcome>) {
         (self.lease, self.refusal) = (self.client.local.as_ref().and_then(|owner| owner.lease(self.key)), None);
+        let is_delivery = matches!(self.request.wants, Wants::Delivery(_));
         if let Some(lease) = &self.lease {
+            self.receiver = self.client.local.as_ref().filter(|_| is_delivery).map(|it| it.shards.name().to_owned());
             return (Target { shard: Some(ShardId(lease.shard())), owner: None, may_burst: true }, Ok(Way::Here));
         }
         let Some(direct) = self.client.direct() else {
@@ -210,6 +215,7 @@ impl Call for Attempts<'_> {
                 | Wants::AttemptEnd { .. }
         );
         let (target, chosen) = self.course.get_or_insert_with(|| direct.course(self.key, takes_leaving)).locate();
+        self.receiver = target.owner.as_ref().filter(|_| is_delivery).map(|it| it.name.to_string());
         (target, chosen.map(Destination::Executor).map(Way::There))
     }
 

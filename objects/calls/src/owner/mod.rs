@@ -106,7 +106,7 @@ impl Owner {
     /// [`Error::Unreachable`] says "not here, or not now". A method goes on when this is dropped.
     pub async fn execute(self: &Arc<Self>, request: Request) -> Result<Answer, Error> {
         let (object, within) = (request.object(), Duration::from_millis(request.within_ms).min(WITHIN_MOST));
-        let (deadline, Request { id, expires, wants, successors, sender_shard, timing, .. }) =
+        let (deadline, Request { id, expires, wants, successors, sender_shard, timing, takes_evidence, .. }) =
             (Instant::now() + within, request);
         if matches!(wants, Wants::Collect(_)) {
             return Err(Error::OutcomeUnknown("the owner has not kept its response".to_owned()));
@@ -138,7 +138,7 @@ impl Owner {
             }
             Wants::Delivery(id) => {
                 let deadline = Instant::now() + within.mul_f64(BEGIN_WITHIN);
-                let delivery = Delivery { id, sender_shard, offered: successors.unwrap_or(0) };
+                let delivery = Delivery { id, sender_shard, offered: successors.unwrap_or(0), takes_evidence };
                 match self.detached(async move { own.deliver(lease, object, delivery, deadline).await }.boxed()).await {
                     // Waiting for its turn is not the message's failure.
                     Err(Error::Unreachable(why)) if within > SHORTEST_WAIT && Instant::now() >= deadline => {

@@ -16,7 +16,7 @@ use crate::outbox::retry_pause;
 use leasehold_model::backoff::doubled;
 use leasehold_objects_storage::error::storable;
 use leasehold_objects_storage::limits::{MAX_VALUE_BYTES, check_size};
-use leasehold_objects_storage::{Error, random_id};
+use leasehold_objects_storage::{Error, ErrorReport, Evidence, random_id};
 use leasehold_persistence::objects::outputs::OutputStatus;
 use leasehold_persistence::objects::tasks::{NEVER, TaskChange, TaskRecord};
 use serde_json::value::RawValue;
@@ -44,14 +44,22 @@ pub(super) enum End {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Failure {
     error: String,
+    /// With its causes.
     message: String,
     /// Only a rejection has one.
     code: Option<String>,
+    report: Box<ErrorReport>,
 }
 
 impl Failure {
     fn new(error: &str, message: &str, code: Option<&str>) -> Self {
-        Self { error: storable(error), message: storable(message), code: code.map(storable) }
+        Self { code: code.map(storable), ..Self::with_causes(error, message, &[], None) }
+    }
+
+    fn with_causes(error: &str, message: &str, causes: &[String], traceback: Option<&str>) -> Self {
+        let report = Box::new(ErrorReport::new(&format!("{error}: {message}"), causes, traceback));
+        let message = report.causes.iter().fold(storable(message), |text, cause| text + ": " + cause);
+        Self { error: storable(error), message, code: None, report }
     }
 }
 
@@ -65,7 +73,9 @@ impl End {
                 Err(why) => return Self::invalid(&why),
             },
             Ok(Outcome::Rejected { code, message }) => Err(Failure::new("Rejected", &message, Some(&code))),
-            Ok(Outcome::Error { name, message }) => Err(Failure::new(&name, &message, None)),
+            Ok(Outcome::Error { name, message, causes, traceback }) => {
+                Err(Failure::with_causes(&name, &message, &causes, traceback.as_deref()))
+            }
             Err(why) => return Self::invalid(&format!("outcome: {why}")),
         })
     }
@@ -106,8 +116,10 @@ impl Recorded {
         let after_pause = later(now, retry_pause(record.attempts - 1));
         let failed = |failure: &Failure| match in_outage {
             true => {
-                let why = format!("in an outage, which uses no try: {}: {}", failure.error, failure.message);
-                (waits(record, after_pause, None), Some(why))
+                let error = format!("in an outage, which uses no try: {}", failure.report.error);
+                let report = ErrorReport { error, ..*failure.report.clone() };
+                let why = report.summary();
+                (excused(record, after_pause, evidence(record, report, now)), Some(why))
             }
             false => self.failed(failure, now),
         };
@@ -122,7 +134,10 @@ impl Recorded {
             End::NotBegun(Error::Unreachable(_) | Error::Overloaded(_)) => {
                 (waits(record, later(now, retry_pause(0)), None), None)
             }
-            End::NotBegun(error) => (waits(record, after_pause, Some(&error.to_string())), Some(error.to_string())),
+            End::NotBegun(error) => {
+                let why = error.to_string();
+                (waits(record, after_pause, Some(evidence(record, ErrorReport::plain(&why), now))), Some(why))
+            }
             End::Crashed(together) => (crashed(record, *together, false, now), None),
         })
     }
@@ -147,7 +162,7 @@ impl Recorded {
     }
 
     /// What `on_failure` and the readers of the output get.
-    fn describe(&self, Failure { error, message, code }: &Failure) -> Value {
+    fn describe(&self, Failure { error, message, code, report }: &Failure) -> Value {
         let (id, name) = (self.attempt.id.to_string(), &self.attempt.name);
         json!({"id": id, "name": name, "error": error, "message": message, "code": code})
     }
@@ -155,11 +170,12 @@ impl Recorded {
     fn failed(&self, failure @ Failure { error, message, code }: &Failure, now: i64) -> (TaskChange, Option<String>) {
         let Self { definition, record, .. } = self;
         let used_tries = if code.is_some() { definition.tries } else { record.used_tries.saturating_add(1) };
-        let (has_failed, why) = (used_tries >= definition.tries, format!("{error}: {message}"));
+        let (has_failed, why) = (used_tries >= definition.tries, report.summary());
+        let evidence = evidence(record, *report.clone(), now);
         let record = TaskRecord { attempts: record.attempts, used_tries, has_failed, ..TaskRecord::default() };
         let change = match &definition.on_failure {
-            _ if !has_failed => waits(&record, later(now, retry_pause(used_tries - 1)), Some(&why)),
-            None => waits(&record, NEVER, Some(&why)),
+            _ if !has_failed => waits(&record, later(now, retry_pause(used_tries - 1)), Some(evidence)),
+            None => waits(&record, NEVER, Some(evidence)),
             Some(method) => finish(method, &self.describe(failure).to_string(), now),
         };
         (change, Some(why))
@@ -188,7 +204,8 @@ pub(crate) fn crashed(record: &TaskRecord, together: u32, is_proved: bool, now: 
         return waits(&record, later(now, pause), None);
     };
     let pause = doubled(FIRST_STOP, stops, LONGEST_STOP);
-    waits(&record, later(now, pause), Some(&format!("it keeps ending processes, and is stopped for {pause:?}")))
+    let report = ErrorReport::plain(&format!("it keeps ending processes, and is stopped for {pause:?}"));
+    waits(&record, later(now, pause), Some(evidence(&record, report, now)))
 }
 
 /// A task without a try left has come due. An operator's retry gives it all tries again. A late pause by an earlier owner
@@ -200,10 +217,22 @@ pub(super) fn due_after_failure(record: &TaskRecord, is_retried: bool, now: i64)
     }
 }
 
-fn waits(record: &TaskRecord, time: i64, error: Option<&str>) -> TaskChange {
+/// Of the attempt that `record` has as running.
+fn evidence(record: &TaskRecord, report: ErrorReport, now: i64) -> Arc<Evidence> {
+    let process = record.running.as_ref().map(|it| it.process.clone());
+    Arc::new(Evidence { at_ms: now, process, attempt: record.attempts, report })
+}
+
+/// The task may be blameless, so it keeps the evidence and is not listed as failing.
+fn excused(record: &TaskRecord, time: i64, evidence: Arc<Evidence>) -> TaskChange {
+    let record = TaskRecord { running: None, ..record.clone() }.text();
+    TaskChange::Record { record, time, failures: 0, error: Some(evidence) }
+}
+
+fn waits(record: &TaskRecord, time: i64, error: Option<Arc<Evidence>>) -> TaskChange {
     let failures = if error.is_some() || record.has_failed { record.attempts } else { 0 };
     let record = TaskRecord { running: None, ..record.clone() }.text();
-    TaskChange::Record { record, time, failures, error: error.map(storable) }
+    TaskChange::Record { record, time, failures, error }
 }
 
 fn finish(method: &Arc<str>, argument: &str, time: i64) -> TaskChange {

@@ -110,7 +110,8 @@ impl Messages {
         match note {
             Note::Postpone { until, failures, error } => self.0.update(id, |Stored { waiting, .. }| {
                 (waiting.retry_at, waiting.failures) = (Some(*until), *failures);
-                waiting.error = error.clone().or(waiting.error.take());
+                waiting.error =
+                    error.as_ref().map(|it| Arc::new(it.without_traceback().into())).or(waiting.error.take());
             }),
             Note::Marks(count) => self.0.update(id, |it| it.marks = *count),
             Note::Retry(most) => {

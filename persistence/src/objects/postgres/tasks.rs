@@ -2,6 +2,7 @@
 
 use super::messages::{by_id, select_by_id};
 use super::{PostgresObjectStore, each};
+use crate::objects::evidence::Evidence;
 use crate::objects::tasks::{Swapped, Task, TaskChange, TaskRead, TaskStore, TaskSwap};
 use crate::objects::{Error, Write, Written, columns};
 use async_trait::async_trait;
@@ -88,7 +89,7 @@ impl TaskStore for PostgresObjectStore {
             .bind(each(swaps, |it| it.change.time()))
             .bind(each(swaps, |it| columns::recorded(&it.change).0))
             .bind(each(swaps, |it| columns::recorded(&it.change).1))
-            .bind(each(swaps, |it| columns::recorded(&it.change).2))
+            .bind(each(swaps, |it| columns::recorded(&it.change).2.map(Evidence::column)))
             .bind(each(swaps, |it| Some(finished(it)?.0)))
             .bind(each(swaps, |it| Some(finished(it)?.1)))
             .bind(each(swaps, |it| Some(finished(it)?.2)))

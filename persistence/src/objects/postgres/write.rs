@@ -7,6 +7,7 @@ use crate::objects::effects::Effects;
 use crate::objects::{Change, Commit, Error, RESULTS_KEPT_MS, Write, Written, columns};
 use crate::postgres::Failed;
 use crate::postgres::error::{LOCK_NOT_AVAILABLE, UNIQUE_VIOLATION, code};
+use std::borrow::Cow;
 use std::sync::OnceLock;
 use tokio::time::Instant;
 
@@ -48,8 +49,14 @@ const fn action(change: &Change) -> (&'static str, Option<i64>, i32) {
         Change::Output => ("output", None, 0),
         Change::Save { alarm, .. } => ("save", alarm.flatten(), 0),
         Change::Delete => ("delete", None, 0),
-        Change::Postpone { until, failures } => ("postpone", Some(until), failures.cast_signed()),
+        Change::Postpone { until, failures, .. } => ("postpone", Some(until), failures.cast_signed()),
     }
+}
+
+/// What it stores in `results`: the result of a turn, or the evidence of an alarm.
+fn result(commit: &Commit) -> Option<Cow<'_, str>> {
+    let of_turn = commit.result.as_ref().map(|(_, result)| Cow::Borrowed(&**result));
+    of_turn.or_else(|| Some(commit.change.evidence()?.json().into()))
 }
 
 fn written(outcome: &str) -> Written {
@@ -98,7 +105,7 @@ impl PostgresObjectStore {
             .bind(each(&changes, |it| action(it).1))
             .bind(each(&changes, |it| action(it).2))
             .bind(each(&commits, |it| it.result.as_ref().map(|(key, _)| &**key)))
-            .bind(each(&commits, |it| it.result.as_ref().map(|(_, result)| &**result)))
+            .bind(each(&commits, result))
             .bind(RESULTS_KEPT_MS);
         let (bytes, pairs) = (commits.iter().map(|it| it.bytes()).sum(), self.floors.of_batch(namespace, writes));
         let binder = effects::bind_rest(pairs.bind(effects::bind(binder, &commits)), &commits);

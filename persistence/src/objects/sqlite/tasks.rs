@@ -2,6 +2,7 @@
 
 use super::SqliteObjectStore;
 use super::messages::{by_id, select_by_id};
+use crate::objects::evidence::Evidence;
 use crate::objects::messages::MessageId;
 use crate::objects::tasks::{Swapped, Task, TaskChange, TaskRead, TaskStore, TaskSwap};
 use crate::objects::{Error, columns};
@@ -46,7 +47,9 @@ async fn swap(db: &mut SqliteConnection, &(namespace, swaps): &(&str, &[&TaskSwa
             super::outputs::set_status(db, *id, status).await?;
         }
         let statement = match change {
-            TaskChange::Record { time, .. } => query(RECORD).bind(new).bind(time).bind(failures).bind(error),
+            TaskChange::Record { time, .. } => {
+                query(RECORD).bind(new).bind(time).bind(failures).bind(error.map(Evidence::column))
+            }
             TaskChange::Finish { id, method, args, time } => {
                 query(FINISH).bind(id).bind(&**method).bind(&**args).bind(time)
             }
