@@ -223,12 +223,22 @@ demo-links-intact: ## no unit steps aside in a rollout, a database outage, a fai
 .PHONY: demo-tasks
 # The last release without tasks. OLD_BIN names a folder with its binaries.
 BEFORE_TASKS = 23515d3
+# The last one without outputs. BEFORE_OUTPUTS_BIN names a folder with its binaries.
+BEFORE_OUTPUTS = 6d41bc3
 TASK_ROWS = $(if $(SHORT),short,$(ROWS))
-demo-tasks: $(if $(BIN),,protoc) $(if $(SHORT),,browser) ## an agent service keeps its answers while units are replaced, killed, frozen and rolled back (root, about 15 minutes); ROWS="NAME …" for some, SHORT=1 takes a minute
+has_task_row = $(findstring $(1),$(or $(TASK_ROWS),$(1)))
+demo-tasks: $(if $(BIN),,protoc) $(if $(SHORT),,browser) $(if $(call has_task_row,ai-sdk),target/ai-sdk/client.mjs) ## an agent service streams its answers while units are replaced, killed, frozen and rolled back (root, about 20 minutes); ROWS="NAME …" for some, SHORT=1 takes a minute, JOBS=2 for two at once
 	@scripts/install.sh $(POSTGRES) haproxy:/usr/sbin/haproxy iproute2:ip iptables:iptables && scripts/python-env.sh
 	$(if $(BIN),,$(BUILD))
-	old=$(if $(findstring old-release,$(or $(TASK_ROWS),old-release)),$(or $(OLD_BIN),$$(tests/upgrade/build-release.sh $(BEFORE_TASKS)))) && \
-	  target/python/bin/python -B tests/demos/demo_tasks.py --bin "$(BINARIES)" --old-bin "$$old" --old-commit $(BEFORE_TASKS) $(TASK_ROWS)
+	old=$(if $(call has_task_row,old-release),$(or $(OLD_BIN),$$(tests/upgrade/build-release.sh $(BEFORE_TASKS)))) && \
+	  before_outputs=$(if $(call has_task_row,before-outputs),$(or $(BEFORE_OUTPUTS_BIN),$$(tests/upgrade/build-release.sh $(BEFORE_OUTPUTS)))) && \
+	  target/python/bin/python -B tests/demos/demo_tasks.py --bin "$(BINARIES)" --old-bin "$$old" --old-commit $(BEFORE_TASKS) \
+	    --before-outputs-bin "$$before_outputs" --before-outputs-commit $(BEFORE_OUTPUTS) $(if $(JOBS),--jobs $(JOBS)) $(TASK_ROWS)
+
+target/ai-sdk/client.mjs: $(addprefix tests/demos/ai-sdk/,client.mjs package.json package-lock.json)
+	mkdir -p $(@D) && cp $(filter %.json,$^) clients/typescript/.npmrc $(@D)
+	scripts/node-env.sh npm ci --prefix $(@D) --loglevel=error
+	cp $< $@
 
 .PHONY: test-partitions citus-folder test-citus bench-citus
 test-partitions: $(if $(BIN),,protoc) ## objects in partitions, and their conversion, on plain PostgreSQL; SHORT=1 is part of `make test`

@@ -8,11 +8,15 @@ import { launch } from "../page/harness.mjs";
 
 const [port, service] = process.argv.slice(2);
 
+// The connections to the service whose last request asks for an event stream.
+const streams = new Set();
+
 // This browser reaches only the loopback address.
 const relay = createRelay((near) => {
   const [host, port] = service.split(":");
   const far = connect(Number(port), host).on("error", () => near.destroy());
   near.on("error", () => far.destroy());
+  near.on("data", (request) => (request.includes("text/event-stream") ? streams.add(far) : streams.delete(far)));
   near.pipe(far).pipe(near);
 }).listen(0, "127.0.0.1");
 await once(relay, "listening");
@@ -35,6 +39,10 @@ const actions = {
   async ask(tab, prompt) {
     await tab.getByLabel("Prompt").fill(prompt);
     await actions.click(tab, "Send");
+  },
+  // The open streams of all tabs pass nothing more, and are not closed.
+  silence() {
+    for (const far of streams) far.unpipe();
   },
   async reload(tab) {
     await tab.reload();

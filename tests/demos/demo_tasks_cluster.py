@@ -17,6 +17,8 @@ from testbed.waiting import wait_for
 
 EVENTS = """SELECT coalesce(json_agg(json_build_array(key, value) ORDER BY number), '[]')
     FROM leasehold_objects.entries WHERE name = 'events'"""
+# The Makefile copies the AI SDK's client to its packages.
+BROWSER, AI_SDK = HERE / "demo_tasks_browser.mjs", ROOT / "target/ai-sdk/client.mjs"
 
 
 class ModelCall(NamedTuple):
@@ -32,6 +34,7 @@ class Service(Shop):
     def __init__(self, folder: str, binaries: str | Path) -> None:
         super().__init__(folder, binaries)
         self.name, self.mock = "conversation", f"{self.host('mock')}:{free_port()}"
+        self.application: tuple[object, ...] = (PYTHON, "-m", "conversation.server")
 
     def environment(self) -> dict[str, str]:
         return super().environment() | {"PROVIDER_URL": f"http://{self.mock}"}
@@ -41,7 +44,7 @@ class Service(Shop):
         wait_for("the mock", lambda: mock.must_run() or calls.passes(self.mock, "/calls"), POLL_S)
 
     def start_new(self, machine: str, *flags: str) -> Unit:
-        return self.start(machine, (PYTHON, "-m", "conversation.server"), *flags, name=self.name)
+        return self.start(machine, self.application, *flags, name=self.name)
 
     def start_old(self, machine: str, old: Release) -> Unit:
         command = ("env", "-C", old.program.parent, *run_path(HERE / "demo_tasks_old.py"))
@@ -59,6 +62,12 @@ class Service(Shop):
             ModelCall(it["context"][-1].split()[-1], it["id"], units[it["caller"]], it["text"], it["state"])
             for it in self.ask_mock("GET /calls")["answers"]
         ]
+
+    def model_texts(self) -> dict[str, list[str]]:
+        texts = collections.defaultdict(list)
+        for it in self.model_calls():
+            texts[it.key].append(it.text)
+        return texts
 
     def events(self) -> dict[str, list[dict[str, str]]]:
         logs = collections.defaultdict(list)
@@ -78,13 +87,13 @@ class Service(Shop):
         return [it for it in keys if owners[self.shard_of(it)] in names]
 
 
-class Browser:
-    """Chromium, with one tab for each account."""
+class Client:
+    """Chromium with one tab for each account, or the AI SDK with one chat for each."""
 
-    def __init__(self, site: Service) -> None:
+    def __init__(self, site: Service, program: Path) -> None:
         self.address = f"127.0.0.1:{(port := free_port())}"
-        process = Child(site, "browser", ["env", "-C", ROOT, NODE, HERE / "demo_tasks_browser.mjs", port, site.front])
-        wait_for("Chromium", lambda: process.must_run() or calls.passes(self.address, "/"), POLL_S)
+        process = Child(site, "client", ["env", "-C", ROOT, NODE, program, port, site.front])
+        wait_for(program.name, lambda: process.must_run() or calls.passes(self.address, "/"), POLL_S)
 
     def do(self, action: str, key: str, argument: str = "") -> Any:
         return calls.call(self.address, f"POST /{action}", [key, argument]).value

@@ -1,14 +1,17 @@
-"""The example `conversation` on a package without tasks. It opens, cancels and deletes, and takes no prompts."""
+"""The example `conversation` on a package without outputs. Without tasks either, it takes no prompts."""
 
+import asyncio
+import json
 import os
 
+import httpx2
 import leasehold
 import uvicorn
 from fastapi import FastAPI
 from leasehold import Turn
 from leasehold.asgi import ShardMiddleware
 
-assert not hasattr(leasehold, "Task"), f"{leasehold.__file__} has tasks"
+assert not hasattr(leasehold, "TaskWithOutput"), f"{leasehold.__file__} has outputs"
 conversations = leasehold.Kind("conversation", initial=lambda: {"status": "new", "offer": 0, "price": 0})
 
 
@@ -21,12 +24,6 @@ def publish(account: Turn[dict], type: str, text: str = "", status: str = "idle"
 def sign_up(account: Turn[dict]) -> None:
     if account.state["status"] == "new":
         publish(account, "opened")
-
-
-@conversations.method
-def append(account: Turn[dict], text: str) -> None:
-    """Only attempts call it, and this release cannot check them. So the judge must never see this text."""
-    publish(account, "text", "UNCHECKED", "answering")
 
 
 @conversations.method
@@ -46,7 +43,30 @@ def route(verb: str, path: str, method: leasehold.Method) -> None:
         await method.call(key)
 
 
+def add_answers() -> None:
+    @conversations.method
+    def answered(account: Turn[dict], answer: dict) -> None:
+        publish(account, "answer", answer["text"])
+
+    @conversations.task(then=answered)
+    async def think(task: leasehold.Task, context: list[str]) -> dict:
+        if "Ponder" in context[-1]:
+            await asyncio.Future()  # These answers outlast this release.
+        url, headers = f"{os.environ['PROVIDER_URL']}/answers", {"Idempotency-Key": task.id}
+        lines = (await http.post(url, json={"context": context}, headers=headers)).text.splitlines()
+        return {"text": "".join(json.loads(it).get("text", "") for it in lines), "price": None}
+
+    @conversations.method
+    def ponder(account: Turn[dict]) -> None:
+        think.start(account, [f"Ponder {account.key}"], name="answer")
+
+    http = httpx2.AsyncClient(timeout=None, trust_env=False)
+    route("POST", "/ponder", ponder)
+
+
 app = FastAPI()
+if hasattr(leasehold, "Task"):
+    add_answers()
 route("PUT", "", sign_up)
 route("POST", "/cancel", cancel)
 route("DELETE", "", delete)

@@ -3,12 +3,14 @@
 import collections
 import contextlib
 import functools
+import json
 import time
 import uuid
 from collections.abc import Callable, Collection, Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 
-from demo_tasks_cluster import Browser, Service
+from demo_tasks_cluster import BROWSER, Client, Service
+from demo_tasks_readers import Reader
 from demo_up_callers import Call, Callers
 from demo_up_cluster import MACHINES
 from demo_up_trial import RECOVERY_S, SiteTrial
@@ -20,22 +22,8 @@ from testbed.rows import Finding
 from testbed.waiting import poll, wait_for
 
 ANSWERS, CALLERS, POLL_S = 100, 16, 0.5
-
-
-def attempts(events: list[dict[str, str]]) -> list[str]:
-    """The text that was stored after each beginning."""
-    return "".join({"begin": "\n", "text": it["text"]}.get(it["type"], "") for it in events).split("\n")[1:]
-
-
-def is_answered_once(events: list[dict[str, str]], texts: list[str]) -> bool:
-    """Whether each attempt has stored only the start of its own text from the model, and the last one all of it."""
-    stored, types, left = attempts(events), [it["type"] for it in events], iter(texts)
-    return (
-        all(any(text.startswith(it) for text in left) for it in stored if it)
-        and stored[-1:] == texts[-1:]
-        and types.count("done") == 1
-        and {"begin", "text"}.isdisjoint(types[types.index("done") :])
-    )
+# Every fourth reader starts over after five events, as a page that is reloaded.
+RELOADING, RELOAD_AFTER = 4, 5
 
 
 class TasksTrial(SiteTrial):
@@ -48,10 +36,13 @@ class TasksTrial(SiteTrial):
         self.watched: list[str] = []
         self.cancelled: set[str] = set()
         self.deleted: set[str] = set()
+        # A release without outputs stores no end, so the answers that it has finished read as cancelled.
+        self.finished_by_old: set[str] = set()
+        self.readers: dict[str, Reader] = {}
 
     @functools.cached_property
-    def browser(self) -> Browser:
-        return Browser(self.site)
+    def browser(self) -> Client:
+        return Client(self.site, BROWSER)
 
     def until(self, what: str, holds: Callable[[], object], within: float = RECOVERY_S) -> None:
         self.say(f"waiting for {what}")
@@ -77,13 +68,15 @@ class TasksTrial(SiteTrial):
         for key in self.watched:
             self.browser.await_text(key, "button:visible", "Send")
 
-    def request(self, verb: str, keys: Iterable[str], path: str = "", prompt: str | None = None) -> None:
+    def request(self, verb: str, keys: Iterable[str], path: str = "", prompt: str | None = None) -> list[Call]:
         def send(key: str) -> Call:
             return self.callers.call(key, f"{verb} /conversations/{key}{path}", prompt and {"prompt": f"{prompt} {key}"})
 
         with ThreadPoolExecutor(CALLERS) as threads:
-            for made in threads.map(send, keys):
-                expect(made.succeeded, f"a call failed: {made}")
+            calls = list(threads.map(send, keys))
+        for made in calls:
+            expect(made.succeeded, f"a call failed: {made}")
+        return calls
 
     def keep_signing_up(self) -> None:
         """Steady callers, none of whose calls may fail."""
@@ -93,9 +86,18 @@ class TasksTrial(SiteTrial):
 
         self.callers.repeat(sign_up, ("guest", "visitor"))
 
-    def ask(self, keys: Collection[str], prompt: str = "Greet") -> None:
-        self.request("POST", keys, "/prompts", prompt)
+    def ask(self, keys: Collection[str], prompt: str = "Greet", *, read: bool = True) -> None:
+        asked = self.request("POST", keys, "/prompts", prompt)
+        for number, it in enumerate(asked if read else ()):
+            reload_after = None if number % RELOADING else RELOAD_AFTER
+            self.readers[it.key] = Reader(self.site.front, it.key, json.loads(it.text)["id"], reload_after)
         self.until(f"{len(keys)} answers to begin", lambda: {it.key for it in self.site.model_calls()} >= set(keys))
+
+    def await_first_words(self) -> None:
+        self.until("each reader to have some text", lambda: all(it.attempts[-1] for it in self.readers.values()))
+
+    def expect_some(self, what: str, count: int) -> None:
+        self.note(Finding(what, str(count), "some", count > 0))
 
     def cancel(self, keys: Collection[str]) -> None:
         self.request("POST", keys, "/cancel")
@@ -115,7 +117,7 @@ class TasksTrial(SiteTrial):
     def running_on(self, *units: Unit) -> list[str]:
         names, over = [it.name for it in units], self.cancelled | self.deleted
         keys = {it.key for it in self.site.model_calls() if it.state == "running" and it.unit in names} - over
-        self.note(Finding(f"answers that run on {', '.join(names)}", str(len(keys)), "some", bool(keys)))
+        self.expect_some(f"answers that run on {', '.join(names)}", len(keys))
         return sorted(keys)
 
     def repeated(self) -> set[str]:
@@ -133,6 +135,12 @@ class TasksTrial(SiteTrial):
         self.expect_none("answers that began again without cause", sorted(self.repeated() - set(twice)))
         self.expect("each answer has one idempotency key", len({it.task for it in calls}) == len(self.keys))
 
+    def expect_held_page(self, key: str) -> None:
+        """While no answer ends, a page has its text only from the output: all but the last word."""
+        text = "".join(f"{word} " for word in self.site.model_texts()[key][-1].split()[:-1])
+        shown = poll(lambda: self.browser.do("read", key, ".answer") == [text], POLL_S)
+        self.expect(f"the page of {key} shows the last attempt's words so far", shown)
+
     def expect_page(self, key: str, text: str) -> None:
         for tab in ("open", "reloaded"):
             if tab == "reloaded":
@@ -146,17 +154,45 @@ class TasksTrial(SiteTrial):
         stored = set().union(*map(self.site.keys_in, ("objects", "entries", "messages")))
         self.expect_none(f"deleted accounts with a row, of {len(self.deleted)}", sorted(stored & self.deleted))
 
+    @functools.cached_property
+    def late_readers(self) -> dict[str, Reader]:
+        """One for each answer, which has begun after all work had ended, and has ended too."""
+        tasks = {it.key: it.task for it in self.site.model_calls()}
+        late = {key: Reader(self.site.front, key, task) for key, task in tasks.items()}
+        self.wait(RECOVERY_S, lambda: all(it.end for it in (*late.values(), *self.readers.values())))
+        return late
+
+    def expect_readers(self, texts: dict[str, list[str]]) -> None:
+        def is_right(key: str, reader: Reader) -> bool:
+            if key in self.cancelled | self.finished_by_old:
+                return reader.result == (self.late_readers[key].attempts[-1], "cancelled")
+            is_whole = reader.result == (texts[key][-1], "succeeded")
+            if key in self.deleted:
+                return reader.end in ("NOT_FOUND", "OBJECT_DELETED") or is_whole and reader is self.readers.get(key)
+            return is_whole
+
+        for when, readers in (("live", self.readers), ("late", self.late_readers)):
+            wrong = [it for key, it in readers.items() if not (is_right(key, it) and it.has_only_starts_of(texts[key]))]
+            if readers:
+                self.expect_none(f"{when} readers with a wrong text or end, of {len(readers)}", wrong)
+
+    def expect_resumes(self) -> None:
+        def count() -> int:
+            return sum(it.resumes > 0 for it in self.readers.values())
+
+        self.expect_some("readers that went on from their cursor", poll(count, POLL_S))
+
     def finish(self) -> None:
         """The judgements that end every row."""
         self.callers.stop()
-        made, events, texts = self.callers.calls, self.site.events(), collections.defaultdict(list)
+        made, events, texts = self.callers.calls, self.site.events(), self.site.model_texts()
         self.expect_none(f"failed calls, of {len(made)}", [it for it in made if it.failed])
         self.expect_none("lost accounts", sorted({it.key for it in made if it.succeeded} - self.deleted - set(events)))
-        for it in self.site.model_calls():
-            texts[it.key].append(it.text)
         whole = sorted(set(self.keys) - self.cancelled - self.deleted)
-        wrong = [(it, attempts(events[it]), texts[it]) for it in whole if not is_answered_once(events[it], texts[it])]
+        answers = {key: [it["text"] for it in events[key] if it["type"] == "answer"] for key in whole}
+        wrong = [(it, answers[it], texts[it]) for it in whole if answers[it] != texts[it][-1:]]
         self.expect_none(f"stored answers that differ from the model's, of {len(whole)}", wrong)
+        self.expect_readers(texts)
         if self.cancelled:
             wrong = [it for it in self.cancelled if events[it][-1]["type"] != "cancelled"]
             self.expect_none(f"cancelled answers that went on, of {len(self.cancelled)}", wrong)
