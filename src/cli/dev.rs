@@ -5,6 +5,7 @@ use super::dev_tls::Transport;
 use super::{Exit, Failure, LogOptions, QUIET, Signals, init_logging, key_source, number, say, show};
 use crate::agents::QuotaUse;
 use crate::dev::{Cluster, Control, Killed, Plan, Program, Reply, Request, Setup, ask, worker_options};
+use crate::page::local::LocalPage;
 use crate::unit::{Inherited, find_program, worker_variables};
 use crate::up::database_url;
 use clap::ArgGroup;
@@ -172,12 +173,15 @@ impl DevOptions {
     }
 }
 
-async fn finish_start(cluster: &Cluster, quotas: Definitions) -> Result<(), Failure> {
+/// With the `store` of an application, it returns the page that shows its objects.
+async fn finish_start(cluster: &Cluster, quotas: Definitions, store: Option<String>) -> Result<Option<LocalPage>, Failure> {
     for (name, definition) in quotas {
         let set = cluster.manager.handle.change_quota(QuotaChange::Set(name, definition)).await;
         set.map_err(|error| Failure::from(error).about("--quota"))?;
     }
-    cluster.application_ready().await
+    cluster.application_ready().await?;
+    let Some(store) = store else { return Ok(None) };
+    LocalPage::of_dev(&cluster.manager, store).await.map(Some)
 }
 
 async fn serve(options: DevOptions, config: &ConfigOptions) -> Result<Exit, Failure> {
@@ -197,19 +201,24 @@ async fn serve(options: DevOptions, config: &ConfigOptions) -> Result<Exit, Fail
     let plan = Plan { executors, shards: options.shards, folder };
     let mut signals = Signals::listen()?;
     let transport = if options.tls { Transport::mutual_tls(&plan.folder)? } else { Transport::plain() };
-    let interrupted = |signal| Err(Failure::new(Exit::Failed, format!("{signal} while starting")));
+    let interrupted = |signal| Failure::new(Exit::Failed, format!("{signal} while starting"));
+    let setup = options.setup(config, &whole_path, &transport)?;
+    let store = setup.program.as_ref().map(|program| program.store.clone());
     let cluster = tokio::select! {
-        cluster = Cluster::launch(&plan, options.setup(config, &whole_path, &transport)?) => cluster?,
-        signal = signals.recv() => return interrupted(signal),
+        cluster = Cluster::launch(&plan, setup) => cluster?,
+        signal = signals.recv() => return Err(interrupted(signal)),
     };
     let started = tokio::select! {
-        started = finish_start(&cluster, quotas) => started.map(|()| Exit::Fine),
-        signal = signals.recv() => interrupted(signal),
+        started = finish_start(&cluster, quotas, store) => started,
+        signal = signals.recv() => Err(interrupted(signal)),
     };
-    if started.is_err() {
-        return signals.unless_forced(cluster.stop()).await.and(started);
-    }
-    let (banner, manager) = (banner(&plan, copies, &cluster, &transport, began), cluster.manager.grpc);
+    let page = match started {
+        Ok(page) => page,
+        Err(failure) => return signals.unless_forced(cluster.stop()).await.and(Err(failure)),
+    };
+    let mut links = format!("Open {}://{}/ to watch the cluster.\n", transport.scheme, cluster.manager.http);
+    links.extend(page.iter().map(|page| format!("See its objects at {}\n", page.link)));
+    let (banner, manager) = (links + &banner(&plan, copies, &cluster, &transport, began), cluster.manager.grpc);
     let cluster = Arc::new(Mutex::new(Some(cluster)));
     let control = Control::listen(Arc::clone(&cluster), manager, plan.executors + copies).await;
     // The control port may have failed, or the terminal be gone. The cluster still stops in order.
@@ -265,13 +274,11 @@ fn banner(plan: &Plan, copies: usize, cluster: &Cluster, transport: &Transport, 
         )
     };
     format!(
-        "Open {scheme}://{}/ to watch the cluster.\n\
-         \n{running} (ready in {:.1} s)\n\
+        "\n{running} (ready in {:.1} s)\n\
          \n  manager  gRPC {}, HTTP {scheme}://{}\n  gateway  gRPC {}, HTTP {scheme}://{}{api}\n  data     {}\n\
          \nTry, in another terminal:\n\
          \n  {to_try}\n  {me} status {at}{config}\n\
          \nCtrl-C ends everything.",
-        manager.http,
         began.elapsed().as_secs_f64(),
         manager.grpc,
         manager.http,

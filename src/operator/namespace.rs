@@ -68,8 +68,7 @@ impl Namespace {
     }
 }
 
-/// The brief status of the cluster that is meant.
-pub async fn status(ask: &Asked) -> Result<ClusterStatus, Failure> {
+async fn status(ask: &Asked) -> Result<ClusterStatus, Failure> {
     let status = ask.answer(ask.manager().status(Detail::Brief)).await?;
     ask.check_cluster(&status).map(|()| status)
 }

@@ -6,6 +6,7 @@ use axum::http::{StatusCode, header};
 use axum::response::{Html, IntoResponse, Response};
 
 const POLICY: &str = "default-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
+const STYLES: &str = "text/css; charset=utf-8";
 const SCRIPT: &str = "text/javascript; charset=utf-8";
 
 /// Whether a browser asks for the page itself.
@@ -15,12 +16,19 @@ pub(crate) fn wants_document(request: &Request) -> bool {
 }
 
 pub(crate) fn document() -> Response {
-    ([(header::CONTENT_SECURITY_POLICY, POLICY)], Html(include_str!("assets/index.html"))).into_response()
+    document_for("manager")
+}
+
+/// `mode` tells the script who serves it: `manager`, `local` or `read-only`.
+pub(super) fn document_for(mode: &str) -> Response {
+    let document = include_str!("assets/index.html").replace("{mode}", mode);
+    ([(header::CONTENT_SECURITY_POLICY, POLICY)], Html(document)).into_response()
 }
 
 pub(super) async fn file(Path(name): Path<String>) -> Response {
     let (kind, content) = match name.as_str() {
-        "page.css" => ("text/css; charset=utf-8", include_str!("assets/page.css")),
+        "page.css" => (STYLES, include_str!("assets/page.css")),
+        "objects.css" => (STYLES, include_str!("assets/objects.css")),
         "page.js" => (SCRIPT, include_str!("assets/page.js")),
         "format.js" => (SCRIPT, include_str!("assets/format.js")),
         "manager.js" => (SCRIPT, include_str!("assets/manager.js")),
@@ -29,6 +37,16 @@ pub(super) async fn file(Path(name): Path<String>) -> Response {
         "placement.js" => (SCRIPT, include_str!("assets/placement.js")),
         "processes.js" => (SCRIPT, include_str!("assets/processes.js")),
         "widgets.js" => (SCRIPT, include_str!("assets/widgets.js")),
+        "address.js" => (SCRIPT, include_str!("assets/address.js")),
+        "changes.js" => (SCRIPT, include_str!("assets/changes.js")),
+        "cluster.js" => (SCRIPT, include_str!("assets/cluster.js")),
+        "lists.js" => (SCRIPT, include_str!("assets/lists.js")),
+        "object.js" => (SCRIPT, include_str!("assets/object.js")),
+        "objects.js" => (SCRIPT, include_str!("assets/objects.js")),
+        "overview.js" => (SCRIPT, include_str!("assets/overview.js")),
+        "parts.js" => (SCRIPT, include_str!("assets/parts.js")),
+        "values.js" => (SCRIPT, include_str!("assets/values.js")),
+        "work.js" => (SCRIPT, include_str!("assets/work.js")),
         "preact-htm.js" => (SCRIPT, include_str!("assets/preact-htm.js")),
         _ => return (StatusCode::NOT_FOUND, "the page has no such file\n").into_response(),
     };

@@ -20,10 +20,17 @@ const ACCEPTED: &str = "executor=NAME&draining=true|false";
 
 #[derive(Deserialize)]
 pub(super) struct Change {
-    executor: ExecutorName,
-    draining: bool,
+    pub executor: ExecutorName,
+    pub draining: bool,
     #[serde(default)]
     reason: String,
+}
+
+impl Change {
+    pub fn reason(&self) -> Result<&str, InvalidValue> {
+        let reason = Some(self.reason.trim()).filter(|it| (1..=256).contains(&it.chars().count()));
+        reason.ok_or_else(|| InvalidValue::new("reason", &self.reason, "1 to 256 characters"))
+    }
 }
 
 /// The shards that would leave an executor that is drained, or go to one that is undrained.
@@ -50,13 +57,11 @@ pub(super) async fn apply(
     {
         return Ok(unauthorized(Denied::Token(admin)));
     }
-    let Change { executor, draining, reason } = parameters(query, ACCEPTED)?;
-    if !(1..=256).contains(&reason.trim().chars().count()) {
-        return Err(InvalidValue::new("reason", reason, "1 to 256 characters").into());
-    }
+    let change = parameters(query, ACCEPTED)?;
     let user = forward::origin(request.headers())
         .map_or_else(|| "the page".to_owned(), |origin| format!("the page at {origin} through a standby"));
-    let requester = Requester::new(Peer::of(request.extensions()), &user, reason.trim());
+    let requester = Requester::new(Peer::of(request.extensions()), &user, change.reason()?);
+    let Change { executor, draining, .. } = change;
     requester.set_draining(&page.source.leader()?, executor.clone(), draining).await?;
     Ok(Json(json!({ "executor": executor, "draining": draining })).into_response())
 }

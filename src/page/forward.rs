@@ -7,7 +7,7 @@ use super::parts::event;
 use super::source::NoReport;
 use axum::body::{Body, to_bytes};
 use axum::extract::{Request, State};
-use axum::http::request::Parts;
+use axum::http::request::{Builder, Parts};
 use axum::http::{HeaderMap, HeaderName, header};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
@@ -29,9 +29,9 @@ const ORIGIN: HeaderName = HeaderName::from_static("leasehold-forwarded-for");
 /// In an answer that a standby passed on: the standby's address.
 const STANDBY: HeaderName = HeaderName::from_static("leasehold-standby");
 /// For a whole call. The page waits 10 s.
-const CALL_DEADLINE: Duration = Duration::from_secs(8);
+pub(super) const CALL_DEADLINE: Duration = Duration::from_secs(8);
 /// For the start of the event stream. The page waits 5 s.
-const STREAM_DEADLINE: Duration = Duration::from_secs(3);
+pub(super) const STREAM_DEADLINE: Duration = Duration::from_secs(3);
 /// A leader's stream that is silent for this long is cut.
 const SILENCE: Duration = Duration::from_secs(5);
 const MAX_ANSWER_BYTES: usize = 4 << 20;
@@ -71,10 +71,15 @@ pub(super) async fn events(page: &Page, leader: &Address, request: &Parts) -> Re
         Err(CallError::Refused(refusal)) => refusal.to_string(),
     };
     let reason = format!("This manager is a standby, and has no answer from the leader {leader}: {why}.");
-    Response::new(event("head", &json!({ "absent": NoReport { reason, leader_http } })).into())
+    absent(&NoReport { reason, leader_http })
 }
 
-fn cut_when_silent(body: Body) -> Body {
+/// An event stream that only says why there is no other.
+pub(super) fn absent(why: &NoReport) -> Response {
+    Response::new(event("head", &json!({ "absent": why })).into())
+}
+
+pub(super) fn cut_when_silent(body: Body) -> Body {
     Body::from_stream(stream::try_unfold(body.into_data_stream(), |mut parts| async {
         let part = timeout(SILENCE, parts.next()).await.map_err(axum::Error::new)?.transpose()?;
         Ok::<_, axum::Error>(part.map(|part| (part, parts)))
@@ -91,11 +96,17 @@ fn late(address: &Address) -> CallError {
 }
 
 async fn send(page: &Page, address: &Address, request: &Parts, deadline: Instant) -> Result<Response, CallError> {
-    let invalid = |error| CallError::Unreachable(format!("the request cannot be passed on: {error}"));
-    let onward = onward(page, address, request).map_err(invalid)?;
     let dialer = Dialer::tcp().secured(&page.security);
+    let answer = exchange(&dialer, address, onward(page, address, request), deadline).await?;
+    Ok(([(STANDBY, page.source.address())], answer).into_response())
+}
+
+/// Sends a request to a manager's HTTP port, and returns what a browser may see of the answer.
+pub(super) async fn exchange(dialer: &Dialer, address: &Address, onward: Builder, deadline: Instant) -> Result<Response, CallError> {
+    let invalid = |error| CallError::Unreachable(format!("the request cannot be passed on: {error}"));
+    let onward = onward.body(()).map_err(invalid)?;
     let answer = timeout_at(deadline, dialer.send_http1(address, onward)).await.map_err(|_| late(address))??;
-    let mut passed = Response::builder().status(answer.status()).header(STANDBY, page.source.address());
+    let mut passed = Response::builder().status(answer.status());
     for name in [header::CONTENT_TYPE, header::WWW_AUTHENTICATE, header::RETRY_AFTER] {
         if let Some(value) = answer.headers().get(&name) {
             passed = passed.header(name, value);
@@ -104,17 +115,22 @@ async fn send(page: &Page, address: &Address, request: &Parts, deadline: Instant
     passed.body(Body::new(answer.into_body())).map_err(|error| CallError::Unknown(error.to_string()))
 }
 
-/// The request for the leader. Of the caller's headers it has only the tokens, so a proxy's credentials stay here.
-fn onward(page: &Page, address: &Address, request: &Parts) -> axum::http::Result<Request<()>> {
+/// The same request for `address`. Of the caller's headers it has only the join token, so a proxy's credentials stay here.
+pub(super) fn readdressed(address: &Address, request: &Parts) -> Builder {
     let path = request.uri.path_and_query().map_or("/", |path| path.as_str());
     let mut onward = Request::builder().method(&request.method).uri(path).header(header::HOST, address.as_str());
     if let Some(token) = TokenKind::Join.find(&request.headers) {
         onward = onward.header("leasehold-join-token", token);
     }
-    let admin = TokenKind::Admin;
+    onward
+}
+
+/// A standby's request for the leader.
+fn onward(page: &Page, address: &Address, request: &Parts) -> Builder {
+    let (mut onward, admin) = (readdressed(address, request), TokenKind::Admin);
     if let Some(token) = admin.find(&request.headers).filter(|token| page.security.accepts(admin, token)) {
         // A leader of an earlier release reads only this header.
         onward = onward.header(header::AUTHORIZATION, [b"Bearer ", token].concat());
     }
-    onward.header(ORIGIN, Peer::of(&request.extensions).to_string()).body(())
+    onward.header(ORIGIN, Peer::of(&request.extensions).to_string())
 }

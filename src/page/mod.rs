@@ -4,6 +4,7 @@ mod assets;
 mod drain;
 mod feed;
 mod forward;
+pub(crate) mod local;
 mod map;
 mod parts;
 mod source;
@@ -12,6 +13,8 @@ pub(crate) use assets::{document, wants_document};
 pub use source::Source;
 
 use crate::cli::status::render_status;
+use axum::body::to_bytes;
+use leasehold_gateway::http::unauthorized;
 use axum::extract::rejection::QueryRejection;
 use axum::extract::{Query, Request, State};
 use axum::http::{StatusCode, header};
@@ -24,7 +27,7 @@ use leasehold_model::routing::shard_of_key;
 use leasehold_model::{Address, ExecutorName, InvalidValue, ShardId, history};
 use leasehold_rpc::blocking;
 use leasehold_rpc::manager::Manager;
-use leasehold_rpc::security::Security;
+use leasehold_rpc::security::{Denied, Security};
 use prometheus_client::registry::Registry;
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -60,10 +63,22 @@ pub fn routes(
         .route("/v1/status", get(status))
         .route("/v1/may-restart", get(may_restart))
         .route("/v1/events", get(feed::events))
-        .layer(map_response(async |response: Response| {
-            ([(header::CACHE_CONTROL, "no-store"), (header::X_CONTENT_TYPE_OPTIONS, "nosniff")], response)
-        }))
+        .layer(map_response(uncached))
         .with_state(page)
+}
+
+async fn uncached(response: Response) -> impl IntoResponse {
+    ([(header::CACHE_CONTROL, "no-store"), (header::X_CONTENT_TYPE_OPTIONS, "nosniff")], response)
+}
+
+/// The usual refusal of a request without a token, with a hint at the command that needs none.
+pub(crate) async fn refusal(denied: Denied) -> Response {
+    let (mut head, body) = unauthorized(denied).into_parts();
+    let body = to_bytes(body, usize::MAX).await.expect("it is in memory");
+    let mut problem: Value = serde_json::from_slice(&body).expect("a problem is JSON");
+    problem["hint"] = json!("under `up`, `shard-manager page` opens this page without a token");
+    head.headers.remove(header::CONTENT_LENGTH);
+    Response::from_parts(head, problem.to_string().into())
 }
 
 /// Whether the page asks, with a proxy's Basic password. A browser forgets that password at each 401.

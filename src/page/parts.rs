@@ -128,6 +128,7 @@ pub(super) fn event(name: &str, part: &impl Serialize) -> String {
 }
 
 fn head(page: &Page, ClusterOverview { status, lease_ms, .. }: &ClusterOverview) -> Value {
+    let objects = status.problems.iter().filter_map(|it| Some((it.to_string(), it.problem.object.as_ref()?)));
     json!({
         "format": FORMAT,
         "cluster": status.cluster,
@@ -136,6 +137,7 @@ fn head(page: &Page, ClusterOverview { status, lease_ms, .. }: &ClusterOverview)
         "lease_ms": lease_ms,
         "summary": status.summary,
         "troubles": status.troubles,
+        "troubled_objects": objects.collect::<Vec<_>>(),
         "notes": status.notes,
         "version": status.version,
         "programs": status.programs.iter().map(|it| (&it.program, it.executors.len())).collect::<Vec<_>>(),

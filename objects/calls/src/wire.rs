@@ -146,6 +146,8 @@ pub enum Operation {
     DropAlarm,
     /// Removes the message, timer or task with this id, which the object has sent.
     DropMessage(i64),
+    /// Runs the failing message, timer or task with this id now. Owners before 0.1.5 do not know it.
+    RetryMessage(i64),
     /// Replaces the running attempts of its tasks. That uses no try.
     RestartTasks,
     /// Stores what its kind's `migrate` makes of its state, if that differs.

@@ -48,6 +48,7 @@ impl Owner {
             Operation::DropAlarm => self.in_turn(&lease, &object, false, deadline).await,
             Operation::RestartTasks => self.watches.restart(&lease, &object, deadline).await,
             Operation::DropMessage(id) => self.drop_message(&lease, &object, id).await,
+            Operation::RetryMessage(id) => self.storage.retry_message(lease.shard(), &object, id).await,
         };
         let (kind, key) = (&*object.kind, &*object.key);
         match &done {

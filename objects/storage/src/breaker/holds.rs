@@ -2,7 +2,7 @@
 
 use super::rules::Breaker;
 use super::stored::FRESH;
-use crate::{Error, RETRIED, Storage, lock, problems};
+use crate::{ObjectId, Error, RETRIED, Storage, lock, problems};
 use futures::FutureExt;
 use futures::future::try_join_all;
 use leasehold_actors::extension::LeaseExt;
@@ -17,6 +17,8 @@ use tokio::time::{Instant, sleep};
 /// If no held work has come this long after its pause, none is left.
 const SHOWN_BEYOND_MS: i64 = 30_000;
 const RETRIED_AT_ONCE: u32 = 1000;
+/// Among so many failing messages of one method and shard, a single one is looked for.
+const MAX_SEARCHED: u32 = 100_000;
 
 fn problem(routine: &Routine) -> Problem {
     let (what, flag) = match &routine.method {
@@ -85,6 +87,25 @@ impl Storage {
             has_any |= self.retry_in_partition(shards, routine, deadline).await?;
         }
         Ok(has_any)
+    }
+
+    /// Ends the pause of one message, timer or task of `sender`. Returns whether it waited after a failure.
+    ///
+    /// # Errors
+    /// The database is away, or the message is locked.
+    pub async fn retry_message(&self, shard: u32, sender: &ObjectId, id: i64) -> Result<bool, Error> {
+        let Some(message) = self.message(shard, id).await?.filter(|it| it.pair.from == *sender) else {
+            return Ok(false);
+        };
+        let routine = Routine { kind: message.pair.to.kind, method: Some(message.method) };
+        let paused = self.partition(shard).store.paused(&self.namespace, &[shard], &routine, MAX_SEARCHED).await;
+        if !paused.map_err(|why| Error::StoreUnavailable(format!("messages: {why}")))?.contains(&id) {
+            return Ok(false);
+        }
+        let noted = self.note(shard, id, Note::Retry(RETRIED)).await;
+        self.look_for_work(shard);
+        let is_noted = noted.map_err(|why| Error::OutcomeUnknown(why.to_string()))?;
+        is_noted.then_some(true).ok_or_else(|| Error::Unreachable(format!("message {id} is locked")))
     }
 
     async fn retry_in_partition(&self, shards: &[u32], routine: &Routine, deadline: Instant) -> Result<bool, Error> {

@@ -141,6 +141,19 @@ impl ClusterValues {
         }
     }
 
+    /// The HTTP port of the manager that serves gRPC at `address`, if it has a row. It changes nothing.
+    ///
+    /// # Errors
+    /// As [`Self::read`].
+    pub async fn http_port(&self, address: &Address) -> Result<Option<u16>, Error> {
+        const PORT: &str = "SELECT http_port FROM leasehold.managers WHERE cluster = $1 AND address = $2";
+        let Database { server, cluster, .. } = &*self.database;
+        let mut session = server.connect_briefly().await.map_err(|failed| server.refused(&failed))?;
+        let query = query_as::<_, (i32,)>(PORT).bind(cluster.as_str()).bind(address.as_str());
+        let ports = server.bounded(look_up(&mut session.connection, query)).await;
+        Ok(ports.map_err(|failed| server.refused(&failed))?.pop().and_then(|(port,)| port.try_into().ok()))
+    }
+
     /// Why no unit can work on this database, with the cure, if that has a name. It changes nothing.
     pub async fn diagnose(&self) -> Option<String> {
         let server = &self.database.server;

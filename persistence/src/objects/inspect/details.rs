@@ -13,11 +13,32 @@ use serde::Deserialize;
 pub const MAX_COLLECTIONS: usize = 32;
 /// The characters that are read of an entry, or of a message's arguments.
 const MAX_VALUE_CHARS: u32 = 1000;
-/// The same for a state. A service can store no more.
-const MAX_STATE_CHARS: u32 = 4 << 20;
+/// The most characters that are read of a state. A service can store no more.
+pub const MAX_STATE_CHARS: u32 = 4 << 20;
+/// The names of users' logs and maps come after this. Those that hold the outputs of tasks begin with `#`, which comes before.
+const FIRST_NAME: &str = "$";
 
 const OF_OBJECT: &str = "namespace = $1 AND kind = $2 AND key = $3";
 const OF_LIFE: &str = "life = (SELECT life FROM lives WHERE namespace = $1 AND kind = $2 AND key = $3)";
+
+/// How much to read of an object. `None` leaves that part out.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Extent {
+    /// Its row and its results, with so many characters or bytes of its state.
+    pub state_chars: Option<u32>,
+    /// Its logs and maps, with so many entries of each.
+    pub entries: Option<u32>,
+    /// So many each of its timers, messages and tasks.
+    pub sent: Option<u32>,
+}
+
+impl Extent {
+    /// The whole state, and up to `limit` items of each list.
+    #[must_use]
+    pub const fn all(limit: u32) -> Self {
+        Self { state_chars: Some(MAX_STATE_CHARS), entries: Some(limit), sent: Some(limit) }
+    }
+}
 
 /// The row of an object.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
@@ -124,36 +145,41 @@ struct FirstEntry {
 }
 
 impl Inspector {
-    /// Reads the object `id` of `shard`, with up to `limit` entries of each log and map, timers, messages and tasks.
-    pub async fn details(&self, namespace: &str, id: &ObjectId, shard: u32, limit: u32) -> Result<Details, Error> {
-        let object = [namespace, &id.kind, &id.key];
-        let (row, results) = (
-            self.row(&object).await?,
-            self.count(&format!("FROM results WHERE {OF_OBJECT} AND idempotency_key <> ''"), &object).await?,
-        );
-        if !self.has_table("lives").await? {
-            return Ok(Details { row, results, ..Details::default() });
+    /// Reads the object `id` of `shard`. What `extent` leaves out is empty.
+    pub async fn details(&self, namespace: &str, id: &ObjectId, shard: u32, extent: Extent) -> Result<Details, Error> {
+        let (object, mut details) = ([namespace, &id.kind, &id.key], Details::default());
+        let has_lives = self.has_table("lives").await?;
+        if let Some(chars) = extent.state_chars {
+            (details.row, details.results) = (self.row(&object, chars).await?, self.results(&object, has_lives).await?);
         }
-        let (collections, has_more_collections) = self.collections(object, limit).await?;
-        let timed = |like| format!("{OF_LIFE} AND life IS NOT NULL AND method {like} '{METHOD_PREFIX}%'");
-        let timers = self.sent(&timed("NOT LIKE"), "due_at", &object, limit).await?;
-        let tasks = self.sent(&timed("LIKE"), "due_at", &object, limit).await?;
-        let of_sender = format!("{OF_OBJECT} AND shard = {shard} AND number IS NOT NULL");
-        let messages = self.sent(&of_sender, "to_kind, to_key, number", &object, limit).await?;
+        if let Some(limit) = extent.entries.filter(|_| has_lives) {
+            (details.collections, details.has_more_collections) = self.collections(object, limit).await?;
+        }
+        if let Some(limit) = extent.sent.filter(|_| has_lives) {
+            let timed = |like| format!("{OF_LIFE} AND life IS NOT NULL AND method {like} '{METHOD_PREFIX}%'");
+            details.timers = self.sent(&timed("NOT LIKE"), "due_at", &object, limit).await?;
+            details.tasks = self.sent(&timed("LIKE"), "due_at", &object, limit).await?;
+            let of_sender = format!("{OF_OBJECT} AND shard = {shard} AND number IS NOT NULL");
+            details.messages = self.sent(&of_sender, "to_kind, to_key, number", &object, limit).await?;
+        }
+        Ok(details)
+    }
+
+    async fn results(&self, object: &[&str], has_outcomes: bool) -> Result<u64, Error> {
+        let results = self.count(&format!("FROM results WHERE {OF_OBJECT}"), object).await?;
         let keyed = format!(
             "FROM outcomes WHERE {OF_OBJECT} AND id >= '{KEYED_PREFIX}' AND id < 'key;' \
              AND id NOT LIKE '{ARGUMENTS_PREFIX}%'"
         );
-        let results = results + self.count(&keyed, &object).await?;
-        Ok(Details { row, collections, has_more_collections, timers, messages, tasks, results })
+        Ok(results + if has_outcomes { self.count(&keyed, object).await? } else { 0 })
     }
 
-    async fn row(&self, object: &[&str]) -> Result<Option<StoredRow>, Error> {
+    async fn row(&self, object: &[&str], chars: u32) -> Result<Option<StoredRow>, Error> {
         let fields = format!(
-            "{}, 'json', substr(CAST(state AS TEXT), 1, {MAX_STATE_CHARS}), 'hex', {}, \
+            "{}, 'json', substr(CAST(state AS TEXT), 1, {chars}), 'hex', {}, \
              'alarm_failures', alarm_failures, 'alarm_retry_at', {}",
             self.summary_fields(),
-            (self.dialect.hex)(&format!("substr(bytes, 1, {MAX_STATE_CHARS})")),
+            (self.dialect.hex)(&format!("substr(bytes, 1, {chars})")),
             (self.dialect.millis)("alarm_retry_at")
         );
         let mut row: Option<StoredRow> =
@@ -180,7 +206,7 @@ impl Inspector {
             format!("FROM stored_entries WHERE {OF_LIFE} AND (name, place) >= ($4, $5) ORDER BY name, place LIMIT 1");
         loop {
             let (name, place) =
-                found.last().map_or(("", ""), |last| (&*last.name, if last.is_log { "m" } else { "n" }));
+                found.last().map_or((FIRST_NAME, ""), |last| (&*last.name, if last.is_log { "m" } else { "n" }));
             let first = self.rows("'name', name, 'place', place", &next, &[namespace, kind, key, name, place]).await?;
             let Some(FirstEntry { name, place }) = first.into_iter().next() else { return Ok((found, false)) };
             if found.len() == MAX_COLLECTIONS {
@@ -199,18 +225,21 @@ impl Inspector {
         }
     }
 
-    async fn sent(&self, which: &str, order: &str, object: &[&str], limit: u32) -> Result<(u64, Vec<Sent>), Error> {
-        let (millis, from) = (self.dialect.millis, format!("FROM messages WHERE {which}"));
-        // The column is added when the first task is used.
-        let task = self.task_record().await?;
-        let fields = format!(
+    /// The fields of a [`Sent`].
+    pub(super) async fn sent_fields(&self) -> Result<String, Error> {
+        let (millis, task) = (self.dialect.millis, self.task_record().await?);
+        Ok(format!(
             "'id', id, 'to_kind', to_kind, 'to_key', to_key, 'method', method, \
              'args', substr(CAST(args AS TEXT), 1, {MAX_VALUE_CHARS}), 'bytes', octet_length(CAST(args AS TEXT)), \
              'due', {}, 'name', name, 'failures', failures, 'retry_at', {}, 'error', error, \
              'task', CAST({task} AS TEXT)",
             millis("due_at"),
             millis("retry_at")
-        );
+        ))
+    }
+
+    async fn sent(&self, which: &str, order: &str, object: &[&str], limit: u32) -> Result<(u64, Vec<Sent>), Error> {
+        let (fields, from) = (self.sent_fields().await?, format!("FROM messages WHERE {which}"));
         let order = format!("ORDER BY failures DESC, {order}");
         let first = format!("FROM messages WHERE id IN (SELECT id {from} {order} LIMIT {limit}) {order}");
         Ok((self.count(&from, object).await?, self.rows(&fields, &first, object).await?))

@@ -1,0 +1,120 @@
+//! Reads objects. Each part of a view has a request of its own, so a slow one leaves the others.
+
+use super::{Error, Local, Parameters, Shared, parameters};
+use crate::operator::namespace::{Namespace, unread};
+use crate::operator::show::{self, Shown};
+use crate::operator::{list, object_id, usage};
+use axum::Json;
+use axum::response::{IntoResponse, Response};
+use leasehold_model::InvalidValue;
+use leasehold_objects_storage::limits::{self, MAX_KEY_BYTES};
+use leasehold_persistence::objects::inspect::{Extent, MAX_STATE_CHARS, Selection, WorkCounts, WorkSelection, WorkState};
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+/// The rows of one page.
+const ROWS: u32 = 50;
+/// The most items of each list of one object.
+const MAX_ITEMS: u32 = 1000;
+/// What is read of a state until its reader asks for all.
+const FOLDED_STATE_CHARS: u32 = 16 << 10;
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+pub(super) struct ListQuery {
+    kind: String,
+    prefix: String,
+    after: String,
+}
+
+impl ListQuery {
+    fn selection(&self) -> Result<Selection<'_>, Error> {
+        let mut given = [("prefix", &self.prefix), ("after", &self.after)].into_iter().filter(|(_, it)| !it.is_empty());
+        given.try_for_each(|(field, text)| limits::check_text(field, text, MAX_KEY_BYTES)).map_err(usage)?;
+        Ok(Selection { prefix: &self.prefix, after: &self.after, limit: ROWS })
+    }
+}
+
+pub(super) async fn kinds(local: Shared, query: Parameters<ListQuery>) -> Result<Json<Value>, Error> {
+    let query = parameters(query)?;
+    let selection = query.selection()?;
+    Ok(Json(list::kinds(&local.connections.database().await?, selection).await?.report))
+}
+
+pub(super) async fn keys(local: Shared, query: Parameters<ListQuery>) -> Result<Json<Value>, Error> {
+    let query = parameters(query)?;
+    let selection = query.selection()?;
+    limits::check_name("kind", &query.kind).map_err(usage)?;
+    Ok(Json(list::keys(&local.connections.database().await?, &query.kind, selection).await?.report))
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "snake_case")]
+enum Part {
+    State,
+    WholeState,
+    Entries,
+    Work,
+    Owner,
+}
+
+#[derive(Deserialize)]
+pub(super) struct ObjectQuery {
+    kind: String,
+    key: String,
+    part: Part,
+    limit: Option<u32>,
+}
+
+/// The JSON of `objects show`, with one part filled in.
+pub(super) async fn object(local: Shared, query: Parameters<ObjectQuery>) -> Result<Response, Error> {
+    let ObjectQuery { kind, key, part, limit } = parameters(query)?;
+    let (id, limit, mut extent, mut https) = (object_id(&kind, &key)?, limit.unwrap_or(10), Extent::default(), None);
+    if !(1..=MAX_ITEMS).contains(&limit) {
+        return Err(InvalidValue::new("limit", limit, "1 to 1000").into());
+    }
+    match part {
+        Part::State => extent.state_chars = Some(FOLDED_STATE_CHARS),
+        Part::WholeState => extent.state_chars = Some(MAX_STATE_CHARS),
+        Part::Entries => extent.entries = Some(limit),
+        Part::Work => extent.sent = Some(limit),
+        Part::Owner => https = Some(local.options.https.clone()),
+    }
+    let connections = &local.connections;
+    let namespace = if https.is_some() { connections.namespace().await? } else { connections.database().await? };
+    let shown = Shown::read(&namespace, &id, extent, https).await?;
+    Ok(Json(show::json::of(&shown).with_values_as_text()).into_response())
+}
+
+pub(super) async fn counts(local: Shared) -> Result<Json<WorkCounts>, Error> {
+    let Namespace { name, inspector, .. } = local.connections.database().await?;
+    Ok(Json(inspector.work_counts(&name, now()).await.map_err(unread)?))
+}
+
+pub(super) async fn failures(local: Shared) -> Result<Json<Value>, Error> {
+    work(&local, WorkSelection::Failures).await
+}
+
+#[derive(Deserialize)]
+pub(super) struct TasksQuery {
+    kind: String,
+    task: String,
+    state: WorkState,
+}
+
+pub(super) async fn tasks(local: Shared, query: Parameters<TasksQuery>) -> Result<Json<Value>, Error> {
+    let TasksQuery { kind, task, state } = parameters(query)?;
+    limits::check_name("kind", &kind).and(limits::check_name("task", &task)).map_err(usage)?;
+    work(&local, WorkSelection::Tasks(&kind, &task, state)).await
+}
+
+async fn work(local: &Local, selection: WorkSelection<'_>) -> Result<Json<Value>, Error> {
+    let Namespace { name, inspector, .. } = local.connections.database().await?;
+    let rows = inspector.work(&name, selection, now(), ROWS + 1).await.map_err(unread)?;
+    let items = Vec::from_iter(rows.iter().take(ROWS as usize).map(show::json::work));
+    Ok(Json(json!({ "has_more": rows.len() > items.len(), "items": items })))
+}
+
+fn now() -> i64 {
+    chrono::Utc::now().timestamp_millis()
+}
