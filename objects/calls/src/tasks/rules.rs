@@ -162,12 +162,12 @@ impl Recorded {
     }
 
     /// What `on_failure` and the readers of the output get.
-    fn describe(&self, Failure { error, message, code, report }: &Failure) -> Value {
+    fn describe(&self, Failure { error, message, code, .. }: &Failure) -> Value {
         let (id, name) = (self.attempt.id.to_string(), &self.attempt.name);
         json!({"id": id, "name": name, "error": error, "message": message, "code": code})
     }
 
-    fn failed(&self, failure @ Failure { error, message, code }: &Failure, now: i64) -> (TaskChange, Option<String>) {
+    fn failed(&self, failure @ Failure { code, report, .. }: &Failure, now: i64) -> (TaskChange, Option<String>) {
         let Self { definition, record, .. } = self;
         let used_tries = if code.is_some() { definition.tries } else { record.used_tries.saturating_add(1) };
         let (has_failed, why) = (used_tries >= definition.tries, report.summary());
@@ -201,7 +201,8 @@ pub(crate) fn crashed(record: &TaskRecord, together: u32, is_proved: bool, now: 
     };
     let Some(stops) = lone_crashes.checked_sub(LONE_CRASHES) else {
         let pause = if is_proved && crashes == 1 { Duration::ZERO } else { retry_pause(crashes - 1).min(FIRST_STOP) };
-        return waits(&record, later(now, pause), None);
+        let report = ErrorReport::plain("Crashed: its process has ended, or gone silent");
+        return excused(&record, later(now, pause), evidence(&record, report, now));
     };
     let pause = doubled(FIRST_STOP, stops, LONGEST_STOP);
     let report = ErrorReport::plain(&format!("it keeps ending processes, and is stopped for {pause:?}"));

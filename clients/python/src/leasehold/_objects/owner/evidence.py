@@ -1,5 +1,6 @@
 """V5: the causes and the traceback of an error, for operators. The outcome of a call never has them."""
 
+from asyncio import CancelledError
 from traceback import format_exception
 
 from ..._core.channel import Message
@@ -10,7 +11,8 @@ MAX_TRACEBACK_CHARS = 8000
 
 
 def evidence_fields(error: BaseException) -> Message:
-    causes = _causes_of(error)
+    # Every timeout of asyncio has a cancellation as its cause, which explains nothing.
+    causes = [it for it in _causes_of(error) if not isinstance(it, CancelledError)]
     del causes[MAX_CAUSES - 1 : -1]
     texts = [f"{type(it).__name__}: {text_of(it)}".removesuffix(": ")[:MAX_CAUSE_CHARS] for it in causes]
     return {"causes": [well_formed(it) for it in texts], "traceback": well_formed(_traceback_of(error))}
