@@ -72,7 +72,7 @@ MS is Unix milliseconds.
   ["times", N, STEP] -> the last value  STEP is none of the async ones
   ["say", TAG]                          prints its event
   ["reject", CODE]                      refuses on purpose, with that code and the message "no"
-  ["fail", TAG]                         if the file `fail-TAG` exists, fails with the message "planned failure"
+  ["fail", TAG]                         if the file `fail-TAG` exists, fails with "planned failure" and a cause
   ["block", N]                          blocks its thread for N milliseconds
   ["crash", TAG]                        if the file `crash-TAG` exists, ends the process at once
 Only in run_async and /open:
@@ -133,7 +133,7 @@ async def on_alarm(key: str) -> None:
     log("alarm", key)
     await released(key)
     if os.access(f"fail-{key}", os.F_OK):
-        raise PlannedFailure
+        raise PlannedFailure from OSError("planned cause")
     if os.access(f"exit-{key}", os.F_OK):
         sys.exit(3)
     if os.access(f"crash-{key}", os.F_OK):

@@ -96,7 +96,7 @@ async fn on_alarm(counters: Counters, key: String) -> Result<(), CodecError> {
     println!("event alarm {key}");
     released(&key).await;
     if Path::new(&format!("fail-{key}")).exists() {
-        return Err("a planned failure".into());
+        return Err("planned failure: planned cause".into());
     }
     if Path::new(&format!("crash-{key}")).exists() {
         let set_again = counters.open(&key, async |counter| {

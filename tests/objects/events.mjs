@@ -5,7 +5,9 @@ import { setTimeout as sleep } from "node:timers/promises";
 
 const POLL_MS = 10;
 
-export class PlannedFailure extends Error {}
+export class PlannedFailure extends Error {
+  cause = new Error("planned cause");
+}
 
 export const log = (event, value) => writeSync(1, `event ${event} ${value}\n`);
 

@@ -106,7 +106,7 @@ def take(room: Room, step: list[Any]) -> Any:
             raise Rejected("no", code=code)
         case ["fail", tag]:
             if os.access(f"fail-{tag}", os.F_OK):
-                raise PlannedFailure("planned failure")
+                raise PlannedFailure("planned failure") from OSError("planned cause")
         case ["block", ms]:
             time.sleep(ms / 1000)
         case ["crash", tag]:

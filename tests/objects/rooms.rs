@@ -41,6 +41,15 @@ pub fn failure(message: impl ToString) -> Error {
     Error::MethodError { name: "PlannedFailure".to_owned(), message: message.to_string() }
 }
 
+#[derive(Debug, thiserror::Error)]
+#[error("planned failure")]
+pub struct PlannedFailure(#[source] std::io::Error);
+
+/// The step `fail` with a cause, which an [`Error`] cannot have.
+pub fn fail(tag: &str) -> Result<(), PlannedFailure> {
+    if is_planned("fail", tag) { Err(PlannedFailure(std::io::Error::other("planned cause"))) } else { Ok(()) }
+}
+
 /// What Rust's types refuse, the other packages refuse with this error.
 fn typed<V: DeserializeOwned>(value: &Value) -> Result<V, Error> {
     V::deserialize(value).map_err(|why| Error::InvalidField(why.to_string()))
@@ -141,7 +150,9 @@ async fn hold(tag: &str) {
 }
 
 fn run(room: &mut Turn<Room>, steps: Vec<Step>) -> MethodResult<Vec<Value>> {
-    steps.iter().map(|step| Ok(take(room, step)?)).collect()
+    let take =
+        |step: &Step| Ok(if text(step, 0)? == "fail" { json!(fail(text(step, 1)?)?) } else { take(room, step)? });
+    steps.iter().map(take).collect()
 }
 
 fn reverse(room: &mut Turn<Room>, mut data: Bytes) -> MethodResult<Bytes> {

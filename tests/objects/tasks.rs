@@ -1,7 +1,7 @@
 //! The Rust twin of tasks.py, which describes it.
 
 use crate::released;
-use crate::rooms::{ROOMS, RUN, Room, failure, is_planned};
+use crate::rooms::{ROOMS, RUN, Room, fail, failure, is_planned};
 use leasehold_objects::{Error, Method, MethodResult, Methods, Task, TaskDefinition, TaskFailure, Timer, Turn};
 use serde_json::json;
 use std::time::Duration;
@@ -43,7 +43,7 @@ async fn work(task: Task<Room>, tag: String) -> MethodResult<u32> {
     let mut waiting = Waiting(Some((task.clone(), tag.clone())));
     released(&tag).await;
     waiting.0.take();
-    Ok(finish(&task, &tag).await?)
+    finish(&task, &tag).await
 }
 
 async fn talk(task: Task<Room>, tag: String) -> MethodResult<u32> {
@@ -55,19 +55,17 @@ async fn talk(task: Task<Room>, tag: String) -> MethodResult<u32> {
     Ok(result)
 }
 
-async fn finish(task: &Task<Room>, tag: &str) -> Result<u32, Error> {
+async fn finish(task: &Task<Room>, tag: &str) -> MethodResult<u32> {
     if is_planned("crash", tag) {
         std::process::exit(3);
     }
-    if is_planned("fail", tag) {
-        return Err(failure("planned failure"));
-    }
+    fail(tag)?;
     println!("event calling {}", task.key());
     let noted = note(task, "ended").await;
     if matches!(noted, Err(Error::AttemptEnded(_))) {
         println!("event refused {}", task.key());
     }
-    noted.map(|()| task.attempt())
+    Ok(noted.map(|()| task.attempt())?)
 }
 
 fn append(room: &mut Turn<Room>, text: &String) -> MethodResult<()> {

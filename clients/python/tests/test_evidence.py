@@ -1,0 +1,48 @@
+"""V5: what Python tells of a failure. tests/objects has what is stored."""
+
+import json
+
+from leasehold import Kind, TaskFailure
+from rooms import opened
+
+
+async def failure_of(function):
+    """The message that `on_failure` gets, and the error that the holder gets."""
+    jobs = Kind("job", initial=str)
+
+    @jobs.method
+    def gave_up(job, failure: TaskFailure):
+        job.state = failure.message
+
+    work = jobs.task(tries=1, on_failure=gave_up)(function)
+    async with opened(jobs) as shop:
+        async with jobs.open("a") as job:
+            work.start(job)
+        await shop.test.deliver()
+        return await jobs.read("a"), json.loads(shop.sent("attempt_done")[0]["outcome"])["error"]
+
+
+async def v5_causes_are_those_that_python_prints():
+    async def pay(task):
+        try:
+            try:
+                raise KeyError("hidden")
+            except KeyError:
+                raise OSError("expired") from None
+        except OSError:
+            raise ValueError("cannot pay")  # noqa: B904 - the cause is implicit
+
+    message, error = await failure_of(pay)
+    assert (message, ", in pay" in error["traceback"]) == ("cannot pay: OSError: expired", True)
+
+
+async def v5_a_long_cycle_of_causes_is_bounded_and_keeps_its_root():
+    async def pay(task):
+        errors = [ValueError(f"{number}\ud800".ljust(9000, "x")) for number in range(30)]
+        for number, error in enumerate(errors):
+            error.__cause__ = errors[(number + 1) % len(errors)]
+        raise errors[0]
+
+    _, error = await failure_of(pay)
+    assert error["causes"] == [f"ValueError: {it}?".ljust(500, "x") for it in (1, 2, 3, 4, 5, 6, 7, 29)]
+    assert len(error["traceback"].encode()) <= 8192
