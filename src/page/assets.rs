@@ -4,6 +4,7 @@ use crate::http::quality;
 use axum::extract::{Path, Request};
 use axum::http::{StatusCode, header};
 use axum::response::{Html, IntoResponse, Response};
+use leasehold_model::ClusterName;
 
 const POLICY: &str = "default-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
 const STYLES: &str = "text/css; charset=utf-8";
@@ -16,12 +17,14 @@ pub(crate) fn wants_document(request: &Request) -> bool {
 }
 
 pub(crate) fn document() -> Response {
-    document_for("manager")
+    document_for("manager", None)
 }
 
 /// `mode` tells the script who serves it: `manager`, `local` or `read-only`.
-pub(super) fn document_for(mode: &str) -> Response {
+pub(super) fn document_for(mode: &str, cluster: Option<&ClusterName>) -> Response {
     let document = include_str!("assets/index.html").replace("{mode}", mode);
+    // A cluster's name has no character that means anything in HTML.
+    let document = document.replace("{cluster}", cluster.map_or("", |it| it.as_str()));
     ([(header::CONTENT_SECURITY_POLICY, POLICY)], Html(document)).into_response()
 }
 

@@ -92,7 +92,7 @@ fn task(row: &Sent) -> WithValue<'_> {
     let running = record.running.as_ref();
     let fields = json!({
         "id": row.id.to_string(), "task": task, "name": row.name, "state": state, "next_ms": next,
-        "attempt": record.attempts, "used_tries": record.used_tries, "crashes": record.crashes,
+        "attempt": record.attempts, "used_tries": record.used_tries, "crashes": record.crashes, "failures": row.failures,
         "process": running.map(|it| &it.process), "since_ms": running.map(|it| it.since),
         "error": row.error.as_ref().map(|it| &it.summary), "evidence": row.error.as_ref().map(|it| &it.evidence),
     });

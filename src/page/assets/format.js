@@ -13,7 +13,8 @@ export function span(ms) {
 
 export function time(ms) {
   const at = new Date(ms), clock = at.toTimeString().slice(0, 8);
-  return at.toDateString() === new Date().toDateString() ? clock : `${at.toDateString().slice(4, 10)} ${clock}`;
+  const day = at.toDateString().slice(4, at.getFullYear() === new Date().getFullYear() ? 10 : undefined);
+  return at.toDateString() === new Date().toDateString() ? clock : `${day} ${clock}`;
 }
 
 export const listed = (items, most) => items.slice(0, most).join(', ') + (items.length > most ? ' and more' : '');
@@ -38,10 +39,26 @@ export const atLeast = (ms, complete) => (complete || ms == null ? span(ms) : `a
 
 export const amount = (number) => number.toLocaleString('en');
 
+// Counts of objects and entries stop above this: src/page/local/connections.rs.
+const MAX_COUNTED = 100000;
+export const counted = (count) => (count > MAX_COUNTED ? `over ${amount(MAX_COUNTED)}` : amount(count));
+export const plural = (count, one, many = `${one}s`) => `${counted(count)} ${count === 1 ? one : many}`;
+export const capital = (text) => text.replace(/./, (first) => first.toUpperCase());
+export const rounded = (number) => amount(number < 100 ? Number(number.toPrecision(2)) : Math.round(number));
+
+export function size(bytes) {
+  if (bytes < 1024) return plural(bytes, 'byte');
+  return bytes < 2 ** 20 ? `${rounded(bytes / 1024)} KiB` : `${rounded(bytes / 2 ** 20)} MiB`;
+}
+
+// Escapes the characters of users' text that are invisible or reorder it.
+export const visible = (text) => text.replace(/(?![\n\t\u200d])[\p{Cc}\p{Cf}]/gu,
+  (found) => found.split('').map((it) => `\\u${it.charCodeAt(0).toString(16).padStart(4, '0')}`).join(''));
+
 // Calls and costs a minute, shown by the second.
 export function rate(perMinute) {
   if (perMinute == null) return 'unknown';
-  return `${amount(perMinute < 6000 ? Number((perMinute / 60).toPrecision(2)) : Math.round(perMinute / 60))}/s`;
+  return `${rounded(perMinute / 60)}/s`;
 }
 
 // orders-2 comes before orders-10.

@@ -1,27 +1,43 @@
-// Calls to the manager, and its event stream (src/page/parts.rs).
+// Calls to the server, and the manager's event stream (src/page/parts.rs).
 import { useEffect, useLayoutEffect, useRef, useState } from './preact-htm.js';
 
 // The form of the parts that this script reads.
 export const FORMAT = 2;
 const SILENCE_MS = 5000;
 const RETRY_MS = 1000;
-const CALL_MS = 10000;
+const { mode } = document.body.dataset;
+// Whether `shard-manager page` or `dev` serves this page. They have deadlines of their own.
+export const IS_LOCAL = mode !== 'manager';
+const CALL_MS = IS_LOCAL ? 120000 : 10000;
+
+export const mayChange = (head) => (IS_LOCAL ? mode !== 'read-only' : head.changes);
+// Says when the secret of the local page's link is refused.
+export const login = new EventTarget();
 
 async function request(path, token, options) {
   // The page cannot tell a join token from an admin token, so it sends it as both. `Authorization` is left to proxies.
   const headers = token ? { 'leasehold-admin-token': token, 'leasehold-join-token': token } : {};
+  if (IS_LOCAL) headers['leasehold-login'] = localStorage.getItem('login') ?? '';
   const response = await fetch(path, { headers, ...options });
   if (response.ok) return response;
   const problem = await response.json().catch(() => ({ detail: `HTTP ${response.status}` }));
   // A proxy's own 401 has no reason, and no token helps against it.
   const needsToken = response.headers.get('www-authenticate') === 'Bearer' && Boolean(problem.reason);
+  if (IS_LOCAL && response.status === 401 && !needsToken) {
+    login.refused = true;
+    login.dispatchEvent(new Event('refused'));
+  }
   throw Object.assign(new Error(problem.detail ?? `HTTP ${response.status}`), { status: response.status, needsToken });
 }
 
-export async function call(path, query, token, method) {
-  const options = { method, signal: AbortSignal.timeout(CALL_MS) };
+export async function call(path, query, token, { method, signal } = {}) {
+  const options = { method, signal: AbortSignal.any([AbortSignal.timeout(CALL_MS), signal].filter(Boolean)) };
   return (await request(`${path}?${new URLSearchParams(query)}`, token, options)).json();
 }
+
+export const post = (path, query, token) => call(path, query, token, { method: 'POST' }).catch((why) => {
+  throw why.status ? why : new Error('No answer: the change may or may not have been made.');
+});
 
 // Reads events until the stream ends, as it does when the leader changes. EventSource would not send the token.
 async function readEvents(token, signal, receive) {

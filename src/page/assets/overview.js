@@ -1,0 +1,125 @@
+// The first view of objects: what fails, and the kinds, methods and tasks.
+import { html, useState } from './preact-htm.js';
+import { objectsAt } from './address.js';
+import { Action } from './changes.js';
+import { amount, capital, counted, rounded, span } from './format.js';
+import { Empty, ObjectLink, Pages, Part, Text, usePart, why } from './parts.js';
+import { Columns } from './widgets.js';
+import { STATES, TaskActions, WorkTable, countOf, groupsOf, otherProblems } from './work.js';
+
+const KINDS_PAUSE_MS = 5000;
+const FAILURES_SHOWN = 5;
+const BARS = 30;
+
+function headline({ data, error }, problems) {
+  if (error) return ['in_doubt', 'It is unknown whether anything fails.'];
+  if (!data) return ['faint', 'Loading…'];
+  const sum = (state, isTask) => groupsOf(data).filter((it) => Boolean(it.task) === isTask).reduce((all, it) => all + (it[state]?.count ?? 0), 0);
+  const say = (count, one, many) => count > 0 && `${amount(count)} ${count === 1 ? one : many}.`;
+  const stored = [say(sum('failed', true), 'task has failed', 'tasks have failed'), say(sum('failing', true), 'task is failing', 'tasks are failing'),
+    say(sum('failing', false), 'message or timer is failing', 'messages or timers are failing')].filter(Boolean);
+  const sentences = [...stored.map((it) => (data.incomplete.includes('failed') ? `At least ${it}` : it)),
+    say(problems.length, 'problem needs attention', 'problems need attention')].filter(Boolean);
+  return sentences.length ? ['in_doubt', sentences.join(' ')] : ['served', 'No task, message or timer is failing.'];
+}
+
+function Summary({ counts }) {
+  const { data, error } = usePart('problems'), problems = otherProblems(error ? [] : data?.problems);
+  const [level, sentence] = headline(counts, problems), isWell = !error && !['in_doubt', 'not_served'].includes(data?.summary?.level);
+  const cluster = error ? 'No manager answers. Objects are shown as the database has them.' : data?.summary?.sentence;
+  return html`<section id="summary" class=${isWell ? level : 'in_doubt'}>
+    <p id="sentence">${sentence}</p>
+    <p title=${error ? why(error) : ''}>${cluster} <a href="#">See the cluster</a></p>
+    ${problems.length > 0 && html`<ul>${problems.map(({ what, object, executor, advice }) => html`<li>
+      ${capital(what)}${object && html`: <${ObjectLink} to=${object} />`} on ${executor}: <${Text} of=${advice} />
+    </li>`)}</ul>`}
+  </section>`;
+}
+
+function Kinds({ address }) {
+  const tile = ({ kind, objects }) => html`<a key=${kind} href=${objectsAt({ kind })}>${kind} <b>${counted(objects)}</b></a>`;
+  const show = ({ kinds, next }) => html`
+    ${kinds.length ? html`<div class="tiles">${kinds.map(tile)}</div>` : html`<${Empty}>No object is stored yet. One appears here with its first change.<//>`}
+    <${Pages} address=${address} next=${next} />`;
+  return html`<${Part} id="kinds" title="Kinds" part=${usePart('kinds', { after: address.after ?? '' }, KINDS_PAUSE_MS)} show=${show} />`;
+}
+
+function Failures({ counts }) {
+  const part = usePart('failures'), [all, setAll] = useState(false);
+  const ofMethod = ({ kind, method, failing }) => html`<p class="line" key="${kind}/${method}">
+    <span>Failing messages and timers for <b>${kind}.${method}</b>: ${countOf(counts.data, 'failing', failing)}</span>
+    <${Action} label="Retry all" what="messages for ${kind}.${method}" effect="Its failing and held messages and timers run again now."
+      change=${{ verb: 'retry', kind, flag: 'method', value: method }} />
+  </p>`;
+  const about = ({ items, has_more: hasMore }) => html`
+    ${(hasMore || (!all && items.length > FAILURES_SHOWN)) && html`<span class="faint">the newest ${all ? items.length : FAILURES_SHOWN}</span>`}
+    ${items.length > FAILURES_SHOWN && html`<button class="end" onClick=${() => setAll(!all)}>${all ? 'Show fewer' : 'Show more'}</button>`}`;
+  const show = ({ items }) => html`
+    <${WorkTable} items=${all ? items : items.slice(0, FAILURES_SHOWN)} />
+    ${counts.data && groupsOf(counts.data).filter((it) => !it.task).map(ofMethod)}`;
+  return (part.error || part.data?.items.length > 0) && html`<${Part} id="failures" title="Failures" part=${part} about=${about} show=${show} />`;
+}
+
+const total = (numbers) => numbers.reduce((sum, it) => sum + it, 0);
+const duration = (ms) => (ms == null ? '–' : ms < 1000 ? `${rounded(ms)} ms` : span(ms));
+
+function Method({ method: it, seconds }) {
+  const rates = it.runs.map((count, at) => count / seconds[at]).reverse().slice(0, BARS), most = Math.max(...rates) || 1;
+  const isRecent = it.recent?.count > 0, { count, failed, median_ms: median, p99_ms: p99 } = isRecent ? it.recent : it.total;
+  return html`<tr class=${isRecent ? '' : 'faint'}>
+    <td class="name"><b>${it.kind ? `${it.kind}.${it.method}` : 'unknown methods'}</b></td>
+    <td>
+      <span class="number">${seconds.length ? `${rounded(total(it.runs) / total(seconds))}/s` : '–'}</span>
+      <span class="minutes" aria-hidden="true">${rates.map((rate) => html`<i style=${{ height: `${(100 * rate) / most}%` }} />`)}</span>
+    </td>
+    <td data-label="failed" class=${failed && isRecent ? 'not_served' : ''}>${failed ? rounded((100 * failed) / count) : 0} %</td>
+    <td data-label="median">${duration(median)}</td>
+    <td data-label="p99">${duration(p99)}</td>
+    <td data-label="runs since start">${amount(it.total.count)}</td>
+  </tr>`;
+}
+
+function Methods() {
+  const about = ({ methods, seconds }) => methods.length > 0 && html`
+    ${seconds.length > 0 && html`<span class="faint">in the last ${Math.round(total(seconds))} s</span>`}
+    ${methods.some((it) => !it.recent?.count) && html`<span class="end faint">Grey rows cover the time since the processes started.</span>`}`;
+  const show = ({ methods, seconds, unknown }) => html`
+    ${unknown.length > 0 && html`<p class="in_doubt">▲ Executors that are left out: ${unknown.length}. ${capital(unknown[0])}</p>`}
+    ${methods.length ? html`<div class="rows"><table class="figures">
+      <${Columns} titles=${['Method', 'Rate', 'Failed', 'Median', 'p99', 'Runs since start']} />
+      <tbody>${methods.map((it) => html`<${Method} key="${it.kind}/${it.method}" method=${it} seconds=${seconds} />`)}</tbody>
+    </table></div>` : !unknown.length && html`<${Empty}>No method has run since the processes started.<//>`}`;
+  return html`<${Part} id="methods" title="Methods" part=${usePart('methods')} about=${about} show=${show} />`;
+}
+
+function Tasks({ counts }) {
+  const cell = ({ kind, task, ...found }, state) => html`<td data-label=${state} class="faint">
+    ${found[state] ? html`<a class=${STATES[state].style} href=${objectsAt({ kind, task, state })}>${countOf(counts.data, state, found[state])}</a>`
+      : countOf(counts.data, state)}
+    ${state === 'waiting' && found.waiting && `, the oldest for ${span(Math.max(0, counts.at - found.waiting.first_ms))}`}
+  </td>`;
+  const show = (data) => {
+    const tasks = groupsOf(data).filter((it) => it.task);
+    if (!tasks.length) return html`<${Empty}>${data.incomplete.length ? 'No task is among the rows that were read.' : 'No task runs, waits or has failed.'}<//>`;
+    return html`<div class="rows"><table class="figures">
+      <${Columns} titles=${['Task', ...Object.keys(STATES).map(capital), ' ']} />
+      <tbody>${tasks.map((it) => html`<tr key="${it.kind}/${it.task}">
+        <td class="name"><b>${it.kind}.${it.task}</b></td>
+        ${Object.keys(STATES).map((state) => cell(it, state))}
+        <td><span class="actions"><${TaskActions} group=${it} /></span></td>
+      </tr>`)}</tbody>
+    </table></div>`;
+  };
+  const about = (data) => data.incomplete.length > 0 && html`<span class="end faint">+ There may be more: counting stops at 100,000 rows.</span>`;
+  return html`<${Part} id="tasks" title="Tasks" part=${counts} about=${about} show=${show} />`;
+}
+
+export function Overview({ address }) {
+  const counts = usePart('counts');
+  return html`
+    <${Summary} counts=${counts} />
+    <${Kinds} address=${address} />
+    <${Methods} />
+    <${Tasks} counts=${counts} />
+    <${Failures} counts=${counts} />`;
+}

@@ -1,89 +1,34 @@
-// The operator's page: its frame and its first sentence. Preact writes every value as text.
-import { html, render, useEffect, useLayoutEffect, useMemo, useState } from './preact-htm.js';
-import { span, time } from './format.js';
-import { FORMAT, useCluster, useEvent } from './manager.js';
-import { Shards } from './map.js';
-import { Moves, Reason } from './moves.js';
-import { Placement, Quotas } from './placement.js';
-import { Change, Processes } from './processes.js';
-import { TokenInput, openReason, submitted } from './widgets.js';
+// The operator's page. Preact writes every value as text.
+import { html, render } from './preact-htm.js';
+import { readHash, showsObjects } from './address.js';
+import { Cluster } from './cluster.js';
+import { IS_LOCAL, login, useEvent } from './manager.js';
+import { Objects } from './objects.js';
+import { Command, Header, openReason } from './widgets.js';
 
-function headline({ head, leases, error, standby }, token) {
-  if (error?.needsToken) return ['in_doubt', token ? 'That token was not accepted.' : 'This cluster needs a token.'];
-  if (error?.paused || (!error && !head)) return ['faint', 'Connecting…'];
-  if (error) {
-    const why = error.status ? error.message : standby ? 'the standby or its leader does not answer' : 'this manager does not answer';
-    return ['not_served', `The cluster's state is unknown${leases ? ` since ${time(leases.now_ms)}` : ''}: ${why}.`];
-  }
-  const problems = head.troubles?.length;
-  if (problems && ['served', 'moving'].includes(head.summary?.level)) {
-    return ['in_doubt', `${head.summary.sentence} ${problems === 1 ? '1 problem needs' : `${problems} problems need`} attention.`];
-  }
-  if (head.summary) return [head.summary.level, head.summary.sentence];
-  return ['in_doubt', head.absent?.reason ?? "The cluster's state is unknown."];
-}
-
-function Summary({ cluster, token, setToken }) {
-  const [level, sentence] = headline(cluster, token);
-  const { troubles = [], notes = [], absent, summary, format } = (!cluster.error && cluster.head) || {};
-  // The sentence counts seconds, so screen readers are told only of a change of level.
-  return html`<section id="summary" class=${level}>
-    <p id="sentence">${sentence}</p>
-    <span class="spoken" role="status">${useMemo(() => sentence, [level])}</span>
-    ${absent?.leader_http && html`<p><a href="//${absent.leader_http}/${location.hash}">Open the leader's page</a></p>`}
-    ${troubles.length > 0 && html`<ul>${troubles.map((trouble) => html`<li>${trouble}</li>`)}</ul>`}
-    ${notes.length > 0 && html`<ul id="notes">${notes.map((note) => html`<li>Note: ${note}</li>`)}</ul>`}
-    ${summary && format !== FORMAT && html`<p>The leader runs another release than this page. Reload, or open the leader's own page.</p>`}
-    ${cluster.error?.needsToken && html`<form class="line" onSubmit=${submitted((form) => setToken(form.token))}>
-      <${TokenInput} label="Join or admin token" /><button>Open</button>
-    </form>`}
-  </section>`;
-}
-
-// Digits are a shard and an executor's name is that executor. Anything else, and whatever is in double quotes, is a key.
-function find(text, { head, processes }, setFilter) {
-  const isExecutor = head.missing.includes(text) || processes.some((it) => it.name === text);
-  setFilter(isExecutor ? text : '');
-  if (/^\d+$/.test(text)) openReason({ shard: text });
-  else openReason(text && !isExecutor ? { key: text.replace(/^"(.+)"$/, '$1') } : {});
-}
+const Notice = ({ tab, title, children }) => html`
+  <${Header} tab=${tab} />
+  <main><section class="notice"><h2>${title}</h2>${children}</section></main>`;
 
 function Page() {
-  const [token, setToken] = useState(sessionStorage.getItem('token') ?? '');
-  const [changing, change] = useState(), [selected, select] = useState(), [filter, setFilter] = useState('');
-  const cluster = useCluster(token), { head, leases, error, standby, placement, limits } = cluster;
-  const hash = useEvent(window, 'hashchange', () => location.hash.slice(1));
-  const leads = head?.format === FORMAT && leases && cluster.processes && cluster.map && cluster.moving;
-  useLayoutEffect(() => sessionStorage.setItem('token', token), [token]);
-  useEffect(() => { document.title = head?.cluster ? `${head.cluster} · Leasehold` : 'Leasehold'; }, [head?.cluster]);
-  return html`
-    <header class="line">
-      <h1>Leasehold${leads && html`<span class="faint"> · ${head.cluster}</span>`}</h1>
-      ${leads && html`
-        <span class="faint">
-          led by ${head.leader} for ${span(leases.leading_ms)} · revision ${head.revision} · ${error ? 'not live' : 'live'}
-          ${standby && ` through standby ${standby}`}
-        </span>
-        <form class="end" role="search" onSubmit=${submitted((form) => find(form.text, cluster, setFilter))}>
-          <input id="find" name="text" aria-label="Find a key, shard or executor" placeholder="Find a key, shard or executor  ( / )" />
-        </form>`}
-    </header>
-    <main class=${error ? 'stale' : ''}>
-      <${Summary} cluster=${cluster} token=${token} setToken=${setToken} />
-      ${leads && html`
-        <${Processes} ...${cluster} change=${change} filter=${filter} setFilter=${setFilter} />
-        <${Shards} ...${cluster} selected=${selected} />
-        ${hash ? html`<${Reason} key=${hash} ...${cluster} query=${new URLSearchParams(hash)} token=${token} select=${select} />` : null}
-        ${placement && html`<${Placement} placement=${placement} />`}
-        ${limits?.length > 0 && html`<${Quotas} quotas=${limits} />`}
-        <${Moves} ...${cluster} />
-        ${changing && html`<${Change} process=${changing} head=${head} token=${token} close=${() => change(undefined)} />`}`}
-    </main>`;
+  const hash = useEvent(window, 'hashchange', readHash), refused = useEvent(login, 'refused', () => login.refused);
+  if (refused) {
+    return html`<${Notice} title="You are not logged in">
+      <p>Open the link that <code>shard-manager page</code> or <code>shard-manager dev</code> has printed. Each start prints a new one.</p>
+    <//>`;
+  }
+  if (!showsObjects(hash)) return html`<${Cluster} hash=${hash} />`;
+  if (IS_LOCAL) return html`<${Objects} hash=${hash} />`;
+  return html`<${Notice} tab="Objects" title="Objects are shown by a command">
+    <p>They hold your users' data, so a manager does not serve them. This command reads them from your database, and prints a link.</p>
+    <${Command} words=${['page', '--name', 'NAME', '--store', 'URL']} />
+    <p class="faint">With an application, <b>shard-manager dev</b> has printed that link already.</p>
+  <//>`;
 }
 
 addEventListener('keydown', (event) => {
   if (document.querySelector('dialog')) return;
-  if (event.key === 'Escape' && location.hash) openReason({});
+  if (event.key === 'Escape' && location.hash && !showsObjects(readHash())) openReason({});
   if (event.key === '/' && event.target.tagName !== 'INPUT') {
     event.preventDefault();
     document.getElementById('find')?.select();

@@ -1,0 +1,67 @@
+// A part of a view of objects. Each loads by itself, and says so if it is unknown.
+import { html, useLayoutEffect, useState } from './preact-htm.js';
+import { objectsAt } from './address.js';
+import { time, visible } from './format.js';
+import { call, useEvent } from './manager.js';
+
+const PAUSE_MS = 2000;
+// After a slow answer, the pause is this many times as long as the answer took.
+const PAUSE_PER_READ = 9;
+const MAX_PAUSE_MS = 30000;
+
+const changes = Object.assign(new EventTarget(), { count: 0 });
+export function reloadParts() {
+  changes.count++;
+  changes.dispatchEvent(new Event('change'));
+}
+
+// The last answer as `data`, and `error` if the last request has failed. A hidden tab asks nothing.
+export function usePart(name, query = {}, pause = PAUSE_MS) {
+  const [part, setPart] = useState({});
+  const hidden = useEvent(document, 'visibilitychange', () => document.hidden);
+  const version = useEvent(changes, 'change', () => changes.count);
+  useLayoutEffect(() => {
+    const stop = new AbortController();
+    const read = async () => {
+      if (stop.signal.aborted) return;
+      const began = performance.now();
+      const news = await call(`v1/objects/${name}`, query, '', { signal: stop.signal })
+        .then((data) => ({ data, at: Date.now(), error: null }), (error) => ({ error }));
+      if (stop.signal.aborted) return;
+      setPart((known) => ({ ...known, ...news }));
+      const took = performance.now() - began;
+      setTimeout(read, news.error ? PAUSE_MS + took : Math.max(pause, Math.min(MAX_PAUSE_MS, took * PAUSE_PER_READ)));
+    };
+    if (!hidden) read();
+    return () => stop.abort();
+  }, [name, JSON.stringify(query), hidden, version]);
+  return part;
+}
+
+export const why = (error) => (error.status ? error.message : 'the command that serves this page does not answer');
+
+// `show` draws the data, and `about` what stands beside the title.
+export function Part({ id, title, part: { data, error, at }, about, show, children }) {
+  return html`<section id=${id} aria-busy=${String(!data && !error)}>
+    <div class="line"><h2>${title}</h2>${data && about?.(data)}${children}</div>
+    ${error && html`<p class="in_doubt">▲ Unknown${data && ` since ${time(at)}`}: ${why(error)}</p>`}
+    ${data ? html`<div class=${error ? 'outdated' : ''}>${show(data)}</div>` : !error && html`<p class="faint">Loading…</p>`}
+  </section>`;
+}
+
+export const Empty = ({ children }) => html`<p class="faint">${children}</p>`;
+export const Text = ({ of }) => html`<bdi>${visible(of)}</bdi>`;
+export const ObjectLink = ({ to: { kind, key } }) => html`<a href=${objectsAt({ kind, key })}>${kind}/<${Text} of=${key} /></a>`;
+
+// Where a view is. `children` are its own name.
+export const Trail = ({ kind, children }) => html`<h2 class="trail">
+  <a href=${objectsAt()}>Objects</a><i> / </i>
+  ${kind && html`<a href=${objectsAt({ kind })}>${kind}</a><i> / </i>`}
+  <b>${children}</b>
+</h2>`;
+
+// The links between the pages of a list at `address`.
+export const Pages = ({ address, next }) => (address.after || next) && html`<p class="line">
+  ${address.after && html`<a href=${objectsAt({ ...address, after: '' })}>First page</a>`}
+  ${next && html`<a class="end" href=${objectsAt({ ...address, after: next })}>Next page</a>`}
+</p>`;

@@ -1,6 +1,6 @@
 // What steers placement: the hottest shards, pins and the pause. Also the quotas.
 import { html } from './preact-htm.js';
-import { amount, rate, span } from './format.js';
+import { amount, capital, rate, span } from './format.js';
 import { Badge, Bar, Columns, ShardLink } from './widgets.js';
 
 const PINS_SHOWN = 50;
@@ -33,7 +33,7 @@ export function Placement({ placement: { by, paused, planned_moves: planned, pin
 
 export function Quotas({ quotas }) {
   const fields = ['free', 'held', 'in_use', 'spent', 'written_off', 'waiting'], label = (field) => field.replace('_', ' ');
-  const titles = ['Quota', 'Limit', ...fields.map((field) => label(field).replace(/./, (first) => first.toUpperCase()))];
+  const titles = ['Quota', 'Limit', ...fields.map((field) => capital(label(field)))];
   return html`<section id="quotas">
     <h2>Quotas</h2>
     <div class="rows"><table>

@@ -1,8 +1,8 @@
 // The executors, the other processes, and the dialog that drains.
-import { html, useLayoutEffect, useMemo, useRef, useState } from './preact-htm.js';
+import { html, useMemo, useState } from './preact-htm.js';
 import { atLeast, badge, naturally, ranges, rate, span } from './format.js';
-import { call, useAnswer } from './manager.js';
-import { Badge, Bar, Columns, Command, Failure, TokenInput, submitted } from './widgets.js';
+import { IS_LOCAL, mayChange, post, useAnswer } from './manager.js';
+import { Badge, Bar, Columns, Command, Failure, TokenInput, submitted, useDialog } from './widgets.js';
 
 // So many rows are in view at once.
 const IN_VIEW = 10;
@@ -47,7 +47,7 @@ function Others({ head }) {
     ${others.length > 0 && html`<p class="faint">${others.join(' · ')}</p>`}
     <p class="line faint">
       <span id="versions">Versions: leader ${head.version}${versions.length > 0 && ` · executors ${versions.join(', ')}`}</span>
-      ${!head.changes && html`<span class="end">Read-only. Set admin.token_file to drain executors from here.</span>`}
+      ${!mayChange(head) && html`<span class="end">Read-only.${!IS_LOCAL && ' Set admin.token_file to drain executors from here.'}</span>`}
     </p>`;
 }
 
@@ -72,7 +72,7 @@ export function Processes({ head, processes, leases, moves, change, filter, setF
       <td data-label="lease">${it.id ? meter(span(left), left / head.lease_ms, it.doubt ? 'var(--warn)' : 'var(--faint)') : 'lapsed'}</td>
       <td data-label="not served">${gap(it.name)}</td>
       <td class="text ${it.level}">${it.state}</td>
-      <td>${head.changes && it.id && html`<button aria-label="${verb} ${it.name}" onClick=${() => change(it)}>${verb}</button>`}</td>
+      <td>${mayChange(head) && it.id && html`<button aria-label="${verb} ${it.name}" onClick=${() => change(it)}>${verb}</button>`}</td>
     </tr>`;
   };
   const blocker = head.summary.restart_blocker;
@@ -100,21 +100,15 @@ export function Processes({ head, processes, leases, moves, change, filter, setF
 export function Change({ process, head, token, close }) {
   const query = { executor: process.name, draining: !process.draining }, verb = process.draining ? 'Undrain' : 'Drain';
   const plan = useAnswer('v1/drain-plan', query, token, head.revision);
-  const [reason, setReason] = useState(''), [error, setError] = useState(), dialog = useRef();
-  useLayoutEffect(() => {
-    dialog.current.addEventListener('close', close);
-    dialog.current.showModal();
-  }, []);
-  const done = () => dialog.current?.close();
-  const failed = (why) => setError(why.status ? why : new Error('No answer: the change may or may not have been made.'));
-  const apply = (form) => call('v1/drain', { ...query, reason }, form.token, 'POST').then(done, failed);
+  const [reason, setReason] = useState(''), [error, setError] = useState(), [dialog, done] = useDialog(close);
+  const apply = (form) => post('v1/drain', { ...query, reason }, form.token).then(done, setError);
   return html`<dialog ref=${dialog} aria-labelledby="change"><form onSubmit=${submitted(apply)}>
     <h2 id="change">${verb} ${process.name}</h2>
     ${plan.shards && html`<p>
       ${plan.shards.length ? `Shards that would move (${plan.shards.length}): ${ranges(plan.shards)}.` : 'No shard would move.'}
     </p>`}
     <label>Reason <input required maxlength="256" onInput=${(event) => setReason(event.target.value)} /></label>
-    <${TokenInput} label="Admin token" />
+    ${!IS_LOCAL && html`<${TokenInput} label="Admin token" />`}
     <${Command} head=${head} words=${[verb.toLowerCase(), process.name, `--reason=${reason}`]} />
     <${Failure} error=${error ?? plan.error} />
     <p class="line"><button disabled=${!plan.shards}>${verb}</button><button type="button" onClick=${done}>Cancel</button></p>

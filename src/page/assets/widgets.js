@@ -1,6 +1,7 @@
 // Small parts that several sections use.
-import { html, useRef } from './preact-htm.js';
+import { html, useEffect, useLayoutEffect, useRef } from './preact-htm.js';
 import { badge, quoted } from './format.js';
+import { IS_LOCAL } from './manager.js';
 
 export function openReason(query) {
   location.hash = new URLSearchParams(query);
@@ -19,8 +20,33 @@ export const Failure = ({ error }) => error && html`<p class="not_served" role="
 export const TokenInput = ({ label }) => html`
   <label>${label} <input name="token" type="password" autocomplete="off" pattern="[!-~]+" required /></label>`;
 
+// `finds` is the label of the find box, if there is one.
+export function Header({ tab, name, finds, find, children }) {
+  useEffect(() => { document.title = name ? `${name} · Leasehold` : 'Leasehold'; }, [name]);
+  const link = (title, href) => html`<a href=${href} aria-current=${title === tab ? 'page' : null}>${title}</a>`;
+  return html`<header class="line">
+    <h1>Leasehold${name && html`<span class="faint"> · ${name}</span>`}</h1>
+    ${tab && html`<nav class="tabs" aria-label="Views">${link('Cluster', '#')}${link('Objects', '#objects')}</nav>`}
+    ${children}
+    ${finds && html`<form class="end" role="search" onSubmit=${submitted((form) => find(form.text))}>
+      <input id="find" name="text" autocomplete="off" aria-label=${finds} placeholder="${finds}  ( / )" />
+    </form>`}
+  </header>`;
+}
+
+// Opens the dialog that gets the returned reference. The returned function closes it.
+export function useDialog(closed) {
+  const dialog = useRef();
+  useLayoutEffect(() => {
+    dialog.current.addEventListener('close', closed);
+    dialog.current.showModal();
+  }, []);
+  return [dialog, () => dialog.current?.close()];
+}
+
+// Beside the local page, a command finds the cluster as that did.
 export function Command({ words, head }) {
-  const manager = head.leader.replace(/^(0\.0\.0\.0|\[::\])/, location.hostname);
+  const manager = head && !IS_LOCAL ? ['--manager', head.leader.replace(/^(0\.0\.0\.0|\[::\])/, location.hostname)] : [];
   const code = useRef();
   const copy = () => {
     getSelection().selectAllChildren(code.current);
@@ -29,7 +55,7 @@ export function Command({ words, head }) {
   };
   return html`<p class="line">
     <span class="faint">In a terminal</span>
-    <code ref=${code}>shard-manager ${[...words, '--manager', manager].map(quoted).join(' ')}</code>
+    <code ref=${code}>shard-manager ${[...words, ...manager].map(quoted).join(' ')}</code>
     <button type="button" onClick=${copy}>Copy</button>
   </p>`;
 }

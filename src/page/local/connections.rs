@@ -17,7 +17,7 @@ const IDLE_FOR: Duration = Duration::from_secs(10);
 
 pub(super) struct Connections {
     /// What was found at the start. The database stays the same, so reading it waits for no search.
-    first: Asked,
+    pub first: Asked,
     search: Option<(Ask, ConfigOptions)>,
     latest: Mutex<(Asked, Instant)>,
     name: Option<String>,

@@ -30,7 +30,6 @@ use leasehold_rpc::server::Access;
 use serde_json::json;
 use std::net::Ipv4Addr;
 use std::sync::Arc;
-use std::time::Duration;
 use tokio::sync::Mutex;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
@@ -61,8 +60,6 @@ pub(crate) struct Options {
 struct Local {
     options: Options,
     login: String,
-    /// For all the queries of one part of a view.
-    read_timeout: Duration,
     connections: Connections,
     methods: Mutex<methods::Samples>,
 }
@@ -85,9 +82,9 @@ impl LocalPage {
             bound => bound?,
         };
         let (login, view) = (random_token(), if asked.store().is_ok() { "objects&" } else { "" });
-        let (link, read_timeout) = (format!("http://{address}/#{view}login={login}"), asked.timeout.saturating_mul(3));
+        let link = format!("http://{address}/#{view}login={login}");
         let connections = Connections::new(asked, search, options.namespace.clone());
-        let local = Arc::new(Local { options, login, read_timeout, connections, methods: Mutex::default() });
+        let local = Arc::new(Local { options, login, connections, methods: Mutex::default() });
         // The cluster's tokens mean nothing here.
         let (routes, mut tasks) = (Guarded::new(routes(&local), &Access::default()), JoinSet::new());
         tasks.spawn(async {
@@ -131,15 +128,18 @@ fn routes(local: &Arc<Local>) -> Router {
 
 async fn root(local: Shared, request: Request) -> Response {
     if assets::wants_document(&request) {
-        return assets::document_for(if local.options.read_only { "read-only" } else { "local" });
+        let mode = if local.options.read_only { "read-only" } else { "local" };
+        return assets::document_for(mode, local.connections.first.cluster());
     }
     "This page needs a browser with JavaScript. In a terminal, use `shard-manager status` and `shard-manager objects`.\n"
         .into_response()
 }
 
+/// Each query gets `--timeout`, and all those of one request get three times that.
 async fn in_time(local: Shared, request: Request, next: Next) -> Result<Response, Error> {
-    let late = |_| Error(StatusCode::GATEWAY_TIMEOUT, format!("no answer within {:?}", local.read_timeout));
-    timeout(local.read_timeout, next.run(request)).await.map_err(late)
+    let within = local.connections.first.timeout.saturating_mul(3);
+    let late = |_| Error(StatusCode::GATEWAY_TIMEOUT, format!("no answer within {within:?}"));
+    timeout(within, next.run(request)).await.map_err(late)
 }
 
 fn parameters<T>(query: Parameters<T>) -> Result<T, Error> {

@@ -166,7 +166,7 @@ impl Inspector {
     }
 
     async fn results(&self, object: &[&str], has_outcomes: bool) -> Result<u64, Error> {
-        let results = self.count(&format!("FROM results WHERE {OF_OBJECT}"), object).await?;
+        let results = self.count(&format!("FROM results WHERE {OF_OBJECT} AND idempotency_key <> ''"), object).await?;
         let keyed = format!(
             "FROM outcomes WHERE {OF_OBJECT} AND id >= '{KEYED_PREFIX}' AND id < 'key;' \
              AND id NOT LIKE '{ARGUMENTS_PREFIX}%'"
