@@ -511,16 +511,18 @@ test-alerts: ## check and test the alert rules, and parse the dashboard's querie
 	$(ISOLATED) tests/release/alerts.py
 
 .PHONY: page-tools test-page screenshots
-page-tools: protoc
-	@scripts/install.sh chromium:chromium nodejs:node npm:npm etcd-server:etcd
-	@[ -d target/page/node_modules ] || npm install --prefix target/page --ignore-scripts --no-audit --no-fund playwright-core@1.66.1
-	$(BUILD) --example page-hosts
+# BIN names a folder with the binaries and examples/page-hosts, to use instead of building them.
+page-tools: $(if $(BIN),,protoc) browser
+	@scripts/install.sh etcd-server:etcd $(POSTGRES)
+	$(if $(BIN),,$(BUILD) --example page-hosts)
 
-test-page: page-tools ## drive the operator's page in Chromium against real clusters (Node.js 20, a quiet machine)
-	node --test tests/page/page.test.mjs
+test-page: page-tools ## drive the operator's page in Chromium against real clusters (a quiet machine)
+	@scripts/python-env.sh
+	target/python/bin/python -B -m pytest -q tests/up/test_page.py
+	$(NODE_TEST) --test-concurrency=1 tests/page/objects.test.mjs tests/page/page.test.mjs
 
-screenshots: page-tools ## take the pictures of the page in docs/images
-	node tests/page/screenshots.mjs
+screenshots: page-tools ## take the pictures of the page in docs/images; ONLY="objects good load bad" for some
+	scripts/node-env.sh node tests/page/screenshots.mjs $(ONLY)
 
 # The TypeScript package. BIN names a folder of binaries to use instead of building them.
 .PHONY: lint-node test-node test-node-cluster test-node-bursts test-node-dev npm test-npm test-rooms test-chat

@@ -62,6 +62,7 @@ fn every_rule_and_case_has_one_row() {
         ("D", 1..=8),
         ("O", 1..=6),
         ("T", 1..=9),
+        ("V", 1..=6),
     ];
     let cases = [("", 1..=48), ("", 65..=69), ("", 72..=104)];
     for (prefix, numbers) in rules.into_iter().chain(cases) {

@@ -47,6 +47,18 @@ def test_j8_show_has_running_and_waiting_tasks_apart_from_timers_and_drop_stops_
     assert (shared.waiting(key), set(shared.notes(key))) == (1, {"begun 1"})
 
 
+@pytest.mark.only("python")
+def test_j8_retry_takes_one_failed_task_by_its_id_and_no_timer_that_has_not_failed(shared: Cluster) -> None:
+    fail(shared, key := shared.key())
+    shared.owner.run(key, timer(key, after=HOUR_MS))
+    [task], [healthy] = tasks(shared, key), report(shared, "show", "room", key)["timers"]["items"]
+    assert objects(shared, "retry", "room", key, "--message", healthy["id"]).returncode == FAILED
+    output(objects(shared, "drop", "room", key, "--message", healthy["id"]))
+    output(objects(shared, "retry", "room", key, "--message", task["id"]))
+    assert shared.final_notes(key) == ended_by(2)
+    shared.shows()
+
+
 def test_j3_a_failed_task_stays_and_status_names_it_also_after_a_move_until_it_is_retried(shared: Cluster) -> None:
     fail(shared, key := shared.key())
     shared.shows(("task failed", key))

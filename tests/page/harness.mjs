@@ -10,7 +10,8 @@ import { basename, join, resolve } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
 
 const PATIENCE_MS = 60000;
-const binary = (name) => resolve(process.env.CARGO_TARGET_DIR ?? 'target', 'debug', name);
+export const BIN = resolve(process.env.BIN || join(process.env.CARGO_TARGET_DIR ?? 'target', 'debug'));
+export const binary = (name) => join(BIN, name);
 export const TOKENS = { admin: 'the-admin-token-of-this-test', join: 'the-join-token-of-this-test' };
 
 export function launch() {
@@ -43,16 +44,54 @@ async function freeUrl() {
   return `http://127.0.0.1:${port}`;
 }
 
-export class Cluster {
-  folder = mkdtempSync(join(tmpdir(), 'leasehold-page-'));
-  children = [];
+export async function enter(page, text) {
+  await page.keyboard.insertText(text);
+  await page.keyboard.press('Enter');
+}
+
+export const picture = (page, name) => page.screenshot({ path: `target/page/${name}.png`, fullPage: true });
+
+// The pages of one test.
+export class Tabs {
   pages = [];
-  proxies = [];
   // Script errors, broken content security rules and requests to other hosts.
   faults = [];
 
-  constructor(browser, ...shared) {
+  constructor(browser) {
     this.browser = browser;
+  }
+
+  async open(url, options) {
+    const page = await this.browser.newPage({ viewport: { width: 1600, height: 900 }, ...options });
+    this.pages.push(page);
+    page.on('pageerror', (error) => this.faults.push(error.stack));
+    page.on('console', (line) => /Content Security/.test(line.text()) && this.faults.push(line.text()));
+    page.on('request', (it) => new URL(it.url()).hostname !== '127.0.0.1' && this.faults.push(it.url()));
+    // For work on the script and the styles without a build.
+    if (process.env.FROM_SOURCE) {
+      await page.route('**/page/*', (route) => route.fulfill({ path: `src/page/assets/${basename(route.request().url())}` }));
+    }
+    await page.addInitScript(() => {
+      window.drawings = [];
+      new PerformanceObserver((list) => drawings.push(...list.getEntries().map((it) => it.duration))).observe({ type: 'measure' });
+    });
+    await page.goto(url);
+    return page;
+  }
+
+  async stop() {
+    await Promise.all(this.pages.map((page) => page.close()));
+    if (this.faults.length) throw new Error(this.faults.join('\n'));
+  }
+}
+
+export class Cluster extends Tabs {
+  folder = mkdtempSync(join(tmpdir(), 'leasehold-page-'));
+  children = [];
+  proxies = [];
+
+  constructor(browser, ...shared) {
+    super(browser);
     this.shared = ['cluster.name=orders', 'lease.profile=lan', 'listen.grpc=127.0.0.1:0', 'listen.http=127.0.0.1:0', ...shared];
     for (const [file, token] of Object.entries(TOKENS)) writeFileSync(join(this.folder, file), token, { mode: 0o600 });
   }
@@ -124,29 +163,11 @@ export class Cluster {
     return execFileSync(binary('shard-manager'), args, { cwd: this.folder, env: { LEASEHOLD_MANAGER: this.grpc } }).toString();
   }
 
-  async open(url, options) {
-    const page = await this.browser.newPage({ viewport: { width: 1600, height: 900 }, ...options });
-    this.pages.push(page);
-    page.on('pageerror', (error) => this.faults.push(error.stack));
-    page.on('console', (line) => /Content Security/.test(line.text()) && this.faults.push(line.text()));
-    page.on('request', (it) => new URL(it.url()).hostname !== '127.0.0.1' && this.faults.push(it.url()));
-    // For work on the script and the styles without a build.
-    if (process.env.FROM_SOURCE) {
-      await page.route('**/page/*', (route) => route.fulfill({ path: `src/page/assets/${basename(route.request().url())}` }));
-    }
-    await page.addInitScript(() => {
-      window.drawings = [];
-      new PerformanceObserver((list) => drawings.push(...list.getEntries().map((it) => it.duration))).observe({ type: 'measure' });
-    });
-    await page.goto(url);
-    return page;
-  }
-
   async stop() {
     this.children.forEach((child) => child.kill('SIGKILL'));
-    await Promise.all([...this.children.map((child) => child.ended), ...this.pages.map((page) => page.close())]);
+    await Promise.all(this.children.map((child) => child.ended));
     this.proxies.forEach((server) => server.close().closeAllConnections());
     rmSync(this.folder, { recursive: true });
-    if (this.faults.length) throw new Error(this.faults.join('\n'));
+    await super.stop();
   }
 }

@@ -1,7 +1,7 @@
 // `make test-page`. Some of these tests measure time, so they need a quiet machine.
 import assert from 'node:assert/strict';
 import { after, test } from 'node:test';
-import { Cluster, TOKENS, launch, shows, until } from './harness.mjs';
+import { Cluster, TOKENS, enter, launch, picture, shows, until } from './harness.mjs';
 
 const browser = await launch();
 after(() => browser.close());
@@ -18,11 +18,6 @@ async function serving(t, count, ...settings) {
   const page = await cluster.open(manager.url);
   await shows(page, '#processes', RegExp(`Yes\\.(.*well){${count}}`));
   return { cluster, manager, executors, page };
-}
-
-async function enter(page, text) {
-  await page.keyboard.insertText(text);
-  await page.keyboard.press('Enter');
 }
 
 const cells = (page) => page.evaluate(() => document.querySelector('canvas').toDataURL());
@@ -44,8 +39,6 @@ async function drain(page, name, plan) {
   await enter(page, TOKENS.admin);
   await shows(page, 'dialog', /^$/);
 }
-
-const picture = (page, name) => page.screenshot({ path: `target/page/${name}.png`, fullPage: true });
 
 test('a killed executor shows within a second of its missed renewal, and the moves say who, why and how long', async (t) => {
   const { cluster, executors, page } = await serving(t, 3);
@@ -302,7 +295,7 @@ test('a standby that cannot reach the leader says so, and links to it', async (t
   await shows(page, 'header', /through standby/);
   leader.kill('SIGSTOP');
   await shows(page, '#sentence', RegExp(`standby, and has no answer from the leader ${cluster.grpc}: .*in time`));
-  assert.equal(await page.getByRole('link').evaluate((link) => link.href), `${leader.url}#shard=3`);
+  assert.equal(await page.getByRole('link', { name: 'leader' }).evaluate((link) => link.href), `${leader.url}#shard=3`);
   leader.kill('SIGCONT');
   await shows(page, '#sentence', /no executor is registered/);
 });

@@ -1,7 +1,10 @@
-// `make screenshots`: the good day and the bad day of real clusters, for the README and the manual.
+// `make screenshots`: pictures of real clusters, for the README and the manual.
+import { setTimeout as sleep } from 'node:timers/promises';
 import { Cluster, launch, shows } from './harness.mjs';
+import { Service } from './service.mjs';
 
 const browser = await launch();
+const save = (page, name) => page.screenshot({ path: `docs/images/page-${name}.png`, fullPage: true });
 
 // Saves the page of a new cluster once `stage` has run.
 async function take(name, colorScheme, stage) {
@@ -10,7 +13,7 @@ async function take(name, colorScheme, stage) {
     const manager = await cluster.manager('cluster.shard_count=512', 'admin.token_file=admin', 'rebalance.load_warning=1m');
     const page = await cluster.open(manager.url, { colorScheme, viewport: { width: 1280, height: 600 } });
     await stage(cluster, page, (...words) => cluster.command(...words, '--set=admin.token_file=admin'));
-    await page.screenshot({ path: `docs/images/page-${name}.png`, fullPage: true });
+    await save(page, name);
   } finally {
     await cluster.stop();
   }
@@ -53,10 +56,39 @@ async function badDay(cluster, page) {
   await shows(page, '#sentence', /silent for [5-9]/);
 }
 
+async function objects() {
+  const endings = [], service = new Service({ after: (end) => endings.push(end) }, browser);
+  try {
+    await service.database();
+    await service.up(3);
+    service.expire();
+    for (const line of [['ann', 'Do we ship on Friday?'], ['bob', 'If the tests pass.'], ['ann', 'Let us ask.']]) await service.call('say', 'lobby', ...line);
+    for (const key of ['support', 'lobby']) await service.call('ask', key, 'What is left to do?');
+    for (let at = 0; at < 24; at++) await service.call('record', at ? `call-${at}` : 'lobby', at > 19 ? 3600e3 : 0);
+    const page = await service.tabs.open(await service.page(), { viewport: { width: 1280, height: 600 } });
+    for (let at = 0; await page.locator('#methods tbody tr:first-child i').count() < 24; at++) {
+      const calls = Array.from({ length: 4 + 3 * Math.sin(at / 25) }, (_, nth) => service.call('say', `team-${at % 97}-${nth}`, `user-${at}-${nth}`, 'Hello'));
+      await Promise.all([...calls, sleep(100)]);
+    }
+    await save(page, 'objects');
+    await page.getByRole('link', { name: 'room/lobby' }).click();
+    await page.emulateMedia({ colorScheme: 'dark' });
+    await shows(page, 'main', /Owned by.*caused by.*topic.*Friday/);
+    await save(page, 'object');
+  } finally {
+    for (const end of endings) await end();
+  }
+}
+
+const PICTURES = {
+  objects,
+  good: () => take('good', 'light', goodDay),
+  load: () => take('load', 'light', busyDay),
+  bad: () => take('bad', 'dark', badDay),
+};
+
 try {
-  await take('good', 'light', goodDay);
-  await take('load', 'light', busyDay);
-  await take('bad', 'dark', badDay);
+  for (const name of process.argv.length > 2 ? process.argv.slice(2) : Object.keys(PICTURES)) await PICTURES[name]();
 } finally {
   await browser.close();
 }

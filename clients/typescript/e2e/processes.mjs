@@ -4,10 +4,11 @@ import { once } from "node:events";
 import { chmodSync, chownSync, mkdirSync, mkdtempSync, rmSync } from "node:fs";
 import { createServer } from "node:net";
 import { tmpdir } from "node:os";
-import { join, resolve } from "node:path";
-import { until } from "../../../tests/page/harness.mjs";
+import { join } from "node:path";
+import { BIN, until } from "../../../tests/page/harness.mjs";
 
-export const BIN = resolve(process.env.BIN || join(process.env.CARGO_TARGET_DIR ?? "target", "debug"));
+export { BIN };
+
 const POSTGRES = "/usr/lib/postgresql/15/bin";
 
 export async function freePort(wanted = 0) {

@@ -18,6 +18,7 @@ import deployed
 import growth
 import hot_keys
 import lateness
+import page_views
 import remote_calls
 import tasks
 import turns
@@ -69,6 +70,7 @@ FIGURES = {
     "follow_late_ms": Plan(lateness.of_followers, max, settings=lateness.SETTINGS),
     "task_vs_message": Plan(tasks.against_messages, LOWEST_RATIO),
     "emit_vs_call": Plan(tasks.emits_against_calls, LOWEST_RATIO),
+    "objects_page_ms": Plan(page_views.slowest, max, languages=("python",)),
     "task_late_ms": Plan(tasks.lateness, max, settings=lateness.SETTINGS),
 }
 

@@ -1,6 +1,6 @@
 """An executor with tasks. Usage: `task_runner.py PORT STORE MANAGERS`.
 
-POST /start/WORK/FIRST/END   one turn for each of these keys, which starts a `message`, `task`, `endless` or `timed`
+POST /start/WORK/FIRST/END   one turn for each of these keys, which starts a `message`, `task`, `endless`, `queued` or `timed`
 GET /runs                    how often each of those has begun
 GET /begun                   by key, the Unix milliseconds at which `timed` began
 GET /held                    how many shards it serves
@@ -39,6 +39,11 @@ async def endless(_: Task) -> None:
     await asyncio.Event().wait()
 
 
+@jobs.task(limit=1)
+async def queued(_: Task) -> None:
+    await asyncio.Event().wait()
+
+
 @jobs.task
 async def timed(task: Task) -> None:
     begun[task.key] = time.time() * 1000
@@ -52,7 +57,7 @@ def start(job: Turn[dict], work: str) -> None:
     if work == "message":
         job.send(message, f"to-{job.key}")
     else:
-        {"task": empty, "endless": endless, "timed": timed}[work].start(job)
+        {"task": empty, "endless": endless, "queued": queued, "timed": timed}[work].start(job)
 
 
 @app.post("/start/{work}/{first}/{end}")
