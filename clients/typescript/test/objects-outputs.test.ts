@@ -116,3 +116,11 @@ test("J13: a task must declare its output, and otherwise starts as before", asyn
   assert.equal(await kind.open("a", (turn) => plain.start(turn)), undefined);
   await assert.rejects(cluster.deliver(), /output: the task chat.plain has none/);
 });
+
+test("M3: emit inside a turn is refused", async () => {
+  const kind = new Kind("chat", { initial: () => 0 });
+  const nested = kind.task("nested", { tries: 1, output: true }, (task) => kind.open("a", () => task.emit(1)));
+  const { cluster } = await running([kind]);
+  await kind.open("a", (turn) => nested.start(turn));
+  await assert.rejects(cluster.deliver(), /emit was used inside a turn/);
+});

@@ -17,21 +17,17 @@ import { follow, startFollowing } from "./subscription.js";
 
 /** A log, read through its object's owner. */
 export interface RemoteLog<V> extends EntryReader<number, V> {
-  /** Follows the log from after a number that `append` or `page` has given, or from after a cursor. */
-  follow(options: FollowNumberOptions): AsyncGenerator<Appended<V>, void, undefined>;
   /**
    * Yields each committed append once and in order, through moves and crashes, until this process leaves. It yields no
    * edits. Followers share what it yields, and must not change it.
    * @throws CursorLost if it cannot go on without a gap.
    */
-  follow(options?: FollowOptions): AsyncGenerator<Appended<V>, void, undefined>;
-  /** Like `follow` with a number, but makes the first read at once. */
-  startFollowing(options: FollowNumberOptions): Promise<AsyncGenerator<Appended<V>, void, undefined>>;
+  follow(options?: FollowOptions | FollowNumberOptions): AsyncGenerator<Appended<V>, void, undefined>;
   /**
    * Like `follow`, but makes the first read at once, and does not wait for an entry. Await it before you send the status
    * of an event stream, so that a bad or lost cursor can still become the response.
    */
-  startFollowing(options?: FollowOptions): Promise<AsyncGenerator<Appended<V>, void, undefined>>;
+  startFollowing(options?: FollowOptions | FollowNumberOptions): Promise<AsyncGenerator<Appended<V>, void, undefined>>;
 }
 
 /** What {@link Kind.at} returns. Its reads show committed data, and may be used inside a turn. */
@@ -85,8 +81,8 @@ export class RemoteObject<T, E = AnyEntries> {
   log<Name extends keyof E & string>(name: Name): RemoteLog<E[Name]> {
     return {
       ...this.#entries("log", name),
-      follow: (options: FollowNumberOptions = {}) => follow(() => this.#subscription<E[Name]>(name, options)),
-      startFollowing: (options: FollowNumberOptions = {}) => startFollowing(() => this.#subscription<E[Name]>(name, options)),
+      follow: (options = {}) => follow(() => this.#subscription<E[Name]>(name, options)),
+      startFollowing: (options = {}) => startFollowing(() => this.#subscription<E[Name]>(name, options)),
     };
   }
 

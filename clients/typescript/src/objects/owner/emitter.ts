@@ -1,5 +1,6 @@
 /** Sends the items of one attempt to the holder, which buffers and stores them (J13). */
 
+import { blockAssignment } from "../../core/scope.js";
 import type { Stopwatch, TimedAttempt } from "../../core/stopwatch.js";
 import { unlessAborted } from "../../core/waiting.js";
 import { ObjectError } from "../errors.js";
@@ -34,6 +35,7 @@ export class Emitter {
     try {
       // An item after a refused one would hide the gap from readers.
       this.throwIfFailed();
+      if (blockAssignment()) throw new ObjectError("NESTED_TURN", "emit was used inside a turn, which must not wait for it");
       this.#send(this.#encode(item));
       return this.#room ?? Promise.resolve();
     } catch (error) {
