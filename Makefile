@@ -186,7 +186,7 @@ test-clients: $(if $(BIN),,build-tests) ## drive the Python and TypeScript packa
 
 .PHONY: test-objects demo-bank
 POSTGRES = postgresql-15:/usr/lib/postgresql/15/bin/initdb
-test-objects: $(if $(BIN),,protoc) ## one suite drives objects in Python, Node.js and Rust, on PostgreSQL and SQLite; SHORT=1 is part of `make test`
+test-objects: $(if $(BIN),,protoc) $(if $(SHORT),,browser) ## one suite drives objects in Python, Node.js and Rust, on PostgreSQL and SQLite; SHORT=1 is part of `make test`
 	@scripts/install.sh $(POSTGRES) && scripts/python-env.sh && scripts/node-env.sh
 	$(if $(BIN),,$(BUILD) --example objects-app --example likes)
 	target/python/bin/python -B -m pytest -q tests/selftest/test_teardown.py

@@ -193,6 +193,7 @@ def upgrade(trial: TasksTrial, waiting: set[str]) -> None:
 
 def old_release(trial: TasksTrial, release: Release) -> None:
     """Units of a release without tasks join in mid-answer, and then serve alone. After an upgrade all answers end."""
+    trial.site.application = run_path(HERE / "demo_tasks_calling.py")
     new = trial.start()
     waiting = roll_back(trial, release, new, {"Greet": trial.keys})
     trial.wait(2 * LEASE_S)
