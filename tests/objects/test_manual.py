@@ -34,8 +34,8 @@ async def model(prompt):
 """,
     "node": """
 import assert from "node:assert/strict";
-import { createServer } from "node:http";
-import { connect, join, Kind, Rejected, ShardMiddleware } from "leasehold";
+import { createServer, type IncomingMessage, type ServerResponse } from "node:http";
+import { CursorLost, connect, join, Kind, NotRun, Rejected, ShardMiddleware } from "leasehold";
 import { TestShards } from "leasehold/testkit";
 import type { WebSocket } from "ws";
 import { z } from "zod";
@@ -198,3 +198,21 @@ def test_the_manuals_test_of_messages_passes(language, tmp_path):
 @pytest.mark.only("python")
 def test_the_manuals_test_of_tasks_passes(language, tmp_path):
     run_on_testkit(tmp_path, language, "tasks", samples("tasks", language, "Testing"))
+
+
+@pytest.mark.only("node")
+def test_the_manuals_typescript_sends_an_output_as_an_event_stream_that_resumes(language, tmp_path):
+    check = """
+await new TestShards(undefined, 1, { kinds: [chats] }).assignAll();
+const id = await ask.call("ann", "a b");
+const server = createServer((request, response) => answer("ann", id, request, response));
+await new Promise<void>((listening) => server.listen(PORT, "127.0.0.1", listening));
+async function read(after: string) {
+  const text = await (await fetch("http://127.0.0.1:PORT", { headers: { "last-event-id": after } })).text();
+  return [...text.matchAll(/^id: (.*)\\ndata: (.*)\\n\\n/gm)].map(([, id, data = ""]) => ({ id, ...JSON.parse(data) }));
+}
+const events = await read("");
+assert.deepEqual(events.map((it) => it.value ?? it.status), ["a", "b", "succeeded"]);
+assert.deepEqual(await read(events[0].id), events.slice(1));
+""".replace("PORT", str(free_port()))
+    run_on_testkit(tmp_path, language, "outputs", [*samples("outputs", language, "Send it to a browser"), check])
