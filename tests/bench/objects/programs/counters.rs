@@ -65,7 +65,8 @@ async fn by_sql(State(pool): State<PgPool>, Path((_, key, work)): Work) -> Resul
         sleep(SLOW_WAIT).await;
     }
     let count = match &*work {
-        "transact" => transact(&pool, &key).await,
+        // A caller that leaves during `begin` would return an open transaction to the pool.
+        "transact" => tokio::spawn(async move { transact(&pool, &key).await }).await.expect("it does not panic"),
         "read" => query(&pool, SELECT, &key).await,
         _ => query(&pool, UPSERT, &key).await,
     };
