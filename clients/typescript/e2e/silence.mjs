@@ -9,7 +9,10 @@ async function openRelayed(t, browser, url) {
   const [target, sockets, upgrades] = [new URL(url), [], []];
   const relay = createServer((near) => {
     const far = connect(target.port, target.hostname);
-    sockets.push(near.on("error", () => far.destroy()), far.on("error", () => near.destroy()));
+    sockets.push(
+      near.on("error", () => far.destroy()),
+      far.on("error", () => near.destroy()),
+    );
     near.once("data", (head) => /upgrade: websocket/i.test(head) && upgrades.push([near, far]));
     near.pipe(far).pipe(near);
   });

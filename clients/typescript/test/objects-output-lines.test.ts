@@ -14,7 +14,10 @@ async function emitting(t: TestContext) {
   const kit = await scripted(t, [...OLDER, "outputs"]);
   const { opened, open: finish } = gate();
   const begun: OutputTask[] = [];
-  const work = kit.kind.task("work", { output: true }, (task) => begun.push(task) && opened);
+  const work = kit.kind.task("work", { output: true }, (task) => {
+    begun.push(task);
+    return opened;
+  });
   assert.equal((await kit.expect("task")).keep_output_ms, 3_600_000);
   kit.send({ type: "attempt", attempt: 1, kind: "counter", key: "a", task: "work", args: "[]", id: "9", count: 1 });
   return { ...kit, work, finish, task: await until(() => begun[0]) };
@@ -63,7 +66,10 @@ test("J13: a shared commit lists the output of a task that it also replaces", as
   send(run(1, "ask"), run(2, "ask"));
   const { runs, sends, outputs, entries } = await expect("commit", COMMITTED);
   const ids = [0, 1].map((at) => JSON.parse(runs[at].outcome).result);
-  assert.deepEqual(outputs, ids.map((id) => ({ id, name: "answer", keep_ms: 3_600_000 })));
+  assert.deepEqual(
+    outputs,
+    ids.map((id) => ({ id, name: "answer", keep_ms: 3_600_000 })),
+  );
   assert.deepEqual([sends.length, sends[0].id, entries], [1, ids[1], undefined]);
 });
 
@@ -87,7 +93,10 @@ test("J13: readers share a long poll, but neither their first read nor an end th
 test("M11: a holder without outputs gets no task, start or read that has one", async (t) => {
   const { kind, logs, silent } = await scripted(t, OLDER);
   const work = kind.task("work", { output: true }, () => {});
-  await assert.rejects(kind.open("a", (turn) => work.start(turn)), { code: "UNSUPPORTED" });
+  await assert.rejects(
+    kind.open("a", (turn) => work.start(turn)),
+    { code: "UNSUPPORTED" },
+  );
   await assert.rejects(work.openOutput("a", { id: "9" }), { code: "UNSUPPORTED" });
   await silent();
   assert.match(logs.join(), /lacks the feature "outputs"/);

@@ -2,7 +2,14 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { Kind, type OutputEvent, type OutputOptions, type OutputTask, type OutputTaskDefinition, type Schema } from "leasehold";
+import {
+  Kind,
+  type OutputEvent,
+  type OutputOptions,
+  type OutputTask,
+  type OutputTaskDefinition,
+  type Schema,
+} from "leasehold";
 import { z } from "zod";
 import { running } from "./chat.js";
 import { turns } from "./serving.js";
@@ -65,7 +72,11 @@ test("J13: emits that are not awaited keep their order and their value, and all 
 });
 
 test("J13: a refused item fails its attempt and leaves no gap, although nobody awaits it", async () => {
-  const refused = [[1, /item: .*expected string/], [undefined, /^item: /], ["x".repeat(1024 * 1024), /1048578 bytes/]] as const;
+  const refused = [
+    [1, /item: .*expected string/],
+    [undefined, /^item: /],
+    ["x".repeat(1024 * 1024), /1048578 bytes/],
+  ] as const;
   for (const [bad, why] of refused) {
     const { read } = await streaming((task) => {
       for (const item of ["a", bad, "b"]) void task.emit(item);
@@ -96,7 +107,10 @@ test("J13: openOutput waits for no item, and refuses bad input by its field", as
     output: [{}, { id, name: "answer" }],
     id: [{ id: "0" }, { id: "x" }, { id: String(2n ** 63n) }, { id: 7 as never }],
     name: [{ name: "" }],
-    after: [{ id, after: "nonsense" }, { id, after: 1 as never }],
+    after: [
+      { id, after: "nonsense" },
+      { id, after: 1 as never },
+    ],
   };
   for (const [field, all] of Object.entries(bad)) {
     const refusal = { name: "NotRun", status: 400, body: new RegExp(`"field":"${field}"`) };

@@ -114,7 +114,8 @@ export function checkTask(name: string, settings: TaskSettings, body: unknown): 
   checkUpTo("tries", tries, MAX_TRIES);
   checkUpTo("timeoutMs", timeoutMs, MAX_TASK_TIMEOUT_MS);
   checkUpTo("limit", limit, MAX_TASK_LIMIT);
-  if (output !== undefined && output !== true && !isSchema(output)) refuse("output", output, "a Standard Schema, or true");
+  if (output !== undefined && output !== true && !isSchema(output))
+    refuse("output", output, "a Standard Schema, or true");
   if (keepOutputMs === undefined) return;
   if (!output) refuse("keepOutputMs", keepOutputMs, "it only with the option output");
   checkUpTo("keepOutputMs", keepOutputMs, MAX_KEEP_OUTPUT_MS, MIN_KEEP_OUTPUT_MS);
@@ -164,7 +165,8 @@ export function checkKind<T>(kind: string, options: KindOptions<T>): void {
 }
 
 function checkUpTo(name: string, value: number, max: number, min = 1): void {
-  if (!Number.isInteger(value) || value < min || value > max) refuse(name, value, `a whole number from ${min} to ${max}`);
+  if (!Number.isInteger(value) || value < min || value > max)
+    refuse(name, value, `a whole number from ${min} to ${max}`);
 }
 
 function checkEntryOptions(entries: unknown): void {

@@ -11,7 +11,16 @@ export const NOT_FOUND_CODE = "LEASEHOLD_NOT_FOUND";
 
 /** What a holder can do beyond rows and alarms. */
 export type Feature =
-  "entries" | "calls" | "messages" | "follow" | "operations" | "ends_at_commit" | "tasks" | "keys" | "stopwatches" | "outputs";
+  | "entries"
+  | "calls"
+  | "messages"
+  | "follow"
+  | "operations"
+  | "ends_at_commit"
+  | "tasks"
+  | "keys"
+  | "stopwatches"
+  | "outputs";
 export type Greeting = Omit<Hello, "features"> & { features?: Feature[] };
 
 export interface Address {

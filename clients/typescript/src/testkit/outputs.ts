@@ -64,7 +64,12 @@ export class TestOutputs {
 }
 
 /** Gives nothing if a long poll must go on waiting. */
-export function answerOutputReader(line: FollowOutput, row: Row | undefined, now: number, to: number): Answer | Failure | undefined {
+export function answerOutputReader(
+  line: FollowOutput,
+  row: Row | undefined,
+  now: number,
+  to: number,
+): Answer | Failure | undefined {
   const fail = (code: string, message: string): Failure => ({ type: "error", to, code, message });
   if (line.cursor === undefined) {
     const output = row?.outputs.find(line.output, now);
@@ -73,7 +78,8 @@ export function answerOutputReader(line: FollowOutput, row: Row | undefined, now
   }
   const [, position, life, id] = /^(\d+)-(\d+)-([1-9]\d*)$/.exec(line.cursor) ?? [];
   if (id === undefined) return fail("INVALID_FIELD", "after: it is not a cursor of an output");
-  if ("id" in line.output && line.output.id !== id) return fail("INVALID_FIELD", "after: it is a cursor of another task");
+  if ("id" in line.output && line.output.id !== id)
+    return fail("INVALID_FIELD", "after: it is a cursor of another task");
   if (row?.life !== Number(life)) return fail("OBJECT_DELETED", "the cursor's object was deleted");
   const output = row.outputs.find({ id }, now);
   if (!output) return fail("LOG_TRIMMED", "the cursor's output has expired");

@@ -128,7 +128,11 @@ class Feed {
     if (known && !known.abandoned) return known;
     const request: SharedRequest = new SharedRequest(async (abandon) => {
       try {
-        const answer = await poll(this.#caller, { ...this.#source.start, last: undefined, cursor, wait: true }, abandon);
+        const answer = await poll(
+          this.#caller,
+          { ...this.#source.start, last: undefined, cursor, wait: true },
+          abandon,
+        );
         const page = answer && pageOf(answer, this.#source);
         if (page && !abandon.aborted && staysValid(cursor, page)) this.#keep(cursor, request, page);
         return page;

@@ -9,7 +9,11 @@ import type { FollowedEntry, FollowOutput } from "../wire.js";
 import { DEFAULT_TIMEOUT_MS } from "./caller.js";
 import type { Subscription } from "./feed.js";
 
-export function outputSubscription(task: TaskFunction, key: string, options: OutputOptions = {}): Subscription<OutputEvent> {
+export function outputSubscription(
+  task: TaskFunction,
+  key: string,
+  options: OutputOptions = {},
+): Subscription<OutputEvent> {
   task.checkHasOutput();
   checkOptionNames(options, ["id", "name", "after", "timeoutMs", "signal"]);
   checkSignal(options);
@@ -30,7 +34,8 @@ export function outputSubscription(task: TaskFunction, key: string, options: Out
 }
 
 function outputIn({ id, name }: OutputOptions): FollowOutput["output"] {
-  if ((id === undefined) === (name === undefined)) throw new NotRun("INVALID_FIELD", "output: expected either id or name");
+  if ((id === undefined) === (name === undefined))
+    throw new NotRun("INVALID_FIELD", "output: expected either id or name");
   if (name !== undefined) return { name: checkKey("name", name) };
   if (typeof id === "string" && /^[1-9]\d{0,18}$/.test(id) && BigInt(id) < 2n ** 63n) return { id };
   throw new NotRun("INVALID_FIELD", "id: it is not a task's id; expected the string that start has returned");

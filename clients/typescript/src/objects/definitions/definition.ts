@@ -142,7 +142,12 @@ export abstract class Signature {
   }
 
   /** The schema gets the value as it will arrive, so that nothing is stored that its reader refuses. */
-  protected encodeChecked(name: "result" | "item", value: unknown, schema: Schema | undefined, warnings: Warnings): string {
+  protected encodeChecked(
+    name: "result" | "item",
+    value: unknown,
+    schema: Schema | undefined,
+    warnings: Warnings,
+  ): string {
     const text = encodeValue(name, value);
     if (!schema) return text;
     try {

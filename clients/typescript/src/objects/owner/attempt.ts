@@ -88,7 +88,16 @@ export class Attempt {
       this.#checkRunning();
       return this.#function.encodeItem(item, this.#kind.encoding.warnings);
     });
-    const task: OutputTask = { id, key, name, attempt: count, mayHaveBegun: count > 1, signal, call, emit: emitter.emit };
+    const task: OutputTask = {
+      id,
+      key,
+      name,
+      attempt: count,
+      mayHaveBegun: count > 1,
+      signal,
+      call,
+      emit: emitter.emit,
+    };
     const body = (): unknown => this.#function.body(task, ...args);
     try {
       const value = await (this.#trace ? this.#trace.within(body) : body());

@@ -35,7 +35,8 @@ export class Emitter {
     try {
       // An item after a refused one would hide the gap from readers.
       this.throwIfFailed();
-      if (blockAssignment()) throw new ObjectError("NESTED_TURN", "emit was used inside a turn, which must not wait for it");
+      if (blockAssignment())
+        throw new ObjectError("NESTED_TURN", "emit was used inside a turn, which must not wait for it");
       this.#send(this.#encode(item));
       return this.#room ?? Promise.resolve();
     } catch (error) {
