@@ -6,12 +6,12 @@ from contextlib import asynccontextmanager
 from datetime import timedelta
 
 import pytest
-from carts import started
+from carts import idle, started
 from conversation import mock, server
 from conversation.objects import APPROVAL_TIME, Event, conversations
 from leasehold.asgi import ShardMiddleware
 from leasehold.testkit import TestShards
-from support import forever
+from support import forever, until
 from web import calling
 
 ANN, HOUR = "/conversations/ann", timedelta(hours=1)
@@ -117,7 +117,9 @@ async def a_reader_that_takes_nothing_makes_the_server_read_no_further():
         if message.get("body"):
             await forever()
 
-    sending = await started(server.stream(events())({"type": "http"}, forever, send))
+    sending = await started(server.stream(events())({"type": "http", "method": "GET"}, forever, send))
+    await until(lambda: taken or sending.done() and sending.result())
+    await idle()
     sending.cancel()
     await asyncio.wait([sending])
     assert taken == [0]

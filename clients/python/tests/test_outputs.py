@@ -183,7 +183,7 @@ async def j13_a_task_without_an_output_has_no_id_and_no_items():
 async def j13_a_bad_read_names_its_field():
     async with running() as jobs:
         for options in ({}, {"name": "n", "id": "1"}, *({"id": it} for it in (1, "0", "x", str(2**63)))):
-            with raises(NotRun, "INVALID_FIELD", " id"):
+            with raises(NotRun, "INVALID_FIELD", "id"):
                 jobs.work.output("a", **options)
         with raises(NotRun, "INVALID_FIELD", "name"):
             jobs.work.output("a", name="")
