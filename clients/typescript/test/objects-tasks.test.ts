@@ -5,7 +5,16 @@ import { AsyncLocalStorage } from "node:async_hooks";
 import { once } from "node:events";
 import { type TestContext, test } from "node:test";
 import { setImmediate as nextIteration } from "node:timers/promises";
-import { AttemptEnded, Kind, ObjectError, Rejected, type Task, type TaskFailure, type Turn } from "leasehold";
+import {
+  AttemptEnded,
+  Kind,
+  ObjectError,
+  type OutputTask,
+  Rejected,
+  type Task,
+  type TaskFailure,
+  type Turn,
+} from "leasehold";
 import { TestShards } from "leasehold/testkit";
 import { z } from "zod";
 import { COMMITTED, failure, result, scripted } from "./scripted-runs.js";
@@ -151,7 +160,7 @@ test("J7: a holder without the features gets no task, no keys, and each name onc
 test("J2: an attempt calls under its number, and not once its function has returned", async (t) => {
   const { opened, open } = gate();
   const { add, begin, expect, outcome, silent } = await working(t, () => opened.then(() => "done"));
-  const { call, signal: _, ...fields } = await begin(3, { count: 2, name: "answer" });
+  const { call, signal: _, emit: __, ...fields } = (await begin(3, { count: 2, name: "answer" })) as OutputTask;
   assert.deepEqual(fields, { id: "9", key: "a", name: "answer", attempt: 2, mayHaveBegun: true });
   const [sum, line] = await Promise.all([
     call(add, 2),

@@ -23,8 +23,8 @@ function answerFollower(line: FollowLog, row: Row | undefined, to: number): Answ
   const last = row?.entries.logs.get(log) ?? 0;
   let after = 0;
   if (cursor === undefined) {
-    const [oldest] =
-      row?.entries.select({ log, limit: line.last ?? 1, reverse: line.last ? true : undefined }).slice(-1) ?? [];
+    const reverse = line.last ? true : undefined;
+    const oldest = row?.entries.select({ log, limit: line.last ?? 1, reverse, keys_only: true }).at(-1);
     after = oldest ? Number(oldest[0]) - 1 : last;
   } else {
     const [, number, life] = /^(\d+)-(\d+)(?:-0)?$/.exec(cursor) ?? [];
