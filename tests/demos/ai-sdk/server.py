@@ -9,15 +9,14 @@ import leasehold
 from conversation import objects, server
 from sse_starlette import EventSourceResponse
 
-# The client resumes without a cursor. So each stream, like each attempt, first removes the text so far.
-BEGIN = [{"type": "reset-step"}, {"type": "text-start", "id": "answer"}]
+TEXT_START = {"type": "text-start", "id": "answer"}
 
 
 def chunks_of(event: leasehold.OutputEvent[str]) -> list[dict[str, Any]]:
     if event.type == "item":
         return [{"type": "text-delta", "id": "answer", "delta": event.value}]
     if event.type == "restart":
-        return BEGIN
+        return [{"type": "reset-step"}, TEXT_START]
     return [{"type": "text-end", "id": "answer"}, {"type": "finish", "messageMetadata": {"end": event.status}}]
 
 
@@ -30,11 +29,12 @@ async def send(chat: dict[str, Any]) -> EventSourceResponse:
 
 @server.app.get("/api/chat/{key}/stream")
 async def resume(key: str) -> EventSourceResponse:
+    """The client sends no cursor, and builds its message anew."""
     events = await objects.think.output(key, name="answer")
 
     async def lines() -> AsyncIterator[str]:
         # Each account has only one answer here, so its key can name the message.
-        for chunk in ({"type": "start", "messageId": key}, *BEGIN):
+        for chunk in ({"type": "start", "messageId": key}, TEXT_START):
             yield json.dumps(chunk)
         with contextlib.suppress(leasehold.NotRun):  # The client resumes a stream that has had no end.
             async for event in events:

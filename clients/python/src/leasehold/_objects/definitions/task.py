@@ -95,7 +95,8 @@ class TaskDefinition(Generic[*Arguments]):
         """Its name in stored tasks."""
         self.function = function
         """The plain function, which another task can run within its own attempt."""
-        self._announcement = {"type": "task", "kind": kind.name, "task": name} | options.for_holder(kind, str(self))
+        self._announcement: Message = {"type": "task", "kind": kind.name, "task": name}
+        self._announcement |= options.for_holder(kind, str(self))
 
     def start(
         self,
