@@ -163,8 +163,13 @@ class TaskDefinition(Generic[*Arguments]):
 
     if not TYPE_CHECKING:  # A type checker must go on refusing them.
 
-        def output(self, *_: object, **__: object) -> None:
-            """Raises `NotRun`: only a `TaskWithOutput` has one."""
+        def output(self, key: str, /, **options: object) -> None:
+            """Raises `NotRun`: only a `TaskWithOutput` has one.
+
+            Args:
+                key: The key of the task's object.
+                **options: Those of `TaskWithOutput.output`.
+            """
             raise self._no_output()
 
         def __call__(self, *_: object, **__: object) -> None:
