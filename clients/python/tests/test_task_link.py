@@ -160,7 +160,10 @@ async def j3_any_exception_is_an_outcome_and_only_a_rejection_is_not_logged(erro
 
     async with serving(body) as jobs:
         await jobs.begin()
-        assert await jobs.outcome() == outcome
+        found = await jobs.outcome()
+        if "error" in found:
+            assert found["error"].pop("traceback") and isinstance(found["error"].pop("causes"), list)
+        assert found == outcome
         assert caplog.messages == ["attempt 1 of the task job.work of 'a' failed"] * ("error" in outcome)
 
 

@@ -214,14 +214,16 @@ test("an attempt that cannot begin, or is stopped before that, gets a code and u
 });
 
 test("J3: whatever a task throws is an outcome, and is logged unless it is a rejection", async (t) => {
-  const errors = [new Rejected("no", { code: "CARD" }), new ObjectError("OVERLOADED", "busy"), "text"];
+  const busy = new ObjectError("OVERLOADED", "busy");
+  const errors = [new Rejected("no", { code: "CARD" }), busy, "text"];
   const { attempt, send, outcome, logs } = await working(t, () => {
     throw errors.shift();
   });
   send(attempt(1), attempt(2), attempt(3));
   assert.deepEqual(await outcome(), { rejected: { code: "CARD", message: "no" } });
-  assert.deepEqual(await outcome(), { error: { name: "ObjectError", message: "busy" } });
-  assert.deepEqual(await outcome(), { error: { name: "Error", message: "text" } });
+  const error = { name: "ObjectError", message: "busy", causes: [], traceback: busy.stack };
+  assert.deepEqual(await outcome(), { error });
+  assert.deepEqual(await outcome(), { error: { name: "Error", message: "text", causes: [] } });
   assert.equal(logs.filter((line) => line.includes('attempt 1 of the task counter.work of "a" failed')).length, 2);
 });
 

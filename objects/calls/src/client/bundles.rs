@@ -84,6 +84,7 @@ impl Shared {
             | Wants::Operation(_)
             | Wants::WouldMigrate(_)
             | Wants::Turn
+            | Wants::Statistics
             | Wants::Retry { .. }
             | Wants::Heartbeat(_) => false,
         };
