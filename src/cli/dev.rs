@@ -174,7 +174,11 @@ impl DevOptions {
 }
 
 /// With the `store` of an application, it returns the page that shows its objects.
-async fn finish_start(cluster: &Cluster, quotas: Definitions, store: Option<String>) -> Result<Option<LocalPage>, Failure> {
+async fn finish_start(
+    cluster: &Cluster,
+    quotas: Definitions,
+    store: Option<String>,
+) -> Result<Option<LocalPage>, Failure> {
     for (name, definition) in quotas {
         let set = cluster.manager.handle.change_quota(QuotaChange::Set(name, definition)).await;
         set.map_err(|error| Failure::from(error).about("--quota"))?;

@@ -69,7 +69,12 @@ impl Change {
     }
 }
 
-async fn operate(namespace: &Namespace, https: HttpsArgs, id: &ObjectId, operation: Operation) -> Result<Changed, Failure> {
+async fn operate(
+    namespace: &Namespace,
+    https: HttpsArgs,
+    id: &ObjectId,
+    operation: Operation,
+) -> Result<Changed, Failure> {
     let (name, owners) = (problems::name(id), namespace.reach_owners(https).await?);
     let (what, done) = match operation {
         Operation::Delete => (name.to_string(), "deleted"),

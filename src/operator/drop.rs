@@ -12,7 +12,11 @@ use serde_json::json;
 /// How many tasks are read, and dropped, at a time.
 const PAGE: u32 = 64;
 
-pub(super) async fn tasks(namespace: &Namespace, https: HttpsArgs, selection: TaskSelection<'_>) -> Result<Changed, Failure> {
+pub(super) async fn tasks(
+    namespace: &Namespace,
+    https: HttpsArgs,
+    selection: TaskSelection<'_>,
+) -> Result<Changed, Failure> {
     let (owners, TaskSelection { kind, task, key, only_failed }) = (namespace.reach_owners(https).await?, selection);
     let mut dropped = 0;
     // Those that run go last, or waiting ones would begin in their slots.

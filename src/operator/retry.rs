@@ -16,7 +16,13 @@ use tokio::time::{Instant, sleep};
 const POLL: Duration = Duration::from_millis(50);
 const NOTHING_TO_RETRY: &str = "has nothing to retry; `shard-manager status` names what has";
 
-pub(super) async fn all(namespace: &Namespace, https: HttpsArgs, kind: &str, method: Option<&str>, task: Option<&str>) -> Result<Changed, Failure> {
+pub(super) async fn all(
+    namespace: &Namespace,
+    https: HttpsArgs,
+    kind: &str,
+    method: Option<&str>,
+    task: Option<&str>,
+) -> Result<Changed, Failure> {
     let stored = task.map(|task| format!("{METHOD_PREFIX}{task}")).or_else(|| method.map(str::to_owned));
     let routine = Routine { kind: kind.into(), method: stored.map(Into::into) };
     let what = task.map_or_else(|| routine.to_string(), |task| format!("the task {kind}.{task}"));
@@ -27,7 +33,11 @@ pub(super) async fn all(namespace: &Namespace, https: HttpsArgs, kind: &str, met
         change::failure(&what, "retried in part", &Error::OutcomeUnknown(error.to_string()))
     })?;
     let text = if found { format!("{what} is retried") } else { format!("{what} {NOTHING_TO_RETRY}") };
-    Ok(Changed { is_done: found, report: json!({ "kind": kind, "method": method, "task": task, "found": found }), text })
+    Ok(Changed {
+        is_done: found,
+        report: json!({ "kind": kind, "method": method, "task": task, "found": found }),
+        text,
+    })
 }
 
 /// The leader only passes the request on, so this waits until the owner has withdrawn the problem.

@@ -102,7 +102,12 @@ async fn send(page: &Page, address: &Address, request: &Parts, deadline: Instant
 }
 
 /// Sends a request to a manager's HTTP port, and returns what a browser may see of the answer.
-pub(super) async fn exchange(dialer: &Dialer, address: &Address, onward: Builder, deadline: Instant) -> Result<Response, CallError> {
+pub(super) async fn exchange(
+    dialer: &Dialer,
+    address: &Address,
+    onward: Builder,
+    deadline: Instant,
+) -> Result<Response, CallError> {
     let invalid = |error| CallError::Unreachable(format!("the request cannot be passed on: {error}"));
     let onward = onward.body(()).map_err(invalid)?;
     let answer = timeout_at(deadline, dialer.send_http1(address, onward)).await.map_err(|_| late(address))??;

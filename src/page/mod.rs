@@ -14,7 +14,6 @@ pub use source::Source;
 
 use crate::cli::status::render_status;
 use axum::body::to_bytes;
-use leasehold_gateway::http::unauthorized;
 use axum::extract::rejection::QueryRejection;
 use axum::extract::{Query, Request, State};
 use axum::http::{StatusCode, header};
@@ -22,6 +21,7 @@ use axum::middleware::{from_fn_with_state, map_response};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use axum::{Json, Router};
+use leasehold_gateway::http::unauthorized;
 use leasehold_gateway::problem::Problem;
 use leasehold_model::routing::shard_of_key;
 use leasehold_model::{Address, ExecutorName, InvalidValue, ShardId, history};

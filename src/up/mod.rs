@@ -108,7 +108,9 @@ impl Unit {
         }
         let (public, address) = (unit.gateway.as_ref().map(|it| it.http.to_string()), &unit.plan.place.host);
         tracing::info!(name = %unit.plan.manager.config.cluster, public, address, manager = unit.manager.is_some(), "the unit runs");
-        tracing::info!("`shard-manager page` opens the operator's page; give it the --name and the --store of this unit");
+        tracing::info!(
+            "`shard-manager page` opens the operator's page; give it the --name and the --store of this unit"
+        );
         Ok(unit)
     }
 

@@ -34,7 +34,12 @@ pub struct Live {
 
 impl<'a> Shown<'a> {
     /// Reads the database. With `https`, it also asks the managers and the owner.
-    pub async fn read(namespace: &'a Namespace, id: &'a ObjectId, extent: Extent, https: Option<HttpsArgs>) -> Result<Self, Failure> {
+    pub async fn read(
+        namespace: &'a Namespace,
+        id: &'a ObjectId,
+        extent: Extent,
+        https: Option<HttpsArgs>,
+    ) -> Result<Self, Failure> {
         let shard = namespace.shard_of(&id.key).0;
         let stored = namespace.inspector.details(&namespace.name, id, shard, extent).await.map_err(unread)?;
         let live = match https {

@@ -40,11 +40,15 @@ impl Arguments {
         Ok(match (verb, key.map(|key| object_id(&kind, &key)).transpose()?, flag.as_deref(), value) {
             (Verb::Delete, Some(id), None, None) => Change::Operate(id, Operation::Delete),
             (Verb::Drop, Some(id), Some("alarm"), None) => Change::Operate(id, Operation::DropAlarm),
-            (Verb::Drop, Some(id), Some("message"), Some(it)) => Change::Operate(id, Operation::DropMessage(message(it)?)),
+            (Verb::Drop, Some(id), Some("message"), Some(it)) => {
+                Change::Operate(id, Operation::DropMessage(message(it)?))
+            }
             (Verb::Drop, None, Some("task"), Some(task)) => Change::drop_tasks(kind, task, None, false)?,
             (Verb::Retry, Some(id), None, None) => Change::RetryObject(id),
             (Verb::Retry, Some(id), Some("running"), None) => Change::Operate(id, Operation::RestartTasks),
-            (Verb::Retry, Some(id), Some("message"), Some(it)) => Change::Operate(id, Operation::RetryMessage(message(it)?)),
+            (Verb::Retry, Some(id), Some("message"), Some(it)) => {
+                Change::Operate(id, Operation::RetryMessage(message(it)?))
+            }
             (Verb::Retry, None, Some("method"), method @ Some(_)) => Change::retry_all(kind, method, None)?,
             (Verb::Retry, None, Some("task"), task @ Some(_)) => Change::retry_all(kind, None, task)?,
             _ => return Err(Failure::new(Exit::Usage, "flag: it does not fit this verb, key and value")),

@@ -8,7 +8,9 @@ use axum::Json;
 use axum::response::{IntoResponse, Response};
 use leasehold_model::InvalidValue;
 use leasehold_objects_storage::limits::{self, MAX_KEY_BYTES};
-use leasehold_persistence::objects::inspect::{Extent, MAX_STATE_CHARS, Selection, WorkCounts, WorkSelection, WorkState};
+use leasehold_persistence::objects::inspect::{
+    Extent, MAX_STATE_CHARS, Selection, WorkCounts, WorkSelection, WorkState,
+};
 use serde::Deserialize;
 use serde_json::{Value, json};
 

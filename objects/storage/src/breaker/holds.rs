@@ -2,7 +2,7 @@
 
 use super::rules::Breaker;
 use super::stored::FRESH;
-use crate::{ObjectId, Error, RETRIED, Storage, lock, problems};
+use crate::{Error, ObjectId, RETRIED, Storage, lock, problems};
 use futures::FutureExt;
 use futures::future::try_join_all;
 use leasehold_actors::extension::LeaseExt;

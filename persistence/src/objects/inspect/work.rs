@@ -108,11 +108,14 @@ impl Inspector {
             return Ok(all);
         }
         let first = (self.dialect.millis)("min(next_at)");
-        let fields = format!("'kind', to_kind, 'method', method, 'state', state, 'count', count(*), 'first_ms', {first}");
+        let fields =
+            format!("'kind', to_kind, 'method', method, 'state', state, 'count', count(*), 'first_ms', {first}");
         for range in [Range::Failures, Range::Due, Range::Later] {
-            let from = format!("FROM {} GROUP BY to_kind, method, state LIMIT {MAX_GROUPS}", self.scan(range, now).await?);
+            let from =
+                format!("FROM {} GROUP BY to_kind, method, state LIMIT {MAX_GROUPS}", self.scan(range, now).await?);
             let counts: Vec<WorkCount> = self.rows(&fields, &from, &[namespace]).await?;
-            if counts.len() == MAX_GROUPS as usize || counts.iter().map(|it| it.count).sum::<u64>() >= self.max_counted {
+            if counts.len() == MAX_GROUPS as usize || counts.iter().map(|it| it.count).sum::<u64>() >= self.max_counted
+            {
                 all.incomplete.extend(WorkState::ALL.into_iter().filter(|it| it.range() == range));
             }
             all.counts.extend(counts.into_iter().filter(|it| it.state.is_some()));
@@ -121,14 +124,21 @@ impl Inspector {
     }
 
     /// Up to `limit` of those that are counted. Failures begin with the newest, and others with the first that is due.
-    pub async fn work(&self, namespace: &str, selection: WorkSelection<'_>, now: i64, limit: u32) -> Result<Vec<Work>, Error> {
+    pub async fn work(
+        &self,
+        namespace: &str,
+        selection: WorkSelection<'_>,
+        now: i64,
+        limit: u32,
+    ) -> Result<Vec<Work>, Error> {
         if !self.has_table("messages").await? {
             return Ok(Vec::new());
         }
         let (range, condition, parameters) = match selection {
             WorkSelection::Failures => (Range::Failures, "state IS NOT NULL".to_owned(), vec![namespace]),
             WorkSelection::Tasks(kind, task, state) => {
-                let condition = format!("to_kind = $2 AND method = '{METHOD_PREFIX}' || $3 AND state = {}", state.sql());
+                let condition =
+                    format!("to_kind = $2 AND method = '{METHOD_PREFIX}' || $3 AND state = {}", state.sql());
                 (state.range(), condition, vec![namespace, kind, task])
             }
         };
@@ -144,8 +154,12 @@ impl Inspector {
         let timed = |comparison| format!("(life IS NOT NULL OR retry_at IS NOT NULL) AND {TIME} {comparison} {now}");
         let others = format!("WHEN failures > 0 OR method NOT LIKE '{METHOD_PREFIX}%' THEN NULL");
         let (rows, states) = match range {
-            Range::Failures => ("failures > 0".to_owned(), format!("WHEN next_at >= {never} THEN 'failed' ELSE 'failing'")),
-            Range::Due => (timed("<="), format!(r#"{others} WHEN record LIKE '%"running":{{%' THEN 'running' ELSE 'waiting'"#)),
+            Range::Failures => {
+                ("failures > 0".to_owned(), format!("WHEN next_at >= {never} THEN 'failed' ELSE 'failing'"))
+            }
+            Range::Due => {
+                (timed("<="), format!(r#"{others} WHEN record LIKE '%"running":{{%' THEN 'running' ELSE 'waiting'"#))
+            }
             Range::Later => (timed(">"), format!("{others} ELSE 'scheduled'")),
         };
         let (record, limit) = (self.task_record().await?, self.max_counted);

@@ -1,12 +1,12 @@
 //! `shard-manager objects list`. It reads only the database.
 
 use super::NamespaceArgs;
-use crate::operator::list::{self, Listing};
-use crate::operator::text::{count, quoted};
-use crate::operator::usage;
 use crate::cli::config::ConfigOptions;
 use crate::cli::status::when;
 use crate::cli::{Failure, number, show, table};
+use crate::operator::list::{self, Listing};
+use crate::operator::text::{count, quoted};
+use crate::operator::usage;
 use leasehold_objects_storage::limits;
 use leasehold_persistence::objects::inspect::{Selection, Summary};
 

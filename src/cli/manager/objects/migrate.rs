@@ -1,13 +1,13 @@
 //! `shard-manager objects migrate`. Each object's owner stores what `migrate` makes of its state, in a turn (J11).
 
-use crate::operator::change::{self, MAX_REASON};
-use crate::operator::namespace::{HttpsArgs, Namespace, unread};
 use super::rollout::RolloutCheck;
-use crate::operator::text::{count, line, quoted};
 use super::{NamespaceArgs, tell};
-use crate::operator::usage;
 use crate::cli::config::ConfigOptions;
 use crate::cli::{Exit, Failure, Signals, number, show};
+use crate::operator::change::{self, MAX_REASON};
+use crate::operator::namespace::{HttpsArgs, Namespace, unread};
+use crate::operator::text::{count, line, quoted};
+use crate::operator::usage;
 use futures::{StreamExt, stream};
 use leasehold_objects_calls::{Client, Operation};
 use leasehold_objects_storage::{Error, ObjectId, limits};

@@ -3,10 +3,10 @@
 //! An owner with older code finds nothing to change, and no process knows which code is newer. So every owner gets the stored
 //! states, and says which ones its own `migrate` would change.
 
+use crate::cli::{Exit, Failure};
 use crate::operator::change::MAX_REASON;
 use crate::operator::namespace::{Namespace, unread};
 use crate::operator::text::line;
-use crate::cli::{Exit, Failure};
 use leasehold_model::message::RoutingTable;
 use leasehold_model::{ExecutorId, ShardId};
 use leasehold_objects_calls::Client;
