@@ -86,6 +86,7 @@ fn reply(to: u64, answer: Answer) -> Reply {
         Answer::TimedOutcome(..)
         | Answer::MethodTime(_)
         | Answer::Heard
+        | Answer::Statistics(..)
         | Answer::Delivered
         | Answer::DeliveredWith(_)
         | Answer::Failed(..)

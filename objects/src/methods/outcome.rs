@@ -10,7 +10,8 @@ pub(crate) fn text(ended: Result<&str, &Error>) -> Arc<str> {
 }
 
 /// For a task or a message, whose outcome no caller reads.
-pub(crate) fn with_evidence(MethodError(raised): &MethodError) -> Arc<str> {
+pub(crate) fn with_evidence(error: &MethodError) -> Arc<str> {
+    let raised = &error.0;
     failed(&raised.error, raised.causes.clone(), raised.location.map(|it| format!("at {it}")))
 }
 
