@@ -11,7 +11,7 @@ use super::proven_witnesses::ProvenWitnesses;
 use super::servers::{Servers, told};
 use super::{bind, certificate, limits, load_security};
 use crate::cli::{Exit, Failure};
-use crate::http::{self, Guarded, Metrics, Operations};
+use crate::http::{self, Closing, Guarded, Metrics, Operations};
 use crate::page::{self, Source};
 use crate::runtime::on_own_thread;
 use actix::Addr;
@@ -185,8 +185,7 @@ impl ReplicaProcess {
                 servers.spawn(Door { front, standing, stopping, limits, access, open, unreachable }.keep(grpc));
             }
         }
-        servers
-            .serve("HTTP", http::serve(http_listener, routes, connections, servers.shutdown(), http::Closing::PATIENT));
+        servers.serve("HTTP", http::serve(http_listener, routes, connections, servers.shutdown(), Closing::PATIENT));
         tracing::info!(%grpc, %http, "serving");
         Ok(Self { grpc, http, metrics, status, election, ended, signs, witness, _witness_names, servers })
     }
