@@ -28,6 +28,11 @@ class Method(Generic[*Arguments, R]):
         *,
         must_exist: bool = False,
     ) -> None:
+        """`Kind.method` makes it.
+
+        Args:
+            must_exist: It does not run on an object without a row.
+        """
         self._kind, self._requests, self._signature = kind, requests, Signature(kind, "method", name, function)
         if not isinstance(must_exist, bool):
             raise InvalidOption(f"{self}: must_exist must be True or False, not {must_exist!r:.64}")

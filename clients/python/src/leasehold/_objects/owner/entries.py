@@ -113,6 +113,11 @@ class Map(Entries[str, V]):
     __slots__ = ()
 
     def __init__(self, block: Block, name: str, of: Any, migrate: Migrate | None = None) -> None:
+        """`Turn.map` makes it.
+
+        Args:
+            migrate: Gets each entry as JSON before it is decoded.
+        """
         super().__init__(block, "map", name, of, migrate)
 
     def put(self, key: str, value: V, /) -> None:
@@ -127,6 +132,11 @@ class Log(Entries[int, V]):
     __slots__ = ()
 
     def __init__(self, block: Block, name: str, of: Any, migrate: Migrate | None = None) -> None:
+        """`Turn.log` makes it.
+
+        Args:
+            migrate: Gets each entry as JSON before it is decoded.
+        """
         super().__init__(block, "log", name, of, migrate)
 
     @property
