@@ -11,7 +11,7 @@ import { Service } from './service.mjs';
 const browser = await launch();
 after(() => browser.close());
 
-const CAUSE = 'TypeError: fetch failed,? caused by: Error: certificate has expired';
+const CAUSE = 'TypeError: fetch failed,? caused by: certificate has expired';
 const HTML = '<img src=x onerror=alert(1)> & "a/b" #1';
 
 async function units(t, count) {

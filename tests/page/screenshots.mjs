@@ -66,7 +66,8 @@ async function objects() {
     for (const key of ['support', 'lobby']) await service.call('ask', key, 'What is left to do?');
     for (let at = 0; at < 24; at++) await service.call('record', at ? `call-${at}` : 'lobby', at > 19 ? 3600e3 : 0);
     const page = await service.tabs.open(await service.page(), { viewport: { width: 1280, height: 600 } });
-    for (let at = 0; await page.locator('#methods tbody tr:first-child i').count() < 24; at++) {
+    // The methods' figures cover a minute.
+    for (let at = 0, end = Date.now() + 60000; Date.now() < end; at++) {
       const calls = Array.from({ length: 4 + 3 * Math.sin(at / 25) }, (_, nth) => service.call('say', `team-${at % 97}-${nth}`, `user-${at}-${nth}`, 'Hello'));
       await Promise.all([...calls, sleep(100)]);
     }

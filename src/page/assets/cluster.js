@@ -61,7 +61,7 @@ export function Cluster({ hash }) {
   const leads = head?.format === FORMAT && leases && cluster.processes && cluster.map && cluster.moving;
   useLayoutEffect(() => sessionStorage.setItem('token', token), [token]);
   return html`
-    <${Header} tab="Cluster" name=${leads && head.cluster} finds=${leads && 'Find a key, shard or executor'}
+    <${Header} tab="Cluster" cluster=${head?.cluster} finds=${leads && 'Find a key, shard or executor'}
       find=${(text) => find(text, cluster, setFilter)}>
       ${leads && html`<span class="faint">
         led by ${head.leader} for ${span(leases.leading_ms)} · revision ${head.revision} · ${error ? 'not live' : 'live'}

@@ -50,7 +50,7 @@ function Item({ id, sort, item }) {
     <div class="line">
       <${State} of=${state} />
       <span><${Name} item=${item} />${item.kind && (item.kind !== id.kind || item.key !== id.key) && html` to <${ObjectLink} to=${item} />`}</span>
-      <span class="faint">${schedule(item)}${item.crashes > 0 && `, ${plural(item.crashes, 'crash', 'crashes')}`}</span>
+      <span class="faint schedule">${schedule(item)}${item.crashes > 0 && `, ${plural(item.crashes, 'crash', 'crashes')}`}</span>
       <span class="end actions">
         ${state.startsWith('fail') && html`<${Action} what=${what} change=${{ verb: 'retry', ...one }}
           effect=${state === 'failed' ? 'It begins again now, with all its tries.' : 'It runs again now.'} />`}

@@ -24,7 +24,7 @@ export function Objects({ hash }) {
     scrollTo(0, 0);
   }, [place, address.after]);
   return html`
-    <${Header} tab="Objects" name=${document.body.dataset.cluster} finds="Find an object: kind/key" find=${find}>
+    <${Header} tab="Objects" finds="Find an object: kind/key" find=${find}>
       ${!mayChange() && html`<span class="faint">Read-only</span>`}
     <//>
     <${Changes}>

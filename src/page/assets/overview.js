@@ -15,7 +15,7 @@ function headline({ data, error }, problems) {
   if (error) return ['in_doubt', 'It is unknown whether anything fails.'];
   if (!data) return ['faint', 'Loading…'];
   const sum = (state, isTask) => groupsOf(data).filter((it) => Boolean(it.task) === isTask).reduce((all, it) => all + (it[state]?.count ?? 0), 0);
-  const say = (count, one, many) => count > 0 && `${amount(count)} ${count === 1 ? one : many}.`;
+  const say = (count, one, many) => count > 0 && `${amount(count)}\u00a0${count === 1 ? one : many}.`;
   const stored = [say(sum('failed', true), 'task has failed', 'tasks have failed'), say(sum('failing', true), 'task is failing', 'tasks are failing'),
     say(sum('failing', false), 'message or timer is failing', 'messages or timers are failing')].filter(Boolean);
   const sentences = [...stored.map((it) => (data.incomplete.includes('failed') ? `At least ${it}` : it)),
@@ -118,8 +118,8 @@ export function Overview({ address }) {
   const counts = usePart('counts');
   return html`
     <${Summary} counts=${counts} />
+    <${Failures} counts=${counts} />
     <${Kinds} address=${address} />
     <${Methods} />
-    <${Tasks} counts=${counts} />
-    <${Failures} counts=${counts} />`;
+    <${Tasks} counts=${counts} />`;
 }

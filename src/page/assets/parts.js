@@ -5,9 +5,9 @@ import { time, visible } from './format.js';
 import { call, useEvent } from './manager.js';
 
 const PAUSE_MS = 2000;
-// After a slow answer, the pause is this many times as long as the answer took.
+// After two slow answers in a row, the pause is this many times as long as the quicker one took.
 const PAUSE_PER_READ = 9;
-const MAX_PAUSE_MS = 30000;
+const MAX_PAUSE_MS = 15000;
 
 const changes = Object.assign(new EventTarget(), { count: 0 });
 export function reloadParts() {
@@ -22,15 +22,15 @@ export function usePart(name, query = {}, pause = PAUSE_MS) {
   const version = useEvent(changes, 'change', () => changes.count);
   useLayoutEffect(() => {
     const stop = new AbortController();
-    const read = async () => {
+    const read = async (tookBefore = 0) => {
       if (stop.signal.aborted) return;
       const began = performance.now();
       const news = await call(`v1/objects/${name}`, query, '', { signal: stop.signal })
         .then((data) => ({ data, at: Date.now(), error: null }), (error) => ({ error }));
       if (stop.signal.aborted) return;
       setPart((known) => ({ ...known, ...news }));
-      const took = performance.now() - began;
-      setTimeout(read, news.error ? PAUSE_MS + took : Math.max(pause, Math.min(MAX_PAUSE_MS, took * PAUSE_PER_READ)));
+      const took = performance.now() - began, rest = Math.min(MAX_PAUSE_MS, Math.min(took, tookBefore) * PAUSE_PER_READ);
+      setTimeout(read, news.error ? PAUSE_MS + took : Math.max(pause, rest), took);
     };
     if (!hidden) read();
     return () => stop.abort();

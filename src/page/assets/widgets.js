@@ -20,8 +20,12 @@ export const Failure = ({ error }) => error && html`<p class="not_served" role="
 export const TokenInput = ({ label }) => html`
   <label>${label} <input name="token" type="password" autocomplete="off" pattern="[!-~]+" required /></label>`;
 
+// The cluster's name stays once it is known, so that the tabs do not move.
+let name = document.body.dataset.cluster;
+
 // `finds` is the label of the find box, if there is one.
-export function Header({ tab, name, finds, find, children }) {
+export function Header({ tab, cluster, finds, find, children }) {
+  name = cluster || name;
   useEffect(() => { document.title = name ? `${name} · Leasehold` : 'Leasehold'; }, [name]);
   const link = (title, href) => html`<a href=${href} aria-current=${title === tab ? 'page' : null}>${title}</a>`;
   return html`<header class="line">
