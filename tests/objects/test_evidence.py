@@ -4,7 +4,7 @@ import json
 from typing import Any
 
 import pytest
-from cluster import HOUR_MS, SHARDS, Cluster, now_ms, start, tell, timer
+from cluster import HOUR_MS, SHARDS, App, Cluster, now_ms, start, tell, timer
 from test_operators import fail_alarm, objects, report, stored
 
 from testbed.clusters.local import T
@@ -32,6 +32,12 @@ def failed(cluster: Cluster, what: str, key: str) -> dict[str, Any]:
     return read()
 
 
+def kill_last(cluster: Cluster, app: App) -> None:
+    """Returns once the manager knows, so that `show` waits for no owner."""
+    cluster.kill_with_children(app)
+    wait_for("the executors to go", lambda: not cluster.report("status")["executors"], 0.1)
+
+
 def check_each_sort_after_its_process_is_gone(cluster: Cluster) -> None:
     app, began = cluster.owner, now_ms()
     with cluster.files("fail-a"):
@@ -39,7 +45,7 @@ def check_each_sort_after_its_process_is_gone(cluster: Cluster) -> None:
         app.change("a", alarm=began)
         cluster.fails("a", 3)
         failed(cluster, "alarm", "a")
-        cluster.kill_with_children(app)
+        kill_last(cluster, app)
     for what in ("tasks", "messages", "timers", "alarm"):
         evidence = failed(cluster, what, "a")
         assert (evidence["process"], began <= evidence["at_ms"] <= now_ms()) == (app.name, True)
@@ -60,7 +66,6 @@ def test_v5_tasks_messages_timers_and_alarms_keep_their_evidence_after_their_pro
 
 @pytest.mark.only("python", "postgres")
 def test_v5_partitions_keep_it_too(fresh: Cluster) -> None:
-    fresh.apply_schema()
     run(BIN / "shard-manager", "objects", "distribute", "--partitions", 2, "--without-citus", "--store", fresh.store)
     fresh.boot(lease=T)
     with fresh.files("fail-c"):
@@ -74,8 +79,8 @@ def test_v5_partitions_keep_it_too(fresh: Cluster) -> None:
 def test_v5_after_a_move_status_has_the_cause_and_names_the_process_that_ran_it(shared: Cluster) -> None:
     app, key = shared.owner, shared.key()
     with shared.files(f"fail-{key}"):
-        app.run(key, start("single", key))
         fail_alarm(shared, key)
+        app.run(key, start("single", key))
         shared.fails(key)
     shared.move()
 
@@ -106,7 +111,7 @@ def test_v5_a_message_names_its_receiver_also_if_that_crashes(fresh: Cluster) ->
         assert (evidence["process"], SOURCE in evidence["traceback"]) == (fresh.owner.name, True)
         with fresh.files("crash-a"):
             wait_for("the crash", lambda: fresh.waiting(sender, "error LIKE '%may have run%'"))
-            fresh.kill_with_children(fresh.spare)
+            kill_last(fresh, fresh.spare)
     evidence = failed(fresh, "messages", sender)
     assert (evidence["process"], evidence["traceback"]) == (fresh.owner.name, None)
 
@@ -134,7 +139,7 @@ def test_v5_an_alarm_that_keeps_ending_processes_names_the_last(fresh: Cluster) 
             app.kill()
             app = fresh.replace_owner()
         app.logs("alarm", "a")
-        app.kill()
+        kill_last(fresh, app)
     evidence = failed(fresh, "alarm", "a")
     assert (evidence["error"].split(":")[0], evidence["process"]) == ("Crashed", app.name)
 
