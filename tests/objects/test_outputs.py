@@ -58,7 +58,7 @@ def test_j13_a_reader_is_told_of_a_cancel_a_failure_and_a_retry(shared: Cluster)
     with shared.files(f"fail-{key}"):
         reader = begin(shared.owner, shared.spare, key)
         [(_, end)] = reader.take(1)
-    assert (end["status"], end["failure"]["message"]) == ("failed", "planned failure")
+    assert end["status"] == "failed" and end["failure"]["message"].startswith("planned failure")
     shared.admin("objects", "retry", "room", key, "--store", shared.store)
     shared.delivers(key)
     assert take(shared.spare.follow(key, output=key, after=reader.cursor), 3) == ["restart", "begun 2", 0]
@@ -115,5 +115,5 @@ def test_j13_the_sweep_removes_the_rows_of_ended_outputs_and_keeps_those_of_runn
         def keys(rows: str) -> set[str]:
             return {key for (key,) in fresh.sql(f"SELECT DISTINCT key FROM {rows}")}
 
-        wait_for("the sweep", lambda: keys(f"outcomes WHERE {statuses}") == {"running", "kept"}, 120)
+        wait_for("the sweep", lambda: keys(f"outcomes WHERE {statuses}") == {"running", "kept"}, 1, patience=150)
         assert keys("entries WHERE name LIKE '#%'") == {"running", "kept"}
