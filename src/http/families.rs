@@ -50,10 +50,22 @@ impl Families {
             for (field, value) in metadata.iter().filter(|(field, _)| is_open_metrics || *field != "UNIT") {
                 text += &format!("# {field} {name}{suffix} {value}\n");
             }
-            text += samples;
+            if is_open_metrics {
+                text += samples;
+            } else {
+                text.extend(samples.split_inclusive('\n').flat_map(with_plain_bound));
+            }
         }
         text + if is_open_metrics { END } else { "" }
     }
+}
+
+/// Prometheus's own format has `le="2"` for `le="2.0"`, and a scraper would take the two for different series.
+fn with_plain_bound(sample: &str) -> [&str; 2] {
+    let rest = ["{le=\"", ",le=\""].into_iter().find_map(|label| Some(sample.split_once(label)?.1));
+    let end = rest.and_then(|rest| Some(sample.len() - rest.len() + rest.find('"')?));
+    let (before, after) = sample.split_at(end.unwrap_or(0));
+    [before.strip_suffix(".0").unwrap_or(before), after]
 }
 
 fn labelled(series: &str, copy: u32) -> String {

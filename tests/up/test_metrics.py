@@ -72,7 +72,7 @@ def test_v6_a_unit_has_the_outcomes_durations_and_waits_of_each_method_and_task(
     assert seen.sum(RUNS, copy=1) and seen.sum(RUNS, copy=2)
     assert seen.sum(ATTEMPTS, task="narrow", outcome="succeeded") == 4
     for sort, name in (("method", "slow"), ("task", "narrow")):
-        within = [seen.sum(f"objects_{sort}_run_seconds_bucket", le=it, **{sort: name}) for it in (1.0, 2.5, "+Inf")]
+        within = [seen.sum(f"objects_{sort}_run_seconds_bucket", le=it, **{sort: name}) for it in (1, 2.5, "+Inf")]
         assert within == [0, 4, 4], sort
     # The calls queue for one key, and the fourth task for one of three slots.
     assert 5 < seen.sum("objects_method_wait_seconds_sum", method="slow") < 11
