@@ -28,7 +28,7 @@ function Summary({ cluster, token, setToken }) {
   const [level, sentence] = headline(cluster, token);
   const { troubles = [], notes = [], absent, summary, format, troubled_objects: named } = (!cluster.error && cluster.head) || {};
   const objects = new Map(named);
-  const link = (object) => object && html`<a href=${objectsAt(object)}>Open the object</a>`;
+  const link = (object) => object && html`<a href=${objectsAt({ kind: object.kind, key: object.key })}>Open the object</a>`;
   // The sentence counts seconds, so screen readers are told only of a change of level.
   return html`<section id="summary" class=${level}>
     <p id="sentence">${sentence}</p>

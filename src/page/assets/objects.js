@@ -18,8 +18,9 @@ export function Objects({ hash }) {
   const address = Object.fromEntries(new URLSearchParams(hash)), { kind, key, task } = address;
   const View = !kind ? Overview : key ? OneObject : task ? TasksOf : Keys, place = objectsAt({ kind, key, task });
   const main = useRef();
-  // The link that had the focus is gone, so the keyboard goes on at the top of the new view.
+  // The link that had the focus is gone, so the keyboard goes on at the top of the new view. Typing in the filter keeps it.
   useLayoutEffect(() => {
+    if (document.activeElement.type === 'search') return;
     main.current.focus({ preventScroll: true });
     scrollTo(0, 0);
   }, [place, address.after]);
