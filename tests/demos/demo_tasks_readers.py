@@ -8,7 +8,7 @@ from typing import Any
 
 from testbed import calls
 
-SILENCE_S, PAUSE_S = 12, 0.5
+SILENCE_S, PAUSE_S = 12, 1
 
 
 class Reader:

@@ -147,8 +147,10 @@ async def j13_readers_share_their_waits_but_neither_a_first_read_nor_a_past_end(
 async def j13_a_reader_gets_an_error_when_its_server_stops():
     async with running() as jobs:
         waiting = await started(read(jobs.output()))
+        jobs.shop.holding = {"follow"}
+        beginning = await started(jobs.output())
         ShardMiddleware(None, jobs.shop.shards)._end_followers()
-        for reading in (waiting, read(jobs.output())):
+        for reading in (waiting, beginning, read(jobs.output())):
             with raises(NotRun, "UNREACHABLE", "stopping"):
                 await reading
 

@@ -210,12 +210,17 @@ class Following:
     def _feed(self) -> AbstractContextManager[LogFeed]:
         return _shared(self._requests, self._source.feed_name(), lambda: LogFeed(self._requests, self._source))
 
+    def _checked(self, answer: Message) -> Message:
+        if answer is ENDED and self._raise_on_stop:
+            raise noted(NotRun("UNREACHABLE", "this process is stopping; go on from the cursor in another"))
+        return checked(answer)
+
     async def check(self) -> None:
         if self._first is None and not self._has_begun:
             with self._feed() as feed:
                 coming = feed.first(*self._start)
                 await coming.wait()
-            checked(coming.task.result().answer)
+            self._checked(coming.task.result().answer)
             self._first = coming
 
     async def entries(self) -> AsyncGenerator[Any, None]:
@@ -225,11 +230,8 @@ class Following:
             while True:
                 await coming.wait()
                 page = coming.task.result()
-                if page.answer is ENDED:
-                    if self._raise_on_stop:
-                        raise noted(NotRun("UNREACHABLE", "this process is stopping; go on from the cursor in another"))
+                if self._checked(page.answer) is ENDED:
                     return
-                cursor = checked(page.answer)["cursor"]
                 for at, entry in enumerate(page.entries):
                     if at:
                         await self._requests.pacer.wait()
@@ -238,7 +240,7 @@ class Following:
                     raise noted(ObjectError(page.failure.code, page.failure.message))
                 if page.is_last:
                     return
-                coming = feed.next(cursor)
+                coming = feed.next(page.answer["cursor"])
 
 
 class Reader(AsyncGenerator[E, None]):

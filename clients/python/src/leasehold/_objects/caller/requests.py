@@ -148,7 +148,8 @@ class Requests:
         """Returns errors too. If it is cancelled, a call that was sent goes on."""
         answered: asyncio.Future[Message] = self.place.loop.create_future()
         waits = line.get("wait") or "seen" in line
-        if waits:
+        # The first read of an output may wait long for its owner, and must not hold up a stop either.
+        if waits or "output" in line:
             if self._is_stopping or self.is_closed():
                 return ENDED
             self._polls.add(answered)
