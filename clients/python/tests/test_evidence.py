@@ -30,7 +30,7 @@ async def v5_causes_are_those_that_python_prints():
             except KeyError:
                 raise OSError("expired") from None
         except OSError:
-            raise ValueError("cannot pay")  # noqa: B904 - the cause is implicit
+            raise ValueError("cannot pay")
 
     message, error = await failure_of(pay)
     assert (message, ", in pay" in error["traceback"]) == ("cannot pay: OSError: expired", True)
