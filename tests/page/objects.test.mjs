@@ -269,8 +269,7 @@ test('with one unit', async (t) => {
     session.stdin.write('BEGIN; LOCK leasehold_objects.stored_entries;\n');
     await service.until('the lock', () => session.log.includes('LOCK TABLE'));
     await find(page, 'room/lobby');
-    await shows(page, 'main', /failed think.*"topic".*Logs and maps Loading…$/);
-    await shows(page, '#entries', /Unknown: .*lock/);
+    await shows(page, 'main', /failed think.*"topic".*Logs and maps ▲ Unknown: .*canceling statement/);
     session.stdin.end();
     await shows(page, '#entries', /^Logs and maps 2 chat/);
   });
