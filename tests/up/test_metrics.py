@@ -53,7 +53,9 @@ def await_sum(unit: Unit, expected: float, metric: str, **labels: object) -> Non
 
 
 @each_language
-def test_v6_a_unit_has_the_outcomes_durations_and_waits_of_each_method_and_task(units: LocalUnits, language: str) -> None:
+def test_v6_a_unit_has_the_outcomes_durations_and_waits_of_each_method_and_task(
+    units: LocalUnits, language: str
+) -> None:
     unit, ends = start(units, language, copies=2), {"succeeded": 40, "rejected": 3, "failed": 2}
     make_calls(
         units,
@@ -143,7 +145,9 @@ def test_v6_a_variable_keeps_keys_out_of_labels(units: LocalUnits, hides: bool) 
 def test_v6_the_manuals_scrape_job_feeds_the_dashboard(units: LocalUnits) -> None:
     unit, address = start(units, "node", copies=2), f"127.0.0.1:{free_port()}"
     job = dict(blocks("docs/monitoring.md"))["yaml"].replace("15s", "2s").replace("alerts.yaml", "")
-    (config := units.folder / "job.yaml").write_text(re.sub(r"(?<=targets: ).*", f"['{unit.address('gateway_http')}']", job))
+    (config := units.folder / "job.yaml").write_text(
+        re.sub(r"(?<=targets: ).*", f"['{unit.address('gateway_http')}']", job)
+    )
     flags = [f"--config.file={config}", f"--web.listen-address={address}", f"--storage.tsdb.path={units.folder}/data"]
     prometheus = Child(units, "prometheus", ["prometheus", *flags])
     make_calls(units, (1, "send_ends", "ann", ["failed", 1]))

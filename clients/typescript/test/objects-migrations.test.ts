@@ -22,7 +22,8 @@ async function migrating(t: TestContext, json?: string) {
 test("J11: a migration stores what migrate returns, with unknown fields, and changes nothing else", async (t) => {
   const { expect, ran, send, run } = await migrating(t, '{"count":2,"newer":true}');
   const { json, runs, alarm } = await expect("commit", COMMITTED);
-  assert.deepEqual([json, runs, alarm], ['{"items":2,"newer":true}', [{ run: 1, outcome: result(true) }], undefined]);
+  assert.deepEqual([json, alarm], ['{"items":2,"newer":true}', undefined]);
+  assert.deepEqual([runs.length, runs[0].run, runs[0].outcome], [1, 1, result(true)]);
   send(run(2, "#migrate", [], { kind: "cart", message: true }));
   assert.deepEqual(await ran(2), { 1: result(true), 2: result(false) });
 });

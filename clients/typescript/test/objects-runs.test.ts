@@ -17,7 +17,8 @@ test("M5: plain methods share a commit, one that throws leaves nothing, and noth
   const { json, entries, runs, line } = await expect("commit");
   const changes = [11, "1", 12, "3"];
   assert.deepEqual([json, entries.length, entries[0].last, entries[0].changes.flat()], ["3", 1, 12, changes]);
-  assert.deepEqual(runs.flatMap(Object.values), [1, result(1), 4, result(3)]);
+  const completed = runs.flatMap((it: { run: number; outcome: string }) => [it.run, it.outcome]);
+  assert.deepEqual(completed, [1, result(1), 4, result(3)]);
   assert.equal(await kind.read("a"), 0);
   await silent();
   send({ ...COMMITTED, to: line });
