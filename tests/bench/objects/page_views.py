@@ -7,6 +7,7 @@ from concurrent.futures import ThreadPoolExecutor
 from bench import LINE, SHARDS, Bench, Figure
 from xxhash import xxh3_64_intdigest
 
+from testbed.commands import run
 from testbed.local_page import OVERVIEW, LocalPage, object_view
 from testbed.waiting import wait_for
 
@@ -40,7 +41,8 @@ def fill(bench: Bench, count: int) -> None:
 def slowest(bench: Bench) -> Figure:
     """Milliseconds until all parts of a view have answered: the slowest load of any view, and that view's median."""
     [executor], count = bench.start_executors("task_runner"), bench.scaled(OBJECTS_EACH)
-    page = LocalPage(bench.world, "--store", bench.store, "--manager", bench.world.manager_grpc)
+    run(bench.world.bin / "shard-manager", "objects", "secret", "--store", bench.store)
+    page = LocalPage(bench.world, "--store", bench.store, "--manager", bench.world.manager_grpc, "--timeout=60s")
     executor.ask("POST /start/queued/0/1")
     wait_for("the task that the others wait for", lambda: page.counts() == {RUNNING: 1}, 0.1)
     fill(bench, count)
