@@ -38,7 +38,7 @@ impl MethodMetrics {
     pub fn count(&self, name: &Name, ended: Result<&str, &Error>, times: RunTimes) {
         let has_begun = ended.is_ok() || times.wait.is_some();
         let series = self.0.series(name, has_begun || matches!(ended, Err(Error::InvalidArgument(_))));
-        series.runs(ended.map_or_else(|error| label_of_refusal(error, times.is_overdue), label_of_outcome)).inc();
+        series.runs(ended.map_or_else(|error| label_of_refusal(error, times), label_of_outcome)).inc();
         if has_begun {
             series.durations.observe(times.duration);
         }
@@ -70,13 +70,17 @@ fn label_of_outcome(text: &str) -> &'static str {
 }
 
 /// A run that comes again is no failure, or each rollout would show some.
-fn label_of_refusal(error: &Error, is_overdue: bool) -> &'static str {
+fn label_of_refusal(error: &Error, times: RunTimes) -> &'static str {
     use Error::{NotMine, OutcomeUnknown, TurnCancelled, Unreachable, VersionConflict};
     if matches!(error, OutcomeUnknown(_)) {
         return "unknown";
     }
+    // The method itself has made a value that is refused.
+    if times.wait.is_some() && matches!(error, Error::InvalidField(_) | Error::InvalidState(_)) {
+        return "failed";
+    }
     let comes_again = matches!(error, NotMine(_) | TurnCancelled(_) | Unreachable(_) | VersionConflict(_));
-    if comes_again && !is_overdue { "postponed" } else { "refused" }
+    if comes_again && !times.is_overdue { "postponed" } else { "refused" }
 }
 
 /// The calls, messages and timers of one method, since an executor began.

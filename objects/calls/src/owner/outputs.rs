@@ -145,7 +145,9 @@ impl Owner {
         // A reader that has begun may finish what the sweep has left.
         let may_read = !has_expired || (read.wait && end.is_some());
         let (loss, why) = match cursor.read(&page, end) {
-            _ if page.life != cursor.life => (CursorLoss::ObjectDeleted, "the object was deleted"),
+            _ if page.life != cursor.life => {
+                (CursorLoss::ObjectDeleted, "the object was deleted, or the cursor is of another")
+            }
             Some(events) if may_read => return Ok(events),
             _ if has_expired => (CursorLoss::LogTrimmed, "it has expired"),
             _ => (CursorLoss::LogRewound, "the database has gone back, and lost some of its items"),
