@@ -66,7 +66,9 @@ impl Metrics {
             (Some(unit), None | Some("unit")) => {
                 self.merge(unit, scope.is_some()).await.map(|all| all.text(is_open_metrics))
             }
-            (Some(_), Some(_)) => return (StatusCode::BAD_REQUEST, "scope: expected unit or gateway\n").into_response(),
+            (Some(_), Some(_)) => {
+                return (StatusCode::BAD_REQUEST, "scope: expected unit or gateway\n").into_response();
+            }
         };
         match text {
             Ok(text) => ([(header::CONTENT_TYPE, kind), (header::VARY, "accept")], text).into_response(),
