@@ -31,7 +31,7 @@ export function Keys({ address }) {
 }
 
 function Listed({ kind, task, state }) {
-  const about = ({ items, has_more: hasMore }) => hasMore && html`<span class="faint">the ${state.startsWith('fail') ? 'newest' : 'first'} ${items.length}</span>`;
+  const about = ({ items, has_more: hasMore }) => hasMore && html`<span class="faint">the ${state.startsWith('fail') ? 'last' : 'first'} ${items.length}</span>`;
   const show = ({ items }) => (items.length ? html`<${WorkTable} items=${items} />` : html`<${Empty}>None was found.<//>`);
   return html`<${Part} id="listed" title="${capital(state)} tasks" part=${usePart('tasks', { kind, task, state })} about=${about} show=${show} />`;
 }

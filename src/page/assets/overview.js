@@ -52,7 +52,7 @@ function Failures({ counts }) {
       change=${{ verb: 'retry', kind, flag: 'method', value: method }} />
   </p>`;
   const about = ({ items, has_more: hasMore }) => html`
-    ${(hasMore || (!all && items.length > FAILURES_SHOWN)) && html`<span class="faint">the newest ${all ? items.length : FAILURES_SHOWN}</span>`}
+    ${(hasMore || (!all && items.length > FAILURES_SHOWN)) && html`<span class="faint">the ${all ? items.length : FAILURES_SHOWN} that began last</span>`}
     ${items.length > FAILURES_SHOWN && html`<button class="end" onClick=${() => setAll(!all)}>${all ? 'Show fewer' : 'Show more'}</button>`}`;
   const show = ({ items }) => html`
     <${WorkTable} items=${all ? items : items.slice(0, FAILURES_SHOWN)} />

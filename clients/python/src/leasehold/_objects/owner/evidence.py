@@ -4,6 +4,7 @@ from asyncio import CancelledError
 from traceback import format_exception
 
 from ..._core.channel import Message
+from ..values.json import BadValue
 
 MAX_CAUSES = 8
 MAX_CAUSE_CHARS = 500
@@ -11,8 +12,8 @@ MAX_TRACEBACK_CHARS = 8000
 
 
 def evidence_fields(error: BaseException) -> Message:
-    # Every timeout of asyncio has a cancellation as its cause, which explains nothing.
-    causes = [it for it in _causes_of(error) if not isinstance(it, CancelledError)]
+    # Every timeout of asyncio has a cancellation as its cause, which explains nothing. Our own errors quote their `BadValue`.
+    causes = [it for it in _causes_of(error) if not isinstance(it, CancelledError | BadValue)]
     del causes[MAX_CAUSES - 1 : -1]
     texts = [f"{type(it).__name__}: {text_of(it)}".removesuffix(": ")[:MAX_CAUSE_CHARS] for it in causes]
     return {"causes": [well_formed(it) for it in texts], "traceback": well_formed(_traceback_of(error))}
