@@ -43,8 +43,9 @@ def test_j13_after_a_kill_a_worker_is_told_that_the_task_begins_anew(fresh: Clus
         with fresh.holding("a"):
             reader = begin(app, worker, "a")
             fresh.kill_with_children(app)
-        fresh.app()
+        app = fresh.app()
         assert take(reader, 2 + len(REST)) == ["restart", "begun 2", *REST]
+    assert app.metric("task_runs_total", task="talker", outcome="crashed") == 1
 
 
 @pytest.mark.only("sqlite")

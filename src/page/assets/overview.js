@@ -44,6 +44,8 @@ function Kinds({ address }) {
   return html`<${Part} id="kinds" title="Kinds" part=${usePart('kinds', { after: address.after ?? '' }, KINDS_PAUSE_MS)} show=${show} />`;
 }
 
+const latestFirst = (a, b) => (b.evidence?.at_ms ?? 0) - (a.evidence?.at_ms ?? 0);
+
 function Failures({ counts }) {
   const part = usePart('failures'), [all, setAll] = useState(false);
   const ofMethod = ({ kind, method, failing }) => html`<p class="line" key="${kind}/${method}">
@@ -52,10 +54,10 @@ function Failures({ counts }) {
       change=${{ verb: 'retry', kind, flag: 'method', value: method }} />
   </p>`;
   const about = ({ items, has_more: hasMore }) => html`
-    ${(hasMore || (!all && items.length > FAILURES_SHOWN)) && html`<span class="faint">the ${all ? items.length : FAILURES_SHOWN} that began last</span>`}
+    ${(hasMore || (!all && items.length > FAILURES_SHOWN)) && html`<span class="faint">${all ? items.length : FAILURES_SHOWN} of ${hasMore && 'over '}${items.length}</span>`}
     ${items.length > FAILURES_SHOWN && html`<button class="end" onClick=${() => setAll(!all)}>${all ? 'Show fewer' : 'Show more'}</button>`}`;
   const show = ({ items }) => html`
-    <${WorkTable} items=${all ? items : items.slice(0, FAILURES_SHOWN)} />
+    <${WorkTable} items=${items.toSorted(latestFirst).slice(0, all ? items.length : FAILURES_SHOWN)} />
     ${counts.data && groupsOf(counts.data).filter((it) => !it.task).map(ofMethod)}`;
   return (part.error || part.data?.items.length > 0) && html`<${Part} id="failures" title="Failures" part=${part} about=${about} show=${show} />`;
 }

@@ -284,7 +284,11 @@ impl Client {
         timeout: Duration,
     ) -> Result<Vec<MethodStatistics>, Error> {
         let to = ObjectId { kind: "statistics".into(), key };
-        let answer = self.send(&self.0.calls, to, Wants::Statistics, checked(timeout)?).await?;
+        let answer = match self.send(&self.0.calls, to, Wants::Statistics, checked(timeout)?).await {
+            // Its text would name the key, which only leads to the executor.
+            Err(Error::Unreachable(_)) => return Err(Error::Unreachable(format!("no answer within {timeout:?}"))),
+            answer => answer?,
+        };
         let Answer::Statistics(executor, methods) = answer else { return Err(mixed_up()) };
         // The numbers of the shard's next owner would count twice.
         (executor == owner).then_some(methods).ok_or_else(|| Error::Unreachable("its shard has moved".to_owned()))

@@ -122,7 +122,10 @@ impl Slot {
             runner.stop_attempt(self.number, if let End::Stopped(why) = end { *why } else { StopReason::Replaced });
         }
         tasks.metrics.task_attempts.get_or_create(&[("outcome", end.label())]).inc();
-        progress.series.runs(end.label()).inc();
+        // The next attempt counts a crash, since this process may not be scraped again.
+        if !matches!(end, End::Crashed(_)) {
+            progress.series.runs(end.label()).inc();
+        }
         progress.series.durations.observe(progress.began.elapsed());
         end
     }

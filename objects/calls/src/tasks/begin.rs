@@ -106,6 +106,10 @@ impl Tasks {
             trial.into_iter().for_each(|trial| trial.end(Ending::Unfinished));
             return is_recorded.map(|_| Some(time));
         }
+        let evidence = due.error.as_ref().and_then(|it| it.evidence.as_ref());
+        if evidence.is_some_and(|it| it.attempt == record.attempts - 1 && rules::is_crash(it)) {
+            slot.progress.series.runs("crashed").inc();
+        }
         // An operator's retry sets a task back to its first time, which says nothing of this wait.
         if record.attempts == 1 || time != timer.due {
             slot.progress.series.waits.observe(Duration::from_millis((since - time).try_into().unwrap_or(0)));

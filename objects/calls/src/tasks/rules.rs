@@ -27,6 +27,8 @@ use std::time::Duration;
 /// After so many crashes a task is a suspect, and after so many lone ones it is stopped.
 pub(super) const SUSPECT_CRASHES: u32 = 2;
 const LONE_CRASHES: u32 = 2;
+const CRASHED: &str = "Crashed: its process has ended, or gone silent";
+const KEEPS_CRASHING: &str = "it keeps ending processes, and is stopped for";
 const FIRST_STOP: Duration = Duration::from_secs(60);
 const LONGEST_STOP: Duration = Duration::from_secs(3600);
 
@@ -201,12 +203,17 @@ pub(crate) fn crashed(record: &TaskRecord, together: u32, is_proved: bool, now: 
     };
     let Some(stops) = lone_crashes.checked_sub(LONE_CRASHES) else {
         let pause = if is_proved && crashes == 1 { Duration::ZERO } else { retry_pause(crashes - 1).min(FIRST_STOP) };
-        let report = ErrorReport::plain("Crashed: its process has ended, or gone silent");
+        let report = ErrorReport::plain(CRASHED);
         return excused(&record, later(now, pause), evidence(&record, report, now));
     };
     let pause = doubled(FIRST_STOP, stops, LONGEST_STOP);
-    let report = ErrorReport::plain(&format!("it keeps ending processes, and is stopped for {pause:?}"));
+    let report = ErrorReport::plain(&format!("{KEEPS_CRASHING} {pause:?}"));
     waits(&record, later(now, pause), Some(evidence(&record, report, now)))
+}
+
+/// Whether [`crashed`] has made `evidence`. Only a metric depends on this, so its text will do.
+pub(super) fn is_crash(evidence: &Evidence) -> bool {
+    [CRASHED, KEEPS_CRASHING].iter().any(|it| evidence.report.error.starts_with(it))
 }
 
 /// A task without a try left has come due. An operator's retry gives it all tries again. A late pause by an earlier owner
