@@ -116,10 +116,8 @@ impl Client {
         items: impl Stream<Item = Result<V, Error>> + Send + 'static,
     ) -> BoxStream<'static, Result<V, Error>> {
         let mut items = items.boxed().take_until(self.left());
-        let stopped =
-            |()| Err(Error::Unreachable("this process is stopping; go on from the cursor at another".to_owned()));
         stream::poll_fn(move |cx| {
-            items.poll_next_unpin(cx).map(|item| item.or_else(|| items.take_result().map(stopped)))
+            items.poll_next_unpin(cx).map(|item| item.or_else(|| items.take_result().map(|()| Err(stopping()))))
         })
         .boxed()
     }
@@ -128,6 +126,10 @@ impl Client {
     fn left(&self) -> BoxFuture<'static, ()> {
         self.shards.as_ref().map_or_else(|| std::future::pending().boxed(), |shards| shards.left())
     }
+}
+
+fn stopping() -> Error {
+    Error::Unreachable("this process is stopping; go on from the cursor at another".to_owned())
 }
 
 impl fmt::Debug for Client {

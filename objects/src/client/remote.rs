@@ -55,13 +55,16 @@ impl<T> Remote<T> {
     ///
     /// # Errors
     /// [`Error::NotFound`] if there is no such output. Here or from the stream, [`Error::CursorLost`] if it has been removed.
-    /// From the stream, [`Error::Unreachable`] when this executor leaves the cluster.
+    /// Also [`Error::Unreachable`] when this executor leaves the cluster.
     pub async fn output<V: DeserializeOwned + Send + Sync + 'static>(
         &self,
         task: TaskRef<'_>,
         after: Option<&str>,
     ) -> Result<impl Stream<Item = Result<Output<V>, Error>> + Send + Unpin + use<T, V>, Error> {
-        Ok(self.client.fail_on_stop(output::read(&self.client.feeds, &self.asker, task, after).await?))
+        tokio::select! {
+            events = output::read(&self.client.feeds, &self.asker, task, after) => Ok(self.client.fail_on_stop(events?)),
+            () = self.client.left() => Err(super::stopping()),
+        }
     }
 
     /// Calls a method that has no definition here, with plain JSON.
