@@ -30,7 +30,7 @@ export type Write = (line: Outgoing) => boolean;
 
 interface Pending {
   readonly type: Question["type"];
-  readonly isPoll: boolean;
+  readonly endsAtStop: boolean;
   readonly withinMs: number;
   readonly lastTick: number;
   resolve(answer: Answer): void;
@@ -86,8 +86,8 @@ export class Store {
 
   endPolls(): void {
     this.hasLeft = true;
-    for (const { isPoll, type, reject } of this.#pending.values())
-      if (isPoll) reject(unanswered(type, "this process has left"));
+    for (const { endsAtStop, type, reject } of this.#pending.values())
+      if (endsAtStop) reject(unanswered(type, "this process has left"));
   }
 
   close(): void {
@@ -116,7 +116,9 @@ export class Store {
       this.#send(question, line);
       const withinMs = this.#timeoutOf(question) + ANSWER_MARGIN_MS;
       const lastTick = this.#ticks + Math.ceil(withinMs / TICK_MS);
-      const pending = { type: question.type, isPoll: isPoll(question), withinMs, lastTick, resolve, reject };
+      // The first read of an output may wait long for its owner too.
+      const endsAtStop = isPoll(question) || "output" in question;
+      const pending = { type: question.type, endsAtStop, withinMs, lastTick, resolve, reject };
       this.#requestsLike(question).set(line, pending);
       this.#timer ??= unscoped(() => setInterval(() => this.#tick(), TICK_MS).unref());
     }) as Promise<Answers[Q["type"]]>;
