@@ -1,10 +1,4 @@
-//! Answers `/metrics`. The gateway of a unit adds those of the unit's other parts.
-//!
-//! | `?scope=` | Beside the gateway's own |
-//! | --- | --- |
-//! | `gateway` | nothing |
-//! | none | the application's, since older scrape jobs get the manager's from its own port |
-//! | `unit` | the application's and the manager's |
+//! Answers `/metrics`. With `?scope=unit`, the gateway of a unit adds those of its application and its manager.
 
 use super::families::{END, Families};
 use super::quality;
@@ -62,12 +56,10 @@ impl Metrics {
         };
         let scope = uri.query().unwrap_or_default().split('&').find_map(|pair| pair.strip_prefix("scope="));
         let text = match (&self.unit, scope) {
-            (None, _) | (_, Some("gateway")) => encode(&self.registry, is_open_metrics),
-            (Some(unit), None | Some("unit")) => {
-                self.merge(unit, scope.is_some()).await.map(|all| all.text(is_open_metrics))
-            }
+            (None, _) | (_, None) => encode(&self.registry, is_open_metrics),
+            (Some(unit), Some("unit")) => self.merge(unit).await.map(|all| all.text(is_open_metrics)),
             (Some(_), Some(_)) => {
-                return (StatusCode::BAD_REQUEST, "scope: expected unit or gateway\n").into_response();
+                return (StatusCode::BAD_REQUEST, "scope: expected unit\n").into_response();
             }
         };
         match text {
@@ -76,7 +68,7 @@ impl Metrics {
         }
     }
 
-    async fn merge(&self, unit: &UnitMetrics, with_manager: bool) -> Result<Families, fmt::Error> {
+    async fn merge(&self, unit: &UnitMetrics) -> Result<Families, fmt::Error> {
         let sockets = unit.copies.get().map(Vec::as_slice).unwrap_or_default();
         let texts = join_all(sockets.iter().map(PathBuf::as_path).map(read_copy)).await;
         let (mut all, answered) = (Families::default(), Family::<_, Gauge>::default());
@@ -89,7 +81,7 @@ impl Metrics {
         }
         let mut scrape = Registry::default();
         scrape.register("leasehold_application_scraped", "1 if this scrape has the metrics of that copy", answered);
-        let manager = unit.manager.as_ref().filter(|_| with_manager).map(|it| &*it.registry);
+        let manager = unit.manager.as_ref().map(|it| &*it.registry);
         for registry in [&scrape, &*self.registry].into_iter().chain(manager) {
             all.add(&encode(registry, true)?, None);
         }

@@ -124,13 +124,13 @@ def test_v6_a_scrape_outlasts_a_hung_a_frozen_and_a_killed_application(units: Lo
 def test_v6_the_scope_chooses_the_parts_of_a_scrape(pair: LocalUnits, accept: str) -> None:
     unit = pair.units["a"]
     manager = Scrape(unit, "", "manager_http", Accept=accept)
-    gateway, default, whole = (Scrape(unit, it, Accept=accept) for it in ("?scope=gateway", "", "?scope=unit"))
+    gateway, whole = (Scrape(unit, it, Accept=accept) for it in ("", "?scope=unit"))
     parts = [("is_leader", ""), ("router_table_revision", ""), ("executor_lease_lapses_total", '{copy="1"}')]
-    has = [[part in it.series for part in parts] for it in (manager, gateway, default, whole)]
-    assert has == [[True, False, False], [False, True, False], [False, True, True], [True, True, True]]
+    has = [[part in it.series for part in parts] for it in (manager, gateway, whole)]
+    assert has == [[True, False, False], [False, True, False], [True, True, True]]
     assert {*manager.series, *manager.metadata, *gateway.series, *gateway.metadata} < {*whole.series, *whole.metadata}
     status, _, text = call(unit.address("gateway_http"), "GET /metrics?scope=all")
-    assert (status, text) == (400, "scope: expected unit or gateway\n")
+    assert (status, text) == (400, "scope: expected unit\n")
 
 
 @pytest.mark.parametrize("hides", [False, True])
