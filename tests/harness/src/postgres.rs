@@ -214,7 +214,9 @@ impl Postgres {
     /// # Panics
     /// When it is none.
     pub fn promote(&self) {
-        assert_eq!(self.sql("SELECT pg_promote()"), "t");
+        // A statement that waits holds a snapshot. That can block the replay which the promotion must finish first.
+        assert_eq!(self.sql("SELECT pg_promote(wait => false)"), "t");
+        wait_until("the promotion", PATIENCE, || self.sql("SELECT pg_is_in_recovery()") == "f");
     }
 
     fn prepare(settings: &[(&str, &str)]) -> Self {
