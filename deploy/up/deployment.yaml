@@ -14,7 +14,9 @@ spec:
         - name: visits
           image: registry.example/visits:1
           envFrom: [{secretRef: {name: visits}}]
-          env: [{name: LEASEHOLD_STATE_DIR, value: /var/lib/leasehold}]
+          env:
+            - {name: LEASEHOLD_STATE_DIR, value: /var/lib/leasehold}
+            - {name: LEASEHOLD_EXIT_ON_REFUSED_PASSWORD, value: "true"}
           volumeMounts: [{name: state, mountPath: /var/lib/leasehold}]
           readinessProbe: {httpGet: {path: /readyz, port: 8080}, periodSeconds: 2}
           securityContext:

@@ -26,6 +26,7 @@ spec:
           env:
             - {name: LEASEHOLD_PEERS, value: "visits-0.visits-peers,visits-1.visits-peers,visits-2.visits-peers"}
             - {name: LEASEHOLD_STATE_DIR, value: /var/lib/leasehold}
+            - {name: LEASEHOLD_EXIT_ON_REFUSED_PASSWORD, value: "true"}
           volumeMounts: [{name: state, mountPath: /var/lib/leasehold}]
           readinessProbe: {httpGet: {path: /readyz, port: 8080}, periodSeconds: 2}
           securityContext:
