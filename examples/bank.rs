@@ -11,7 +11,8 @@ use axum::response::{IntoResponse, Result};
 use axum::{Json, Router, routing::get, routing::post};
 use futures::StreamExt;
 use leasehold_objects::{
-    Client, Error, Kind, Method, MethodError, MethodResult, Methods, Start, Turn, connect, connect_from_env,
+    Client, Error, Kind, KindOptions, Method, MethodError, MethodResult, Methods, Start, Turn, connect,
+    connect_from_env,
 };
 use leasehold_shards::{join, join_from_env};
 use serde::{Deserialize, Serialize};
@@ -42,7 +43,7 @@ struct Entry {
     transfer: u64,
 }
 
-const ACCOUNTS: Kind<Account> = Kind::new("account");
+const ACCOUNTS: Kind<Account> = Kind::new("account").options(|| KindOptions::default().strict(true));
 const TRANSFER: Method<Account, (String, u32), u64> = ACCOUNTS.method("transfer");
 const DEPOSIT: Method<Account, (String, u32, u64)> = ACCOUNTS.method("deposit");
 
@@ -127,6 +128,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     };
     let shards = cluster.service("bank").start(()).await?;
     let store = database.start(&shards).await?;
+    store.strict_idempotency(true);
     store.serve(Methods::new().method(TRANSFER, transfer).method(DEPOSIT, deposit))?;
     let routes = Router::new()
         .route("/accounts/{key}", get(show))

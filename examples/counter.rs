@@ -25,11 +25,13 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
             TcpListener::bind((var("HOST")?, var("PORT")?.parse()?)).await?,
         ),
         [managers, address, store] => {
-            (join(managers).address(address), connect(store).await?, TcpListener::bind(address).await?)
+            let identity = std::env::temp_dir().join(format!("counter-{address}.identity"));
+            let cluster = join(managers).address(address).identity_file(identity);
+            (cluster, connect(store).await?, TcpListener::bind(address).await?)
         }
         _ => return Err("usage: counter [MANAGERS ADDRESS STORE]".into()),
     };
-    let shards = cluster.start(()).await?;
+    let shards = cluster.service("counter").start(()).await?;
     let counters = database.start(&shards).await?.objects("visits")?;
     let routes = axum::Router::new().route("/{name}", axum::routing::get(visit));
     Ok(shards.serve_until_signal(listener, routes.layer(shards.layer()).with_state(counters)).await?)

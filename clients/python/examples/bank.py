@@ -35,7 +35,7 @@ class Entry:
     transfer: int  # The number of the entry in the sender's ledger.
 
 
-accounts = leasehold.Kind("account", initial=Account)
+accounts = leasehold.Kind("account", initial=Account, strict=True, strict_values=True)
 
 
 def book(account: Turn[Account], entry: Entry) -> None:
@@ -86,7 +86,9 @@ def routes(shards: leasehold.Shards[None]) -> FastAPI:
 
 
 def main(managers: str | None = None, address: str | None = None, store: str | None = None) -> None:
-    shards = leasehold.join(managers, address=address, store=store, service="bank", kinds=[accounts])
+    shards = leasehold.join(
+        managers, address=address, store=store, service="bank", kinds=[accounts], strict_idempotency=True
+    )
     # The port opens before the first shard comes, so that no caller is sent to a closed one.
     host, port = address.rsplit(":", 1) if address else (os.environ["HOST"], os.environ["PORT"])
     family = socket.AF_INET6 if ":" in host else socket.AF_INET

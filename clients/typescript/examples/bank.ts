@@ -29,7 +29,11 @@ interface Entry {
 const Name = z.string().regex(/^[\w-]{1,64}$/);
 const Amount = z.uint32().positive();
 
-const accounts = new Kind<Account, { ledger: Entry }>("account", { initial: () => ({ balance: 1000, last: 0 }) });
+const accounts = new Kind<Account, { ledger: Entry }>("account", {
+  initial: () => ({ balance: 1000, last: 0 }),
+  strict: true,
+  strictValues: true,
+});
 
 function book(account: Turn<Account, { ledger: Entry }>, entry: Entry): void {
   account.state.balance += entry.amount;
@@ -55,7 +59,7 @@ if (args.length !== 0 && args.length !== 3) {
   process.exit(1);
 }
 const [managers = null, address, store] = args;
-const shards = await join(managers, { address, store, service: "bank", kinds: [accounts] });
+const shards = await join(managers, { address, store, service: "bank", kinds: [accounts], strictIdempotency: true });
 const app = Fastify();
 new ShardMiddleware(shards).attach(app.server);
 

@@ -14,8 +14,10 @@ export interface Line {
   text: string;
 }
 
-export const rooms = new Kind<object, { lines: Line; here: true }>("room", { initial: () => ({}) });
-export const users = new Kind("user", { initial: () => ({ postedAt: [] as number[] }) });
+const STRICT = { strict: true, strictValues: true };
+
+export const rooms = new Kind<object, { lines: Line; here: true }>("room", { initial: () => ({}), ...STRICT });
+export const users = new Kind("user", { initial: () => ({ postedAt: [] as number[] }), ...STRICT });
 
 /** A line passes through its user's object. It counts against the limit if and only if it reaches the room. */
 export const post = users.method("post", { args: [Name, Text] }, (user, room, text) => {

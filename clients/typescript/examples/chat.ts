@@ -28,7 +28,8 @@ if (args.length !== 0 && args.length !== 3) {
   process.exit(1);
 }
 const [managers = null, address, store] = args;
-const shards = await join(managers, { address, store, service: "chat", kinds: [rooms, users] });
+const kinds = [rooms, users];
+const shards = await join(managers, { address, store, service: "chat", kinds, strictIdempotency: true });
 const page = readFileSync(new URL("chat.html", import.meta.url));
 const app = Fastify();
 new ShardMiddleware(shards).attach(app.server);

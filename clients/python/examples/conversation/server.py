@@ -83,7 +83,9 @@ def main(managers: str | None = None, address: str | None = None, store: str | N
     if "PROVIDER_URL" not in os.environ:
         os.environ["PROVIDER_URL"] = Mock().start()
     kinds = [objects.conversations]
-    shards = leasehold.join(managers, address=address, store=store, kinds=kinds, service="conversation")
+    shards = leasehold.join(
+        managers, address=address, store=store, kinds=kinds, service="conversation", strict_idempotency=True
+    )
     host, port = address.rsplit(":", 1) if address else (os.environ["HOST"], os.environ["PORT"])
     app.add_middleware(ShardMiddleware, shards=shards)
     uvicorn.run(app, host=host, port=int(port), log_level="warning")

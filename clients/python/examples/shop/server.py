@@ -53,7 +53,9 @@ async def show_order(order_id: str) -> Order:
 
 def main(managers: str | None = None, address: str | None = None, store: str | None = None) -> None:
     """Without arguments, `shard-manager up` or `dev` says where to join and to listen."""
-    shards = leasehold.join(managers, address=address, store=store, kinds=KINDS, service="shop")
+    shards = leasehold.join(
+        managers, address=address, store=store, kinds=KINDS, service="shop", strict_idempotency=True
+    )
     host, port = address.rsplit(":", 1) if address else (os.environ["HOST"], os.environ["PORT"])
     app.add_middleware(ShardMiddleware, shards=shards)
     uvicorn.run(app, host=host, port=int(port))
