@@ -6,4 +6,5 @@ set -eu
 cd -P "$(dirname "$0")/.."
 package=clients/typescript
 exec scripts/node-env.sh $package/node_modules/.bin/biome check --error-on-warnings --config-path=$package/lint.json "$@" \
-  clients tests/clients tests/objects tests/up tests/demos tests/bench/objects tests/apps examples/applications scripts/api scripts/site
+  clients tests/system/apps tests/system/clients tests/system/objects tests/system/up tests/chaos tests/bench/objects \
+  examples/applications scripts/api scripts/site

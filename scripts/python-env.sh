@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
-# Makes target/python: a virtual environment that imports leasehold from clients/python/src, with the pinned packages
-# of its examples and tests. It does nothing if that is up to date. `python-env.sh FOLDER REQUIREMENTS` makes another.
+# Makes target/python: a virtual environment with the pinned packages of the examples and tests. It imports leasehold
+# from clients/python/src and the tests' packages from tests/, as editable installs do. It does nothing if that is up
+# to date. `python-env.sh FOLDER REQUIREMENTS` makes another.
 set -euo pipefail
 cd -P "$(dirname "$0")/.."
 
@@ -20,7 +21,7 @@ rm -f "$venv/installed"
 if [[ $("$venv/bin/python" -V 2>/dev/null) != "$(python3 -V)" ]]; then python3 -m venv --clear "$venv"; fi
 "$venv/bin/python" -m pip install --quiet --disable-pip-version-check --no-compile --no-deps --requirement "$requirements"
 packages=$("$venv/bin/python" -c 'import sysconfig; print(sysconfig.get_path("purelib"))')
-echo "$PWD/clients/python/src" >"$packages/leasehold.pth"
+printf '%s\n' "$PWD/clients/python/src" "$PWD/tests" >"$packages/leasehold.pth"
 # Tests start hundreds of processes, and each would compile its imports. This keeps the bytecode out of the sources.
 echo 'import os, sys; sys.pycache_prefix, sys.dont_write_bytecode = os.path.join(sys.prefix, "cache"), False' >"$packages/cache.pth"
 echo "$wanted" >"$venv/installed"

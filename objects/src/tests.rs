@@ -1,4 +1,4 @@
-//! What only Rust's API and its testkit have. `tests/contract` and `tests/objects` have the rules that all languages share.
+//! What only Rust's API and its testkit have. `tests/contract` and `tests/system/objects` have the rules that all languages share.
 
 mod calls;
 mod cluster;
@@ -6,7 +6,7 @@ mod contract;
 mod crashes;
 mod faults;
 mod inbox;
-#[path = "../../tests/objects/manual.rs"]
+#[path = "../../tests/system/objects/manual.rs"]
 mod manual;
 mod tasks;
 mod values;

@@ -31,7 +31,7 @@ fn measured(line: &Value) -> Result<Measured> {
 
 /// `hold_crash_s`; the baseline is the lease.
 pub async fn hold_crash() -> Result<Measured> {
-    script(PYTHON, &["-B", "tests/clients/hold_crash.py"])
+    script(PYTHON, &["-B", "tests/system/clients/hold_crash.py"])
 }
 
 /// `python_enter_us`; the baseline is an empty context manager.
@@ -46,22 +46,22 @@ pub async fn node_enter() -> Result<Measured> {
 
 /// `up_rss_mib`; the baseline is the application's holder.
 pub async fn up_resident() -> Result<Measured> {
-    script(PYTHON, &["-B", "tests/up/memory.py"])
+    script(PYTHON, &["-B", "tests/system/up/memory.py"])
 }
 
 /// `orphan_takeover_s`; the baseline is the lease.
 pub async fn orphan_takeover() -> Result<Measured> {
-    script(PYTHON, &["-B", "tests/up/takeover.py", "orphan_takeover_s"])
+    script(PYTHON, &["-B", "tests/system/up/takeover.py", "orphan_takeover_s"])
 }
 
 /// `restart_takeover_s`; the baseline is the lease.
 pub async fn restart_takeover() -> Result<Measured> {
-    script(PYTHON, &["-B", "tests/up/takeover.py", "restart_takeover_s"])
+    script(PYTHON, &["-B", "tests/system/up/takeover.py", "restart_takeover_s"])
 }
 
 /// `task_takeover_s`; the baseline is the lease.
 pub async fn task_takeover() -> Result<Measured> {
-    script(PYTHON, &["-B", "tests/up/takeover.py", "task_takeover_s"])
+    script(PYTHON, &["-B", "tests/system/up/takeover.py", "task_takeover_s"])
 }
 
 /// One of the figures of `objects/figures.py`, which may have been measured along with an earlier one.

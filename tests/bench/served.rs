@@ -67,7 +67,7 @@ impl ServedManager {
     /// Restarts it with the fault matrix's library, which makes each sync take so much longer. It needs x86-64.
     pub async fn slow_down_disk(&mut self, delay: Duration) -> Result<()> {
         let [library, control] = ["faults.so", "faults"].map(|name| self.folder.path().join(name));
-        let source = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/faults/faults_preload.c");
+        let source = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/chaos/faults/preload.c");
         let options =
             ["-O2", "-shared", "-fPIC", "-fno-stack-protector", "-fcf-protection=none", "-pthread", source, "-o"];
         if !Command::new("cc").args(options).arg(&library).status()?.success() {

@@ -8,6 +8,10 @@ fn prose(page: &str) -> String {
     read(page).split("```").step_by(2).collect()
 }
 
+fn makefiles() -> String {
+    files(&["Makefile", ".mk"]).iter().map(|file| read(file)).collect()
+}
+
 /// The anchor that GitHub gives a heading.
 fn anchor(heading: &str) -> String {
     let title = heading.trim_start_matches('#').trim().to_lowercase().replace(' ', "-");
@@ -37,7 +41,7 @@ fn every_link_leads_to_a_page_and_section() {
 #[test]
 fn every_page_named_in_code_and_scripts_exists() {
     let mut missing = Vec::new();
-    for file in files(&[".rs", ".py", ".sh", ".toml", ".yaml", ".proto", ".service", ".md", "Makefile"]) {
+    for file in files(&[".rs", ".py", ".sh", ".toml", ".yaml", ".proto", ".service", ".md", "Makefile", ".mk"]) {
         for rest in read(&file).split("docs/").skip(1) {
             let name = rest.split(|c| !is_word(c) && !"-/".contains(c)).next().unwrap();
             if rest[name.len()..].starts_with(".md") && !root().join(format!("docs/{name}.md")).exists() {
@@ -50,7 +54,7 @@ fn every_page_named_in_code_and_scripts_exists() {
 
 #[test]
 fn every_make_target_in_the_docs_exists() {
-    let makefile = read("Makefile");
+    let makefile = makefiles();
     let mut missing = Vec::new();
     for page in files(&[".md"]) {
         let text = read(&page);
@@ -66,7 +70,7 @@ fn every_make_target_in_the_docs_exists() {
 
 #[test]
 fn every_released_make_target_exists() {
-    let (makefile, released) = (read("Makefile"), read("tests/compat/make-targets.txt"));
+    let (makefile, released) = (makefiles(), read("tests/compat/make-targets.txt"));
     let missing: Vec<_> = released.lines().filter(|target| !makefile.contains(&format!("\n{target}:"))).collect();
     assert!(missing.is_empty(), "{missing:?}");
 }

@@ -24,11 +24,11 @@ fn the_deployment_guide_shows_the_files_of_deploy_up() {
     assert_eq!(shown, names.map(|name| read(&format!("deploy/up/{name}"))));
 }
 
-/// `tests/objects/test_manual.py` runs the samples in the other languages.
+/// `tests/system/objects/test_manual.py` runs the samples in the other languages.
 #[test]
 fn the_rust_samples_of_calls_entries_and_messages_are_compiled() {
     let bare = |code: &str| code.split_whitespace().collect::<String>();
-    let compiled = bare(&read("tests/objects/manual.rs"));
+    let compiled = bare(&read("tests/system/objects/manual.rs"));
     let pages = ["calls", "entries", "messages", "tasks", "outputs"].map(|page| read(&format!("docs/build/{page}.md")));
     let testing = read("docs/build/testing.md");
     let testing = testing.split("\n## ").find(|part| part.starts_with("Calls")).unwrap();
@@ -36,7 +36,7 @@ fn the_rust_samples_of_calls_entries_and_messages_are_compiled() {
         let samples: Vec<_> = page.split("```rust\n").skip(1).map(|rest| rest.split("```").next().unwrap()).collect();
         assert!(!samples.is_empty(), "{page}");
         for sample in samples {
-            assert!(compiled.contains(&bare(sample)), "tests/objects/manual.rs lacks:\n{sample}");
+            assert!(compiled.contains(&bare(sample)), "tests/system/objects/manual.rs lacks:\n{sample}");
         }
     }
 }

@@ -302,7 +302,7 @@ release!(release_43c2e39, "43c2e39", agents_program);
 release!(release_b796a97, "b796a97", shards_program);
 release!(release_b1b0871, "b1b0871", moves_program);
 
-/// Its oplogs, archives and earlier records are those of b1b0871. `tests/objects` opens its objects.
+/// Its oplogs, archives and earlier records are those of b1b0871. `tests/system/objects` opens its objects.
 mod release_ef044e5 {
     release!("ef044e5": records_open_whole_on_sqlite, records_open_whole_on_postgres, records_open_whole_on_etcd);
     release!("ef044e5": sample_configurations_are_accepted);
@@ -313,7 +313,7 @@ mod release_ef044e5 {
     }
 }
 
-/// `tests/up` opens its entries, messages and secrets. It stores all else as ef044e5 does.
+/// `tests/system/up` opens its entries, messages and secrets. It stores all else as ef044e5 does.
 mod release_23515d3 {
     release!("23515d3": sample_configurations_are_accepted);
 
@@ -323,7 +323,7 @@ mod release_23515d3 {
     }
 }
 
-/// `tests/up` opens its tasks, bytes and partitions. It stores all else as 23515d3 does.
+/// `tests/system/up` opens its tasks, bytes and partitions. It stores all else as 23515d3 does.
 mod release_6d41bc3 {
     release!("6d41bc3": sample_configurations_are_accepted);
 

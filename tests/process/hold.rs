@@ -1,4 +1,4 @@
-//! `shard-executor hold`, spoken to line by line. tests/clients has the cases that need a whole application.
+//! `shard-executor hold`, spoken to line by line. tests/system/clients has the cases that need a whole application.
 
 use crate::library::Named;
 use crate::processes::{PATIENCE, Place, Process, free_address, refused, text, wait_for};

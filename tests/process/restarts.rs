@@ -1,4 +1,4 @@
-//! A second process of the Rust library with a member's name. tests/clients/test_restarts.py has those with a holder.
+//! A second process of the Rust library with a member's name. tests/system/clients/test_restarts.py has those with a holder.
 
 use crate::library::Named;
 use crate::processes::{PATIENCE, Place, Process};

@@ -3,8 +3,7 @@
 import json
 import shutil
 
-from support import main
-
+from release.support import main
 from testbed.commands import run
 from testbed.pages import blocks
 from testbed.paths import ROOT

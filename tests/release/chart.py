@@ -1,4 +1,4 @@
-"""`make test-chart`: a real API server accepts the chart and the plain manifests. tests/kubernetes runs their pods."""
+"""`make test-chart`: a real API server accepts the chart and the plain manifests. tests/release/kubernetes runs their pods."""
 
 import json
 import os
@@ -7,8 +7,8 @@ import secrets
 from functools import partial
 
 import yaml
-from support import main
 
+from release.support import main
 from testbed.checks import expect, refused, say
 from testbed.commands import run
 from testbed.pages import block

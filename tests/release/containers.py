@@ -4,8 +4,7 @@ import os
 import subprocess
 from functools import partial
 
-from support import artifact
-
+from release.support import artifact
 from testbed.commands import TIMEOUT, run
 from testbed.paths import ROOT
 from testbed.waiting import eventually

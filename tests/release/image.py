@@ -6,10 +6,9 @@ import re
 import sys
 from pathlib import Path
 
-import notices
-from containers import DEBIAN, compose_shell, podman, start_podman
-from support import artifact, main
-
+from release import notices
+from release.containers import DEBIAN, compose_shell, podman, start_podman
+from release.support import artifact, main
 from testbed.checks import expect, refused, say
 from testbed.commands import run
 from testbed.pages import blocks, run_block

@@ -8,9 +8,8 @@ import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
 
-from containers import DEBIAN, compose_shell, podman, start_podman
-from support import WHEELS, main, run_sample, wheel
-
+from release.containers import DEBIAN, compose_shell, podman, start_podman
+from release.support import WHEELS, main, run_sample, wheel
 from testbed.calls import call, passes
 from testbed.checks import expect, say
 from testbed.commands import run

@@ -8,9 +8,8 @@ import shlex
 import shutil
 import sys
 
-from containers import Host, remove_containers, start_podman
-from support import WHEELS, main, run_sample, wheel
-
+from release.containers import Host, remove_containers, start_podman
+from release.support import WHEELS, main, run_sample, wheel
 from testbed.checks import expect, refused, say
 from testbed.pages import block, blocks, blocks_in, run_block
 from testbed.paths import ROOT

@@ -1,9 +1,8 @@
 """`make test-package`: the package installs, runs under its units, upgrades, and leaves only data behind."""
 
-import notices
-from containers import Host, start_podman
-from support import artifact, main
-
+from release import notices
+from release.containers import Host, start_podman
+from release.support import artifact, main
 from testbed.checks import expect, refused, say
 from testbed.commands import run
 from testbed.pages import blocks, run_block

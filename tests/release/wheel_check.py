@@ -17,9 +17,8 @@ from collections import Counter
 from itertools import takewhile
 from pathlib import Path
 
-import notices
-from support import Check
-
+from release import notices
+from release.support import Check
 from testbed.calls import call
 from testbed.paths import ROOT
 from testbed.ports import free_port

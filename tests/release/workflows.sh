@@ -8,7 +8,7 @@ scripts/conda-tool.sh "actionlint=$ACTIONLINT:$TOOLS/bin/actionlint" "shellcheck
 PATH=$TOOLS/bin:$PATH
 
 actionlint .github/workflows/*.yml
-shellcheck --external-sources scripts/{dist-common,release*,wheel,npm-pack,package,image}.sh tests/release/*.sh
+shellcheck --external-sources scripts/{dist-common,release*,wheel,npm-pack,package,image}.sh tests/release/*.sh tests/release/artefacts/*.sh
 
 rust=$(sed -n 's/^rust-version = "\(.*\)"/\1/p' Cargo.toml)
 if grep -nE ' rust:|RUSTUP_TOOLCHAIN:' .github/workflows/*.yml | grep -vF "$rust"; then

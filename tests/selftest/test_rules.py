@@ -12,20 +12,27 @@ HARNESS = TESTS / "testbed"
 
 
 def files(pattern):
-    """The files of releases are frozen, and follow no rule. `rglob` does not follow the links to the harness."""
-    return [it for it in TESTS.rglob(pattern) if it != Path(__file__) and it.parent.parent != TESTS / "compat"]
+    """The files of releases are frozen, and follow no rule."""
+    found = (it for it in TESTS.rglob(pattern) if it != Path(__file__))
+    return [it for it in found if it.parent == TESTS / "compat" or TESTS / "compat" not in it.parents]
 
 
-SOURCES = {it: ast.parse(it.read_text()) for it in files("*.py") if not it.match("compat/*/*/*")}
+SOURCES = {it: ast.parse(it.read_text()) for it in files("*.py")}
 
 
 def imports(file):
-    """The top-level name of each module that it imports. A relative import gives a dot."""
+    """The name of each module that it imports. A relative import gives a dot."""
     for node in ast.walk(SOURCES[file]):
         if isinstance(node, ast.Import):
-            yield from (it.name.partition(".")[0] for it in node.names)
+            yield from (it.name for it in node.names)
         elif isinstance(node, ast.ImportFrom):
-            yield "." if node.level else node.module.partition(".")[0]
+            yield from ("." if node.level else f"{node.module}.{it.name}" for it in node.names)
+
+
+def suite(module):
+    """Each folder of `system` is a suite. The scripts of `chaos` share their parts, and so do those of `release`."""
+    parts = module.split(".")
+    return parts[:2] if parts[0] == "system" else parts[:1]
 
 
 def having(pattern, among=SOURCES):
@@ -33,30 +40,30 @@ def having(pattern, among=SOURCES):
     return {str(it.relative_to(TESTS)) for it in among if re.search(f"(?m)^[^#\n]*({pattern})", it.read_text())}
 
 
-def test_a_suite_imports_only_its_own_folder_and_the_harness():
-    ours = {".", "tests"} | {it.stem for it in SOURCES} | {it.parent.name for it in SOURCES}
+def test_a_suite_imports_only_itself_and_the_harness():
+    groups = {it.parent.name for it in TESTS.glob("*/__init__.py")} - {"testbed"}
     foreign = [
         f"{file.relative_to(TESTS)} imports {name}"
         for file in SOURCES
-        for name in set(imports(file)) & ours - {"testbed"}
-        if not file.with_name(f"{name}.py").exists()
+        for name in imports(file)
+        if suite(name)[0] in groups and suite(name) != suite(".".join(file.relative_to(TESTS).parts))
     ]
     assert foreign == []
 
 
 def test_the_harness_needs_only_the_standard_library():
-    needed = {(file.name, name) for file in SOURCES if HARNESS in file.parents for name in imports(file)}
-    assert {it for it in needed if it[1] not in {"testbed", *sys.stdlib_module_names}} == {("sql.py", "asyncpg")}
+    needed = {(file.name, suite(name)[0]) for file in SOURCES if HARNESS in file.parents for name in imports(file)}
+    others = {it for it in needed if it[1] not in {"testbed", *sys.stdlib_module_names}}
+    assert others == {("sql.py", "asyncpg"), ("marks.py", "pytest")}
 
 
-def test_each_suite_finds_the_harness_by_a_link_and_has_no_other():
-    suites = {file.parent for file in SOURCES if HARNESS not in file.parents and "testbed" in imports(file)}
-    links = {it: it.resolve() for suite in suites for it in suite.iterdir() if it.is_symlink()}
-    assert links == {suite / "testbed": HARNESS for suite in suites}
+def test_the_python_tests_are_one_project_without_links():
+    assert [*files("pytest.ini"), *files("pyproject.toml")] == [TESTS / "pyproject.toml"]
+    assert [it for it in files("*") if it.is_symlink()] == []
 
 
 def test_nothing_changes_the_path_of_imports():
-    among = [*SOURCES, *files("*.ini"), *files("*.sh")]
+    among = [*SOURCES, *files("pyproject.toml"), *files("*.sh")]
     assert having(r"sys\.path\b|from sys import|PYTHONPATH|^pythonpath|addsitedir|syspath_prepend", among) == set()
 
 

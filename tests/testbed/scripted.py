@@ -13,7 +13,7 @@ from testbed.waiting import wait_for
 
 
 class App(Child):
-    """It reads commands from its standard input, and answers in the journal, as tests/clients/app.py does."""
+    """It reads commands from its standard input, and answers in the journal, as tests/system/clients/app.py does."""
 
     group: LocalCluster
 

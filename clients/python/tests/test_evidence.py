@@ -1,4 +1,4 @@
-"""V5: what Python tells of a failure. tests/objects has what is stored."""
+"""V5: what Python tells of a failure. tests/system/objects has what is stored."""
 
 import json
 

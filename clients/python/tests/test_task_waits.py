@@ -1,4 +1,4 @@
-"""Tasks that wait for quotas on the testkit, and plain `def` tasks. tests/up/test_task_crowds.py has real units."""
+"""Tasks that wait for quotas on the testkit, and plain `def` tasks. tests/system/up/test_task_crowds.py has real units."""
 
 import asyncio
 import sys

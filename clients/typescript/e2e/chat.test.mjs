@@ -4,7 +4,7 @@ import { writeFileSync } from "node:fs";
 import { join, resolve } from "node:path";
 import { test } from "node:test";
 import pg from "pg";
-import { launch, shows } from "../../../tests/page/harness.mjs";
+import { launch, shows } from "../../../tests/system/page/harness.mjs";
 import { BIN, freePort, Processes } from "./processes.mjs";
 import { reconnectsOnlyWhenSilent } from "./silence.mjs";
 

@@ -5,7 +5,7 @@ import { chmodSync, chownSync, mkdirSync, mkdtempSync, rmSync } from "node:fs";
 import { createServer } from "node:net";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { BIN, until } from "../../../tests/page/harness.mjs";
+import { BIN, until } from "../../../tests/system/page/harness.mjs";
 
 export { BIN };
 

@@ -3,7 +3,7 @@ import assert from "node:assert/strict";
 import { resolve } from "node:path";
 import { test } from "node:test";
 import pg from "pg";
-import { launch } from "../../../tests/page/harness.mjs";
+import { launch } from "../../../tests/system/page/harness.mjs";
 import { freePort, Processes } from "./processes.mjs";
 import { reconnectsOnlyWhenSilent } from "./silence.mjs";
 

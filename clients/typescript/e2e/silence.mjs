@@ -2,7 +2,7 @@
 import assert from "node:assert/strict";
 import { once } from "node:events";
 import { connect, createServer } from "node:net";
-import { shows } from "../../../tests/page/harness.mjs";
+import { shows } from "../../../tests/system/page/harness.mjs";
 
 // Opens `url` through a relay. `upgrades` has both ends of each WebSocket.
 async function openRelayed(t, browser, url) {

@@ -1,4 +1,4 @@
-/** What TypeScript tells of a failure (V5). tests/objects has what is stored. */
+/** What TypeScript tells of a failure (V5). tests/system/objects has what is stored. */
 
 import assert from "node:assert/strict";
 import { test } from "node:test";

@@ -1,4 +1,4 @@
-//! Serde's ways to spell a record, through real turns. `tests/objects` rolls fields out and back between processes.
+//! Serde's ways to spell a record, through real turns. `tests/system/objects` rolls fields out and back between processes.
 
 use crate::objects::Declared;
 use crate::testkit::TestStore;

@@ -115,6 +115,14 @@ class PostgresServer:
         self.sql(f"CREATE DATABASE {name}")
         return name
 
+    def promote(self) -> None:
+        """Makes this replica a primary.
+
+        A statement that waits holds a snapshot. That can block the replay which the promotion must finish first.
+        """
+        self.sql("SELECT pg_promote(wait => false)")
+        wait_for(f"the promotion of {self.name}", lambda: self.sql("SELECT pg_is_in_recovery()") == "f")
+
     def kill(self) -> None:
         """Kills it and all its children. It is stopped first, so that it starts no others."""
         try:

@@ -6,7 +6,7 @@ from testbed.checks import Failed
 from testbed.commands import run
 from testbed.processes import Group
 from testbed.stores.postgres import DATABASE, UNPRIVILEGED, PostgresServer
-from testbed.waiting import PATIENCE, wait_for
+from testbed.waiting import wait_for
 
 PRIMARY, REPLICA = SERVERS = ("postgres-1", "postgres-2")  # named for their roles at the start
 ROLE = "leasehold"
@@ -79,8 +79,7 @@ class PostgresPair:
 
     def promote(self) -> None:
         """Makes the replica a primary."""
-        if self.replica.sql(f"SELECT pg_promote(wait_seconds => {PATIENCE / 2:.0f})") != "t":
-            raise Failed(f"{REPLICA} was not promoted in time; see {self.replica.process.log}")
+        self.replica.promote()
 
     def kill(self, server: str) -> None:
         self.servers[server].kill()

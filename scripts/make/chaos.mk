@@ -1,0 +1,129 @@
+# The scripts of tests/chaos, which break real processes under load.
+
+# The managers' store in `make demo-ha` and `make faults`: etcd or postgres.
+STORE ?= etcd
+# Whether the managers of `make faults` and `make demo-outage` are witnesses: on or off. Empty: the target's default.
+WITNESSES ?=
+$(if $(filter-out on off,$(WITNESSES)),$(error WITNESSES must be on or off, not $(WITNESSES)))
+UNIT_TOOLS = $(POSTGRES) haproxy:/usr/sbin/haproxy iproute2:ip iptables:iptables
+
+demo: protoc python-env ## real processes killed, frozen and restarted under load; every word counted exactly
+	$(call build)
+	$(PYTHON) tests/chaos/words/local.py
+
+demo-ha: tools python-env ## three managers and their store fail in turn under load; every word counted exactly; STORE=postgres (root) instead of etcd
+	$(call build)
+	$(PYTHON) tests/chaos/words/standbys.py --store $(STORE)
+
+demo-secure: tools python-env ## switch on mutual TLS and tokens in that cluster, then rotate them all, under load
+	$(call build)
+	$(PYTHON) tests/chaos/words/secure.py
+
+demo-edge: tools python-env ## executors behind tunnels while gateways are killed, cut off and restarted (root); SHORT=1 for a shorter cut
+	$(call build)
+	$(PYTHON) tests/chaos/edge.py $(if $(SHORT),--short)
+
+demo-outage: STORE = postgres
+demo-outage: tools python-env ## a database outage, bad shards, vanished machines and a Patroni failover cost only what failed (root, about 15 minutes); ROWS="NAME …" for some, SHORT=1 for a part, WITNESSES=off to compare
+	@scripts/install.sh patroni:/usr/bin/patroni python3-etcd:/usr/lib/python3/dist-packages/etcd
+	$(call build)
+	$(PYTHON) tests/chaos/outage/demo.py --bin "$(BINARIES)" --store $(STORE) \
+	  $(if $(filter off,$(WITNESSES)),--no-witnesses) $(if $(JOBS),--jobs $(JOBS)) $(if $(SHORT),short,$(ROWS))
+
+demo-quota: protoc python-env ## four executors share a web server's limits through kills and a freeze; SHORT=1 takes 25 s
+	$(call build)
+	$(PYTHON) tests/chaos/quota/demo.py $(if $(SHORT),--short)
+
+demo-day: tools python-env ## a service that loads slowly is restarted, scaled and crashed, judged by its callers; SHORT=1 for a part; SERVICE=python or node
+	$(call build,--example likes)
+	$(if $(filter node,$(SERVICE)),scripts/node-env.sh)
+	$(PYTHON) tests/chaos/day/demo.py --service $(or $(SERVICE),rust) $(if $(SHORT),--short)
+
+demo-library: tools python-env ## three copies of a service that holds shards, killed, frozen and restarted under load; SHORT=1 restarts only one
+	$(call build,--example carts)
+	$(PYTHON) tests/chaos/library/demo.py $(if $(SHORT),--short)
+
+library-outside: tools python-env ## build examples/carts.rs in an empty project against the last commit, then kill, freeze and restart it under load
+	$(BUILD)
+	tests/chaos/library/outside.sh
+
+demo-bank: $(COMPILER) python-env node-env ## three languages move money between objects through kills, freezes and lost commits; SHORT=1 takes 40 s
+	@scripts/install.sh $(POSTGRES)
+	$(call build,--example bank)
+	$(PYTHON) tests/chaos/bank.py $(if $(SHORT),--short)
+
+demo-up: $(COMPILER) python-env node-env ## three units behind HAProxy: replaced, killed, hung, flooded, copied and failed over (root, 45 minutes); ROWS="NAME …" for some, SHORT=1 for one, JOBS=2 for two at once
+	@scripts/install.sh $(UNIT_TOOLS)
+	$(call build)
+	$(PYTHON) tests/chaos/up/demo.py --bin "$(BINARIES)" $(if $(JOBS),--jobs $(JOBS)) $(if $(SHORT),short,$(ROWS))
+
+LINK_ROWS = $(if $(SHORT),short,$(or $(ROWS),broken))
+demo-links: $(COMPILER) python-env node-env ## links between units and to the database break; one group serves, and the rest steps aside (root); ROWS="NAME …" for some, SHORT=1 for one, JOBS=5 for five at once
+	@scripts/install.sh $(UNIT_TOOLS)
+	$(call build)
+	old=$(if $(findstring rollout,$(LINK_ROWS))$(findstring intact,$(LINK_ROWS)),$(or $(OLD_BIN),$$(tests/release/upgrade/build-release.sh $(LAST_RELEASE)))) && \
+	  $(PYTHON) tests/chaos/links/demo.py --bin "$(BINARIES)" --old-bin "$$old" --old-commit $(LAST_RELEASE) \
+	  $(if $(JOBS),--jobs $(JOBS)) $(LINK_ROWS)
+
+demo-links-intact: ## no unit steps aside in a rollout, a database outage, a failover or overload (root); takes ROWS and JOBS
+	$(MAKE) --no-print-directory demo-links SHORT= ROWS="$(or $(ROWS),intact)"
+
+# The last release without tasks. OLD_BIN names a folder with its binaries.
+BEFORE_TASKS = 23515d3
+# The last one without outputs. BEFORE_OUTPUTS_BIN names a folder with its binaries.
+BEFORE_OUTPUTS = 6d41bc3
+TASK_ROWS = $(if $(SHORT),short,$(ROWS))
+has_task_row = $(findstring $(1),$(or $(TASK_ROWS),$(1)))
+demo-tasks: $(COMPILER) $(if $(SHORT),,browser) $(if $(call has_task_row,ai-sdk),target/ai-sdk/client.mjs) python-env ## an agent service streams its answers while units are replaced, killed, frozen and rolled back (root, about 20 minutes); ROWS="NAME …" for some, SHORT=1 takes a minute, JOBS=2 for two at once
+	@scripts/install.sh $(UNIT_TOOLS)
+	$(call build)
+	old=$(if $(call has_task_row,old-release),$(or $(OLD_BIN),$$(tests/release/upgrade/build-release.sh $(BEFORE_TASKS)))) && \
+	  before_outputs=$(if $(call has_task_row,before-outputs),$(or $(BEFORE_OUTPUTS_BIN),$$(tests/release/upgrade/build-release.sh $(BEFORE_OUTPUTS)))) && \
+	  $(PYTHON) tests/chaos/tasks/demo.py --bin "$(BINARIES)" --old-bin "$$old" --old-commit $(BEFORE_TASKS) \
+	    --before-outputs-bin "$$before_outputs" --before-outputs-commit $(BEFORE_OUTPUTS) $(if $(JOBS),--jobs $(JOBS)) $(TASK_ROWS)
+
+target/ai-sdk/client.mjs: $(addprefix tests/chaos/tasks/ai-sdk/,client.mjs package.json package-lock.json)
+	mkdir -p $(@D) && cp $(filter %.json,$^) clients/typescript/.npmrc $(@D)
+	scripts/node-env.sh npm ci --prefix $(@D) --loglevel=error
+	cp $< $@
+
+MINUTES ?= 20
+soak: $(COMPILER) python-env node-env ## the faults of demo-up and broken links, two at a time for MINUTES (20), between an upgrade and a rollback (root); SEED="1 2 3" runs three at once
+	@scripts/install.sh $(UNIT_TOOLS)
+	$(call build)
+	old=$(or $(OLD_BIN),$$(tests/release/upgrade/build-release.sh $(LAST_RELEASE))) && \
+	  $(PYTHON) tests/chaos/soak/demo.py --bin "$(BINARIES)" --old-bin "$$old" --old-commit $(LAST_RELEASE) \
+	  --minutes $(MINUTES) $(if $(ROUND),--rounds "$(ROUND)") $(SEED)
+
+# With rpc unoptimised, a flooded manager on a busy machine answers renewals too late. A release build does not.
+FAST_RPC = --config profile.dev.package.leasehold-rpc.opt-level=2
+faults: tools python-env ## break each part of a cluster in each way, with hosts, clocks and disks of its own; writes target/faults*.md (root, 30 minutes); WITNESSES=on or off for that part alone; STORE=postgres for the managers' cells on PostgreSQL
+	$(call build,$(FAST_RPC))
+ifneq ($(WITNESSES),on)
+	$(PYTHON) tests/chaos/faults/matrix.py --bin "$(BINARIES)" --store $(STORE) --write
+endif
+ifneq ($(WITNESSES),off)
+	$(PYTHON) tests/chaos/faults/matrix.py --bin "$(BINARIES)" --store $(STORE) --write --witnesses
+	$(MAKE) --no-print-directory demo-outage BIN="$(BINARIES)" STORE=$(STORE) ROWS=witnesses
+endif
+
+# What CI has a minute for; FAULTS="row row/column …" runs others.
+FAULTS ?= crash/leader freeze/executor cut-in/executor clock-rate/executor
+comma := ,
+empty :=
+faults-some: tools python-env ## a few cells of it, in a minute; FAULTS="ROW/COLUMN …" says which
+	$(call build)
+	$(PYTHON) tests/chaos/faults/matrix.py $(if $(filter on,$(WITNESSES)),--witnesses) --only $(subst $(empty) ,$(comma),$(strip $(FAULTS)))
+
+test-split: tools python-env ## cut off a PostgreSQL primary, the leader and an executor together; no shard may be admitted twice (root)
+	$(BUILD)
+	$(PYTHON) tests/chaos/faults/split.py
+
+# Executors that `make zombie` freezes on each store.
+ROUNDS ?= 200
+zombie: tools ## freeze executors in mid-append, 200 times on each store, and check what callers saw; ROUNDS=20 for fewer
+	$(BUILD) --example zombie
+	target/debug/examples/zombie --rounds $(ROUNDS)
+
+.PHONY: demo demo-ha demo-secure demo-edge demo-outage demo-quota demo-day demo-library library-outside demo-bank
+.PHONY: demo-up demo-links demo-links-intact demo-tasks soak faults faults-some test-split zombie

@@ -1,0 +1,87 @@
+# The suites of tests/system.
+
+# With SHORT=1, a suite runs only these tests, as `make test` does.
+QUICK = -m "not (slow or root or citus or old_release)"
+OBJECT_EXAMPLES = --example objects-app --example likes
+UP_EXAMPLES = $(addprefix --example ,visits-up up-crowd hanging-app up-job up-worker bank counter)
+SLOW_TOOLS = faketime:faketime haproxy:/usr/sbin/haproxy prometheus:prometheus
+
+test-services: $(COMPILER) python-env node-env
+	@scripts/install.sh $(POSTGRES) pgbouncer:/usr/sbin/pgbouncer iproute2:ip
+	$(call build,$(OBJECT_EXAMPLES))
+	$(PYTEST_SHARED) tests/selftest/test_teardown.py tests/system $(QUICK)
+
+SHARE ?= 24
+SHARE_SEED ?= $(shell git rev-parse --short=12 HEAD)
+test-share: $(COMPILER) browser python-env node-env ## SHARE (24) of the tests that are slow or need root, chosen by SHARE_SEED (the commit)
+	@scripts/install.sh $(POSTGRES) pgbouncer:/usr/sbin/pgbouncer iproute2:ip iptables:iptables time:/usr/bin/time $(SLOW_TOOLS)
+	$(call build,$(OBJECT_EXAMPLES) $(UP_EXAMPLES))
+	@trap 'echo "To repeat these tests: make test-share SHARE=$(SHARE) SHARE_SEED=$(SHARE_SEED)"' EXIT; \
+	  $(PYTEST_SHARED) tests/system -m "(slow or root) and not (citus or old_release)" --share=$(SHARE) --share-seed=$(SHARE_SEED)
+
+test-clients: $(COMPILER) python-env node-env ## drive the Python and TypeScript packages against real holders; SHORT=1 is part of `make test`
+	$(call build)
+	$(PYTEST_SHARED) tests/system/clients $(if $(SHORT),$(QUICK))
+
+test-objects: $(COMPILER) $(if $(SHORT),,browser) python-env node-env ## one suite drives objects in Python, Node.js and Rust, on PostgreSQL and SQLite; SHORT=1 is part of `make test`
+	@scripts/install.sh $(POSTGRES)
+	$(call build,$(OBJECT_EXAMPLES))
+	$(PYTEST_SHARED) tests/system/objects $(if $(SHORT),$(QUICK))
+
+test-up: $(COMPILER) python-env node-env ## `up` and `dev` with real applications (root); SHORT=1 needs no root, and is part of `make test`
+	@scripts/install.sh $(POSTGRES) pgbouncer:/usr/sbin/pgbouncer iproute2:ip $(if $(SHORT),,$(SLOW_TOOLS))
+	$(call build,$(if $(SHORT),,$(UP_EXAMPLES)))
+	$(PYTEST_SHARED) tests/system/up $(if $(SHORT),$(QUICK))
+
+test-task-crowds: ## no task fails in seeded crowds, stops, moves and outages, in three languages; SEED="1 2" for others; part of `make test-up`
+	CROWD_SEEDS="$(SEED)" PYTEST_ADDOPTS="-k test_task_crowds" $(MAKE) --no-print-directory test-up WORKERS=0
+
+test-sessions: ## units on a role with few connections: under load, and replaced with a surge; part of `make test-up`
+	PYTEST_ADDOPTS="-k test_sessions" $(MAKE) --no-print-directory test-up WORKERS=0
+
+test-partitions: $(COMPILER) python-env ## objects in partitions, and their conversion, on plain PostgreSQL; SHORT=1 is part of `make test`
+	@scripts/install.sh $(POSTGRES) $(if $(SHORT),,time:/usr/bin/time)
+	$(call build)
+	$(PYTEST_SHARED) tests/system/partitions $(if $(SHORT),$(QUICK))
+	$(if $(SHORT),,$(PYTEST_SHARED) tests/system/objects/test_released_rows.py -k partitions)
+	$(if $(SHORT),,$(PYTEST_SHARED) tests/system/up/test_released_calls.py -k partitions)
+
+citus-folder:
+	@[ -n "$(CITUS)" ] && [ -f "$$("$(CITUS)/bin/pg_config" --sharedir)/extension/citus.control" ] || \
+	  { echo "CITUS must name the folder of a PostgreSQL installation that has bin/pg_config and the extension citus" >&2; exit 64; }
+
+test-citus: citus-folder tools build-tests test-partitions python-env ## the same on Citus, also through its commands, copies and failures of its nodes; CITUS=FOLDER names its installation
+	$(PYTEST) -m citus tests/system/partitions
+
+test-apps: $(COMPILER) ## Hocuspocus, Socket.IO and an MCP server behind the gateway, restarted, killed and frozen; SHORT=1 for a part
+	$(call build)
+	tests/system/apps/prepare.sh
+	target/apps/python/bin/python -B -m pytest -q tests/system/apps $(if $(SHORT),$(QUICK))
+
+test-compat: tools python-env node-env ## open the stores and run the programs of earlier releases; most of it is part of `make test`
+	$(CARGO) nextest run --locked --workspace --test process compat::
+	$(PYTEST) tests/system/clients/test_released.py
+	$(PYTEST) tests/system/objects/test_released_rows.py
+	$(PYTEST) tests/system/up/test_released_calls.py tests/system/up/test_released_tasks.py
+
+# The last release without methods, entries and messages. OLD_BIN names a folder with its binaries.
+BEFORE_CALLS = ef044e5
+test-upgrade-objects: $(COMPILER) python-env node-env ## executors of 0.1.2 serve objects beside new ones and after a rollback; nothing stored may be lost
+	@scripts/install.sh $(POSTGRES)
+	$(call build,--example objects-app)
+	old=$(or $(OLD_BIN),$$(tests/release/upgrade/build-release.sh $(BEFORE_CALLS))) && OLD_BIN="$$old" OLD_COMMIT=$(BEFORE_CALLS) \
+	  $(PYTEST) -m old_release tests/system/objects
+
+page-tools: $(COMPILER) browser
+	@scripts/install.sh etcd-server:etcd $(POSTGRES)
+	$(call build,--example page-hosts)
+
+test-page: page-tools python-env ## drive the operator's page in Chromium against real clusters (a quiet machine)
+	$(PYTEST) tests/system/up/test_page.py
+	$(NODE_TEST) --test-concurrency=1 tests/system/page/objects.test.mjs tests/system/page/page.test.mjs
+
+screenshots: page-tools ## take the pictures of the page in docs/images; ONLY="objects good load bad" for some
+	scripts/node-env.sh node tests/system/page/screenshots.mjs $(ONLY)
+
+.PHONY: test-services test-share test-clients test-objects test-up test-task-crowds test-sessions test-partitions
+.PHONY: citus-folder test-citus test-apps test-compat test-upgrade-objects page-tools test-page screenshots

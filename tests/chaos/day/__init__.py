@@ -1,0 +1,1 @@
+"""A service that loads slowly is restarted, scaled and crashed."""

@@ -1,0 +1,1 @@
+"""A service on the Rust library is killed, frozen and restarted."""

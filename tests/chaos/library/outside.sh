@@ -1,0 +1,17 @@
+#!/usr/bin/env bash
+# Follows docs/library.md in an empty project outside the checkout, then runs the short demo with the result.
+# The library comes from the last commit of this checkout.
+set -euo pipefail
+checkout=$(cd "$(dirname "$0")/../../.." && pwd)
+project=$(mktemp -d)
+trap 'rm -rf "$project"' EXIT
+
+(
+  cd "$project"
+  cargo init --name carts --vcs none
+  cargo add leasehold-shards --git "file://$checkout"
+  grep '^cargo add ' "$checkout/docs/library.md" | grep -v leasehold-shards | bash -e
+  cp "$checkout/examples/carts.rs" src/main.rs
+  cargo build --target-dir target
+)
+"$checkout/target/python/bin/python" -B "$checkout/tests/chaos/library/demo.py" --short --service "$project/target/debug/carts"

@@ -1,0 +1,1 @@
+"""Links between units, and to the database, are broken."""

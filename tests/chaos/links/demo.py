@@ -1,0 +1,73 @@
+"""Show that a unit with a broken link steps aside, and that no other does. Each row has a cluster of its own.
+
+The ledger of `make soak` runs as units of `shard-manager up` behind HAProxy. Callers and SQL are the judges. Exit code 0:
+every row kept its bounds. The logs of a row that failed are kept. It needs what tests/chaos/up/demo.py needs.
+"""
+
+import argparse
+import sys
+from collections.abc import Callable
+from functools import partial
+from typing import NamedTuple
+
+from chaos.ledger.release import release
+from chaos.ledger.trial import ledger_trial
+from chaos.links.intact import ALSO_WITH_PEERS, overload
+from chaos.links.rows import ALL, SEEDS, seeded, short
+from chaos.up.demo import parse_rows
+from testbed.rows import Finding, run_rows
+from testbed.script import arguments, exit_on_signals
+
+# Few, because each is probed through every unit.
+SHARDS = 16
+
+
+class Row(NamedTuple):
+    title: str
+    play: Callable[..., None]
+
+
+def named(*rows: Callable[..., None]) -> dict[str, Row]:
+    return {it.__name__.replace("_", "-"): Row(it.__doc__, it) for it in rows}
+
+
+def seeded_row(seed: int, units: int, peers: bool) -> Row:
+    title = f"Random links break among {units} units{' with --peers' * peers} and the database."
+    return Row(title, partial(seeded, seed=seed, units=units, peers=peers))
+
+
+def with_peers(rows: dict[str, Row]) -> dict[str, Row]:
+    return {
+        f"{name}-peers": Row(f"As `{name}`, with --peers.", partial(it.play, peers=True)) for name, it in rows.items()
+    }
+
+
+BROKEN = named(*ALL) | {f"seed-{seed}": seeded_row(seed, *it) for seed, it in SEEDS.items()}
+INTACT = named(*ALSO_WITH_PEERS) | with_peers(named(*ALSO_WITH_PEERS)) | named(overload)
+ROWS = BROKEN | INTACT | named(short)
+
+
+def needs_last_release(row: str) -> bool:
+    return row.startswith("rollout")
+
+
+def play(options: argparse.Namespace, row: str, folder: str, findings: list[Finding]) -> None:
+    releases = [release(options.old_bin, options.old_commit)] if needs_last_release(row) else []
+    with ledger_trial(row, folder, release(options.bin), findings) as trial:
+        trial.site.shards = SHARDS
+        ROWS[row].play(trial, *releases)
+
+
+def main() -> int:
+    parser = arguments(__doc__)
+    parser.add_argument("--old-bin", help="where the binaries of the last release stand")
+    parser.add_argument("--old-commit", help="its commit, for its packages")
+    options, titles = parse_rows(parser, {name: it.title for name, it in ROWS.items()}, broken=BROKEN, intact=INTACT)
+    if any(map(needs_last_release, titles)) and not (options.old_bin and options.old_commit):
+        parser.error("a rollout needs --old-bin and --old-commit")
+    exit_on_signals()
+    return run_rows(titles, partial(play, options), options.jobs, alone={"overload"})
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,0 +1,92 @@
+"""The rows of `make demo-links-intact`, in which no unit may step aside. Each docstring is its row's title."""
+
+import statistics
+import time
+
+from chaos.ledger import database_faults as database
+from chaos.ledger import unit_faults as faults
+from chaos.ledger.links import DATABASE, Link, broken
+from chaos.ledger.release import Release
+from chaos.ledger.trial import RETURN_S, LedgerTrial
+from chaos.links.judge import BROKEN_S, STAYS_S, nobody_steps_aside, nothing_restarts
+from testbed.rows import Finding
+
+AWAY_S, APART_S, OVERLOAD_S = 60, 20, 120
+# So many callers post without a pause. It counts as overload if calls take so many times as long as before.
+CROWD, SLOWDOWN = 300, 5
+
+
+def rollout(trial: LedgerTrial, old: Release, peers: bool = False) -> None:
+    """The last release is replaced, and comes back. Each mix runs long enough for a link to count as broken."""
+    slots = trial.start(peers, release=old)
+    with nobody_steps_aside(trial, all_stay_ready=False), trial.no_call_fails():
+        for release in (trial.site.release, old):
+            for slot in slots:
+                faults.roll(trial, slot, release=release)
+                if any(it.release != old for it in slots):
+                    trial.wait(BROKEN_S + 10)
+
+
+def expect_recovery(trial: LedgerTrial) -> None:
+    """It also waits out the time that each unit has to find the database."""
+    until = time.monotonic() + STAYS_S
+    trial.expect_service(RETURN_S)
+    trial.wait(until - time.monotonic())
+
+
+def outage(trial: LedgerTrial, peers: bool = False) -> None:
+    """No unit reaches the database for 60 s."""
+    trial.start(peers)
+    before = trial.site.assignments()
+    with nobody_steps_aside(trial), nothing_restarts(trial):
+        with database.away(trial):
+            trial.wait(AWAY_S)
+        expect_recovery(trial)
+    if peers:
+        trial.expect_no_move(before)
+
+
+def failover(trial: LedgerTrial, peers: bool = False) -> None:
+    """A replica is promoted. One standby finds it 20 s before the other units."""
+    site = trial.site
+    trial.start(peers)
+    *late, early = site.machines(first=site.leader())
+    trial.database.start_replica()
+    with nobody_steps_aside(trial), nothing_restarts(trial):
+        trial.database.shut_down()
+        trial.wait(BROKEN_S)
+        with broken(site, [Link(it, DATABASE) for it in late], trial.database.other):
+            trial.database.switch_over()
+            trial.wait(APART_S)
+            trial.expect("only that unit has found it", trial.database.recent_clients() == {site.host(early)})
+        expect_recovery(trial)
+
+
+def overload(trial: LedgerTrial) -> None:
+    """For two minutes, 300 callers post without a pause, beside 2,000 timers that block the applications."""
+    callers = trial.callers
+
+    def median_since(since: float) -> float:
+        return statistics.median(it.ended - it.began for it in callers.calls if it.began > since)
+
+    def keep_posting(number: int, until: float) -> None:
+        while time.monotonic() < until and not callers.stopped.is_set():
+            callers.send(callers.draft(f"crowd-{number}"), ("calls", "blocks")[number % 2])
+
+    trial.start()
+    trial.await_traffic()
+    usual = median_since(trial.healthy_at)
+    with nobody_steps_aside(trial, all_stay_ready=False):
+        with faults.bad_jobs(trial, *faults.TIMER_BURST):
+            began = time.monotonic()
+            for number in range(CROWD):
+                callers.begin(keep_posting, number, began + OVERLOAD_S)
+            trial.wait(began + OVERLOAD_S - time.monotonic())
+        slowdown = median_since(began) / usual
+        trial.note(
+            Finding("calls are slower by a factor of", f"{slowdown:.0f}", f"at least {SLOWDOWN}", slowdown >= SLOWDOWN)
+        )
+        trial.expect_service(RETURN_S)
+
+
+ALSO_WITH_PEERS = (rollout, outage, failover)

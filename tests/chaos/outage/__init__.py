@@ -1,0 +1,1 @@
+"""Outages of the database, of shards, and of whole machines."""

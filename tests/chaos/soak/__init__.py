@@ -1,0 +1,1 @@
+"""Random pairs of faults, between an upgrade and a rollback."""

@@ -1,0 +1,1 @@
+"""An agent service streams its answers while its units fail."""

@@ -1,0 +1,1 @@
+"""Three units behind HAProxy are replaced, killed, flooded and copied."""

@@ -1,0 +1,1 @@
+"""Agents count words while managers, executors and stores fail."""

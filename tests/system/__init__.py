@@ -1,0 +1,1 @@
+"""Tests of the binaries and the packages together, against real databases."""

@@ -1,0 +1,1 @@
+"""The Python and TypeScript packages, driven against real holders."""

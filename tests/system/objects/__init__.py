@@ -1,0 +1,1 @@
+"""Objects in Python, Node.js and Rust, on PostgreSQL and SQLite."""

@@ -1,0 +1,74 @@
+// A chat for the page's tests and pictures. `POST /METHOD/KEY` calls a method, with a JSON array of its arguments.
+// While the file `expired` is in the folder FLAGS, its model and its mail server fail.
+import { existsSync } from 'node:fs';
+import { createServer } from 'node:http';
+import { json } from 'node:stream/consumers';
+import { setTimeout as sleep } from 'node:timers/promises';
+import { join, Kind, ShardMiddleware } from '../../../clients/typescript/dist/index.js';
+
+const DAY_MS = 86400e3;
+
+function connect() {
+  if (existsSync(`${process.env.FLAGS}/expired`)) throw new TypeError('fetch failed', { cause: new Error('certificate has expired') });
+}
+
+const users = new Kind('user', { initial: () => ({ points: 0 }), onAlarm: connect });
+const award = users.method('award', (user) => ++user.state.points);
+const mail = users.method('mail', (user, text) => {
+  connect();
+  user.state.mailed = text;
+});
+
+const files = new Kind('file', { initial: () => new Uint8Array(), codec: { encode: (it) => it, decode: (it) => it } });
+
+const rooms = new Kind('room', { initial: () => ({ topic: 'Release planning', open: true, lines: 0 }) });
+const tidy = rooms.method('tidy', (room) => room.delete());
+const answered = rooms.method('answered', (room, answer) => {
+  room.state.answer = answer;
+});
+const think = rooms.task('think', { tries: 2, then: answered }, async (_, prompt) => {
+  connect();
+  return `an answer to: ${prompt}`;
+});
+const transcribe = rooms.task('transcribe', { limit: 2 }, (task) => sleep(DAY_MS, null, { signal: task.signal }));
+const stream = rooms.task('stream', { output: true, then: answered }, async (task) => {
+  await task.emit('word');
+  return 'streamed';
+});
+
+const methods = {
+  say: rooms.method('say', (room, user, text) => {
+    if (!text) throw new Error('the line is empty');
+    room.log('chat').append({ user, text });
+    room.map('members').put(user, { lastLine: ++room.state.lines });
+    room.send(award, user);
+    room.schedule({ afterMs: 30 * DAY_MS, name: 'expiry' }, tidy, room.key);
+  }),
+  ask: rooms.method('ask', (room, prompt, name = 'answer') => think.with({ name }).start(room, prompt)),
+  record: rooms.method('record', (room, afterMs) => transcribe.with({ afterMs }).start(room)),
+  listen: rooms.method('listen', (room) => stream.start(room)),
+  invite: rooms.method('invite', (room, user) => room.send(mail, user, `Join ${room.key}`)),
+  fill: rooms.method('fill', (room, bytes) => {
+    room.state = 'the end'.padStart(bytes - 2, 'word ');
+  }),
+  remind: users.method('remind', (user) => {
+    user.alarm = user.now();
+  }),
+  write: files.method('write', (file, hex) => {
+    file.state = Uint8Array.from(Buffer.from(hex, 'hex'));
+    file.log('versions').append(file.state);
+  }),
+};
+
+const shards = await join({ kinds: [rooms, users, files] });
+const server = createServer(async (request, response) => {
+  const [, method, key] = request.url.split('/');
+  try {
+    await methods[method].call(decodeURIComponent(key), ...(await json(request)));
+    response.end('null');
+  } catch (error) {
+    response.writeHead(500).end(String(error));
+  }
+});
+new ShardMiddleware(shards).attach(server);
+await shards.runUntilSignal(server.listen(Number(process.env.PORT), process.env.HOST));

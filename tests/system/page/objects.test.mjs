@@ -1,0 +1,286 @@
+// `make test-page`: the views of objects. tests/system/up/test_page.py has what needs no browser.
+import assert from 'node:assert/strict';
+import { once } from 'node:events';
+import { createServer as createHttpServer } from 'node:http';
+import { connect, createServer } from 'node:net';
+import { pipeline } from 'node:stream';
+import { after, test } from 'node:test';
+import { enter, launch, picture, shows, until } from './harness.mjs';
+import { Service } from './service.mjs';
+
+const browser = await launch();
+after(() => browser.close());
+
+const CAUSE = 'TypeError: fetch failed,? caused by: certificate has expired';
+const HTML = '<img src=x onerror=alert(1)> & "a/b" #1';
+
+async function units(t, count) {
+  const service = new Service(t, browser);
+  await service.database();
+  await service.up(count);
+  return service;
+}
+
+async function find(page, text) {
+  await page.fill('#find', text);
+  await page.keyboard.press('Enter');
+}
+
+async function change(page, name) {
+  await page.getByRole('button', { name }).first().click();
+  await page.click('dialog .main');
+  await shows(page, 'dialog', /^$/);
+}
+
+// Presses Tab until the focus is on this text, and then Enter.
+async function tabTo(page, text) {
+  const focused = () => page.evaluate(() => document.activeElement.innerText.trim());
+  await until(async () => (await page.keyboard.press('Tab'), await focused()) === text, () => `Tab does not reach ${text}`);
+  await page.keyboard.press('Enter');
+}
+
+async function listening(t, server) {
+  await once(server.listen(0, '127.0.0.1'), 'listening');
+  t.after(() => server.close());
+  return `http://127.0.0.1:${server.address().port}`;
+}
+
+test("two clicks lead to a failed task's cause after its unit was replaced, a retry succeeds, and it shows without units", async (t) => {
+  const service = await units(t, 3), mend = service.expire(), link = await service.page();
+  await service.call('ask', 'lobby', 'why?');
+  const failed = await service.until('the failure', () => service.report('objects', 'show', 'room', 'lobby').tasks.items.find((it) => it.state === 'failed'));
+  const gone = service.units.find((it) => it.name === failed.evidence.process);
+  await service.down([gone]);
+  await service.up(1);
+  const page = await service.tabs.open(link);
+  await shows(page, '#sentence', /^1 task has failed\.$/);
+  await page.click('#failures a');
+  await shows(page, '#tasks', RegExp(`failed think “answer”.*Attempt 2 failed at [\\d:]+ on ${gone.name} ${CAUSE}`));
+  await page.getByText('Traceback').click();
+  await shows(page, '#tasks pre', /at connect .*app\.mjs/);
+  const address = page.url();
+  assert.match(address, /#objects&kind=room&key=lobby$/);
+
+  await page.getByRole('link', { name: 'Cluster' }).click();
+  await shows(page, '#processes', /3 executors/);
+  await page.getByRole('link', { name: 'Open the object' }).click();
+  assert.equal(page.url(), address);
+  mend();
+  await change(page, 'Retry the task think');
+  await shows(page, 'main', /Tasks none.*"answer": "an answer to: why\?"/);
+
+  await page.getByRole('link', { name: 'Shard' }).click();
+  await shows(page, '#reason', /^Shard \d+ owned/);
+  await page.getByLabel(`Drain ${service.units[0].name}`).click();
+  await shows(page, 'dialog', /would move \(8\)/);
+  await enter(page, 'new disk');
+  await shows(page, '#moves', /drained by the page of ada .*new disk/);
+
+  await service.down();
+  await shows(page, '#sentence', /unknown: no unit of chat runs/);
+  for (const tab of [page, await service.tabs.open(await service.page())]) {
+    await tab.getByRole('link', { name: 'Objects' }).click();
+    await shows(tab, 'main', /No manager answers.*room 1 Methods ▲ Unknown.*No task runs/);
+    await find(tab, 'room/lobby');
+    await shows(tab, 'main', /Its owner is unknown.*an answer to: why\?/);
+  }
+  await page.getByRole('button', { name: 'Delete' }).click();
+  await page.click('dialog .main');
+  await shows(page, 'dialog [role=alert]', /no unit of chat runs/);
+});
+
+// Each returns a service and the link of its page.
+const BACK_ENDS = {
+  async PostgreSQL(t) {
+    const service = await units(t, 1);
+    return [service, await service.page()];
+  },
+  async partitions(t) {
+    const service = await units(t, 1);
+    await service.down();
+    service.command('objects', 'distribute', '--without-citus', '--partitions=4');
+    await service.up(1);
+    return [service, await service.page()];
+  },
+  async 'SQLite under dev'(t) {
+    const service = new Service(t, browser);
+    return [service, await service.develop()];
+  },
+};
+
+const ON_EACH = {
+  async 'an empty service says so, and then shows its kinds, methods and pages of keys'(service, page) {
+    await shows(page, 'main', /No task, message or timer is failing.*No object is stored.*No method has run.*No task runs/);
+    await picture(page, 'objects-empty');
+    await Promise.all(Array.from({ length: 60 }, (_, at) => service.call('say', `room-${at + 10}`, 'ann', 'hi')));
+    for (let count = 0; count < 20; count++) await assert.rejects(service.call('say', 'room-10', 'ann', ''));
+    await shows(page, 'main', /room 60 user 1 .*room\.say [\d.]*[1-9]\d*\/s 25 % [\d.]+ m?s [\d.]+ m?s 80 /);
+    await page.click('#kinds a');
+    await shows(page, '#keys', /Alarm room-10 1 .* room-59 [^-]*Next page/);
+    await page.getByText('Next page').click();
+    await shows(page, '#keys', /Alarm room-60 .* room-69 [^-]*First page$/);
+    await page.getByLabel('Keys that begin with').pressSequentially('room-2');
+    await page.reload();
+    await shows(page, '#keys', /Alarm room-20 .* room-29 [^-]*$/);
+  },
+
+  async 'markup stays text, and an object is deleted by keyboard, but not before the question is answered'(service, page) {
+    for (let count = 0; count < 12; count++) await service.call('say', HTML, HTML, HTML);
+    await page.keyboard.press('/');
+    await enter(page, 'room');
+    await tabTo(page, HTML);
+    await shows(page, 'main', /room \/ <img src=x.*#1 .*scheduled tidy “expiry”.*log, 12 entries the last 10 Show more 3 .*"text":"<img.*map, 1 entry <img/);
+    await tabTo(page, 'Show more');
+    await shows(page, '#entries', /12 entries 1 /);
+    await tabTo(page, 'Delete');
+    await shows(page, 'dialog', /^Delete room\/<img.*objects delete room '<img/);
+    assert.equal(await page.locator('img').count(), 0);
+    await page.keyboard.press('Enter');
+    await shows(page, 'dialog', /^$/);
+    await page.reload();
+    await shows(page, '#state', /"lines": 12/);
+    await tabTo(page, 'Delete');
+    await shows(page, 'dialog', /^Delete/);
+    await tabTo(page, 'Delete');
+    await shows(page, 'body', /Timers none State No state is stored.*Logs and maps none Done: room "<img.* is deleted/);
+  },
+
+  async 'a state of 4 MiB is folded, bytes are shown as such, and outputs are no maps'(service, page) {
+    await service.call('fill', 'large', 4 << 20);
+    await find(page, 'room/large');
+    await shows(page, '#state', /^State JSON, 4 MiB, of which this is the start Show all "word word .{0,20000}…$/);
+    await page.getByText('Show all').click();
+    await page.waitForFunction(() => document.querySelector('#state pre').textContent.length === 4 << 20);
+    assert.ok(await page.evaluate(() => document.querySelector('#state pre').textContent.endsWith('the end"')));
+    await service.call('write', 'logo', '89504e4700ff3c623e');
+    await find(page, 'file/logo');
+    await shows(page, 'main', /binary, 9 bytes 000000 8950 4e47 00ff 3c62 3e \.PNG\.\.<b> .*1 binary 89504e4700ff3c62… 9 bytes/);
+    await service.call('listen', 'room-10');
+    await find(page, 'room/room-10');
+    await shows(page, '#state', /streamed/);
+    await page.reload();
+    await shows(page, '#entries', /^Logs and maps 2 chat [^#]*$/);
+  },
+
+  async 'tasks are counted and listed by their state, and are retried, restarted and dropped'(service, page) {
+    const mend = service.expire();
+    for (const key of ['a', 'b', 'c']) await Promise.all([service.call('ask', key, 'why?'), service.call('record', 'studio', 0)]);
+    await Promise.all([service.call('record', 'studio', 3600e3), service.call('invite', 'a', 'bob'), service.call('remind', 'eve')]);
+    await shows(page, '#tasks', /room\.think 0 0 0 0 3 .*room\.transcribe 2 1, the oldest for [\d.]+ m?s 1 0 0/);
+    await shows(page, '#failures', RegExp(`room/a mail ▲ failing \\S+ ${CAUSE}.*for user\\.mail: 1`));
+    await find(page, 'user/eve');
+    await shows(page, '#alarm', RegExp(`failing next attempt.*${CAUSE}`));
+    await change(page, 'Drop the alarm');
+    await shows(page, '#alarm', /^$/);
+    await find(page, 'room/a');
+    await change(page, 'Drop the message mail');
+    await change(page, 'Delete');
+    await find(page, '');
+    await shows(page, '#sentence', /^2 tasks have failed\.$/);
+    await page.click('#tasks a.served');
+    await shows(page, 'main', /Running 2 Waiting 1 Scheduled 1 .*(room\/studio transcribe ● running on \S+ since \S+ attempt 1 ?){2}$/);
+    await page.click('#listed a');
+    await change(page, 'Restart');
+    await shows(page, '#tasks', /running transcribe on \S+ since \S+ attempt 2/);
+    await find(page, '');
+    mend();
+    await change(page, 'Retry all tasks room.think');
+    await find(page, 'room/c');
+    await shows(page, '#state', /an answer to/);
+    await find(page, '');
+    await shows(page, '#tasks', /Failed room\.transcribe/);
+    service.expire();
+    await service.call('ask', 'd', 'why?');
+    await change(page, 'Drop failed tasks room.think');
+    await shows(page, 'body', /No task, message or timer is failing.*dropped: 1/);
+  },
+};
+
+for (const [name, start] of Object.entries(BACK_ENDS)) {
+  test(`on ${name}`, async (t) => {
+    const [service, link] = await start(t);
+    for (const [what, check] of Object.entries(ON_EACH)) {
+      const page = await service.tabs.open(link);
+      await t.test(what, () => check(service, page));
+      await page.close();
+    }
+  });
+}
+
+test('with one unit', async (t) => {
+  const service = await units(t, 1), link = await service.page(), { origin, port, hash } = new URL(link);
+  const lobby = link.replace('objects', 'objects&kind=room&key=lobby');
+  const check = (what, url, steps) => t.test(what, async () => {
+    const page = await service.tabs.open(url);
+    await steps(page).finally(() => page.close());
+  });
+  service.expire();
+  await Promise.all([service.call('ask', 'lobby', 'why?'), service.call('say', 'lobby', 'ann', 'long'.repeat(500)), service.call('ask', 'k'.repeat(1024), '')]);
+
+  await check('without the link nothing is shown, and with it the same tab logs in', `${origin}/#objects`, async (page) => {
+    await shows(page, 'main', /^You are not logged in Open the link that shard-manager page/);
+    await page.goto(link);
+    await page.getByRole('link', { name: 'room/lobby' }).waitFor();
+    assert.deepEqual(await page.context().cookies(), []);
+  });
+
+  await check("a manager's own page names the command, and shows no object to the admin token", service.units[0].page, async (page) => {
+    await shows(page, 'main', /needs a token.*shard-manager page.*shard-manager tokens/);
+    await picture(page, 'token');
+    await page.getByLabel('token').fill('');
+    await enter(page, service.report('tokens').admin);
+    await page.getByRole('link', { name: 'Open the object' }).first().click();
+    await shows(page, 'main', /^Objects are shown by a command.*shard-manager page --name/);
+  });
+
+  const foreign = await listening(t, createHttpServer((_, response) => response.end('another site')));
+  await check('another site can neither read nor change, even with the secret', link, async (page) => {
+    await page.goto(foreign);
+    const answers = await page.evaluate(([url, secret]) => Promise.all([
+      fetch(`${url}/kinds`, { headers: { 'leasehold-login': secret } }),
+      ...['cors', 'no-cors'].map((mode) => fetch(`${url}/change?verb=delete&kind=room&key=lobby`, { method: 'POST', mode, headers: { 'leasehold-login': secret } })),
+    ].map((answer) => answer.then((it) => it.ok, () => false))), [`${origin}/v1/objects`, hash.split('=')[1]]);
+    assert.deepEqual(answers, [false, false, false]);
+    assert.ok(service.report('objects', 'show', 'room', 'lobby').version > 0);
+  });
+
+  const forwarded = await listening(t, createServer((socket) => pipeline(socket, connect(port, '127.0.0.1'), socket, () => socket.destroy())));
+  await check('it reads and changes through another local port', lobby.replace(origin, forwarded), async (page) => {
+    await change(page, 'Drop the timer tidy');
+    await shows(page, '#timers', /none/);
+  });
+
+  await check('--read-only offers no change', await service.page('--read-only'), async (page) => {
+    for (const [text, next] of [[/2 tasks have failed.*room\/lobby/, 'room/lobby'], [/failed think.*"topic"/, 'Cluster'], [/1 executor.*Read-only/, 'Objects']]) {
+      await shows(page, 'main', text);
+      assert.equal(await page.getByRole('button').count(), 0);
+      await page.getByRole('link', { name: next }).click();
+    }
+  });
+
+  await check('numbers keep every digit', lobby, async (page) => {
+    service.sql(`INSERT INTO leasehold_objects.objects VALUES ('chat', 'user', 'rich', 0, 1, '{"b":12345678901234567891,"1":0.10000000000000000001}')`);
+    await find(page, 'user/rich');
+    await shows(page, '#state pre', /^\{ "b": 12345678901234567891, "1": 0\.10000000000000000001 \}$/);
+  });
+
+  await check('a slow query leaves the other parts', link, async (page) => {
+    const [program, ...flags] = service.psql(), session = service.start(program, flags);
+    session.stdin.write('BEGIN; LOCK leasehold_objects.stored_entries;\n');
+    await service.until('the lock', () => session.log.includes('LOCK TABLE'));
+    await find(page, 'room/lobby');
+    await shows(page, 'main', /failed think.*"topic".*Logs and maps ▲ Unknown: .*canceling statement/);
+    session.stdin.end();
+    await shows(page, '#entries', /^Logs and maps 2 chat/);
+  });
+
+  await check('no view is wider than a phone', link, async (page) => {
+    await page.setViewportSize({ width: 360, height: 800 });
+    for (const view of ['', '&kind=room', '&kind=room&task=think', '&kind=room&key=lobby', `&kind=room&key=${'k'.repeat(1024)}`]) {
+      await page.goto(`${origin}/#objects${view}`);
+      await page.reload();
+      await shows(page, 'main', /^(?!.*Loading).*(kkk|longlong)/);
+      assert.ok(await page.evaluate(() => document.documentElement.scrollWidth <= innerWidth), view);
+    }
+  });
+});

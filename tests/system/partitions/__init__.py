@@ -1,0 +1,1 @@
+"""Objects in partitions, on plain PostgreSQL and on Citus."""

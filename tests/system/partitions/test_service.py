@@ -1,0 +1,43 @@
+"""A service under `up` on a database with partitions."""
+
+import re
+from collections import defaultdict
+
+import pytest
+
+from system.partitions.bank_units import PARTITIONS
+from testbed.calls import call
+from testbed.stores.partitions import distribute
+
+
+def test_d1_d6_no_transaction_touches_two_partitions_while_messages_tasks_alarms_and_followers_work(shop):
+    distribute(shop.store)
+    nodes = getattr(shop.server, "workers", [shop.server])
+    for node in nodes:
+        node.sql_in(shop.database, "SELECT pg_create_logical_replication_slot('changes', 'test_decoding')")
+    shop.start("a", "b")
+    with shop.bank():
+        keys = sorted(shop.new_key([it]) for it in range(PARTITIONS))
+        assert all(call(shop.units["a"].public, f"POST /counters/{key}").value == 1 for key in keys)
+        shop.admin("objects", "delete", "counter", keys.pop())
+        assert call(shop.units["b"].public, "GET /counters").value == keys
+        assert [it["key"] for it in shop.report("objects", "list", "counter")["objects"]] == keys
+
+    touched = defaultdict(set)
+    for node in nodes:
+        changes = node.sql_in(shop.database, "SELECT xid, data FROM pg_logical_slot_get_changes('changes', NULL, NULL)")
+        for transaction, partition in re.findall(r"(?m)^(\d+)\|table leasehold_partitions.* partition\[integer\]:(\d+)", changes):
+            touched[node.name, transaction].add(int(partition))
+    assert set(map(tuple, touched.values())) == {(it,) for it in range(PARTITIONS)}
+
+
+@pytest.mark.slow
+def test_d8_each_partition_has_one_executor_also_after_a_rollout(shop):
+    distribute(shop.store, "--partitions", 3)
+    shop.start(*"abc")
+    shop.await_grouping(3, pairs=3)
+    for old, new in zip("abc", "def", strict=True):
+        shop.start(new)
+        shop.stop(old)
+    with shop.bank():
+        shop.await_grouping(3, pairs=3)

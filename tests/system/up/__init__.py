@@ -1,0 +1,1 @@
+"""`up` and `dev` with real applications."""

@@ -1,0 +1,142 @@
+"""`shard-manager page` without a browser (V1 to V4). tests/system/page has the tests in Chromium."""
+
+import json
+import re
+import signal
+
+import pytest
+
+from testbed.calls import call
+from testbed.clusters.units import LocalUnits, Unit
+from testbed.commands import run
+from testbed.local_page import OVERVIEW, LocalPage, object_view
+from testbed.paths import NODE, ROOT
+from testbed.waiting import wait_for
+
+READS = (*OVERVIEW, "keys?kind=room", "tasks?kind=room&task=think&state=failed", *object_view("room", "lobby"))
+CHANGE = "POST /v1/objects/change?kind=room"
+CHANGES = (f"{CHANGE}&verb=delete&key=lobby", "POST /v1/drain?executor=a&draining=true&reason=none")
+OF_OBJECTS = [f"GET /v1/objects/{it}" for it in READS]
+ROUTES = (*OF_OBJECTS, *CHANGES, "GET /v1/events", "GET /v1/explain?shard=0", "GET /v1/drain-plan")
+FAILED = ("task:think", "failed")
+
+
+def start(units: LocalUnits, name: str = "a") -> Unit:
+    return units.up(name, "--stop-within=5s", "--", NODE, ROOT / "tests/system/page/app.mjs", FLAGS=units.folder).await_ready()
+
+
+def stop(units: LocalUnits, unit: Unit) -> None:
+    units.signal(unit.name, signal.SIGTERM)
+    assert unit.exit_code() == 0
+
+
+def serve(units: LocalUnits, *flags: str, name: str = "page") -> LocalPage:
+    return LocalPage(units, "--store", units.store, *flags, name=name)
+
+
+def fail(units: LocalUnits, unit: Unit, page: LocalPage, count: int) -> None:
+    """Gives the lobby so many tasks that have no try left."""
+    (units.folder / "expired").touch()
+    for number in range(count):
+        assert call(unit.public, "POST /ask/lobby", ["why?", str(number)]).status == 200
+    wait_for("the failures", lambda: page.counts() == {FAILED: count}, 0.2)
+    (units.folder / "expired").unlink()
+
+
+@pytest.mark.slow
+def test_v1_the_page_listens_on_loopback_and_finds_new_units_and_new_tokens(units: LocalUnits) -> None:
+    first, page = start(units), serve(units)
+    listeners = run("ss", "-Hltn", f"sport = :{page.address.split(':')[1]}")
+    assert [it.split()[3] for it in listeners.splitlines()] == [page.address] and page.address.startswith("127.0.0.1:")
+    old = page.ask("GET /v1/explain?shard=0").value["owner"]["name"]
+    stop(units, first)
+    units.admin("tokens", "--replace")
+    start(units, "b")
+    wait_for("the new unit", lambda: page.ask("GET /v1/explain?shard=0").status == 200, 0.2)
+    assert page.ask("GET /v1/explain?shard=0").value["owner"]["name"] != old
+
+
+def test_v2_no_token_other_user_foreign_site_or_rebound_name_reads_or_changes_objects(units: LocalUnits) -> None:
+    unit, page, read_only = start(units), serve(units), serve(units, "--read-only", name="read-only")
+    assert call(unit.public, "POST /say/lobby", ["ann", "hi"]).status == 200
+    tokens = {f"leasehold_{name}_token": it for name, it in units.tokens().items() if name in ("join", "admin")}
+    for route in ROUTES:
+        assert call(page.address, route, **tokens).status == 401, route
+        for login in ("", page.login[:-1], read_only.login, *tokens.values()):
+            assert page.ask(route, leasehold_login=login).status == 401, route
+        for origin in ("http://other.example", "http://127.0.0.1:1", "null"):
+            assert page.ask(route, Origin=origin).status == 403, route
+        for host in ("rebound.example", "127.0.0.1.rebound.example:7469", "localhost.example"):
+            assert page.ask(route, Host=host, Origin=f"http://{host}").status == 403, route
+    for route in CHANGES:
+        refusal = read_only.ask(route)
+        assert (refusal.status, "--read-only" in refusal.text) == (403, True)
+    for route in (*OF_OBJECTS, CHANGES[0]):
+        assert call(unit.address("manager_http"), route, **tokens).status == 404, route
+    refusal = call(unit.address("manager_http"), "GET /")
+    assert (refusal.error[0], "shard-manager page" in refusal.text) == (401, True)
+    assert page.login not in call(page.address, "GET /", Accept="text/html").text
+    forwarded = read_only.ask("GET /v1/objects/keys?kind=room", Host="localhost:9", Origin="http://localhost:9")
+    assert [it["key"] for it in forwarded.value["objects"]] == ["lobby"]
+
+
+@pytest.mark.slow
+def test_v3_looking_makes_no_table_and_no_object_and_an_idle_page_has_no_session(units: LocalUnits) -> None:
+    stored = "SELECT (SELECT count(*) FROM pg_attribute), (SELECT count(*) FROM leasehold_objects.objects)"
+    sessions = "SELECT count(*) FROM pg_stat_activity WHERE datname = current_database() AND usename IS NOT NULL"
+    unit, page = start(units), serve(units)
+    wait_for("the unit to make its secret", lambda: page.ask("GET /v1/objects/methods").status == 200, 0.2)
+    before = units.sql(stored)
+    for part in READS:
+        page.read(part)
+    assert units.sql(stored) == before
+    stop(units, unit)
+
+    # As a service that has never called a method.
+    units.sql("SET search_path = leasehold_objects; DROP TABLE messages, lives, secrets, outcomes CASCADE")
+    before = units.sql(stored)
+    unknown = [it for it in READS if page.ask(f"GET /v1/objects/{it}").status != 200]
+    assert (unknown, units.sql(stored)) == (["methods", "problems"], before)
+    wait_for("only this session", lambda: units.sql(sessions) == "1", 0.5)
+    assert page.read("kinds")["kinds"] == []
+
+
+@pytest.mark.slow
+def test_v4_one_of_more_failures_than_status_lists_is_retried_and_each_change_is_logged(units: LocalUnits) -> None:
+    unit, page = start(units), serve(units)
+    fail(units, unit, page, 40)
+    retry = f"{CHANGE}&verb=retry&flag=message&value={page.read('failures')['items'][0]['id']}"
+    assert page.ask(f"{retry}&key=other").status == 409
+    assert page.ask(f"{retry}&key=lobby").value["text"].endswith("is retried")
+    wait_for("one success", lambda: page.counts() == {FAILED: 39}, 0.2)
+    logged = r'change requested on the page.*RetryMessage.*outcome="(\w+)"'
+    wait_for("the log", lambda: re.findall(logged, page.log.read_text()) == ["refused", "applied"])
+    for request, field in (
+        (f"{CHANGE}&verb=edit&key=lobby", "verb"),
+        (f"{CHANGE}&verb=delete", "flag"),
+        (f"{CHANGE}&verb=drop&key=lobby&flag=message&value=x", "value"),
+        ("GET /v1/objects/keys?kind=a%20b", "kind"),
+        ("GET /v1/objects/keys?kind=room&prefix=%00", "prefix"),
+        ("GET /v1/objects/object?kind=room&key=a&part=work&limit=1001", "limit"),
+    ):
+        refusal = page.ask(request)
+        assert (refusal.status, field in json.loads(refusal.text)["detail"]) == (400, True), refusal
+
+
+@pytest.mark.slow
+def test_v3_case_106_counts_stop_at_their_bound_and_a_backlog_hides_no_failure(units: LocalUnits) -> None:
+    unit, page = start(units), serve(units)
+    fail(units, unit, page, 1)
+    stop(units, unit)
+    units.sql(
+        "SET search_path = leasehold_objects; "
+        "INSERT INTO objects SELECT 'shop', 'user', n, 0, 1, '0' FROM generate_series(1, 110000) n; "
+        "INSERT INTO messages (id, namespace, shard, kind, key, to_kind, to_key, method, args, due_at, life) "
+        "SELECT n, 'shop', 0, 'room', n, 'room', n, 'task:think', '[]', now(), n FROM generate_series(1, 2000000) n"
+    )
+    assert page.counts() == {FAILED: 1, ("task:think", "waiting"): 100_001}
+    assert page.read("counts")["incomplete"] == ["running", "waiting"]
+    assert [it["objects"] for it in page.read("kinds")["kinds"]] == [1, 100_001]
+    assert [it["object"]["key"] for it in page.read("failures")["items"]] == ["lobby"]
+    waiting = page.read("tasks?kind=room&task=think&state=waiting")
+    assert (len(waiting["items"]), waiting["has_more"]) == (50, True)

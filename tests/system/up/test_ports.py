@@ -1,0 +1,98 @@
+"""Where a request goes, and what each port serves to whom."""
+
+import json
+
+import pytest
+
+from system.up.programs import about, key_of
+from testbed.calls import call
+from testbed.commands import run
+
+# What a gateway or a manager serves.
+OUR_PATHS = ("/", "/metrics", "/livez", "/leaderz", "/v1/status", "/v1/where/ann", "/v1/presence/a", "/v1/tunnel")
+
+
+def test_u1_a_request_goes_to_its_keys_owner_and_without_a_key_to_the_units_own_application(pair):
+    for unit in pair.units.values():
+        own = unit.application().pid
+        assert {about(unit)["pid"] for _ in range(20)} == {own}
+        assert {about(it, f"/about?who={key_of(pair, unit)}")["pid"] for it in pair.units.values()} == {own}
+
+
+def test_u2_the_public_port_serves_nothing_of_ours_but_the_health_path(pair):
+    a, b = pair.units.values()
+    admin = {"Authorization": f"Bearer {pair.tokens()['admin']}"}
+    for path in OUR_PATHS:
+        assert about(a, path)["path"] == about(a, path, **admin)["path"] == path
+    for path in ("/v1/quotas/api/reservations", "/v1/agents/counter/a/get", "/leasehold.v1.AgentService/Invoke"):
+        assert call(a.public, f"POST {path}", {}).value["path"] == path
+    assert (about(b, "/readyz")["path"], about(a, "/-/up")["path"]) == ("/readyz", "/-/up")
+    assert call(a.public, "POST /.well-known/leasehold-call", {}).status == 404
+
+
+def test_u2_a_caller_cannot_choose_its_key(pair):
+    a, b = pair.units.values()
+    mine, theirs = key_of(pair, a), key_of(pair, b)
+    for path, key in (("/about", None), (f"/about?who={mine}", mine)):
+        seen = about(a, path, Leasehold_Key=theirs)
+        assert (seen["key"], seen["pid"]) == (key, a.application().pid)
+    assert call(a.public, "GET /readyz", Leasehold_Key=theirs).text.strip() == "ready"
+
+
+@pytest.mark.parametrize(
+    ("part", "request_line", "admitted"),
+    [
+        ("manager_http", "GET /v1/status", {"join", "admin"}),
+        ("manager_http", "GET /v1/where/ann", {"join", "admin"}),
+        ("manager_http", "POST /v1/drain", {"admin"}),
+        ("manager_http", "GET /metrics", None),
+        ("manager_http", "GET /livez", None),
+        ("gateway_http", "GET /v1/where/ann", {"caller"}),
+        ("gateway_http", "POST /v1/quotas/api/reservations", {"caller"}),
+        ("gateway_http", "GET /metrics", None),
+    ],
+)
+def test_u2_the_other_ports_ask_for_tokens(pair, part, request_line, admitted):
+    """`None` admits everybody. The bodies are invalid, so nothing changes."""
+    tokens = pair.tokens() | {"wrong": "0" * 64}
+    assert len(set(tokens.values())) == 5
+    callers = {name: {"Authorization": f"Bearer {it}"} for name, it in tokens.items()}
+    callers |= {"join": {"Leasehold_Join_Token": tokens["join"]}, "nobody": {}}
+    for unit in pair.units.values():
+        statuses = {name: call(unit.address(part), request_line, **it).status for name, it in callers.items()}
+        assert {name for name, it in statuses.items() if it not in (401, 403)} == (admitted or set(callers)), statuses
+
+
+def test_u2_grpc_asks_for_tokens(pair):
+    def attempt(*words, token=None):
+        flags = ["--manager", pair.units["a"].address("manager_grpc")]
+        if token:
+            (file := pair.folder / "token").write_text(pair.tokens()[token])
+            file.chmod(0o600)
+            flags.append(f"--set=cluster.join_token_file={file}")
+        return pair.attempt("shard-manager", *words, *flags).returncode
+
+    assert (attempt("executors"), attempt("executors", token="caller"), attempt("executors", token="join")) == (77, 77, 0)
+    assert attempt("rebalance", "resume", token="join") == 77
+
+
+def test_u2_commands_find_the_leader_and_their_token_from_store_and_name(pair):
+    assert "All 16 shards are served" in pair.admin("status")
+    pair.admin("rebalance", "resume")
+    variables = ("env", f"DATABASE_URL={pair.store}", f"LEASEHOLD_NAME={pair.name}", pair.bin / "shard-manager")
+    status = json.loads(run(*variables, "status", "--json"))
+    assert (status["cluster"], status["security"], status["problems"]) == ("shop", [], [])
+    unknown = pair.attempt("shard-manager", "status", "--store", pair.store, "--name", "shpo")
+    assert unknown.returncode == 64 and "in this database: shop" in unknown.stderr
+
+
+def test_u2_no_log_has_the_secret_or_a_token(pair):
+    logs = "".join(it.output() for it in pair.units.values())
+    assert logs and [name for name, it in pair.tokens().items() if it in logs] == []
+
+
+def test_u6_without_peers_every_unit_is_a_manager_and_status_says_what_that_costs(pair):
+    status = pair.report("status")
+    assert len(status["managers"]) == 2
+    [note] = [str(it) for it in status["notes"] if "--peers" in str(it)]
+    assert all(word in note for word in ("database is away", "sessions", "asynchronous")), note

@@ -1,0 +1,150 @@
+"""Flags, variables and `--show`."""
+
+import json
+import re
+import signal
+
+import pytest
+
+from system.up.programs import APP, VISITS, about, visit
+from testbed.calls import call, passes
+from testbed.clusters.units import LocalUnits
+from testbed.paths import ROOT
+from testbed.ports import free_port, unused_address
+
+MANUAL = (ROOT / "docs/reference/up.md").read_text()
+# The keys that follow from the flags, and from the secret.
+DERIVED = re.compile(r"cluster\.name|store\.url|listen\..*|.*token_file|leadership\.address|.*\.managers|route\.stop_grace")
+
+
+@pytest.fixture
+def offline(folder):
+    """Units whose database refuses connections."""
+    reserved, address = unused_address()
+    with reserved, LocalUnits(folder, f"postgres://app@{address}/shop") as units:
+        yield units
+
+
+def shown(units, *words, **variables):
+    """The value and the source of each key."""
+    unit = units.up("show", "--show", "--json", *words, **variables)
+    assert unit.exit_code() == 0, unit.output()
+    return {it["key"]: (it["value"], it["source"]) for it in json.loads(unit.output())}
+
+
+def section(heading):
+    return MANUAL.partition(f"\n## {heading}\n")[2].partition("\n## ")[0]
+
+
+def test_u1_the_application_gets_a_port_of_its_own_and_joins_without_arguments(pair):
+    a, b = pair.units.values()
+    variables = about(a)["variables"]
+    assert f"{variables['HOST']}:{variables['PORT']}" == a.address("application") != a.public
+    assert variables["LEASEHOLD_EXECUTOR"] == str(pair.bin / "shard-executor")
+    assert [visit(it.public, "ann") for it in (a, b, a)] == [1, 2, 3]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("language", ["node", "rust"])
+def test_u1_join_needs_no_arguments_in_the_other_languages(units, language):
+    command, prefix = VISITS[language]
+    both = [units.up(name, "--key", f"path:{prefix}/{{key}}", *command) for name in "ab"]
+    assert [call(it.await_ready().public, f"GET {prefix}/ann").value["visits"] for it in both] == [1, 2]
+    for unit in both:
+        unit.signal(signal.SIGTERM)
+    assert [it.exit_code() for it in both] == [0, 0]
+
+
+def test_u1_each_flag_has_the_variable_that_the_manual_names(offline):
+    unit = offline.up("help", "--help")
+    assert unit.exit_code() == 0
+    helps = dict(re.findall(r"(?ms)^ +(--[a-z-]+)(.*?)(?=^ +-|\Z)", unit.output()))
+    named = dict(re.findall(r"(?m)^\| `(--[a-z-]+)` \| `(\w+)`", section("Flags of `up`")))
+    assert helps.keys() - named.keys() == {"--show", "--json", "--set", "--config", "--log", "--log-format"}
+    assert {flag: name for flag, name in named.items() if name not in helps[flag]} == {}
+
+
+def test_u1_a_flag_beats_its_variable_and_leasehold_store_beats_database_url(offline):
+    other = "postgres://app:hunter2@127.0.0.1:1/other"
+    assert "other" not in shown(offline, DATABASE_URL=other)["store.url"][0]
+    url = shown(offline, DATABASE_URL=other, LEASEHOLD_STORE=None)["store.url"][0]
+    assert "other" in url and "hunter2" not in url
+    assert shown(offline, LEASEHOLD_NAME="x")["cluster.name"] == ("x", "LEASEHOLD_NAME")
+    assert shown(offline, "--name", "y", LEASEHOLD_NAME="x")["cluster.name"] == ("y", "flag")
+    assert shown(offline, LEASEHOLD_KEY="query:a,query:b")["route.key"][1] == "LEASEHOLD_KEY"
+
+
+def test_u1_set_config_and_variables_reach_the_keys_of_manager_and_gateway(offline):
+    (file := offline.folder / "up.toml").write_text("route.trust_key_header = true\nrebalance.max_moves_per_pass = 7\n")
+    words = ("--config", file, "--set", "lease.profile=wan", "--set", "route.call_deadline=9s", *APP)
+    settings = shown(offline, *words, LEASEHOLD__LEADERSHIP__LEADER_LEASE_TTL="8s")
+    expected = {
+        "route.trust_key_header": "true",
+        "rebalance.max_moves_per_pass": "7",
+        "lease.profile": "wan",
+        "route.call_deadline": "9s",
+        "leadership.leader_lease_ttl": "8s",
+    }
+    assert {key: settings[key][0] for key in expected} == expected
+    assert "up.toml" in settings["route.trust_key_header"][1]
+
+
+def test_u1_an_empty_variable_is_not_set(offline):
+    names = re.findall(r"\[env:\s+(\w+)", offline.attempt("shard-manager", "up", "--help").stdout)
+    empty = dict.fromkeys([*names, "LEASEHOLD_SECRET", "LEASEHOLD__LEASE__PROFILE"], "")
+    settings = shown(offline, "--address", "127.0.0.1", **empty, DATABASE_URL=offline.store)
+    assert [settings[it][0] for it in ("cluster.name", "lease.profile")] == ["leasehold", "lan"]
+    assert settings["up.public"][0].endswith(":8080")
+
+
+def test_u6_a_demotion_time_can_be_set_beside_peers_and_only_there(offline):
+    setting = "--set=leadership.demotion_time=20s"
+    assert shown(offline, setting, "--peers", "127.0.0.1")["leadership.demotion_time"][0] == "20s"
+    assert "witness.managers" in offline.up("a", "--show", setting).refusal(78)
+
+
+@pytest.mark.slow
+def test_u1_what_is_set_takes_effect_in_a_running_unit(units):
+    http = f"127.0.0.1:{free_port()}"
+    settings = ("cluster.shard_count=5", f"listen.http={http}", "route.trust_key_header=true")
+    unit = units.up("a", *(f"--set={it}" for it in settings), *APP).await_ready()
+    assert (units.report("status")["shard_count"], passes(http, "/leaderz")) == (5, True)
+    assert about(unit, Leasehold_Key="chosen")["key"] == "chosen"
+
+
+@pytest.mark.parametrize(
+    ("words", "variables", "named"),
+    [
+        ((), {"LEASEHOLD_STORE": None}, "DATABASE_URL"),
+        (("--store", "sqlite:shop.db"), {}, "PostgreSQL"),
+        ((), {"LEASEHOLD_STORE": None, "DATABASE_URL": "mysql:///shop"}, "another scheme"),
+        (("--stop-within", "1s"), {}, "--stop-within"),
+        (("--peers", "127.0.0.1:1,127.0.0.1:2"), {}, "--peers"),
+        (("--once",), {}, "--worker"),
+        (("--health-path", "up"), {}, "--health-path"),
+        (("--key", "somewhere"), {}, "key"),
+        (("--set", "route.nothing=1"), {}, "route.nothing"),
+        (("--cluster-port", "65535"), {}, "--cluster-port"),
+        ((), {"LEASEHOLD_SECRET": "short"}, "LEASEHOLD_SECRET"),
+        ((), {"PORT": "99999"}, "99999"),
+    ],
+)
+def test_u1_a_bad_setting_is_named_and_starts_nothing(offline, words, variables, named):
+    unit = offline.up("a", *words, "--", "touch", "started", **variables)
+    assert unit.exit_code() in (64, 78) and named in unit.output()
+    assert not (offline.folder / "started").exists()
+
+
+def test_u2_the_settings_of_up_are_those_of_the_manual(offline):
+    def of_profile(*words):
+        profile = {key: value for key, (value, source) in shown(offline, *words).items() if source == "profile up"}
+        return {key: value for key, value in profile.items() if not DERIVED.fullmatch(key)}
+
+    always, with_peers = (
+        dict(re.findall(r"(?m)^\| `([\w.]+)` \| `(.*?)` \|", it))
+        for it in section("Settings of `up`").split("With `--peers`")
+    )
+    peers = ("--peers", "127.0.0.1:1", "--cluster-port", 1)
+    assert always and of_profile() == always
+    assert with_peers and of_profile(*peers) == always | with_peers
+    assert "127.0.0.1:1" in shown(offline, *peers)["witness.managers"][0]
