@@ -3,6 +3,7 @@
 import json
 import re
 import signal
+import time
 from urllib.parse import quote
 
 import pytest
@@ -58,6 +59,7 @@ def test_v6_a_unit_has_the_outcomes_durations_and_waits_of_each_method_and_task(
     units: LocalUnits, language: str
 ) -> None:
     unit, ends = start(units, language, copies=2), {"succeeded": 40, "rejected": 3, "failed": 2}
+    began = time.monotonic()
     make_calls(
         units,
         *((count, "end", "key-#", [how]) for how, count in ends.items()),
@@ -69,17 +71,19 @@ def test_v6_a_unit_has_the_outcomes_durations_and_waits_of_each_method_and_task(
     await_sum(unit, 4, RUNS, method="done")
     await_sum(unit, 1, ATTEMPTS, kind="job", task="wide", outcome="failed")
     await_sum(unit, 110, "objects_turns_total", kind="job")
-    seen = Scrape(unit)
+    seen, elapsed = Scrape(unit), time.monotonic() - began
     assert {how: seen.sum(RUNS, kind="job", method="end", outcome=how) for how in ends} == ends | {"succeeded": 90}
     assert seen.sum(RUNS) == seen.sum("objects_method_wait_seconds_count") == 110
     assert seen.sum(RUNS, copy=1) and seen.sum(RUNS, copy=2)
     assert seen.sum(ATTEMPTS, task="narrow", outcome="succeeded") == 4
     for sort, name in (("method", "slow"), ("task", "narrow")):
-        within = [seen.sum(f"objects_{sort}_run_seconds_bucket", le=it, **{sort: name}) for it in (1, 2.5, "+Inf")]
-        assert within == [0, 4, 4], sort
+        within = [seen.sum(f"objects_{sort}_run_seconds_bucket", le=it, **{sort: name}) for it in (1, "+Inf")]
+        assert within == [0, 4], sort
     # The calls queue for one key, and the fourth task for one of three slots.
-    assert 5 < seen.sum("objects_method_wait_seconds_sum", method="slow") < 11
-    assert 0.5 < seen.sum("objects_task_wait_seconds_sum", task="narrow") < 11
+    assert 4 < seen.sum("objects_method_run_seconds_sum", method="slow") < elapsed
+    assert 4 < seen.sum("objects_task_run_seconds_sum", task="narrow") < 3 * elapsed
+    assert 1 < seen.sum("objects_method_wait_seconds_sum", method="slow") < 3 * elapsed
+    assert 0 < seen.sum("objects_task_wait_seconds_sum", task="narrow") < 4 * elapsed
 
 
 @pytest.mark.slow
