@@ -9,7 +9,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: No manager leads.
-          runbook: Check that managers run and that their store has a quorum.
+          runbook: Check that units or managers run, and that PostgreSQL has a primary that can commit. With etcd, check its quorum.
 
       - alert: LeaseholdProcessDown
         expr: up{job=~".*leasehold.*"} == 0
@@ -33,7 +33,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: Gateways cannot reach a host.
-          runbook: Run shard-manager status. Check the address that the host listens on, and the network from the gateways.
+          runbook: Run shard-manager status. Check the address that the executor listens on, and the network from the gateways.
 
       - alert: LeaseholdShardsParked
         expr: leasehold_shards_parked > 0 and on (job, instance) (leasehold_is_leader == 1)
@@ -41,7 +41,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: Shards are parked, and their calls fail.
-          runbook: Run shard-manager status. Repair what crashes the hosts, then run shard-manager unpark SHARD.
+          runbook: Run shard-manager status. Repair what crashes the executors, then run shard-manager unpark SHARD.
 
       - alert: LeaseholdBadShards
         expr: leasehold_shards_bad > 0 and on (job, instance) (leasehold_is_leader == 1)
@@ -59,7 +59,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: Executors cannot reach the database of objects.
-          runbook: Run shard-manager status for the error. Restore the database, or the path to it.
+          runbook: Run shard-manager status for the error. Bring the database back up, or repair the network path to it.
 
       - alert: LeaseholdTurnStuck
         expr: >-
@@ -138,7 +138,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: Hosts keep their shards only through the witnesses.
-          runbook: Restore the store or the path to the leader before witness.ride_through ends. Keep a majority of the managers running.
+          runbook: Bring the managers' database back up, or repair the network path to the leader, before witness.ride_through ends. Do not restart units or executors. Keep a majority of the managers running.
 
       - alert: LeaseholdManagerStoreFailing
         expr: increase(leasehold_commits_total{outcome="failed"}[2m]) > 0
@@ -161,7 +161,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: Assignments do not reach executors.
-          runbook: Check that managers can reach each executor.address.
+          runbook: Check the network between the executors and the leader. Managers must reach each agent executor at its executor.address.
 
       - alert: LeaseholdLeaseLapsed
         expr: increase(leasehold_executor_lease_lapses_total[10m]) > 0
@@ -176,7 +176,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: An executor cannot use the oplog store.
-          runbook: Restore the server or free space. The executor's log quotes the error.
+          runbook: Bring the oplog store's server back up, or free space on it. The executor's log quotes the error.
 
       - alert: LeaseholdWritesFenced
         expr: increase(leasehold_executor_fenced_writes_total[2m]) > 0
@@ -184,7 +184,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: Storage keeps rejecting writes as stale.
-          runbook: Look for two clusters with the same name and oplog store.
+          runbook: Look for two clusters that share a namespace and a database of objects, or a name and an oplog store.
 
       - alert: LeaseholdArchiveFailing
         expr: sum without (call) (increase(leasehold_executor_archive_failures_total[15m])) > 0
@@ -202,7 +202,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: More than 1% of calls fail.
-          runbook: Run shard-manager status and look at the gateways' retry reasons.
+          runbook: Run shard-manager status. The label reason of leasehold_router_retries_total names the errors.
 
       # INVALID_FIELD is the caller's mistake. WRONG_OWNER sends the caller to an owner that has no tunnel.
       - alert: LeaseholdForwardingFailing
