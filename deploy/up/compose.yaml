@@ -4,11 +4,11 @@ services:
     deploy: {replicas: 3}
     environment:
       DATABASE_URL: postgres://visits:${PASSWORD:?}@postgres/visits
-      # The gateway and uvicorn believe what the private network says of a caller.
+      # Trusts X-Forwarded-* headers from the private network.
       LEASEHOLD__ROUTE__TRUSTED_PROXIES: 10.0.0.0/8,172.16.0.0/12,192.168.0.0/16
       FORWARDED_ALLOW_IPS: 10.0.0.0/8,172.16.0.0/12,192.168.0.0/16
       LEASEHOLD_STATE_DIR: /var/tmp
-    # With these files, a restarted container frees its shards at once.
+    # Keeps the lock files, so that a restarted container need not wait for the lease.
     volumes: [/var/tmp]
     stop_grace_period: 30s
     restart: unless-stopped

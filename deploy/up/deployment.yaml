@@ -8,7 +8,7 @@ spec:
   template:
     metadata: {labels: {app: visits}}
     spec:
-      # With these files, a restarted container frees its shards at once.
+      # Keeps the lock files, so that a restarted container need not wait for the lease.
       volumes: [{name: state, emptyDir: {}}]
       containers:
         - name: visits

@@ -17,7 +17,7 @@ spec:
           maxSkew: 1
           whenUnsatisfiable: ScheduleAnyway
           labelSelector: {matchLabels: {app: visits}}
-      # With these files, a restarted container frees its shards at once.
+      # Keeps the lock files, so that a restarted container need not wait for the lease.
       volumes: [{name: state, emptyDir: {}}]
       containers:
         - name: visits
