@@ -16,6 +16,15 @@ def test_a_group_ends_the_descendants_of_its_processes(tmp_path):
         assert grandchild.has_ended()
 
 
+def test_a_group_ends_the_children_of_a_process_that_ends_with_its_parent(tmp_path):
+    script = "setpriv --pdeathsig KILL sh -c 'sleep 600 & echo $!; wait' & wait"
+    with Group(tmp_path) as observer:
+        with Group(tmp_path) as group:
+            parent = Child(group, "parent", ["sh", "-c", script])
+            grandchild = observer.adopt(int(wait_for("its id", parent.log.read_text)))
+        assert grandchild.has_ended()
+
+
 def test_postgres_ends_although_a_client_arrives_during_its_shutdown():
     with postgres_server("fsync=off", "authentication_timeout=600") as server:
         postmaster = server.process

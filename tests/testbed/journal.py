@@ -58,7 +58,7 @@ class Journal:
     def violations(self, killed: dict[int, float]) -> list[str]:
         """Where two owners overlap, or an assignment breaks its order. `killed` has the time by process id."""
         shards: dict[int, dict[int, list[Event]]] = defaultdict(lambda: defaultdict(list))
-        for it in self.all(*BEGINS, *ENDS, "loaded", "revoked", "served", "wrote"):
+        for it in self.all(*BEGINS, *ENDS, "loaded", "revoked", "served", "wrote", "not_flushed"):
             shards[it.shard][it.epoch].append(it)
         found = []
         for epochs in shards.values():
@@ -76,7 +76,9 @@ def disorder(events: list[Event]) -> list[str]:
     found = []
     if events[0].event not in BEGINS or sum(it.event in BEGINS for it in events) != 1:
         found.append(f"not loaded exactly once under its epoch: {events[0]}")
-    if len(ends := [it for it in events if it.event in ENDS]) > 1:
+    # A flush that has written can still fail, if the lease ends before the callback returns.
+    has_failed = any(it.event == "not_flushed" for it in events)
+    if len(ends := [it for it in events if it.event in ENDS and not (has_failed and it.event == "flushed")]) > 1:
         found.append(f"ended more than once: {ends}")
     admits = False
     for index, it in enumerate(events):

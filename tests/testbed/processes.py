@@ -179,11 +179,17 @@ class Group:
         return adopted
 
     def kill_with_children(self, process: Process) -> None:
-        """Holders, for one, would outlive their parents."""
-        adopted = self.adopt_children(process)
-        process.kill()
-        for child in adopted:
-            self.kill_with_children(child)
+        """Holders, for one, would outlive their parents.
+
+        All are stopped and listed first. A child may end with its parent, and its own children could then not be found.
+        """
+        family = [process]
+        for member in family:
+            with contextlib.suppress(ProcessLookupError):  # It has ended since.
+                member.signal(signal.SIGSTOP)
+            family += self.adopt_children(member)
+        for member in family:
+            member.kill()
 
     def runs(self, name: str) -> bool:
         return not self.processes[name].has_ended()

@@ -177,7 +177,6 @@ def test_an_application_whose_name_was_taken_ends_with_an_error(world: World) ->
     assert first.exit_code() == 1
 
 
-@pytest.mark.slow
 def test_a_new_holder_does_not_join_a_cluster_in_which_keys_have_other_shards(world: World) -> None:
     world.cluster(2)
     relay, managers = world.relay_to_manager()

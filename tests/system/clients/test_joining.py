@@ -41,7 +41,6 @@ def test_a_wrong_option_is_named_as_the_user_wrote_it(
     assert f"{python}_ms" not in message
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("options", [{"shard_count": 8}, {"cluster": "other"}, {"service": "other"}], ids=str)
 def test_a_cluster_that_does_not_match_rejects_the_join(world: World, options: dict[str, Any]) -> None:
     world.cluster(1, "cluster.service=conformance")
@@ -57,7 +56,6 @@ def test_a_join_without_a_manager_fails_after_its_timeout_and_names_the_address(
     assert code == "UNREACHABLE" and address in message
 
 
-@pytest.mark.slow
 def test_a_missing_binary_is_named(world: World) -> None:
     world.cluster(1)
     missing = str(world.folder / "no-such-executor")

@@ -123,7 +123,6 @@ def test_a_restart_frees_nothing_while_the_last_application_may_still_serve(worl
     assert sorted(it["superseded"] for it in world.get("/v1/status")["executors"]) == [False, True]
 
 
-@pytest.mark.slow
 @needs_proc
 @only_python
 def test_an_identity_folder_that_others_can_write_is_not_used(world: World) -> None:

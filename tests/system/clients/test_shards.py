@@ -36,7 +36,6 @@ def test_e8_a_shard_that_lapsed_only_in_the_application_is_never_loaded_twice_un
         assert all(epoch > held[shard] for shard, epoch in h1.holds(2).items())
 
 
-@pytest.mark.slow
 def test_e8_epochs_beyond_the_precision_of_a_double_stay_exact(world: World) -> None:
     world.cluster(1)
     h1 = world.start("h1", {"recorded": {0: str(2**53)}})
@@ -102,7 +101,6 @@ def test_e10_a_task_that_goes_on_is_cancelled_at_half_the_grace_and_the_shard_is
     assert 2 < steps[1].at - steps[0].at < 4
 
 
-@pytest.mark.slow
 def test_e10_a_task_that_fails_gives_its_shard_back(world: World) -> None:
     world.cluster(1)
     h1, h2 = world.two()
@@ -124,7 +122,6 @@ def test_a_shard_that_is_given_back_is_flushed_and_moves_while_the_others_stay(w
     assert "its cache is damaged" in world.admin("explain", given)
 
 
-@pytest.mark.slow
 def test_a_shard_that_is_given_back_returns_under_a_new_epoch_if_nobody_else_takes_it(world: World) -> None:
     world.cluster(1, lease=T)
     h1 = world.start("h1")

@@ -1,6 +1,5 @@
 """`read_cached` gives the committed state from the owner's memory."""
 
-import pytest
 
 from system.objects.cluster import Cluster
 from testbed.calls import answer
@@ -25,7 +24,6 @@ def test_a_cached_read_has_every_commit_and_asks_no_database(shared: Cluster) ->
     assert (cached(shared.owner, key), cached(shared.spare, key)) == (0, 0)
 
 
-@pytest.mark.slow
 def test_a_cached_read_waits_for_no_turn_and_sees_nothing_uncommitted(shared: Cluster) -> None:
     shared.owner.run(key := shared.key(), ["add", 1])
     with shared.writers_blocked():
@@ -35,7 +33,6 @@ def test_a_cached_read_waits_for_no_turn_and_sees_nothing_uncommitted(shared: Cl
     assert answer(pending).status == 200
 
 
-@pytest.mark.slow
 def test_a_cached_read_follows_a_move_and_fills_the_new_owners_cache(shared: Cluster) -> None:
     shared.owner.run(key := shared.key(), ["add", 1])
     owner = shared.move()

@@ -111,7 +111,6 @@ def test_m2_case_92_a_method_that_raises_has_run_once_and_its_caller_gets_that_e
     assert shared.spare.run(key, ["add", 0], note("next")) == [0, 2]
 
 
-@pytest.mark.slow
 def test_m2_an_idempotency_key_belongs_to_one_method_keeps_any_outcome_and_lasts_a_day(shared: Cluster) -> None:
     key, other, failing = shared.key(), shared.key(), [["add", 1], ["fail", "once"]]
     assert shared.spare.call(key, "add", 1, once="a").value == 1
@@ -281,7 +280,6 @@ def test_m2_an_idempotency_key_with_other_arguments_is_logged_or_refused(fresh: 
     assert fresh.room("a").n == 5
 
 
-@pytest.mark.slow
 def test_j9_bytes_are_an_argument_a_result_and_an_entry_between_languages(shared: Cluster, store: str) -> None:
     others = [it for it in LANGUAGES if it != shared.language]
     with shared.worker(others[store == "sqlite"]) as worker:

@@ -48,7 +48,6 @@ def test_m6_a_map_is_in_the_order_of_its_keys_bytes_in_a_turn_and_after_it(share
     assert set(shared.entries(key)) == {(1, "a log of the same name"), (" ", " "), ("\uffff", "\uffff"), ("😀", "😀")}
 
 
-@pytest.mark.slow
 def test_m6_a_number_is_not_used_twice_after_a_trim_or_a_move(shared: Cluster) -> None:
     key = shared.key()
     shared.owner.run(key, ["times", 5, note("a")], ["append", "other", "b"])

@@ -177,7 +177,6 @@ def test_v5_a_later_failure_or_alarm_inherits_no_evidence_and_a_deletion_removes
     shared.shows()
 
 
-@pytest.mark.slow
 @pytest.mark.only("sqlite")
 def test_v5_no_traceback_reaches_a_caller_or_the_outcome_of_a_call(shared: Cluster) -> None:
     key = shared.key()

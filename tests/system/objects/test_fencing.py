@@ -47,7 +47,6 @@ def test_k2_a_commit_checks_the_fence_and_a_lost_shard_fails_only_its_keys(fresh
     assert app.change(lost, add=10) == 11
 
 
-@pytest.mark.slow
 @pytest.mark.only("postgres")
 def test_k2_commits_of_different_keys_share_a_transaction(shared: Cluster) -> None:
     app, keys = shared.owner, [shared.key(number % 2) for number in range(20)]

@@ -118,7 +118,6 @@ def test_m7_a_follower_is_told_of_a_deletion_also_when_the_key_has_a_new_object(
     assert [lost(shared, key, it) for it in ("nonsense", "1-2", "9" * 200)] == ["INVALID_FIELD"] * 3
 
 
-@pytest.mark.slow
 def test_m7_a_follower_is_told_when_what_it_has_missed_was_trimmed_and_only_then(shared: Cluster) -> None:
     app, key = shared.spare, shared.key()
     app.run(key, *map(note, "abcdef"))

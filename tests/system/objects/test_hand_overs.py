@@ -18,7 +18,6 @@ def test_m3_a_call_inside_a_turn_fails_at_once_and_points_to_send(shared: Cluste
     assert (shared.room(key), shared.room(other)) == (None, None)
 
 
-@pytest.mark.slow
 def test_m3_a_turn_may_read_any_room_and_an_alarm_may_call_its_own(shared: Cluster) -> None:
     app, key, other = shared.owner, shared.key(), shared.key(1)
     app.call(other, "add", 7)
@@ -67,7 +66,6 @@ def test_m3_two_requests_that_call_each_others_leaving_shards_block_no_move(fres
     wait_for("both moves", lambda: shards[0] in apps[1].held() and shards[1] in apps[0].held())
 
 
-@pytest.mark.slow
 def test_m3_a_hand_over_waits_for_a_method_and_its_waiting_calls_go_to_the_next_owner(shared: Cluster) -> None:
     former, key = shared.owner, shared.key()
     with shared.holding(key):

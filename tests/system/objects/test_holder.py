@@ -69,7 +69,6 @@ def client(fresh: Cluster) -> Client:
     return Client(fresh)
 
 
-@pytest.mark.slow
 def test_the_requests_of_an_object_are_carried_out_in_order(client: Client) -> None:
     objects, alarm = client.connect(), now_ms() + HOUR_MS
     assert objects.hello["holder"] == client.claims.hello["holder"]
@@ -93,7 +92,6 @@ def test_the_requests_of_an_object_are_carried_out_in_order(client: Client) -> N
     assert answers == [expected | {"to": number} for number, (_, expected) in enumerate(exchange, 10)]
 
 
-@pytest.mark.slow
 def test_a_bad_value_fails_only_its_request(client: Client) -> None:
     objects, invalid = client.connect(), ("INVALID_FIELD", "INVALID_STATE")
     for fields, named in [
@@ -121,7 +119,6 @@ def test_a_bad_value_fails_only_its_request(client: Client) -> None:
     assert objects.ask(client.commit())["version"] == 1
 
 
-@pytest.mark.slow
 @pytest.mark.only("sqlite")
 def test_a_bad_line_is_named_and_costs_no_shard(client: Client) -> None:
     have = client.have
@@ -139,7 +136,6 @@ def test_a_bad_line_is_named_and_costs_no_shard(client: Client) -> None:
     assert client.connect().ask(client.commit())["version"] == 1
 
 
-@pytest.mark.slow
 @pytest.mark.only("sqlite")
 def test_another_application_gets_no_objects(client: Client) -> None:
     objects = client.connect()
@@ -147,7 +143,6 @@ def test_another_application_gets_no_objects(client: Client) -> None:
     assert objects.ask(client.commit())["version"] == 1
 
 
-@pytest.mark.slow
 def test_a_new_connection_closes_the_last_and_repeats_its_alarms(client: Client) -> None:
     first, due, subscribe = client.connect(), now_ms(), {"type": "alarms", "kind": "counter", "max": 1}
     assert first.ask(client.commit(alarm=due))["version"] == 1
@@ -156,7 +151,6 @@ def test_a_new_connection_closes_the_last_and_repeats_its_alarms(client: Client)
     assert first.answers.read() == b""
 
 
-@pytest.mark.slow
 def test_k5_a_load_waits_for_a_commit_of_the_last_connection(client: Client) -> None:
     first, other = client.connect(), client.line("load", key=client.cluster.key(0))
     assert first.ask(client.line("load"))["version"] == 0
@@ -184,7 +178,6 @@ def test_no_claim_waits_for_a_blocked_commit_unread_states_or_half_a_line(client
     assert sorted(objects.receive()["type"] for _ in range(4)) == ["committed", "object", "object", "object"]
 
 
-@pytest.mark.slow
 def test_u9_operate_does_nothing_unless_an_operator_has_asked_for_it(client: Client) -> None:
     objects = client.connect(operations=True)
     assert "operations" in objects.hello["features"]

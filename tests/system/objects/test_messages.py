@@ -43,7 +43,6 @@ def test_m8_case_95_messages_outlive_their_sender_and_its_successors_take_effect
     assert (shared.entries(receiver), shared.room(receiver).n) == ([(n, n) for n in (1, 2, 3, 4)], 0)
 
 
-@pytest.mark.slow
 @pytest.mark.only("postgres")
 @pytest.mark.parametrize("mode", ["lose answer", "withhold"])
 @pytest.mark.parametrize("steps", [[], [["add", 1]], [["delete"]]], ids=["only sends", "changes", "deletes"])
@@ -59,7 +58,6 @@ def test_m8_a_commit_that_sends_and_has_no_answer_sends_once(shared: Cluster, mo
     assert shared.notes(receiver) == ["first", "marked", "last"]
 
 
-@pytest.mark.slow
 @pytest.mark.only("postgres")
 @pytest.mark.parametrize("mode", ["lose answer", "withhold"])
 @pytest.mark.parametrize("steps", [[], [["add", 1]], [["delete"]]], ids=["passes it on", "changes", "deletes"])
@@ -171,7 +169,6 @@ def test_m9_case_96_a_failing_message_holds_up_only_its_pair_and_shows_in_status
     shared.shows()
 
 
-@pytest.mark.slow
 def test_m9_an_operator_drops_a_failing_message_by_sql_and_its_pair_goes_on(shared: Cluster) -> None:
     sender, receiver = shared.key(), shared.key(1)
     with shared.files(f"fail-{sender}"):

@@ -76,7 +76,6 @@ def test_u9_delete_removes_a_whole_object_and_no_cache_or_follower_keeps_it(shar
     assert app.run(key, ["add", 2], note("new"), once="a") == [2, 1]
 
 
-@pytest.mark.slow
 def test_u9_delete_tells_watchers_and_removes_the_results_of_blocks(shared: Cluster) -> None:
     app, key = shared.owner, shared.key()
     assert app.change(key, add=5, once="a") == 5
@@ -114,7 +113,6 @@ def test_u9_delete_waits_for_the_turn_and_one_that_gives_up_never_runs(shared: C
     assert (answer(running).value["n"], deletion.exit_code(), answer(behind).value["n"]) == (3, FINE, 10)
 
 
-@pytest.mark.slow
 def test_u9_the_messages_of_a_deleted_object_still_arrive(shared: Cluster) -> None:
     sender, receiver = shared.key(), shared.key(1)
     with shared.busy(receiver):
@@ -133,7 +131,6 @@ def test_u9_a_call_that_is_repeated_after_a_deletion_does_not_run_again(fresh: C
     assert fresh.room("a") is None
 
 
-@pytest.mark.slow
 @pytest.mark.only("postgres")
 def test_u9_an_erasure_that_arrives_late_keeps_the_results_of_later_turns(shared: Cluster) -> None:
     app, key = shared.owner, shared.key()
@@ -189,7 +186,6 @@ def test_u9_list_pages_by_key_and_needs_no_manager_and_makes_no_table(fresh: Clu
     fresh.manager_grpc = running
 
 
-@pytest.mark.slow
 @pytest.mark.only("rust")
 def test_u9_a_wrong_store_namespace_or_name_is_refused_and_nothing_is_made(fresh: Cluster, store: str) -> None:
     fresh.cluster(SHARDS)

@@ -34,7 +34,6 @@ def test_k5_a_late_commit_does_not_bring_a_deleted_object_back(shared: Cluster) 
     assert (app.n(key), shared.row(key)) == (0, None)
 
 
-@pytest.mark.slow
 @pytest.mark.only("postgres")
 @pytest.mark.parametrize("mode", ["lose answer", "withhold"])
 def test_k5_a_late_delete_does_not_remove_the_next_object(shared: Cluster, mode: Mode) -> None:

@@ -66,7 +66,6 @@ def test_j13_a_reader_is_told_of_a_cancel_a_failure_and_a_retry(shared: Cluster)
     assert take(shared.spare.follow(key, output=key, after=reader.cursor), 3) == ["restart", "begun 2", 0]
 
 
-@pytest.mark.slow
 @pytest.mark.only("postgres", "rust")  # The holder runs the same code.
 @pytest.mark.parametrize("mode", ["lose answer", "withhold"])
 def test_j13_items_whose_commit_has_no_answer_are_stored_once(shared: Cluster, mode: str) -> None:

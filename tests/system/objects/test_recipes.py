@@ -112,6 +112,7 @@ def service(fresh, language):
     return Service(fresh, language)
 
 
+@pytest.mark.slow
 def test_the_query_by_a_field_uses_its_index_and_finds_the_right_keys(fresh, service):
     service.start()
     fresh.sql(block(PAGE, "CREATE INDEX"))
@@ -161,6 +162,7 @@ def all_see(users, *browsers):
     wait_for(f"{[it.name for it in browsers]} to see {users}", lambda: all(map(sees, browsers)))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("end", ["crash", "stop"])
 def test_presence_writes_nothing_and_comes_back_at_the_next_owner(fresh, service, end):
     owner = service.start()

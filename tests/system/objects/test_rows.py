@@ -75,7 +75,6 @@ def test_k10_a_row_that_cannot_be_decoded_fails_its_own_key_and_stays(shared: Cl
     assert app.change(shared.key(), add=1) == 1
 
 
-@pytest.mark.slow
 def test_k10_a_repaired_row_is_served(shared: Cluster) -> None:
     key = shared.key()
     shared.insert(key, '{"n":"many","text":""}')

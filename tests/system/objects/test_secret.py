@@ -51,7 +51,6 @@ def test_m4_the_first_caller_makes_the_secret_and_nobody_sends_or_logs_it(fresh:
     assert not any(secret in log.read_text() for log in fresh.folder.glob("*.log"))
 
 
-@pytest.mark.slow
 @pytest.mark.only("rust", "sqlite")
 def test_m4_the_command_takes_the_variables_of_a_unit(shared: Cluster) -> None:
     variables = (f"LEASEHOLD_STORE={shared.store}", "LEASEHOLD_NAME=shop")

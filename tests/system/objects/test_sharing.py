@@ -31,7 +31,6 @@ def test_m5_calls_that_wait_in_a_row_share_a_commit_and_one_that_fails_leaves_no
     assert commits(shared) - before <= CALLS / 2
 
 
-@pytest.mark.slow
 def test_m5_nothing_that_depends_on_a_shared_commit_leaves_before_it_is_durable(shared: Cluster) -> None:
     key, other = shared.key(), shared.key(1)
     shared.spare.run(key, note("first"))
@@ -56,7 +55,6 @@ def test_m5_nothing_that_depends_on_a_shared_commit_leaves_before_it_is_durable(
     shared.delivers(key)
 
 
-@pytest.mark.slow
 def test_m5_a_repeat_waits_for_its_uncommitted_twin(shared: Cluster) -> None:
     key = shared.key()
     with shared.busy(key):
@@ -87,7 +85,6 @@ def test_m5_the_turns_of_a_refused_commit_run_again_one_by_one(fresh: Cluster, s
     assert fresh.notes("a")[1:] == fresh.notes("b") == ["x", "y", "z"]
 
 
-@pytest.mark.slow
 @pytest.mark.only("postgres")
 @pytest.mark.parametrize("mode", ["lose answer", "withhold"])
 def test_m5_a_shared_commit_without_an_answer_gives_each_call_one_effect(shared: Cluster, mode: Mode) -> None:

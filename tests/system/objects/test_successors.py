@@ -41,7 +41,6 @@ def test_m8_a_successor_that_an_operator_drops_has_no_effect_and_the_others_have
     assert fresh.notes("b") == ["first", "last"]
 
 
-@pytest.mark.slow
 @pytest.mark.only("postgres")
 @pytest.mark.parametrize("mode", ["lose answer", "withhold"])
 def test_m8_a_shared_commit_without_an_answer_consumes_each_once(shared: Cluster, mode: str) -> None:

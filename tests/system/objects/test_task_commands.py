@@ -94,7 +94,6 @@ def test_j8_a_retried_task_that_waits_for_a_slot_is_no_problem(shared: Cluster) 
     shared.shows()
 
 
-@pytest.mark.slow
 @pytest.mark.only("node")
 def test_j8_status_names_a_failing_task_until_its_object_is_deleted(shared: Cluster) -> None:
     key = shared.key()
@@ -153,7 +152,6 @@ def test_j8_dropping_all_tasks_begins_none_that_waits(shared: Cluster) -> None:
     assert shared.final_notes(key) == ["begun 1"] * LIMIT
 
 
-@pytest.mark.slow
 @pytest.mark.only("python")
 def test_j8_a_task_for_the_year_9999_shows_as_waiting(shared: Cluster) -> None:
     key, last_day_ms = shared.key(), 253_402_214_400_000

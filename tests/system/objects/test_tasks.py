@@ -45,7 +45,6 @@ def test_j4_an_attempt_outlasts_leases_and_the_death_of_its_keys_owner_without_a
     assert fresh.final_notes("a") == ended_by(1)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("how", ["cancel", "delete"])
 def test_j2_an_attempt_in_another_process_is_told_of_its_end_and_stores_nothing(shared: Cluster, how: str) -> None:
     former, key = shared.owner, shared.key()
@@ -160,7 +159,6 @@ def test_j4_while_the_database_is_away_a_call_waits_beyond_the_timeout_and_uses_
     assert fresh.final_notes("a") == ended_by(1)
 
 
-@pytest.mark.slow
 @pytest.mark.only("postgres", "rust")  # The holder runs the same code.
 @pytest.mark.parametrize("mode", ["lose answer", "withhold"])
 @pytest.mark.parametrize("marker", ["ended 1", "done"], ids=["its call", "its end"])

@@ -66,7 +66,6 @@ def test_m10_a_timer_that_waits_for_its_turn_does_not_begin_once_an_earlier_turn
     assert shared.waiting(key, "due_at > " + shared.database.time(now_ms())) == (ending == "replace")
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("ending", ["cancel", "delete"])
 def test_m10_a_timer_that_is_cancelled_while_it_runs_at_another_object_stores_nothing(
     shared: Cluster, ending: str

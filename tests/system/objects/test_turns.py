@@ -55,7 +55,6 @@ def test_k3_a_hand_over_refuses_waiting_turns_and_lets_the_running_one_commit(sh
     assert shared.finish_move().n(key) == 1
 
 
-@pytest.mark.slow
 def test_k3_the_gateway_repeats_a_waiting_turn_at_the_next_owner(shared: Cluster) -> None:
     app, key, gateway = shared.owner, shared.key(), shared.gateway()
     with shared.holding(key):
@@ -82,7 +81,6 @@ def test_k3_a_turn_that_outlasts_its_share_of_the_grace_never_commits(fresh: Clu
     assert fresh.row("a") == Row(10, 1)
 
 
-@pytest.mark.slow
 @pytest.mark.only("postgres")
 def test_k3_a_hand_over_waits_for_a_commit_under_way(shared: Cluster) -> None:
     app, key = shared.owner, shared.key()
@@ -128,7 +126,6 @@ def test_k4_reads_see_only_committed_state_and_get_a_copy(shared: Cluster) -> No
     assert shared.row(key) == Row(2, 2)
 
 
-@pytest.mark.slow
 @pytest.mark.only("postgres")
 def test_k4_state_alarm_and_result_are_one_transaction(shared: Cluster) -> None:
     key, alarm = shared.key(), now_ms() + HOUR_MS
@@ -139,7 +136,6 @@ def test_k4_state_alarm_and_result_are_one_transaction(shared: Cluster) -> None:
     ]
 
 
-@pytest.mark.slow
 def test_k4_memory_follows_a_commit_whose_caller_has_left(shared: Cluster) -> None:
     app, key = shared.owner, shared.key()
     app.change(key, add=1)

@@ -3,6 +3,7 @@
 import contextlib
 import itertools
 import json
+import re
 import signal
 import threading
 import time
@@ -73,6 +74,22 @@ class Shop(LocalUnits):
             for worker in workers:
                 session.sql("SELECT citus_pause_node_within_txn(nodeid) FROM pg_dist_node WHERE nodeport = $1", worker.port)
             yield
+
+    @contextlib.contextmanager
+    def locked(self, partition):
+        """Its node serves no statement of that partition, also without Citus."""
+        workers = getattr(self.server, "workers", [])
+        node = next((it for it in workers if partition in self.server.partitions_on(it, self.database)), self.server)
+        suffix = self.sql(f"SELECT leasehold_partitions.suffix('shards', {partition})")
+        with contextlib.closing(Postgres(postgres_url(node.port, self.database))) as session:
+            session.sql("BEGIN")
+            session.sql("SET citus.enable_manual_changes_to_shards = on")
+            session.sql(f"LOCK leasehold_partitions.shards_{suffix}")
+            yield
+
+    def partitions_away(self):
+        """As `status` names them."""
+        return set(map(int, re.findall(r"partition (\d+) cannot", self.run("status", "--json").stdout)))
 
     def kill_and_restart(self, name):
         self.kill_with_children(unit := self.units[name])

@@ -4,7 +4,6 @@ import contextlib
 import functools
 import os
 import random
-import re
 import subprocess
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -117,14 +116,11 @@ def test_d4_a_worker_that_is_away_for_a_minute_costs_only_its_partitions(shop, f
         request = shop.new_job(shop.new_key(away), shop.new_key(healthy))
         wait_for("its return", lambda: call(random.choice(addresses), request).status == 200, 0.5, 3 * OUTAGE_S)
 
-    def named():
-        return set(map(int, re.findall(r"partition (\d+) cannot", shop.run("status", "--json").stdout)))
-
     with repeating(run_a_job, run_a_job, send_to_the_absent, *[call_the_absent] * 4, pause=0.2):
         run_a_job()
         with FAULTS.get(fault, shop.paused)(shop.server.workers[0]):
             end = time.monotonic() + OUTAGE_S
-            wait_for("status to name the partitions", lambda: named() == away, 1)
+            wait_for("status to name the partitions", lambda: shop.partitions_away() == away, 1)
             shop.start("d")
             addresses.append(shop.units["d"].public)
             time.sleep(max(5, end - time.monotonic()))

@@ -8,6 +8,7 @@ import pytest
 from system.partitions.bank_units import PARTITIONS
 from testbed.calls import call
 from testbed.stores.partitions import distribute
+from testbed.waiting import wait_for
 
 
 def test_d1_d6_no_transaction_touches_two_partitions_while_messages_tasks_alarms_and_followers_work(shop):
@@ -29,6 +30,22 @@ def test_d1_d6_no_transaction_touches_two_partitions_while_messages_tasks_alarms
         for transaction, partition in re.findall(r"(?m)^(\d+)\|table leasehold_partitions.* partition\[integer\]:(\d+)", changes):
             touched[node.name, transaction].add(int(partition))
     assert set(map(tuple, touched.values())) == {(it,) for it in range(PARTITIONS)}
+
+
+def test_d4_a_partition_that_is_locked_is_named_and_costs_the_others_nothing(shop):
+    distribute(shop.store)
+    shop.start("a")
+    requests = [f"POST /counters/{shop.new_key([it])}" for it in range(PARTITIONS)]
+
+    def add(requests):
+        return {call(shop.units["a"].public, it).value for it in requests}
+
+    assert add(requests) == {1}
+    with shop.locked(0):
+        wait_for("status to name it", lambda: shop.partitions_away() == {0}, 1)
+        assert add(requests[1:]) == {2}
+    wait_for("its return", lambda: not shop.partitions_away(), 1)
+    assert add(requests[:1]) == {2}
 
 
 @pytest.mark.slow

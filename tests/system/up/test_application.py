@@ -39,7 +39,6 @@ def test_u4_sigusr1_and_sigusr2_are_passed_on(pair):
         pair.units["a"].await_output(f"got {number.name}")
 
 
-@pytest.mark.slow
 def test_u4_the_manager_outlives_its_application_so_a_poison_shard_is_parked(units):
     a, b = (units.up(name, *KEY, *APP, APP_POISON=3) for name in "ab")
     wait_for("the shard to be parked", lambda: "shard 3 is parked" in units.run("status").stdout, 1, patience=180)

@@ -36,7 +36,6 @@ def test_u13_copies_are_executors_behind_one_manager_and_one_gateway(units: Loca
     assert len(copies) == 3 and all(it.has_ended() for it in copies)
 
 
-@pytest.mark.slow
 def test_u13_each_copy_is_restarted_alone_and_the_unit_is_ready_while_one_serves(units: LocalUnits) -> None:
     crash = units.folder / "crash"
     unit = with_copies(units, 2, *APP, APP_CRASHES_IF=crash).await_ready()

@@ -43,7 +43,6 @@ def fail(units: LocalUnits, unit: Unit, page: LocalPage, count: int) -> None:
     (units.folder / "expired").unlink()
 
 
-@pytest.mark.slow
 def test_v1_the_page_listens_on_loopback_and_finds_new_units_and_new_tokens(units: LocalUnits) -> None:
     first, page = start(units), serve(units)
     listeners = run("ss", "-Hltn", f"sport = :{page.address.split(':')[1]}")
@@ -80,7 +79,6 @@ def test_v2_no_token_other_user_foreign_site_or_rebound_name_reads_or_changes_ob
     assert [it["key"] for it in forwarded.value["objects"]] == ["lobby"]
 
 
-@pytest.mark.slow
 def test_v3_looking_makes_no_table_and_no_object_and_an_idle_page_has_no_session(units: LocalUnits) -> None:
     stored = "SELECT (SELECT count(*) FROM pg_attribute), (SELECT count(*) FROM leasehold_objects.objects)"
     sessions = "SELECT count(*) FROM pg_stat_activity WHERE datname = current_database() AND usename IS NOT NULL"
@@ -101,7 +99,6 @@ def test_v3_looking_makes_no_table_and_no_object_and_an_idle_page_has_no_session
     assert page.read("kinds")["kinds"] == []
 
 
-@pytest.mark.slow
 def test_v4_one_of_more_failures_than_status_lists_is_retried_and_each_change_is_logged(units: LocalUnits) -> None:
     unit, page = start(units), serve(units)
     fail(units, unit, page, 40)

@@ -40,7 +40,6 @@ def pre_exec(server):
 """
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("words", "code"), [((), 0), (SHELL, 0), (("--signal-group",), -signal.SIGTERM)], ids=["alone", "sh", "group"]
 )
