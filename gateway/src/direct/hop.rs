@@ -68,14 +68,16 @@ pub(crate) enum Way<'a> {
 pub(crate) struct Hops {
     router: Router,
     dialer: Dialer,
+    /// What the callers are checked against. A unit's public port asks for less than the rest of its cluster.
+    callers: Security,
     peers: Mutex<BTreeMap<(Address, Head), Channel>>,
     /// `None` unless `route.forward` is on.
     services: Option<Services>,
 }
 
 impl Hops {
-    pub(crate) fn new(router: Router, dialer: Dialer, services: Option<Services>) -> Self {
-        Self { router, dialer: dialer.bulk(), peers: Mutex::default(), services }
+    pub(crate) fn new(router: Router, dialer: Dialer, callers: Security, services: Option<Services>) -> Self {
+        Self { router, dialer: dialer.bulk(), callers, peers: Mutex::default(), services }
     }
 
     pub(crate) fn security(&self) -> &Security {
@@ -104,7 +106,7 @@ impl Hops {
         let Way::Direct(services, connection) = way else {
             return Box::pin(self.send_to_tunnel(&to.owner, request)).await;
         };
-        self.security().remove_credentials(request.headers_mut());
+        self.callers.remove_credentials(request.headers_mut());
         let mut response = services.send(to, connection, request).await?;
         response.headers_mut().remove(FAILURE);
         Ok(response)
@@ -172,7 +174,7 @@ impl Hops {
         if link.tunnel.serves() != Serves::Http {
             return Err(runs_agents());
         }
-        self.security().remove_credentials(request.headers_mut());
+        self.callers.remove_credentials(request.headers_mut());
         let mut response = link.tunnel.send(request).await?;
         response.headers_mut().remove(FAILURE);
         Ok(response)

@@ -65,7 +65,8 @@ impl Direct {
         let no_agents = |_: &Address| Err(CallError::Unreachable("this process calls no agents".to_owned()));
         let settings = RouterSettings { cluster: Some(cluster), ..RouterSettings::default() };
         let router = Router::new(managers, Arc::new(no_agents), settings);
-        Self { hops: Hops::new(router.clone(), gateways, Some(Services::new(services, false))), router }
+        let callers = gateways.security().clone();
+        Self { hops: Hops::new(router.clone(), gateways, callers, Some(Services::new(services, false))), router }
     }
 
     /// Finds a connection, and only then makes the request. Returns any answer of the executor's own server. It has no deadline.

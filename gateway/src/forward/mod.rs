@@ -152,7 +152,7 @@ impl Forwarder {
         let prober = Prober { router: router.clone(), executors: dialer.clone(), services: services.clone() };
         let _reporting = reachability::start(router.clone(), settings.check_hosts.then_some(prober), unit.clone());
         let services = services.map(|dialer| Services::new(dialer, settings.check_hosts));
-        let (hops, stop) = (Hops::new(router.clone(), dialer, services), stop.shared());
+        let (hops, stop) = (Hops::new(router.clone(), dialer, access.security().clone(), services), stop.shared());
         let retrier = Retrier::new("forwarded requests", &RouterSettings::with_calls(limit as usize));
         let spool = settings.buffer_space_mib.map(Spool::new);
         let (outcomes, answered) = Default::default();

@@ -124,7 +124,7 @@ async def run_subprocess(_request: Request) -> JSONResponse:
 
 async def describe(request):
     about = {"pid": os.getpid(), "path": request.url.path, "key": request.headers.get("Leasehold-Key")}
-    about |= {"client": request.client.host, "url": str(request.url)}
+    about |= {"client": request.client.host, "url": str(request.url), "login": request.headers.get("Authorization")}
     return JSONResponse(about | {"variables": dict(os.environ)})
 
 

@@ -19,6 +19,12 @@ def test_u1_a_request_goes_to_its_keys_owner_and_without_a_key_to_the_units_own_
         assert {about(it, f"/about?who={key_of(pair, unit)}")["pid"] for it in pair.units.values()} == {own}
 
 
+def test_u2_the_application_gets_the_callers_own_authorization(pair):
+    unit = pair.units["a"]
+    for path in ("/about", *(f"/about?who={key_of(pair, it)}" for it in pair.units.values())):
+        assert about(unit, path, Authorization="Bearer mine")["login"] == "Bearer mine", path
+
+
 def test_u2_the_public_port_serves_nothing_of_ours_but_the_health_path(pair):
     a, b = pair.units.values()
     admin = {"Authorization": f"Bearer {pair.tokens()['admin']}"}

@@ -116,6 +116,7 @@ def test_u2_the_public_port_asks_for_a_token_of_the_user_but_not_on_its_health_p
     for path in ("/visits/ann", "/about"):
         assert call(unit.public, f"GET {path}").status == 401
         assert call(unit.public, f"GET {path}", Authorization=f"Bearer {token}").status == 200
+    assert call(unit.public, "GET /about", Authorization=f"Bearer {token}").value["login"] is None
 
 
 @pytest.mark.slow

@@ -74,6 +74,12 @@ impl Access {
         Self(Arc::new(Shared { role, security: security.clone(), open, insecure_callers, refusals }))
     }
 
+    /// The credentials that callers are checked against.
+    #[must_use]
+    pub fn security(&self) -> &Security {
+        &self.0.security
+    }
+
     /// Whether it has neither TLS nor tokens, and so refuses nobody.
     #[must_use]
     pub fn admits_everybody(&self) -> bool {
