@@ -305,7 +305,7 @@ def document(options, run, loads, counts):
     )
     return f"""# The fault matrix
 
-<!-- Written by `make faults`, whole. What is to be said differently is to be changed in tests/chaos/faults/faults*.py. -->
+<!-- Written by `make faults`, whole. To change it, edit the scripts in tests/chaos/faults. -->
 
 `make faults` starts {store.description}, three managers, three executors on one folder of oplogs and two gateways, each on a host of its own (network
 namespaces), breaks one part after the other, and writes this page. A cell is: **violations · the longest that any shard was not served, of its bound · errors that callers
