@@ -6,7 +6,14 @@ import { openSync, writeSync } from "node:fs";
 import { createServer } from "node:http";
 import { createInterface } from "node:readline";
 import { setTimeout as delay } from "node:timers/promises";
-import { Fenced, join, LeaseholdError, LeaseOver, NotMine, QuotaError } from "../../../clients/typescript/dist/index.js";
+import {
+  Fenced,
+  join,
+  LeaseholdError,
+  LeaseOver,
+  NotMine,
+  QuotaError,
+} from "../../../clients/typescript/dist/index.js";
 
 const PROBE_PAUSE = 0.05;
 const FOREVER = 600;
