@@ -89,7 +89,7 @@ impl BatchPairs {
     /// Adds the last parameters of write_effects.sql.
     pub fn bind<'a, T>(&'a self, binder: Binder<'a, T>) -> Binder<'a, T> {
         binder
-            .bind(&self.of_sends)
+            .bind(self.of_sends.clone())
             .bind(Vec::from_iter(self.pairs.values().map(|it| it.commit)))
             .bind(Vec::from_iter(self.pairs.keys().map(|it| &*it.to.kind)))
             .bind(Vec::from_iter(self.pairs.keys().map(|it| &*it.to.key)))

@@ -8,6 +8,7 @@ mod floors;
 mod inbox;
 pub(super) mod inspect;
 mod late;
+mod literal;
 mod lock_waits;
 mod marks;
 mod messages;

@@ -1,6 +1,7 @@
 //! SQL with optional parts, between the lines `-- #if NAME`, `-- #else` and `-- #end`.
 
 use super::Statement;
+use super::literal::Literal;
 use sqlx::postgres::PgRow;
 use sqlx::{Encode, FromRow, Postgres, Type, query_as};
 use std::collections::BTreeSet;
@@ -17,6 +18,7 @@ pub(super) struct Binder<'a, T> {
     pub statement: Statement<'a, T>,
     used: &'static BTreeSet<usize>,
     taken: usize,
+    as_text: bool,
 }
 
 /// The number with which `text` begins, and the rest.
@@ -44,16 +46,18 @@ impl Variant {
         Self { sql, used }
     }
 
-    pub fn binder<'a, T: for<'r> FromRow<'r, PgRow>>(&'static self) -> Binder<'a, T> {
-        Binder { statement: query_as(self.sql.as_str()), used: &self.used, taken: 0 }
+    /// A partition's function takes its arguments `as_text`. Converting them at a node of Citus costs a tenth of a small write.
+    pub fn binder<'a, T: for<'r> FromRow<'r, PgRow>>(&'static self, as_text: bool) -> Binder<'a, T> {
+        Binder { statement: query_as(self.sql.as_str()), used: &self.used, taken: 0, as_text }
     }
 }
 
 impl<'a, T> Binder<'a, T> {
-    pub fn bind(mut self, value: impl Encode<'a, Postgres> + Type<Postgres> + 'a) -> Self {
+    pub fn bind(mut self, value: impl Encode<'a, Postgres> + Type<Postgres> + Literal + 'a) -> Self {
         self.taken += 1;
         if self.used.contains(&self.taken) {
-            self.statement = self.statement.bind(value);
+            self.statement =
+                if self.as_text { self.statement.bind(value.literal()) } else { self.statement.bind(value) };
         }
         self
     }

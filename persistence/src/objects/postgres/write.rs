@@ -89,7 +89,7 @@ impl PostgresObjectStore {
         let (commits, changes) = (each(writes, |(_, commit)| commit), each(writes, |(_, commit)| &commit.change));
         let (fences, lock_wait) = (each(writes, |(fence, _)| fence), self.lock_waits.limit());
         let binder = variant(needs(&commits, self.route.is_some()))
-            .binder::<(String, Option<Vec<i64>>)>()
+            .binder::<(String, Option<Vec<i64>>)>(self.route.is_some())
             .bind(namespace)
             .bind(each(&fences, |it| it.shard.cast_signed()))
             .bind(each(&fences, |it| it.epoch.cast_signed()))
@@ -109,7 +109,8 @@ impl PostgresObjectStore {
             .bind(RESULTS_KEPT_MS);
         let (bytes, pairs) = (commits.iter().map(|it| it.bytes()).sum(), self.floors.of_batch(namespace, writes));
         let binder = effects::bind_rest(pairs.bind(effects::bind(binder, &commits)), &commits);
-        let statement = binder.bind(lock_wait.as_millis().to_string()).statement;
+        let lock_wait_ms = lock_wait.as_millis().to_string();
+        let statement = binder.bind(&*lock_wait_ms).statement;
         let Some(lent) = self.lend_fenced(&fences, &self.writers).await? else {
             return Ok(Ok(vec![Written::OtherFence; writes.len()]));
         };
