@@ -1,6 +1,7 @@
 # The parts of `make test` and `make test-all`, the linters, and the checks of the API and the manual.
 
-# These Rust tests make network namespaces, filter packets or mount small disks.
+# These Rust tests make network namespaces, filter packets or mount small disks. They mostly wait, so
+# `make test WITH_ROOT=1` runs them beside the others.
 ROOT_TESTS = binary(namespaces) | test(/::as_root_/)
 
 # What `make test-all` runs, in this order. tests/selftest/test_gate.py fails if a test or a demo is missing here.
@@ -14,7 +15,7 @@ ALL_TESTS = test test-root test-clients test-objects test-up test-partitions tes
 # Three suites run at once, because each often waits. nextest comes last, so that its summary closes the output.
 verify: lint build-tests ## `make test` without its first step, which installs the servers
 	$(MAKE) --no-print-directory --jobs=3 --output-sync test-services test-packages
-	$(CARGO) nextest run --locked --workspace --tests -E 'not ($(ROOT_TESTS))'
+	$(CARGO) nextest run --locked --workspace --tests $(if $(WITH_ROOT),,-E 'not ($(ROOT_TESTS))')
 
 test-packages: test-node test-python test-rustdoc
 
