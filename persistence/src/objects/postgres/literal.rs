@@ -39,7 +39,7 @@ macro_rules! unquoted {
     ($($it:ty),*) => {$(
         impl Element for $it {
             fn write(&self, text: &mut String) {
-                write!(text, "{self}").expect("a string takes all");
+                write!(text, "{self}").expect("writing to a String cannot fail");
             }
         }
     )*};

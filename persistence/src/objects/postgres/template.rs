@@ -46,7 +46,8 @@ impl Variant {
         Self { sql, used }
     }
 
-    /// A partition's function takes its arguments `as_text`. Converting them at a node of Citus costs a tenth of a small write.
+    /// Set `as_text` for a partition, whose function `run` takes text. Otherwise a node of Citus parses each array and
+    /// prints it again, which costs a tenth of a small write.
     pub fn binder<'a, T: for<'r> FromRow<'r, PgRow>>(&'static self, as_text: bool) -> Binder<'a, T> {
         Binder { statement: query_as(self.sql.as_str()), used: &self.used, taken: 0, as_text }
     }
