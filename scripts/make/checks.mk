@@ -20,7 +20,7 @@ verify: lint build-tests ## `make test` without its first step, which installs t
 test-packages: test-node test-python test-rustdoc
 
 test-rustdoc: protoc
-	$(CARGO) test --locked --workspace --doc --quiet
+	$(COMPILE) test --locked --workspace --doc --quiet
 
 build-tests: protoc
 	$(COMPILE) test --locked --workspace --tests --no-run

@@ -11,8 +11,8 @@ WORKERS ?= 3
 # The last release, 0.1.4. 23515d3 is 0.1.3, ef044e5 is 0.1.2, b1b0871 is 0.1.1, and b796a97 is 0.1.0.
 LAST_RELEASE = 6d41bc3
 
-# Huge pages make the compiler about a tenth faster.
-COMPILE = MALLOC_CONF=thp:always,metadata_thp:always $(CARGO)
+# Huge pages make the compiler about a tenth faster. Under `make --jobs`, Cargo would warn that it gets no jobserver.
+COMPILE = MAKEFLAGS= MALLOC_CONF=thp:always,metadata_thp:always $(CARGO)
 # With this feature, the binaries and the tests share one build.
 BUILD = $(COMPILE) build --locked --features development --bins
 # BIN names a folder of binaries to use instead of building them.

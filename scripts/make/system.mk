@@ -6,6 +6,9 @@ OBJECT_EXAMPLES = --example objects-app --example likes
 UP_EXAMPLES = $(addprefix --example ,visits-up up-crowd hanging-app up-job up-worker bank counter)
 SLOW_TOOLS = faketime:faketime haproxy:/usr/sbin/haproxy prometheus:prometheus
 
+build-examples: $(COMPILER)
+	$(call build,$(OBJECT_EXAMPLES) $(UP_EXAMPLES))
+
 test-services: $(COMPILER) python-env node-env
 	@scripts/install.sh $(POSTGRES) pgbouncer:/usr/sbin/pgbouncer iproute2:ip
 	$(call build,$(OBJECT_EXAMPLES))
@@ -13,9 +16,8 @@ test-services: $(COMPILER) python-env node-env
 
 SHARE ?= 24
 SHARE_SEED ?= $(shell git rev-parse --short=12 HEAD)
-test-share: $(COMPILER) browser python-env node-env ## SHARE (24) of the tests that are slow or need root, chosen by SHARE_SEED (the commit)
+test-share: build-examples browser python-env node-env ## SHARE (24) of the tests that are slow or need root, chosen by SHARE_SEED (the commit)
 	@scripts/install.sh $(POSTGRES) pgbouncer:/usr/sbin/pgbouncer iproute2:ip iptables:iptables time:/usr/bin/time $(SLOW_TOOLS)
-	$(call build,$(OBJECT_EXAMPLES) $(UP_EXAMPLES))
 	@trap 'echo "To repeat these tests: make test-share SHARE=$(SHARE) SHARE_SEED=$(SHARE_SEED)"' EXIT; \
 	  $(PYTEST_SHARED) tests/system -m "(slow or root) and not (citus or old_release)" --share=$(SHARE) --share-seed=$(SHARE_SEED)
 
@@ -53,9 +55,11 @@ citus-folder:
 test-citus: citus-folder tools build-tests test-partitions python-env ## the same on Citus, also through its commands, copies and failures of its nodes; CITUS=FOLDER names its installation
 	$(PYTEST) -m citus tests/system/partitions
 
-test-apps: $(COMPILER) ## Hocuspocus, Socket.IO and an MCP server behind the gateway, restarted, killed and frozen; SHORT=1 for a part
-	$(call build)
+apps-env:
 	tests/system/apps/prepare.sh
+
+test-apps: $(COMPILER) apps-env ## Hocuspocus, Socket.IO and an MCP server behind the gateway, restarted, killed and frozen; SHORT=1 for a part
+	$(call build)
 	target/apps/python/bin/python -B -m pytest -q tests/system/apps $(if $(SHORT),$(QUICK))
 
 test-compat: tools python-env node-env ## open the stores and run the programs of earlier releases; most of it is part of `make test`
@@ -84,4 +88,4 @@ screenshots: page-tools ## take the pictures of the page in docs/images; ONLY="o
 	scripts/node-env.sh node tests/system/page/screenshots.mjs $(ONLY)
 
 .PHONY: test-services test-share test-clients test-objects test-up test-task-crowds test-sessions test-partitions
-.PHONY: citus-folder test-citus test-apps test-compat test-upgrade-objects page-tools test-page screenshots
+.PHONY: build-examples apps-env citus-folder test-citus test-apps test-compat test-upgrade-objects page-tools test-page screenshots
