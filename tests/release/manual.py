@@ -275,8 +275,9 @@ def check_manual(check):
     # These need an alarm or a message that fails. `make test-objects` runs such commands.
     ran.update((OPERATIONS, text) for _, text in blocks(f"docs/{OPERATIONS}") if "objects drop" in text)
     for page in (SEPARATE, OPERATIONS, BACKUP, SECURITY, AGENTS):
-        for _, text in blocks(f"docs/{page}"):
-            expect((page, text) in ran, f"{page}: this check does not run the block\n{text}")
+        for language, text in blocks(f"docs/{page}"):
+            is_output = language == "text"
+            expect(is_output or (page, text) in ran, f"{page}: this check does not run the block\n{text}")
 
 
 main(check_manual)
