@@ -2,6 +2,7 @@
 
 use crate::objects::protocol::Ask;
 use crate::protocol::Reply;
+use leasehold_actors::stopwatch::Stopwatch;
 use leasehold_objects_calls::{Answer, Client};
 use leasehold_objects_storage::Error;
 use std::collections::HashMap;
@@ -23,17 +24,20 @@ impl Asks {
         Self { client, tasks: JoinSet::new(), reads: HashMap::new() }
     }
 
-    /// Begins the request of the line `to`, whose answer goes to `replies`.
-    pub fn begin(&mut self, to: u64, ask: Ask, replies: Option<mpsc::WeakSender<Reply>>) -> Result<(), Error> {
+    /// Begins the request of the line `to`, whose answer goes to `replies`. `stopwatch` is that of the task that asks.
+    pub fn begin(
+        &mut self,
+        to: u64,
+        ask: Ask,
+        stopwatch: Option<Stopwatch>,
+        replies: Option<mpsc::WeakSender<Reply>>,
+    ) -> Result<(), Error> {
         self.check_room()?;
         let (client, only_reads) = (self.client.clone(), !matches!(ask, Ask::Call(..)));
         let task = self.tasks.spawn(async move {
-            let answer = match ask {
-                Ask::Call(call, _) => client.call(call).await.map(Answer::Outcome),
-                Ask::Keys { kind, after, limit, timeout } => {
-                    client.keys(kind, after, limit, timeout).await.map(Answer::Keys)
-                }
-                Ask::Query(object, query, timeout) => client.query(object, query, timeout).await,
+            let answer = match stopwatch {
+                Some(stopwatch) => stopwatch.scope(answer(&client, ask)).await,
+                None => answer(&client, ask).await,
             };
             send(replies.as_ref(), answer.map_or_else(|error| refusal(to, &error), |answer| reply(to, answer)));
             only_reads.then_some(to)
@@ -73,6 +77,14 @@ impl Asks {
             self.reads.remove(&line);
         }
         Some(())
+    }
+}
+
+async fn answer(client: &Client, ask: Ask) -> Result<Answer, Error> {
+    match ask {
+        Ask::Call(call) => client.call(call).await.map(Answer::Outcome),
+        Ask::Keys { kind, after, limit, timeout } => client.keys(kind, after, limit, timeout).await.map(Answer::Keys),
+        Ask::Query(object, query, timeout) => client.query(object, query, timeout).await,
     }
 }
 

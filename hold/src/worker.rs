@@ -26,7 +26,7 @@ pub(crate) async fn serve(Greeted { mut connection, hello, .. }: Greeted) {
             },
         };
         let begun = request.map_err(Error::InvalidField).and_then(|request| match request {
-            Request::Ask(ask) => asks.begin(line.unwrap_or_default(), ask, Some(connection.replies())),
+            Request::Ask(ask, _) => asks.begin(line.unwrap_or_default(), ask, None, Some(connection.replies())),
             Request::Abandon(line) => {
                 asks.abandon(line);
                 Ok(())

@@ -124,6 +124,11 @@ impl Stopwatch {
         .await
     }
 
+    /// Makes it the current stopwatch for `request`, which is made for work that runs elsewhere.
+    pub fn scope<F: Future>(self, request: F) -> impl Future<Output = F::Output> {
+        CURRENT.scope(self, request)
+    }
+
     /// The work waits for Leasehold until the result is dropped.
     pub fn pause(&self) -> Pause {
         self.update(|state| {
@@ -158,7 +163,8 @@ impl Stopwatch {
         self.0.changed.notified().await;
     }
 
-    /// Leasehold has failed the work: it has lost slots of a quota, or a call has waited until its deadline.
+    /// Leasehold has failed the work: it has lost slots of a quota, a call has waited until its deadline, or a call or a
+    /// read has found the database unavailable.
     pub fn note_disruption(&self) {
         self.update(|state| state.is_disrupted = true);
     }

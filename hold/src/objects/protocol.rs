@@ -34,8 +34,8 @@ pub(crate) enum Request {
     },
     /// Confirms the `drop_cache` with this number.
     CacheDropped(u64),
-    /// For the owner of an object, wherever that is.
-    Ask(Ask),
+    /// For the owner of an object, wherever that is. With the number of the attempt that asks.
+    Ask(Ask, Option<u64>),
     /// Takes back the `Ask` of this line, if it only reads.
     Abandon(u64),
     /// An HTTP request of another process.
@@ -80,15 +80,9 @@ pub(crate) enum Request {
 
 #[derive(Debug)]
 pub(crate) enum Ask {
-    /// With the number of the attempt that makes it.
-    Call(MethodCall, Option<u64>),
+    Call(MethodCall),
     Query(ObjectId, Query, Duration),
-    Keys {
-        kind: Arc<str>,
-        after: Option<Arc<str>>,
-        limit: u32,
-        timeout: Duration,
-    },
+    Keys { kind: Arc<str>, after: Option<Arc<str>>, limit: u32, timeout: Duration },
 }
 
 #[derive(Debug)]
@@ -257,6 +251,7 @@ impl Fields {
         let id = required("key", self.key.clone()).map(|key| ObjectId { kind: self.kind.clone(), key });
         let (line, epoch) = (required("line", self.line), required("epoch", self.epoch));
         let timeout = line.clone().and(required("timeout_ms", self.timeout_ms)).map(Duration::from_millis);
+        let ask = move |ask| Ok(Request::Ask(ask, self.attempt));
         let call = match self.r#type {
             Type::Alarms => return Ok(Request::Alarms { kind: self.kind, max: required("max", self.max)? }),
             Type::AlarmDone => {
@@ -265,16 +260,10 @@ impl Fields {
             }
             Type::CacheDropped => return Ok(Request::CacheDropped(required("drop", self.drop)?)),
             Type::Unknown => return Ok(Request::Unknown),
-            Type::Call => return Ok(Request::Ask(self.call(id?, timeout?)?)),
-            Type::Read => {
-                return Ok(Request::Ask(Ask::Query(
-                    id?,
-                    Query::State { seen: self.seen, cached: self.cached },
-                    timeout?,
-                )));
-            }
-            Type::Page => return Ok(Request::Ask(Ask::Query(id?, Query::Page(self.range()), timeout?))),
-            Type::Follow => return Ok(Request::Ask(Ask::Query(id?, self.follow()?, timeout?))),
+            Type::Call => return ask(self.call(id?, timeout?)?),
+            Type::Read => return ask(Ask::Query(id?, Query::State { seen: self.seen, cached: self.cached }, timeout?)),
+            Type::Page => return ask(Ask::Query(id?, Query::Page(self.range()), timeout?)),
+            Type::Follow => return ask(Ask::Query(id?, self.follow()?, timeout?)),
             Type::Abandon => return Ok(Request::Abandon(required("request", self.request)?)),
             Type::Serve => {
                 return line.and(Ok(Request::Serve {
@@ -283,7 +272,7 @@ impl Fields {
                 }));
             }
             Type::Ran => return Ok(Request::Ran(required("run", self.run)?, self.began, self.ended()?)),
-            Type::Keys => return Ok(Request::Ask(self.keys(timeout?)?)),
+            Type::Keys => return ask(self.keys(timeout?)?),
             Type::Task => return Ok(Request::Task(self.task()?)),
             Type::AttemptCall => {
                 let (method, args) = (required("method", self.method)?, required("args", self.args)?);
@@ -321,10 +310,7 @@ impl Fields {
     fn call(self, to: ObjectId, timeout: Duration) -> Result<Ask, String> {
         let (method, args) = (required("method", self.method)?, required("args", self.args)?);
         let (idempotency_key, holds, trace) = (self.idempotency_key, self.holds.unwrap_or(false), self.trace);
-        Ok(Ask::Call(
-            MethodCall { to, method, args, idempotency_key, timeout, holds, trace, stopwatch: None },
-            self.attempt,
-        ))
+        Ok(Ask::Call(MethodCall { to, method, args, idempotency_key, timeout, holds, trace }))
     }
 
     fn follow(self) -> Result<Query, String> {

@@ -182,7 +182,7 @@ impl Server {
                 self.cache_drop.take_if(|asked| asked.is_confirmed_by(number));
                 Ok(())
             }
-            Request::Ask(ask) => self.ask(to, ask),
+            Request::Ask(ask, attempt) => self.ask(to, ask, attempt),
             Request::Abandon(line) => {
                 self.asks.abandon(line);
                 Ok(())
@@ -239,11 +239,9 @@ impl Server {
         begun.unwrap_or_else(|error| self.refuse(line, &error));
     }
 
-    fn ask(&mut self, to: u64, mut ask: Ask) -> Result<(), Error> {
-        if let Ask::Call(call, Some(attempt)) = &mut ask {
-            call.stopwatch = self.calls.tasks().stopwatch(*attempt);
-        }
-        self.asks.begin(to, ask, self.replies())
+    fn ask(&mut self, to: u64, ask: Ask, attempt: Option<u64>) -> Result<(), Error> {
+        let stopwatch = attempt.and_then(|number| self.calls.tasks().stopwatch(number));
+        self.asks.begin(to, ask, stopwatch, self.replies())
     }
 
     fn emit(&mut self, line: Option<u64>, attempt: u64, items: Vec<Arc<str>>) -> Result<(), Error> {

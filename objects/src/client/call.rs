@@ -4,7 +4,6 @@ use super::{Client, DEFAULT_TIMEOUT};
 use crate::turn::check_not_nested;
 use crate::{Error, alarm, trace};
 use futures::future::BoxFuture;
-use leasehold_actors::stopwatch::Stopwatch;
 use leasehold_objects_calls::{self as calls, Outcome};
 use leasehold_objects_storage::ObjectId;
 use serde::de::DeserializeOwned;
@@ -60,8 +59,7 @@ impl<R: DeserializeOwned> Call<R> {
         let Self { client, to, method, args, idempotency_key, timeout, .. } = self;
         let (args, kind, name) = (args?, to.kind.clone(), method.clone());
         let holds = client.shards.as_ref().is_some_and(|shards| shards.note_call() || alarm::is_running());
-        let (trace, stopwatch) = (trace::current(), Stopwatch::current());
-        let call = calls::Call { to, method, args, idempotency_key, timeout, holds, trace, stopwatch };
+        let call = calls::Call { to, method, args, idempotency_key, timeout, holds, trace: trace::current() };
         result_of(&kind, &name, &client.calls.call(call).await?)
     }
 }

@@ -46,6 +46,7 @@ async function play(task, steps) {
       else if (what === "compute") Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, ms);
       else if (what === "call") await task.call(slow, ms);
       else if (what === "call other") await slow.call("other", ms);
+      else if (what === "read other") await jobs.at("other").read();
       else if (what === "slot") await inSlot(ms, task.signal);
       else if (what === "rate") (await shards.quotas.reserve("rate")).release();
       else kept.push(await shards.quotas.reserve(what.replace("keep ", ""), 1, { timeoutMs: ms || undefined }));

@@ -4,6 +4,7 @@
 | --- | --- |
 | `sleep`, `compute` | It waits, or blocks its thread. |
 | `call`, `call other` | It calls a method that sleeps: of its own object, or of one that all tasks share. |
+| `read other` | It reads the object that all tasks share. |
 | `slot` | It sleeps in a slot of the quota `slots`. The file CROWD_SLOTS gets the times at which it enters and leaves. |
 | `keep NAME` | It reserves from that quota, with `ms` as its deadline unless that is 0, and keeps the reservation. |
 | `rate` | It spends one of the quota `rate`. |
@@ -82,6 +83,8 @@ async def play(task, steps):
                     await task.call(slow, ms)
                 case ["call", "other"]:
                     await slow.call("other", ms)
+                case ["read", "other"]:
+                    await jobs.at("other").read()
                 case ["slot"]:
                     async with shards.quotas.reserve("slots") as slot:
                         await slot.guard(in_slot(ms))

@@ -82,6 +82,7 @@ async fn play(task: Task<String>, steps: Steps, (client, quotas): (Client, Quota
             "compute" => std::thread::sleep(time),
             "call" => task.call(SLOW, (ms,)).await?,
             "call other" => client.call(SLOW, "other", (ms,)).await?,
+            "read other" => drop(client.at(JOBS, "other").read().await?),
             "slot" => {
                 let slot = quotas.reserve("slots", 1).await?;
                 note(1);

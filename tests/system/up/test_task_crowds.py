@@ -125,6 +125,20 @@ def test_j12_a_stopping_unit_hands_its_shards_over_and_keeps_its_slots_until_its
     assert [used for _, used in crowd.slots_in_use()] == [1, 0] * 3
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize("language", CROWD)
+def test_j12_a_call_or_read_that_finds_the_database_unavailable_uses_no_try(units, language):
+    """The tasks' own rows stay readable. So it is for a task that fails just as the database comes back."""
+    crowd, steps = Crowd(units, language, 1), ("call other", "read other")
+    crowd.order({step: ("long", [("slot", 0), ("keep closed", 0), (step, 0)]) for step in steps})
+    wait_for("both tasks to begin", lambda: len(crowd.slots_in_use()) == 2 * len(steps))
+    units.sql("ALTER TABLE leasehold_objects.objects RENAME state TO away")
+    units.admin("quota", "set", "closed", "--concurrency", len(steps))
+    time.sleep(OUTAGES_S["long outage"])
+    units.sql("ALTER TABLE leasehold_objects.objects RENAME away TO state")
+    assert crowd.ends() == dict.fromkeys(steps, "done")
+
+
 @pytest.mark.parametrize("language", ["python", "node", slow("rust")])
 def test_j12_a_tasks_own_time_a_rejection_a_spent_budget_and_its_own_deadline_each_use_a_try(units, language):
     crowd = Crowd(units, language, 1)

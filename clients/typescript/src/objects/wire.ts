@@ -34,6 +34,8 @@ export interface Target {
   kind: string;
   key: string;
   timeout_ms: number;
+  /** The attempt that asks. The holder adds a method's time to its own, and notes an outage. */
+  attempt?: number;
 }
 
 /** A state has one of the two: JSON text, or Base64. */
@@ -115,8 +117,6 @@ export interface Call extends Target {
   args: string;
   idempotency_key?: string;
   holds?: true;
-  /** The attempt that calls. The holder adds the method's time to its own. */
-  attempt?: number;
   trace?: string;
 }
 

@@ -33,7 +33,7 @@ use leasehold_rpc::managers::Managers;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
-use timing::Timing;
+use timing::{Timing, note_outage, read_for_task};
 use tokio::time::Instant;
 
 /// Calls and reads under way in one process. It may have as many long polls beside them.
@@ -57,8 +57,6 @@ pub struct Call {
     pub holds: bool,
     /// A W3C `traceparent`.
     pub trace: Option<Arc<str>>,
-    /// That of the task which makes the call.
-    pub stopwatch: Option<Stopwatch>,
 }
 
 /// Clones share everything.
@@ -147,12 +145,11 @@ impl Client {
     /// # Errors
     /// [`Error::OutcomeUnknown`] if it may have run. After any other, it has not, and never will.
     pub async fn call(&self, call: Call) -> Result<Arc<str>, Error> {
-        let (Call { to, method, args, idempotency_key, timeout, holds, trace, stopwatch }, began) =
-            (call, Instant::now());
+        let (Call { to, method, args, idempotency_key, timeout, holds, trace }, began) = (call, Instant::now());
         limits::check_call(&to, &method, &args, trace.as_deref())?;
         limits::check_keys(&to, idempotency_key.as_deref())?;
         let wants = Wants::Call { method, args, idempotency_key, is_repeat: false, holds, trace };
-        let timeout = checked(timeout)?;
+        let (timeout, stopwatch) = (checked(timeout)?, Stopwatch::current());
         let answer = match stopwatch.as_ref().map(Timing::begin) {
             Some(timing) => {
                 let request = Request { timing: Some(timing.number), ..Request::new(to.clone(), wants, timeout) };
@@ -160,7 +157,7 @@ impl Client {
             }
             None => self.send(&self.0.calls, to, wants, timeout).await,
         };
-        let outcome = answer.and_then(outcome_in);
+        let outcome = answer.and_then(outcome_in).inspect_err(|error| note_outage(stopwatch.as_ref(), error));
         let label = match &outcome {
             Ok(_) => "answered",
             Err(Error::OutcomeUnknown(_)) => "unknown",
@@ -177,10 +174,10 @@ impl Client {
     /// The query is invalid, or no owner has answered it.
     pub async fn query(&self, object: ObjectId, query: Query, timeout: Duration) -> Result<Answer, Error> {
         limits::check_keys(&object, None)?;
-        let _pause = Stopwatch::current().filter(|_| !query.waits()).map(|it| it.pause());
-        let (retrier, longer) =
-            if query.waits() { (&self.0.polls, LONG_POLL) } else { (&self.0.calls, Duration::ZERO) };
-        self.send(retrier, object, Wants::Query(query), checked(timeout)? + longer).await
+        if query.waits() {
+            return self.send(&self.0.polls, object, Wants::Query(query), checked(timeout)? + LONG_POLL).await;
+        }
+        read_for_task(self.send(&self.0.calls, object, Wants::Query(query), checked(timeout)?)).await
     }
 
     /// The first `limit` keys of `kind` after `after`, in byte order. A worker asks any executor.
@@ -197,15 +194,14 @@ impl Client {
         /// During a rollout, some executors cannot list.
         const TRIES: u32 = 32;
         limits::check_listing(&kind, after.as_deref(), limit)?;
-        let _pause = Stopwatch::current().map(|it| it.pause());
         let (deadline, mut tries) = (Instant::now() + checked(timeout)?, 1);
         if let Some(owner) = &self.0.local {
-            return owner.storage.keys(&kind, after.as_deref(), limit, deadline).await;
+            return read_for_task(owner.storage.keys(&kind, after.as_deref(), limit, deadline)).await;
         }
         loop {
             let any = ObjectId { kind: kind.clone(), key: rand::random::<u32>().to_string().into() };
             let wants = Wants::Query(Query::Keys { after: after.clone(), limit });
-            match self.send(&self.0.calls, any, wants, deadline - Instant::now()).await {
+            match read_for_task(self.send(&self.0.calls, any, wants, deadline - Instant::now())).await {
                 Err(Error::UnknownMethod(_)) if tries < TRIES => tries += 1,
                 answer => return if let Answer::Keys(keys) = answer? { Ok(keys) } else { Err(mixed_up()) },
             }

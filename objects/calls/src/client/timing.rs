@@ -3,7 +3,7 @@
 use super::Client;
 use crate::wire::{Answer, Wants};
 use leasehold_actors::stopwatch::{Pause, Stopwatch};
-use leasehold_objects_storage::ObjectId;
+use leasehold_objects_storage::{Error, ObjectId};
 use std::convert::Infallible;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
@@ -17,6 +17,20 @@ const UNMEASURED: Duration = Duration::from_secs(1);
 const LONG_WAIT: Duration = Duration::from_secs(25);
 /// The least time between two questions about a slow call.
 const ASK_EVERY: Duration = Duration::from_secs(1);
+
+/// Awaits a read. The stopwatch of the task that makes it, if any, stands still meanwhile.
+pub(super) async fn read_for_task<T>(read: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
+    let stopwatch = Stopwatch::current();
+    let _pause = stopwatch.as_ref().map(Stopwatch::pause);
+    read.await.inspect_err(|error| note_outage(stopwatch.as_ref(), error))
+}
+
+/// Records that a task has met an outage. The database may be back by the time the task fails.
+pub(super) fn note_outage(stopwatch: Option<&Stopwatch>, error: &Error) {
+    if let (Some(stopwatch), Error::StoreUnavailable(_)) = (stopwatch, error) {
+        stopwatch.note_disruption();
+    }
+}
 
 /// One call. The task's stopwatch stands still until this is dropped.
 pub(super) struct Timing<'a> {

@@ -72,10 +72,11 @@ export class Caller {
   /** Sends a read, and sends it again if the connection breaks in time. */
   async read<Q extends Reading | Keys>(question: Q, abandon?: AbortSignal): Promise<Answers[Q["type"]]> {
     const deadline = performance.now() + question.timeout_ms;
+    const attempt = currentStopwatch()?.attempt?.number;
     for (let leftMs = question.timeout_ms; ; ) {
       if (!this.store.connected) leftMs = await this.#reconnect(leftMs);
       try {
-        return await this.store.ask({ ...question, timeout_ms: leftMs }, abandon);
+        return await this.store.ask({ ...question, timeout_ms: leftMs, attempt }, abandon);
       } catch (error) {
         leftMs = Math.floor(deadline - performance.now());
         if (this.store.connected || abandon?.aborted || leftMs <= 0) throw error;

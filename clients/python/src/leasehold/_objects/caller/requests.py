@@ -153,8 +153,8 @@ class Requests:
             if self._is_stopping or self.is_closed():
                 return ENDED
             self._polls.add(answered)
-        elif line["type"] == "call" and (stopwatch := current_stopwatch()):
-            # The holder adds the method's time to that of this attempt.
+        elif line["type"] in ("call", "read", "page", "keys") and (stopwatch := current_stopwatch()):
+            # The holder adds a method's time to that of this attempt, and notes an outage.
             line["attempt"] = stopwatch.attempt
         pending = self._channel.ask(
             line,
