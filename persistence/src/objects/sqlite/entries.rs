@@ -28,17 +28,26 @@ pub(super) async fn apply(
     const LIVE: &str = "INSERT INTO lives VALUES (?1, ?2, ?3, ?4, ?5) ON CONFLICT DO UPDATE SET logs = json_patch(logs, ?5) RETURNING life";
     const PUT: &str = "INSERT INTO stored_entries VALUES (?1, ?4, octet_length(?5), ?2, ?3, ?5) \
          ON CONFLICT DO UPDATE SET bytes = excluded.bytes, value = excluded.value";
-    const DELETE: &str = "DELETE FROM stored_entries WHERE (life, name, place) = (?1, ?2, ?3)";
+    const DELETE: &str =
+        "DELETE FROM stored_entries WHERE life = ?1 AND name = ?2 AND place IN (SELECT value FROM json_each(?3))";
     if !effects.needs_life() {
         return Ok(life(db, namespace, id).await?.map(|(life, _)| life));
     }
     let live = query_scalar(LIVE).bind(namespace).bind(&*id.kind).bind(&*id.key).bind(effects.receipt);
     let life = live.bind(columns::logs(&effects.logs())).fetch_one(&mut *db).await?;
     for entries in &effects.entries {
-        for (place, value) in &entries.changes {
-            let at = |sql| query(sql).bind(life).bind(&*entries.of.name).bind(&place.0);
-            let change = value.as_deref().map_or_else(|| at(DELETE), |value| at(PUT).bind(effects.receipt).bind(value));
-            change.execute(&mut *db).await?;
+        let statement = |sql| query(sql).bind(life).bind(&*entries.of.name);
+        let mut deleted = Vec::new();
+        for (Place(place), value) in &entries.changes {
+            if let Some(value) = value {
+                statement(PUT).bind(place).bind(effects.receipt).bind(&**value).execute(&mut *db).await?;
+            } else {
+                deleted.push(place.as_str());
+            }
+        }
+        // A trim deletes thousands, and each statement waits for the connection's thread.
+        if !deleted.is_empty() {
+            statement(DELETE).bind(serde_json::Value::from(deleted).to_string()).execute(&mut *db).await?;
         }
     }
     Ok(Some(life))
