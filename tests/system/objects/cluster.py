@@ -375,9 +375,10 @@ class Cluster(LocalCluster):
 
     @contextlib.contextmanager
     def writers_blocked(self) -> Iterator[None]:
+        """What the test changes meanwhile becomes visible just as the writers go on."""
         for statement in self.database.BLOCK_WRITERS:
             self.sql(statement)
         try:
             yield
         finally:
-            self.sql("ROLLBACK")
+            self.sql("COMMIT")

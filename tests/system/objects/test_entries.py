@@ -167,17 +167,18 @@ def peak_memory(app: App) -> int:
 def test_m6_case_97_an_object_with_a_million_entries_loads_in_flat_memory_and_can_be_trimmed(
     fresh: Cluster, store: str
 ) -> None:
-    count = 1_000_000
+    count, step = 1_000_000, 50_000
     fresh.boot().run("a", note("x" * 100))
     fresh.add_spare()
-    numbers, digits = f"generate_series(2, {count}) AS numbers (n)", "lpad(n::text, 19, '0')"
-    if store == "sqlite":
-        numbers = (
-            f"(WITH RECURSIVE r (n) AS (VALUES (2) UNION ALL SELECT n + 1 FROM r WHERE n < {count}) SELECT n FROM r)"
+    digits = "format('%019d', n)" if store == "sqlite" else "lpad(n::text, 19, '0')"
+    # On a busy machine, a single statement would outlast its deadline.
+    for first in range(2, count, step):
+        last = min(first + step - 1, count)
+        fresh.sql(
+            f"WITH RECURSIVE numbers (n) AS (VALUES ({first}) UNION ALL SELECT n + 1 FROM numbers WHERE n < {last}) "
+            f"INSERT INTO stored_entries SELECT life, receipt, bytes, name, 'l' || {digits}, value "
+            "FROM (SELECT * FROM stored_entries LIMIT 1) AS sample, numbers"
         )
-        digits = "format('%019d', n)"
-    copies = f"SELECT life, receipt, bytes, name, 'l' || {digits}, value FROM stored_entries, {numbers}"
-    fresh.sql(f"INSERT INTO stored_entries {copies}")
     fresh.sql(f"""UPDATE lives SET logs = '{{"log": {count}}}'""")
     app = fresh.move()
     app.run("warm", note("a"), page("log"))

@@ -37,8 +37,9 @@ def test_k2_a_commit_checks_the_fence_and_a_lost_shard_fails_only_its_keys(fresh
     app, lost, others = fresh.boot(), fresh.key(0), [fresh.key(1) for _ in range(6)]
     for key in (lost, *others):
         app.change(key, add=1)
-    [(recorded,)] = fresh.sql(f"UPDATE shards SET {change} WHERE shard = 0 RETURNING epoch")
     with fresh.writers_blocked():
+        # If the change were visible already, the owner could notice it and get a new epoch before the turn begins.
+        [(recorded,)] = fresh.sql(f"UPDATE shards SET {change} WHERE shard = 0 RETURNING epoch")
         *turns, fenced = [app.begin(key, key, add=1) for key in (*others, lost)]
     assert answer(fenced).status == 504
     assert {answer(it).value["n"] for it in turns} == {2}
