@@ -10,6 +10,7 @@ Callers of the Rust service know its processes and follow 421. Those of the Pyth
 
 import argparse
 import collections
+import gc
 import itertools
 import json
 import os
@@ -273,4 +274,6 @@ if __name__ == "__main__":
     parser.set_defaults(shards=100)
     options = parser.parse_args()
     os.environ["LIKES_LOAD_MS"] = f"{LOAD_TIME * 1000:.0f}"
+    # Every call is kept, so a collection would stop all callers for tens of milliseconds, and count as their wait.
+    gc.disable()
     sys.exit(perform(Day, Likes, options, WHOLE_S))

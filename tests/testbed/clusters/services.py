@@ -15,7 +15,8 @@ class ServiceCluster(AgentCluster):
 
     def __init__(self, options: argparse.Namespace, folder: str) -> None:
         super().__init__(options, folder)
-        self.service, self.postgres = options.service, PostgresServer(self)
+        # Its machine never crashes, and a pause of the disk would look like a slow hand-over.
+        self.service, self.postgres = options.service, PostgresServer(self, "fsync=off")
 
     def program(self) -> list[str | Path]:
         return [Path(self.service).resolve()] if self.service else example("rust", "carts", self.bin)
