@@ -145,10 +145,8 @@ def test_a_locked_row_fails_only_its_own_key(fresh: Cluster) -> None:
 
 @pytest.mark.slow
 def test_large_states_delay_no_claim_and_no_renewal(fresh: Cluster) -> None:
-    # Python encodes the states on its event loop. On a busy machine, one round of that takes several seconds.
-    lease = 4 * T
-    app, keys = fresh.boot(lease=lease, stall_timeout=lease), [fresh.key(shard) for shard in range(SHARDS)]
-    held, until = app.held(), time.monotonic() + lease + 1
+    app, keys = fresh.boot(lease=T, stall_timeout=T), [fresh.key(shard) for shard in range(SHARDS)]
+    held, until = app.held(), time.monotonic() + T + 1
     while time.monotonic() < until:
         turns = [app.send("turn", key, add=1, text="x", repeat=4 * MIB - 100) for key in keys]
         assert {answer(it).status for it in turns} == {200}
