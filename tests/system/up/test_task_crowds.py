@@ -134,7 +134,8 @@ def test_j12_a_call_or_read_that_finds_the_database_unavailable_uses_no_try(unit
     wait_for("both tasks to begin", lambda: len(crowd.slots_in_use()) == 2 * len(steps))
     units.sql("ALTER TABLE leasehold_objects.objects RENAME state TO away")
     units.admin("quota", "set", "closed", "--concurrency", len(steps))
-    time.sleep(OUTAGES_S["long outage"])
+    excused = "SELECT count(*) FROM leasehold_objects.messages WHERE error LIKE '%in an outage%'"
+    wait_for("both tasks to fail without using a try", lambda: int(units.sql(excused)) == len(steps))
     units.sql("ALTER TABLE leasehold_objects.objects RENAME away TO state")
     assert crowd.ends() == dict.fromkeys(steps, "done")
 
