@@ -7,7 +7,8 @@ ROOT_TESTS = binary(namespaces) | test(/::as_root_/)
 # What `make test-all` runs, in this order. tests/selftest/test_gate.py fails if a test or a demo is missing here.
 ALL_TESTS = test test-root test-clients test-objects test-up test-partitions test-apps test-page \
   test-node-cluster test-node-bursts test-node-dev test-rooms test-chat test-python-newest \
-  check-shipped doc licenses test-api test-site test-workflows test-alerts test-chart test-upgrade test-upgrade-objects \
+  check-shipped check-library doc licenses test-api test-site test-workflows test-alerts test-chart \
+  test-upgrade test-upgrade-objects \
   demo demo-ha demo-secure demo-quota demo-edge demo-library demo-day demo-bank demo-outage demo-up demo-links \
   demo-links-intact demo-tasks test-split faults zombie soak model model-bugs sim-many sim-bugs test-calls calls-bugs \
   test-crowd test-crates library-outside test-wheel test-npm test-package test-image test-manual release test-release
@@ -43,6 +44,10 @@ lint-rust: protoc
 check-shipped: protoc ## see that the binaries compile without warnings with the features of a release
 	$(COMPILE) clippy --locked --bins -- -D warnings
 
+# The workspace's builds switch on every feature, and so hide code that needs one which a user's build lacks.
+check-library: ## see that the Rust library compiles alone, with the fewest features
+	$(COMPILE) check --locked --package leasehold-objects --no-default-features
+
 doc: protoc ## build the API documentation; a broken link fails
 	RUSTDOCFLAGS="-D warnings" $(CARGO) doc --locked --workspace --no-deps
 
@@ -67,4 +72,4 @@ test-site: ## see the site's checks find planted faults, and search it in Chromi
 	scripts/site.sh --test
 
 .PHONY: verify test-packages test-rustdoc build-tests test-retries test-quota-examples lint lint-rust check-shipped
-.PHONY: doc licenses notices api test-api protos test-site
+.PHONY: check-library doc licenses notices api test-api protos test-site

@@ -150,7 +150,9 @@ impl Forwarder {
     #[must_use]
     pub fn new(Parts { router, dialer, services, access, settings, deadline, limit, stop, unit }: Parts) -> Arc<Self> {
         let prober = Prober { router: router.clone(), executors: dialer.clone(), services: services.clone() };
-        let _reporting = reachability::start(router.clone(), settings.check_hosts.then_some(prober), unit.clone());
+        let own_unit = unit.clone();
+        let is_aside = move || own_unit.as_ref().is_some_and(|it| (it.is_aside)());
+        let _reporting = reachability::start(router.clone(), settings.check_hosts.then_some(prober), is_aside);
         let services = services.map(|dialer| Services::new(dialer, settings.check_hosts));
         let (hops, stop) = (Hops::new(router.clone(), dialer, access.security().clone(), services), stop.shared());
         let retrier = Retrier::new("forwarded requests", &RouterSettings::with_calls(limit as usize));

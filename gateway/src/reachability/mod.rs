@@ -12,7 +12,6 @@ pub(crate) use calls::FailedCalls;
 pub use probes::probe_service;
 pub(crate) use probes::{PROBE_TIMEOUT, Prober, identify, stranger};
 
-use crate::forward::Unit;
 use crate::router::Router;
 use futures::FutureExt;
 use futures::future::{Fuse, FusedFuture, RemoteHandle};
@@ -31,14 +30,18 @@ const TICK: Duration = Duration::from_millis(250);
 /// The most probes under way.
 const MAX_PROBES: usize = 128;
 
-/// Runs until the result is dropped. `prober` is `None` without `route.check_hosts`.
-pub(crate) fn start(router: Router, prober: Option<Prober>, unit: Option<Unit>) -> RemoteHandle<()> {
-    let (task, handle) = run(router, prober.map(Arc::new), unit).remote_handle();
+/// Runs until the result is dropped. `prober` is `None` without `route.check_hosts`. Nothing is reported while `is_aside`.
+pub(crate) fn start(
+    router: Router,
+    prober: Option<Prober>,
+    is_aside: impl Fn() -> bool + Send + 'static,
+) -> RemoteHandle<()> {
+    let (task, handle) = run(router, prober.map(Arc::new), is_aside).remote_handle();
     tokio::spawn(task);
     handle
 }
 
-async fn run(router: Router, prober: Option<Arc<Prober>>, unit: Option<Unit>) {
+async fn run(router: Router, prober: Option<Arc<Prober>>, is_aside: impl Fn() -> bool) {
     let (mut schedule, mut reporter) = (Schedule::default(), Reporter::new(prober.is_some()));
     let (mut tables, mut probes, mut reporting) = (router.subscribe(), JoinSet::new(), Fuse::terminated());
     tables.mark_changed();
@@ -72,7 +75,7 @@ async fn run(router: Router, prober: Option<Arc<Prober>>, unit: Option<Unit>) {
         }
         if reporting.is_terminated() {
             let report = schedule.report(routing.table.cluster.clone(), reporter.id);
-            let is_aside = unit.as_ref().is_some_and(|it| (it.is_aside)());
+            let is_aside = is_aside();
             if !is_aside && reporter.sends(&report) {
                 reporting = send(&router, report).boxed().fuse();
             } else if is_aside || reporter.has_failed {
