@@ -2,7 +2,7 @@
 
 use std::io::{Read, Write};
 use std::net::{Ipv4Addr, Shutdown, TcpListener, TcpStream};
-use std::sync::atomic::{AtomicU16, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU16, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::thread;
 use std::time::Duration;
@@ -32,6 +32,7 @@ struct State {
     /// With how many connections there were when it was set.
     relay: Mutex<(Relay, usize)>,
     server_port: AtomicU16,
+    passes_closes: AtomicBool,
     held: AtomicUsize,
     let_go: AtomicUsize,
     connections: AtomicUsize,
@@ -68,6 +69,7 @@ impl Proxy {
         let [held, let_go, connections, bytes] = <[AtomicUsize; 4]>::default();
         let state = Arc::new(State {
             server_port: port.into(),
+            passes_closes: false.into(),
             relay: Mutex::new((Relay::Pass, 0)),
             held,
             let_go,
@@ -91,6 +93,13 @@ impl Proxy {
             }
         });
         Self { port: own, state }
+    }
+
+    /// Tells the server when a client has closed, after what was held. Otherwise the server keeps that client's session.
+    #[must_use]
+    pub fn passing_closes(self) -> Self {
+        self.state.passes_closes.store(true, Ordering::SeqCst);
+        self
     }
 
     /// Where it listens, on the loopback.
@@ -173,8 +182,10 @@ fn relay((mut from, mut to): (TcpStream, TcpStream), (state, number): (&State, u
             return;
         }
     }
-    // What was held arrives although its sender has gone: the server's side stays open until the server closes it.
+    // What was held arrives although its sender has gone, so the server can always answer.
     if hold == Relay::HoldAnswers {
         let _ = to.shutdown(Shutdown::Both);
+    } else if state.passes_closes.load(Ordering::SeqCst) {
+        let _ = to.shutdown(Shutdown::Write);
     }
 }

@@ -101,7 +101,8 @@ impl World {
     fn executor(&self, name: &str) -> Result<Executor> {
         let proxy = match &self.server {
             Server::None => None,
-            Server::Postgres(server) => Some(Proxy::before(server.port())),
+            // An executor closes the session of a cancelled read. Kept open, these would use up the server's connections.
+            Server::Postgres(server) => Some(Proxy::before(server.port()).passing_closes()),
             Server::Redis(server) => Some(Proxy::before(server.port())),
         };
         let url = format!("oplog.url={}", self.url(proxy.as_ref().map(Proxy::port)));
