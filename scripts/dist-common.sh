@@ -170,7 +170,8 @@ run_cargo_with_tools() {
 
 # run_cargo [VARIABLE=VALUE...]. Another Rust may be slightly older than rust-version: distributions lag behind.
 run_cargo() {
-  # Optimising the whole program at once takes longer, but keeps the image within its size limit.
+  # Optimising the whole program at once, and for size, keeps the image within its limit. The last crate sets that level.
   env PATH="${rust:+$rust/bin:}$PATH" "$@" "${CARGO:-cargo}" build --locked --profile "$profile" --bins --target "$target" \
-    --config 'profile.shipped.lto="fat"' ${rust:+--ignore-rust-version}
+    --config 'profile.shipped.lto="fat"' --config 'profile.shipped.package.leasehold.opt-level="s"' \
+    ${rust:+--ignore-rust-version}
 }
