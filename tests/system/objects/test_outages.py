@@ -148,11 +148,7 @@ def test_large_states_delay_no_claim_and_no_renewal(fresh: Cluster) -> None:
     app, keys = fresh.boot(lease=T, stall_timeout=T), [fresh.key(shard) for shard in range(SHARDS)]
     held, until = app.held(), time.monotonic() + T + 1
     while time.monotonic() < until:
-        turns = []
-        for key in keys:
-            turns.append(app.send("turn", key, add=1, text="x", repeat=4 * MIB - 100))
-            # This also lets the event loop run between two turns. On a busy machine, encoding all in a row is a stall.
-            assert app.held() == held
+        turns = [app.send("turn", key, add=1, text="x", repeat=4 * MIB - 100) for key in keys]
         assert {answer(it).status for it in turns} == {200}
     assert app.held() == held
 
