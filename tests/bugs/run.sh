@@ -16,9 +16,9 @@ for patch in tests/bugs/*.patch; do
   GIT_CEILING_DIRECTORIES=$work git apply --unidiff-zero "$patch" || { echo "$patch does not apply" >&2 && exit 1; }
 done
 
-# A file that is as in the last copy keeps its time, so that cargo builds only what changed.
-find . -type f -print0 | while IFS= read -r -d '' file; do
-  if cmp -s "$file" "../tree/$file"; then touch --reference="../tree/$file" "$file"; fi
+# What is as in the last copy keeps its time, so that cargo builds only what changed. Build scripts watch folders too.
+find . -mindepth 1 ! -type l -print0 | while IFS= read -r -d '' path; do
+  if diff --brief --recursive "$path" "../tree/$path" &>/dev/null; then touch --reference="../tree/$path" "$path"; fi
 done
 cd "$work"
 rm -rf tree
