@@ -1,7 +1,7 @@
 //! The shipped counter, watched where it decides.
 
 use crate::world::{Event, Process, World, lock};
-use leasehold::agents::{AgentState, AgentType, Counter, Decision, Unreadable};
+use leasehold_agents::types::{AgentState, AgentType, Counter, Decision, Unreadable};
 use leasehold_model::routing::shard_of;
 use leasehold_model::{AgentId, ExecutorId, ShardCount, ShardId};
 use serde_json::Value;
