@@ -87,8 +87,7 @@ impl Chaos {
             }
             self.undo_due(cluster);
             cluster.step()?;
-            let holders = cluster.world.processes().iter().filter(|process| process.has_lease()).count();
-            cluster.world.reach(if holders > 1 { coverage::COMPANY } else { coverage::ALONE });
+            cluster.world.reach(if lease_holders(cluster) > 1 { coverage::COMPANY } else { coverage::ALONE });
             self.supervise(cluster);
         }
         Ok(())
@@ -498,6 +497,10 @@ impl Chaos {
             }
         }
     }
+}
+
+fn lease_holders(cluster: &Cluster<'_>) -> usize {
+    cluster.world.processes().iter().filter(|process| process.has_lease()).count()
 }
 
 /// Changes what the process on `host` is told.
