@@ -8,6 +8,7 @@ from system.objects.cluster import MIB, SHARDS, STORE_TIMEOUT, Cluster, Row, now
 from testbed.calls import answer
 from testbed.clusters.local import T
 from testbed.marks import slow
+from testbed.processes import raise_priority
 from testbed.stores.postgres_relay import Mode
 from testbed.waiting import wait_for
 
@@ -146,6 +147,7 @@ def test_a_locked_row_fails_only_its_own_key(fresh: Cluster) -> None:
 @pytest.mark.slow
 def test_large_states_delay_no_claim_and_no_renewal(fresh: Cluster) -> None:
     app, keys = fresh.boot(lease=T, stall_timeout=T), [fresh.key(shard) for shard in range(SHARDS)]
+    raise_priority(app.pid)  # An event loop that other programs keep from running would rightly lose its shards.
     held, until = app.held(), time.monotonic() + T + 1
     while time.monotonic() < until:
         turns = [app.send("turn", key, add=1, text="x", repeat=4 * MIB - 100) for key in keys]
