@@ -15,6 +15,7 @@ from testbed.checks import Failed, say
 from testbed.clusters.standbys import MANAGERS, RESTARTED, HaCluster
 from testbed.commands import run
 from testbed.ports import free_port
+from testbed.processes import raise_priority
 from testbed.waiting import wait_for
 from testbed.workloads.probes import Probes
 from testbed.workloads.story import main
@@ -128,6 +129,11 @@ class BalancedProbes(Probes):
 
     def connect(self, shard):
         return BalancedConnection(self, shard)
+
+    def probe(self, shard: int, agent: str) -> None:
+        # All probes make their TLS handshakes at once. Their own wait for a core would count as a gap in the service.
+        raise_priority()
+        super().probe(shard, agent)
 
 
 class SecureDemo(HaDemo):
