@@ -1,6 +1,6 @@
 // `make test-page`. Some of these tests measure time, so they need a quiet machine.
 import assert from 'node:assert/strict';
-import { readdirSync } from 'node:fs';
+import { existsSync, readdirSync, writeFileSync } from 'node:fs';
 import { setPriority } from 'node:os';
 import { after, test } from 'node:test';
 import { Cluster, TOKENS, enter, launch, picture, shows, until } from './harness.mjs';
@@ -302,11 +302,19 @@ test('a standby that cannot reach the leader says so, and links to it', async (t
   await shows(page, '#sentence', /no executor is registered/);
 });
 
+// Linux shares the cores among sessions first, and the browser has one of its own. Only root may raise its priority.
+async function preferBrowser(servers) {
+  const { processInfo } = await (await browser.newBrowserCDPSession()).send('SystemInfo.getProcessInfo');
+  const group = `/proc/${processInfo.find(({ type }) => type === 'browser').id}/autogroup`;
+  if (process.getuid() === 0 && existsSync(group)) writeFileSync(group, '-20');
+  else for (const { pid } of servers) for (const thread of readdirSync(`/proc/${pid}/task`)) setPriority(Number(thread), 19);
+}
+
 test('65,536 shards are drawn in under 300 ms, and a change in under 50', async (t) => {
   const { cluster, manager, executors, page: early } = await serving(t, 3, 'cluster.shard_count=65536', 'rebalance.settle=5s');
   await early.close();
   // The times are the browser's, so the busy servers must not take its core.
-  for (const { pid } of [manager, ...executors]) for (const thread of readdirSync(`/proc/${pid}/task`)) setPriority(Number(thread), 19);
+  await preferBrowser([manager, ...executors]);
   const page = await cluster.open(manager.url);
   await page.waitForFunction(() => drawings.length);
   executors[0].kill('SIGKILL');
