@@ -1,6 +1,6 @@
 // `make test-page`. Some of these tests measure time, so they need a quiet machine.
 import assert from 'node:assert/strict';
-import { existsSync, readdirSync, writeFileSync } from 'node:fs';
+import { readdirSync, writeFileSync } from 'node:fs';
 import { setPriority } from 'node:os';
 import { after, test } from 'node:test';
 import { Cluster, TOKENS, enter, launch, picture, shows, until } from './harness.mjs';
@@ -306,8 +306,12 @@ test('a standby that cannot reach the leader says so, and links to it', async (t
 async function preferBrowser(servers) {
   const { processInfo } = await (await browser.newBrowserCDPSession()).send('SystemInfo.getProcessInfo');
   const group = `/proc/${processInfo.find(({ type }) => type === 'browser').id}/autogroup`;
-  if (process.getuid() === 0 && existsSync(group)) writeFileSync(group, '-20');
-  else for (const { pid } of servers) for (const thread of readdirSync(`/proc/${pid}/task`)) setPriority(Number(thread), 19);
+  try {
+    writeFileSync(group, '-20');
+  } catch (error) {
+    if (!['EPERM', 'EACCES', 'ENOENT'].includes(error.code)) throw error;
+    for (const { pid } of servers) for (const thread of readdirSync(`/proc/${pid}/task`)) setPriority(Number(thread), 19);
+  }
 }
 
 test('65,536 shards are drawn in under 300 ms, and a change in under 50', async (t) => {
