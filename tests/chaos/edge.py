@@ -20,6 +20,7 @@ from testbed.checks import Failed, say
 from testbed.clusters.agents import AgentCluster
 from testbed.commands import run
 from testbed.network import CONTROL, Network, enter
+from testbed.priority import high_priority
 from testbed.script import arguments, perform
 from testbed.waiting import wait_for
 from testbed.workloads.probes import Probes
@@ -269,4 +270,5 @@ if __name__ == "__main__":
     options = parser.parse_args()
     if os.geteuid():
         parser.error("network namespaces need root")
-    sys.exit(perform(EdgeDemo, EdgeCluster, options))
+    with high_priority():
+        sys.exit(perform(EdgeDemo, EdgeCluster, options))

@@ -7,12 +7,12 @@ import select
 import signal
 import subprocess
 import time
-import warnings
 from collections.abc import Iterable
 from pathlib import Path
 from typing import IO, Self
 
 from testbed.checks import Failed
+from testbed.priority import pass_priority_to
 from testbed.waiting import PATIENCE, wait_for
 
 # How much of a log a failure shows.
@@ -36,17 +36,6 @@ def signal_each(pids: Iterable[int], number: int) -> None:
     for pid in pids:
         with contextlib.suppress(ProcessLookupError):  # It has ended since.
             os.kill(pid, number)
-
-
-def raise_priority(thread_id: int = 0) -> None:
-    """Lets one thread, by default this one, run without waiting for a core. Warns if that is not permitted.
-
-    It gets real-time priority, because Linux applies `nice` only within a session. What it starts has normal priority.
-    """
-    try:
-        os.sched_setscheduler(thread_id, os.SCHED_RR | os.SCHED_RESET_ON_FORK, os.sched_param(1))
-    except PermissionError:
-        warnings.warn("real-time priority needs root; without it, a busy machine can fail this test", stacklevel=1)
 
 
 class Process:
@@ -122,6 +111,7 @@ class Child(Process):
         group.started.append(self)
         group.processes[name] = self
         group.lives[name] += 1
+        pass_priority_to(self.pid)
 
     def kill(self) -> None:
         self.group.killed.setdefault(self.pid, time.monotonic())

@@ -26,6 +26,7 @@ from testbed.checks import Failed, say
 from testbed.clusters.agents import LEASE
 from testbed.clusters.services import ServiceCluster
 from testbed.paths import example
+from testbed.priority import high_priority
 from testbed.script import arguments, perform
 from testbed.waiting import PATIENCE, wait_for
 from testbed.workloads.story import BUSY
@@ -276,4 +277,5 @@ if __name__ == "__main__":
     os.environ["LIKES_LOAD_MS"] = f"{LOAD_TIME * 1000:.0f}"
     # Every call is kept, so a collection would stop all callers for tens of milliseconds, and count as their wait.
     gc.disable()
-    sys.exit(perform(Day, Likes, options, WHOLE_S))
+    with high_priority():
+        sys.exit(perform(Day, Likes, options, WHOLE_S))

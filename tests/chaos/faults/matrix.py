@@ -26,6 +26,7 @@ from chaos.faults.world import ALLOWANCE, EXECUTORS, WITNESS_LEASE, World
 from testbed.checks import BEGAN, Failed, say
 from testbed.clusters.standbys import GATEWAYS, MANAGERS, STORES
 from testbed.paths import ROOT
+from testbed.priority import high_priority
 from testbed.script import FAILURES, arguments, exit_on_signals
 from testbed.stores.etcd import MEMBERS
 from testbed.waiting import allow, wait_for
@@ -421,4 +422,5 @@ def main():
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    with high_priority():
+        sys.exit(main())

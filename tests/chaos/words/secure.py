@@ -15,7 +15,7 @@ from testbed.checks import Failed, say
 from testbed.clusters.standbys import MANAGERS, RESTARTED, HaCluster
 from testbed.commands import run
 from testbed.ports import free_port
-from testbed.processes import raise_priority
+from testbed.priority import raise_priority
 from testbed.waiting import wait_for
 from testbed.workloads.probes import Probes
 from testbed.workloads.story import main

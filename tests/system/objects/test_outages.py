@@ -8,7 +8,7 @@ from system.objects.cluster import MIB, SHARDS, STORE_TIMEOUT, Cluster, Row, now
 from testbed.calls import answer
 from testbed.clusters.local import T
 from testbed.marks import slow
-from testbed.processes import raise_priority
+from testbed.priority import raise_priority
 from testbed.stores.postgres_relay import Mode
 from testbed.waiting import wait_for
 
