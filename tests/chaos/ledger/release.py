@@ -5,6 +5,7 @@ import shlex
 from pathlib import Path
 from typing import NamedTuple
 
+from testbed.checks import Failed
 from testbed.commands import run
 from testbed.paths import NODE, PYTHON, ROOT
 
@@ -30,6 +31,8 @@ class Release(NamedTuple):
 def release(binaries: str | Path, commit: str | None = None) -> Release:
     """The packages of a commit are built once, and kept under target."""
     present = Release(Path(binaries).resolve(), HERE / "service.py", ROOT / "clients/typescript")
+    if not (present.bin / "shard-manager").is_file():
+        raise Failed(f"{present.bin} has no shard-manager; name a folder with the binaries of {commit or 'this checkout'}")
     if commit is None:
         return present
     (folder := ROOT / f"target/releases/{commit}-packages").mkdir(parents=True, exist_ok=True)
