@@ -17,10 +17,10 @@ HIGH = -15
 NOT_PERMITTED = "a higher priority needs root; without it, a busy machine can fail this test"
 
 
-def raise_priority(thread_id: int = 0) -> None:
-    """Gives real-time priority to one thread, by default this one. What it starts has normal priority."""
+def raise_priority(thread_id: int = 0, *, inherited: bool = False) -> None:
+    """Gives real-time priority to one thread, by default this one. With `inherited`, also to what it starts."""
     try:
-        os.sched_setscheduler(thread_id, os.SCHED_RR | os.SCHED_RESET_ON_FORK, os.sched_param(1))
+        os.sched_setscheduler(thread_id, os.SCHED_RR | (0 if inherited else os.SCHED_RESET_ON_FORK), os.sched_param(1))
     except PermissionError:
         warnings.warn(NOT_PERMITTED, stacklevel=1)
 
@@ -46,7 +46,10 @@ def set_session_nice(pid: int, nice: int) -> None:
 
 @contextlib.contextmanager
 def high_priority() -> Iterator[None]:
-    """Puts this thread, its new threads and each new `Child` ahead of other programs, all by the same amount."""
+    """Puts this thread, its new threads and each new `Child` ahead of other programs, all by the same amount.
+
+    A session that a `Child` starts falls behind them. Give such a child `raise_priority(pid, inherited=True)`.
+    """
     pid, nice = os.getpid(), os.nice(0)
     with contextlib.ExitStack() as restore:
         try:
@@ -61,7 +64,11 @@ def high_priority() -> Iterator[None]:
         yield
 
 
+def has_high_priority() -> bool:
+    return os.nice(0) == HIGH
+
+
 def pass_priority_to(pid: int) -> None:
     """A child inherits `high_priority`, but its new session does not."""
-    if os.nice(0) == HIGH and session_nice(pid) is not None:
+    if has_high_priority() and session_nice(pid) is not None:
         set_session_nice(pid, HIGH)

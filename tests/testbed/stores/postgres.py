@@ -12,6 +12,7 @@ from pathlib import Path
 from testbed.checks import Failed
 from testbed.commands import attempt, run
 from testbed.ports import free_port
+from testbed.priority import has_high_priority, raise_priority
 from testbed.processes import Child, Group
 from testbed.waiting import poll, wait_for
 
@@ -86,6 +87,9 @@ class PostgresServer:
         flags = (f"--{it}" for it in (*SETTINGS, *self.settings, *settings))
         address = ("-h", self.host, "-p", self.port)
         Child(self.group, self.name, [*UNPRIVILEGED, self.programs / "postgres", "-D", self.data, *address, *flags])
+        if has_high_priority():
+            # Each backend starts a session of its own, and would fall behind the test's other processes.
+            raise_priority(self.process.pid, inherited=True)
 
     def start(self) -> None:
         """Makes the data folder if there is none, and returns when the server accepts connections."""
