@@ -257,7 +257,8 @@ impl Leader {
                     self.sessions.close(executor);
                 }
                 Effect::Push(push) if self.core.kind_of(push.executor) == Some(ExecutorKind::Follower) => {
-                    self.metrics.pushed(if self.followers.send(push) { "streamed" } else { "no_stream" });
+                    let outcome = if self.stream(push) { "streamed" } else { "no_stream" };
+                    self.metrics.pushed(outcome);
                 }
                 Effect::Push(push) => self.deliver(push, ctx),
                 Effect::Hint(push) => {
@@ -434,6 +435,7 @@ impl Handler<Follow> for Leader {
     type Result = Result<Pushes, Refusal>;
     fn handle(&mut self, Follow(subscription): Follow, _: &mut Self::Context) -> Self::Result {
         let first = self.core.first_push(subscription.executor, key_hash(&subscription.lease_key))?;
+        self.core.note_streamed(first.executor, first.set.revision);
         Ok(self.followers.open(first))
     }
 }

@@ -3,7 +3,7 @@
 use super::Leader;
 use crate::error::Refusal;
 use crate::follow::ExecutorKind;
-use crate::ids::{ExecutorId, InvalidValue, LeaseKeyHash};
+use crate::ids::{ExecutorId, InvalidValue, LeaseKeyHash, Revision};
 use crate::message::Push;
 use crate::protocol::Registration;
 
@@ -28,6 +28,12 @@ impl Leader {
             return Err(Refusal::InvalidField(InvalidValue::new("executor_id", executor, accepted)));
         }
         Ok(Push { executor, key_hash, set: self.set_of(executor) })
+    }
+
+    /// Notes that a stream has taken the set of `executor` at `revision`. This is no event, because it has no effects and
+    /// happens while effects are performed.
+    pub fn note_streamed(&mut self, executor: ExecutorId, revision: Revision) {
+        self.planner.note_sent(executor, revision);
     }
 
     /// R35 for a follower that asks for the name of `predecessor`: it must show that it is alive.

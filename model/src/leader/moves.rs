@@ -135,8 +135,9 @@ impl Leader {
         let Some(record) = self.records.get_mut(id).filter(|record| record.progress.is_some()) else { return };
         record.stopped = Some(*ending == Ending::Stop);
         if let Ending::Crash { interrupted } = ending {
+            let interrupted = interrupted.clone().unwrap_or_else(|| self.planner.harmed_by_crash(id));
             self.with_planner(now, None, |planner, input| {
-                planner.crashed(input, id, interrupted.as_ref(), "its process ended")
+                planner.crashed(input, id, Some(&interrupted), "its process ended")
             });
         }
     }

@@ -158,6 +158,7 @@ impl Leader {
         let (advice, keep_only, timeline) = (self.advice_for(id), self.reconciliation.is_some(), self.guard.own());
         let retries = self.retries_for(id);
         let grant = Grant { set: self.set_of(id), ttl, seq, quotas, advice, retries, witnessing, keep_only, timeline };
+        self.planner.note_sent(id, grant.set.revision);
         out.push(Effect::Reply(request, Reply::Granted(grant)));
         self.arm(deadline, out);
     }

@@ -20,6 +20,8 @@ pub(crate) struct Arrival {
     granted: Revision,
     /// It was served under this epoch, until the owner's lease lapsed.
     pub lapsed: bool,
+    /// Whether the owner may know of the grant. `false` is a promise.
+    pub is_sent: bool,
 }
 
 /// By owner. A copy shares all of it.
@@ -62,7 +64,14 @@ impl Loading {
     }
 
     pub(super) fn grant(&mut self, now: Tick, owner: ExecutorId, shard: ShardId, granted: Revision) {
-        self.insert(owner, shard, Arrival { since: now, granted, lapsed: false });
+        self.insert(owner, shard, Arrival { since: now, granted, lapsed: false, is_sent: !owner.is_follower() });
+    }
+
+    pub(super) fn note_sent(&mut self, owner: ExecutorId, revision: Revision) {
+        let is_new = |arrival: &Arrival| !arrival.is_sent && arrival.granted <= revision;
+        if self.at(owner).any(|(_, arrival)| is_new(&arrival)) {
+            Arc::make_mut(&mut self.by_owner[&owner]).values_mut().for_each(|it| it.is_sent |= is_new(it));
+        }
     }
 
     fn insert(&mut self, owner: ExecutorId, shard: ShardId, arrival: Arrival) {
@@ -87,7 +96,8 @@ impl Loading {
         for (&shard, &for_ms) in &progress.loading {
             if state.held_by(owner).owned.contains(shard) && self.get(owner, shard).is_none() {
                 let since = now.minus(Duration::from_millis(for_ms));
-                self.insert(owner, shard, Arrival { since, granted: Revision(0), lapsed: progress.lapsed });
+                let arrival = Arrival { since, granted: Revision(0), lapsed: progress.lapsed, is_sent: true };
+                self.insert(owner, shard, arrival);
             }
         }
         self.total > before

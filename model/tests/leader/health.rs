@@ -137,6 +137,42 @@ fn a_crash_counts_only_against_the_shards_that_the_holder_names() {
 
 /// C2.
 #[test]
+fn a_crash_counts_against_inherited_shards_only_if_their_grant_was_sent() {
+    for (sent, counts) in [("nothing", false), ("an older set", false), ("by stream", true), ("by renewal", true)] {
+        let mut service = serving(16);
+        let (first, second, before) = (service.hosts["a"].n, service.hosts["b"].n, service.w.stored.revision);
+        service.leave(first, Ending::Crash { interrupted: None });
+        assert!(service.w.up_to_date_claim(second).shards.len() > 4);
+        service.hosts.remove("a");
+        match sent {
+            "an older set" => service.w.core.note_streamed(executor(second), before),
+            "by stream" => service.w.core.note_streamed(executor(second), service.w.stored.revision),
+            "by renewal" => service.until(SECOND, |it| it.hosts["b"].held.len() > 4),
+            _ => {}
+        }
+        assert_eq!(crash_fails_a_move(&mut service, "b"), counts, "{sent}");
+    }
+}
+
+/// P2. Otherwise a process that keeps crashing would take a shard out of service with each start.
+#[test]
+fn a_move_to_a_dead_process_fails_although_its_grant_was_not_sent() {
+    let mut service = serving(16);
+    service.host("a").restarts_at = Some(Tick::NEVER);
+    service.steer(move_to("a"));
+    service.run(SECOND);
+    assert!(crash_fails_a_move(&mut service, "a"));
+}
+
+fn crash_fails_a_move(service: &mut Service, name: &'static str) -> bool {
+    service.leave(service.hosts[name].n, Ending::Crash { interrupted: None });
+    service.start(name);
+    service.run(SECOND);
+    service.findings.iter().any(|it| matches!(it, Finding::MoveFailed(..)))
+}
+
+/// C2.
+#[test]
 fn parking_outlasts_an_older_leader_and_ends_only_with_unpark() {
     let mut service = serving(16);
     service.steer(Steer::Park(SHARD));

@@ -3,6 +3,7 @@
 The lease outlasts each test, so a shard that moves was handed over or freed by a proof.
 """
 
+import fcntl
 import re
 import shutil
 import signal
@@ -116,6 +117,41 @@ def test_case_104_a_restart_at_the_same_address_removes_only_the_old_lives(units
     assert [address for address, life in lives().items() if life == before[address]] == [neighbour.address("application")]
     assert successor.output().count("the application is started") == 2
     assert len(list((units.folder / "state").iterdir())) == 3
+
+
+def test_c2_a_dead_copy_is_not_blamed_for_the_shards_of_a_copy_that_died_with_it(units: LocalUnits) -> None:
+    units.shards = 8  # With more, the leader would first ask whether the copy is alive.
+    leader = units.up("leader", **LONG_LEASE).await_ready()
+    unit = units.up("a", *WORDS, LEASEHOLD_COPIES=2, LEASEHOLD_CLUSTER_PORT=free_port(len(PARTS) + 1), **LONG_LEASE)
+    unit.await_ready()
+    units.await_balance(2)
+    kill(freeze(unit))
+    # The lock delays the deregistration of one copy.
+    with (identity_folders(unit)[0] / "identity.alive").open() as alive:
+        fcntl.flock(alive, fcntl.LOCK_SH)
+        successor = units.up("a", *KEY, *AFTER_GO, *APP[1:], **unit.variables)
+        successor.await_output(DEREGISTERED)
+        wait_for("the other dead copy to own all shards", lambda: len(epochs(units)) == units.shards, 0.2)
+    wait_for("the second deregistration", lambda: successor.output().count(DEREGISTERED) == 2)
+    (units.folder / "go").touch()
+    successor.await_ready()
+    units.await_balance(2)
+    assert "a move failed" not in leader.output()
+
+
+@pytest.mark.slow
+def test_c2_a_process_that_dies_before_it_confirms_a_grant_has_failed_that_move(units: LocalUnits) -> None:
+    units.shards = 8
+    first, _ = start_beside_leader(units, *APP)
+    second = units.up("b", *WORDS, **LONG_LEASE).await_ready()
+    units.await_balance(2)
+    before, frozen = epochs_at(units, first), freeze(second)
+    kill(freeze(first))
+    units.up("a", "--", "sleep", "600", **first.variables)
+    await_new_owners(units, before)
+    kill(frozen)
+    units.up("b", "--", "sleep", "600", **second.variables)
+    units.units["leader"].await_output("a move failed")
 
 
 @pytest.mark.slow

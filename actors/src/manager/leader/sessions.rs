@@ -108,7 +108,17 @@ impl Leader {
         if let Some(session) = self.sessions.running.get(&push.executor) {
             session.do_send(Hint(push));
         } else {
-            self.followers.send(push);
+            self.stream(push);
         }
+    }
+
+    /// Sends a follower its set. Returns whether it has an open stream.
+    pub(super) fn stream(&mut self, push: Push) -> bool {
+        let (executor, revision) = (push.executor, push.set.revision);
+        let is_sent = self.followers.send(push);
+        if is_sent {
+            self.core.note_streamed(executor, revision);
+        }
+        is_sent
     }
 }

@@ -3,7 +3,7 @@
 use super::{Departure, Input, Planner};
 use crate::command::{Cause, Changes, Move};
 use crate::health::{Health, Objection};
-use crate::ids::{ExecutorId, ShardId};
+use crate::ids::{ExecutorId, Revision, ShardId};
 use crate::plan::queue::{Intent, Stage};
 use crate::plan::{Arrival, Reason};
 use crate::progress::{Preparation, Progress};
@@ -97,6 +97,18 @@ impl Planner {
         }
         self.health.crashed(input, id, &shards, how);
         self.changed_shards.extend(shards);
+    }
+
+    /// The set of `id` at `revision` is on its way to it.
+    pub fn note_sent(&mut self, id: ExecutorId, revision: Revision) {
+        self.loading.note_sent(id, revision);
+    }
+
+    /// The shards that a crash of `id` counts against: those that it may be loading, and those that an owner gave up for it.
+    /// That leaves out what it inherited after its death, from a process that died with it.
+    pub fn harmed_by_crash(&self, id: ExecutorId) -> BTreeSet<ShardId> {
+        let unserved = self.loading.at(id).filter(|(_, it)| !it.lapsed);
+        unserved.filter(|(shard, it)| it.is_sent || self.departures.contains_key(shard)).map(|it| it.0).collect()
     }
 
     /// P2: the move of `shard` to `id` has failed, so its former owner is asked first.
