@@ -16,7 +16,6 @@ use serde_json::{Value, json};
 use std::path::Path;
 use std::time::{Duration, UNIX_EPOCH};
 use tokio::net::TcpListener;
-use tokio::signal::unix::{SignalKind, signal};
 
 #[derive(Default, Deserialize)]
 #[serde(default)]
@@ -180,7 +179,7 @@ fn database(given: &Given) -> Options {
     given.cache_idle.map(Duration::from_secs_f64).into_iter().fold(options, Options::cache_idle)
 }
 
-async fn executor(given: Given, member: Builder, address: String) -> Result<Router, CodecError> {
+async fn executor(given: Given, member: Builder, address: String) -> Result<(Shards<()>, Router), CodecError> {
     let (database, release) = (database(&given).await?, given.release.unwrap_or(1));
     let member = member.name(given.name).address(given.advertise.unwrap_or(address)).service("objects");
     let member = given.stop_drain.map(Duration::from_secs_f64).into_iter().fold(member, Builder::stop_drain);
@@ -198,13 +197,10 @@ async fn executor(given: Given, member: Builder, address: String) -> Result<Rout
         .route("/held", get(held).with_state(shards.clone()))
         .route("/metrics", get(metrics).with_state(shards.clone()))
         .with_state(counters)
-        .merge(rooms::serve(&store, &shards, release)?);
-    let (mut stop, leaving) = (signal(SignalKind::terminate())?, shards.clone());
-    tokio::spawn(async move {
-        stop.recv().await;
-        std::process::exit(leaving.leave().await.inspect_err(|error| eprintln!("{error}")).map_or(1, |()| 0))
-    });
-    Ok(routes.layer(store.layer()).layer(shards.layer()))
+        .merge(rooms::serve(&store, &shards, release)?)
+        .layer(store.layer())
+        .layer(shards.layer());
+    Ok((shards, routes))
 }
 
 #[tokio::main]
@@ -214,13 +210,14 @@ async fn main() -> Result<(), CodecError> {
     let listener = TcpListener::bind("127.0.0.1:0").await?;
     let address = listener.local_addr()?;
     let member = given.via.iter().fold(leasehold_shards::join(&given.managers), Builder::via);
-    let routes = if given.worker {
+    if given.worker {
         let secret = given.secret_file.as_ref().map_or_else(|| Secret::store(database(&given)), Secret::file);
-        rooms::routes(Client::for_worker(member, secret).await?, None)
-    } else {
-        executor(given, member, address.to_string()).await?
-    };
+        let routes = rooms::routes(Client::for_worker(member, secret).await?, None);
+        println!("event joined {address}");
+        let listener = listener.tap_io(|socket| drop(socket.set_nodelay(true)));
+        return Ok(axum::serve(listener, routes.layer(DefaultBodyLimit::disable())).await?);
+    }
+    let (shards, routes) = executor(given, member, address.to_string()).await?;
     println!("event joined {address}");
-    let listener = listener.tap_io(|socket| drop(socket.set_nodelay(true)));
-    Ok(axum::serve(listener, routes.layer(DefaultBodyLimit::disable())).await?)
+    Ok(shards.serve_until_signal(listener, routes.layer(DefaultBodyLimit::disable())).await?)
 }
