@@ -35,6 +35,9 @@ AWAY = 2 * LEASE  # how long a fault lasts
 CALLER = 2.0  # after how long a caller of a gateway that is faulted gives up its attempt
 STATUS = "/leasehold.v1.ManagerService/GetClusterStatus"
 SYNC = 0.2  # by how much a slow disk delays each fsync
+# The managers' defaults. On that disk, etcd needs over 1 s for some reads. With the short timeouts of the other cells, three
+# such reads in a row would end the leadership, and the cell would measure a failover.
+DEFAULT_TIMEOUTS = ("store.request_timeout=3s", "leadership.leader_lease_ttl=10s")
 HOUR = 3600.0
 FLOOD = 10 * LIMIT  # calls under way at once
 FLOODED = 40  # agents that these are at: no agent's own queue is full
@@ -79,7 +82,7 @@ BOUNDS = {
               "the others wait their turn for it. Nobody may be out for longer than a crash would take."),
         Bound("writes", 2 * STORE_CALL + SECOND,
               "Whoever writes is slow, which is seen while the operator has shards handed over (R25): each waits for the write that is under way and "
-              "for its own, 1 s each at most (store.request_timeout), plus 1 s. These cells run with lease.profile=lan: with fast an attempt to renew "
+              "for its own, 1 s each at most, plus 1 s. These cells run with lease.profile=lan: with fast an attempt to renew "
               "lasts 0.5 s, and such a store takes longer to confirm the leader (R7)."),
         Bound("ride", SECOND,
               "Two witnesses or more extend every lease while no leader grants (W2), and no call needs a manager. One second for whatever the "
@@ -101,7 +104,8 @@ ROWS = {
     "black-hole": "All packets of its host are dropped, both ways, for 6 s; every socket stays open.",
     "cut-out": "What its host sends is dropped, for 6 s.",
     "cut-in": "What its host is sent is dropped, for 6 s.",
-    "slow-disk": "Each fsync and fdatasync takes 0.2 s longer, one after the other, for 6 s.",
+    "slow-disk": "Each fsync and fdatasync takes 0.2 s longer, one after the other, for 6 s. Column store: the managers have "
+    f"their default timeouts (`{'`, `'.join(DEFAULT_TIMEOUTS)}`).",
     "clock-step": "The wall clock steps an hour ahead, after 3 s two hours back, after 3 s an hour ahead.",
     "clock-rate": f"All its clocks run wrong by half of the allowance (here {ALLOWANCE:.0%}) for 3 s, then by all of it, in the "
     "direction that is dangerous for its part; then its counterpart is cut off for 6 s, so that a lease is decided by both clocks. No lease hangs "
@@ -122,13 +126,13 @@ ROWS = {
 class Cell:
     """One fault at one part: how it is done, and what is due then."""
 
-    def __init__(self, row, column, fault, bound, moves=None, errors=None, heal=HEAL, new_world=False, deposes=False):
+    def __init__(self, row, column, fault, bound, moves=None, errors=None, heal=HEAL, new_world=False, deposes=False, timeouts=()):
         self.row, self.column, self.fault, self.bound = row, column, fault, BOUNDS[bound]
         # The cluster's lease.profile, and whether the fault costs a living manager the lead.
         self.profile, self.deposes = "lan" if bound in ("outlast", "writes") else "fast", deposes
         # How many shards may move at most (None: as many as must), why callers may see errors (None: none may).
         self.moves, self.errors, self.heal, self.new_world = moves, errors, heal, new_world
-        self.result = None
+        self.timeouts, self.result = timeouts, None
 
     def expect_witnesses(self):
         """A plain lease is then four times witness.lease, so that a leader which waits for it breaks the bound."""
@@ -137,6 +141,11 @@ class Cell:
     @property
     def name(self):
         return f"{self.row}/{self.column}"
+
+    @property
+    def settings(self):
+        """Cells with the same settings share a cluster."""
+        return self.profile, self.timeouts
 
     @property
     def writes(self):
@@ -378,7 +387,7 @@ def cells(on):
     row("black-hole", cut("in", "out"), **parts, **store)
     row("cut-out", cut("out"), **parts, **store)
     row("cut-in", cut("in"), **parts | {"executor": ("unheard",)}, **store)
-    row("slow-disk", slow_disk, executor=("disk", still), store=("writes", still))
+    row("slow-disk", slow_disk, executor=("disk", still), store=("writes", still | {"timeouts": DEFAULT_TIMEOUTS}))
     row("clock-step", clock_step, leader=("outlast", still), **{column: ("none", still) for column in COLUMNS[1:]})
     row("clock-rate", clock_rate(1, nobody), standby=("none", still), gateway=("none", still),
         leader=("lease", {"fault": clock_rate(1, first_executor)}),

@@ -355,17 +355,19 @@ To each, {BUSY:g} s is added for the pause between two probes and for a machine 
 
 def run_all(options, run):
     """Every cell, on a fresh cluster after one that did not heal; whether all is well, and what was counted."""
-    left, well, probed, asked = sorted(run, key=lambda cell: cell.profile), True, 0, 0
+    left, well, probed, asked = sorted(run, key=lambda cell: cell.settings), True, 0, 0
     while left:
         before = len(left)
         folder = tempfile.mkdtemp(prefix="leasehold-faults-")
         world = matrix = None
         keep = True
         try:
-            world = World(options, folder, STORES[options.store], profile := left[0].profile, options.witnesses)
+            first = left[0]
+            world = World(options, folder, STORES[options.store], first.profile, options.witnesses)
+            world.manager_settings += first.timeouts
             matrix = Matrix(world, options)
             matrix.begin()
-            while left and left[0].profile == profile:
+            while left and left[0].settings == first.settings:
                 matrix.run_cell(left.pop(0))
             matrix.probes.stop()
             matrix.check_oplogs()
