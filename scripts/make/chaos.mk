@@ -1,6 +1,6 @@
 # The scripts of tests/chaos, which break real processes under load.
 
-# The managers' store in `make demo-ha` and `make faults`: etcd or postgres.
+# The managers' store in `make demo-ha`, `make faults` and `make faults-some`: etcd or postgres.
 STORE ?= etcd
 # Whether the managers of `make faults` and `make demo-outage` are witnesses: on or off. Empty: the target's default.
 WITNESSES ?=
@@ -107,13 +107,18 @@ ifneq ($(WITNESSES),off)
 	$(MAKE) --no-print-directory demo-outage BIN="$(BINARIES)" STORE=$(STORE) ROWS=witnesses
 endif
 
-# What CI has a minute for; FAULTS="row row/column …" runs others.
+# What CI has a minute for; FAULTS="row row/column …" runs others. On PostgreSQL, the matrix has only the managers' cells.
+ifeq ($(STORE),postgres)
+FAULTS ?= crash/leader freeze/leader cut-in/standby clock-rate/leader
+else
 FAULTS ?= crash/leader freeze/executor cut-in/executor clock-rate/executor
+endif
 comma := ,
 empty :=
-faults-some: tools python-env ## a few cells of it, in a minute; FAULTS="ROW/COLUMN …" says which
+faults-some: tools python-env ## a few cells of it, in a minute; FAULTS="ROW/COLUMN …" says which; takes STORE
 	$(call build)
-	$(PYTHON) tests/chaos/faults/matrix.py $(if $(filter on,$(WITNESSES)),--witnesses) --only $(subst $(empty) ,$(comma),$(strip $(FAULTS)))
+	$(PYTHON) tests/chaos/faults/matrix.py --store $(STORE) $(if $(filter on,$(WITNESSES)),--witnesses) \
+	  --only $(subst $(empty) ,$(comma),$(strip $(FAULTS)))
 
 test-split: tools python-env ## cut off a PostgreSQL primary, the leader and an executor together; no shard may be admitted twice (root)
 	$(BUILD)
