@@ -4,10 +4,11 @@ mod access;
 mod exchange;
 mod families;
 mod metrics;
-mod overflow;
+mod places;
 mod server;
 mod socket;
 mod targets;
+mod tcp;
 #[cfg(test)]
 mod tests;
 

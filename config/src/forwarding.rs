@@ -1,7 +1,7 @@
 //! How a gateway forwards requests. It travels in [`crate::Loaded`], because [`crate::Route`] is released.
 
 use crate::key::{Default, Key};
-use crate::keys::{GATEWAY_GRPC, GATEWAY_HTTP, key};
+use crate::keys::{GATEWAY_GRPC, GATEWAY_HTTP, ROUTE_DEADLINE, key};
 use crate::kind::{self, Kind};
 use crate::reader::Reader;
 use crate::sections::are_one_port;
@@ -21,6 +21,13 @@ key!(
     Kind::Duration { min: Duration::from_secs(2), max: Duration::from_secs(3600) },
     unset "10s for HTTP and 2s for gRPC, or tunnels.grace with tunnels.address" e.g. "60s",
     "How long a stopping gateway lets requests and calls finish. Allow 10 s more before SIGKILL."
+);
+key!(
+    IDLE_TIMEOUT,
+    "route.idle_timeout",
+    Kind::Duration { min: Duration::from_secs(1), max: Duration::from_secs(86_400) },
+    unset "75s" e.g. "620s",
+    "How long a caller's HTTP/1 connection is kept without a request. Let it be longer than your load balancer's."
 );
 key!(
     FORWARD,
@@ -102,6 +109,13 @@ key!(
     "Load balancers whose X-Forwarded-* headers are passed on. Those of other callers are replaced."
 );
 key!(
+    UNDERSCORES,
+    "route.underscores_in_headers",
+    Kind::OneOf(&["pass", "drop"]),
+    "pass",
+    "With drop, a request header whose name has an underscore does not reach the service, unless route.key lists it."
+);
+key!(
     CA_FILE,
     "route.ca_file",
     Kind::File,
@@ -134,6 +148,14 @@ pub(crate) fn read(reader: &mut Reader, keys: &[&Key]) -> Settings {
     let (buffers, space_mib) = (reader.value(&BUFFER_UPLOADS, kind::yes), reader.whole(&BUFFER_SPACE));
     settings.buffer_space_mib = buffers.then_some(space_mib);
     settings.stop_grace = reader.optional_duration(&STOP_GRACE);
+    settings.idle_timeout = reader.optional_duration(&IDLE_TIMEOUT);
+    reader.show_unset(&IDLE_TIMEOUT, "75s", "unset");
+    settings.is_deadline_set = reader.is_set(&ROUTE_DEADLINE);
+    settings.drops_underscores = reader.value(&UNDERSCORES, |text| match text {
+        "pass" => Some(false),
+        "drop" => Some(true),
+        _ => None,
+    });
     settings.check_hosts = reader.value(&CHECK_HOSTS, kind::yes);
     settings.cors_origins = list(reader, &CORS_ORIGINS, origin);
     settings.access_log = reader.value(&ACCESS_LOG, kind::yes);
@@ -254,6 +276,9 @@ mod tests {
             ("route.key=room", "header:NAME"),
             ("route.key=path:/rooms", "{key}"),
             ("route.key=path:/a//{key}", "{key}"),
+            ("route.key=path:/{*key}/a", "{*key}"),
+            ("route.idle_timeout=0s", "route.idle_timeout"),
+            ("route.underscores_in_headers=off", "drop"),
             ("route.key=header:a b", "header:NAME"),
             ("route.trusted_proxies=10.0.0.0/33", "ranges"),
             ("route.cors_origins=*", "wildcard"),

@@ -445,7 +445,7 @@ key!(
     "route.call_deadline",
     Kind::Duration { min: MS, max: HOUR },
     "30s",
-    "The deadline for calls that set none, including retries."
+    "The deadline for calls that set none, including retries. If it is not set, up and dev wait 60s for a request that they have sent."
 );
 key!(LOG_FORMAT, "log.format", Kind::OneOf(&["text", "json"]), "text", "The format of log lines.");
 key!(
@@ -569,6 +569,7 @@ pub(crate) static GATEWAY: &[&Key] = &[
     &ROUTE_MANAGERS,
     &ROUTE_DEADLINE,
     &crate::forwarding::STOP_GRACE,
+    &crate::forwarding::IDLE_TIMEOUT,
     &crate::forwarding::FORWARD,
     &crate::forwarding::KEY,
     &crate::forwarding::TRUST_KEY_HEADER,
@@ -579,6 +580,7 @@ pub(crate) static GATEWAY: &[&Key] = &[
     &crate::forwarding::CORS_ORIGINS,
     &crate::forwarding::ACCESS_LOG,
     &crate::forwarding::TRUSTED_PROXIES,
+    &crate::forwarding::UNDERSCORES,
     &crate::forwarding::CA_FILE,
     &crate::forwarding::SERVER_NAME,
     &security::CALLER_TOKEN_FILE,

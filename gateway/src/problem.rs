@@ -109,6 +109,14 @@ impl Problem {
         self.reason
     }
 
+    pub(super) const fn status(&self) -> StatusCode {
+        self.status
+    }
+
+    pub(super) fn detail(&self) -> &str {
+        &self.detail
+    }
+
     /// Says whether any attempt may have been carried out.
     pub(super) fn may_have_run(mut self, may_have_run: bool) -> Self {
         self.details.insert("may_have_run".into(), may_have_run.into());

@@ -8,8 +8,8 @@ use std::str::FromStr;
 use std::time::Duration;
 
 /// What a [`KeySource`] looks like.
-pub const ACCEPTED_KEYS: &str =
-    "header:NAME, query:NAME, cookie:NAME, or path:/PREFIX/{key} where * stands for any one segment";
+pub const ACCEPTED_KEYS: &str = "header:NAME, query:NAME, cookie:NAME, or path:/PREFIX/{key} where * stands for any one \
+     segment, and {*key} in place of {key} takes the rest of the path";
 
 /// The settings under `route`. By default only requests with `Leasehold-Key` are forwarded, and only down tunnels.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -39,6 +39,12 @@ pub struct Settings {
     pub buffer_space_mib: Option<u32>,
     /// How long a stopping gateway waits for requests, if the operator has said.
     pub stop_grace: Option<Duration>,
+    /// How long a caller's HTTP/1 connection is kept without a request, if the operator has said.
+    pub idle_timeout: Option<Duration>,
+    /// Whether the operator has set `route.call_deadline`. If not, a unit waits longer for an answer.
+    pub is_deadline_set: bool,
+    /// Whether every header with an underscore in its name is dropped, unless it is one of [`Self::keys`].
+    pub drops_underscores: bool,
 }
 
 /// Where requests without a key go.
@@ -76,6 +82,8 @@ pub enum KeySource {
     Cookie(String),
     /// The path's segment after these. `*` matches any one.
     Path(Vec<String>),
+    /// All of the path after these segments, with its slashes.
+    RestOfPath(Vec<String>),
 }
 
 impl FromStr for KeySource {
@@ -85,14 +93,19 @@ impl FromStr for KeySource {
         let is_name = |name: &str| {
             !name.is_empty() && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"!$*+-._~".contains(&byte))
         };
+        let segments = |prefix: &str| -> Option<Vec<String>> {
+            prefix.split('/').skip(1).map(|it| is_name(it).then(|| it.to_owned())).collect()
+        };
+
         let source = match text.trim().split_once(':') {
             Some(("header", name)) if is_name(name) => Some(Self::Header(name.to_ascii_lowercase())),
             Some(("query", name)) if is_name(name) => Some(Self::Query(name.to_owned())),
             Some(("cookie", name)) if is_name(name) => Some(Self::Cookie(name.to_owned())),
-            Some(("path", path)) if path.starts_with('/') => path.strip_suffix("/{key}").and_then(|prefix| {
-                let segments = prefix.split('/').skip(1).map(|it| is_name(it).then(|| it.to_owned()));
-                segments.collect::<Option<_>>().map(Self::Path)
-            }),
+            Some(("path", path)) if path.starts_with('/') => match path.rsplit_once('/') {
+                Some((prefix, "{key}")) => segments(prefix).map(Self::Path),
+                Some((prefix, "{*key}")) => segments(prefix).map(Self::RestOfPath),
+                Some(_) | None => None,
+            },
             Some(_) | None => None,
         };
         source.ok_or_else(|| InvalidValue::new("key", text, ACCEPTED_KEYS))

@@ -186,6 +186,18 @@ impl Platform {
             (Self::Portable, ..) => Err(io::ErrorKind::Unsupported.into()),
         }
     }
+
+    /// Ends the connection when its peer has taken none of the waiting data for `limit`. `None` is the system's default.
+    ///
+    /// # Errors
+    /// The system cannot do that.
+    pub fn limit_unacknowledged(self, stream: &tokio::net::TcpStream, limit: Option<Duration>) -> io::Result<()> {
+        match (self, socket2::SockRef::from(stream), limit) {
+            #[cfg(target_os = "linux")]
+            (Self::Linux, socket, limit) => socket.set_tcp_user_timeout(limit),
+            (Self::Portable, ..) => Err(io::ErrorKind::Unsupported.into()),
+        }
+    }
 }
 
 #[inline]

@@ -7,6 +7,7 @@ use leasehold_model::InvalidValue;
 use leasehold_model::forwarding::KeySource;
 use percent_encoding::percent_decode;
 use std::borrow::Cow;
+use std::ops::Range;
 
 /// Holds a key in percent-encoded UTF-8.
 pub const KEY: HeaderName = HeaderName::from_static("leasehold-key");
@@ -47,7 +48,10 @@ impl<'a> EncodedKey<'a> {
                 // A browser sends one for each matching path, the most specific first.
                 Self::among(Some(source), pairs.filter_map(|pair| value_of(name, pair)).take(1).map(unquoted))
             }
-            KeySource::Path(prefix) => Self::among(Some(source), in_path(prefix, uri).map(str::as_bytes).into_iter()),
+            KeySource::Path(_) | KeySource::RestOfPath(_) => {
+                let found = in_path(source, uri.path())?;
+                Self::among(Some(source), std::iter::once(uri.path()[found].as_bytes()))
+            }
             _ => None,
         }
     }
@@ -95,10 +99,24 @@ fn unquoted(cookie: &[u8]) -> &[u8] {
     cookie.strip_prefix(b"\"").and_then(|rest| rest.strip_suffix(b"\"")).unwrap_or(cookie)
 }
 
-/// The segment after `prefix`, as it is in the path.
+/// Which bytes of `path` are the key by `source`. `None` if the key is empty, or `source` is no pattern that matches.
 #[must_use]
-pub fn in_path<'a>(prefix: &[String], uri: &'a Uri) -> Option<&'a str> {
-    let mut segments = uri.path().split('/').skip(1);
-    let matches = prefix.iter().all(|wanted| segments.next().is_some_and(|it| decodes_to(it, wanted) || wanted == "*"));
-    segments.next().filter(|it| matches && !it.is_empty())
+pub fn in_path(source: &KeySource, path: &str) -> Option<Range<usize>> {
+    let (KeySource::Path(prefix) | KeySource::RestOfPath(prefix)) = source else { return None };
+
+    let mut rest = path.strip_prefix('/')?;
+    for wanted in prefix {
+        let (segment, after) = rest.split_once('/')?;
+        if wanted != "*" && !decodes_to(segment, wanted) {
+            return None;
+        }
+        rest = after;
+    }
+
+    let start = path.len() - rest.len();
+    let length = match rest.find('/') {
+        Some(slash) if matches!(source, KeySource::Path(_)) => slash,
+        Some(_) | None => rest.len(),
+    };
+    (length > 0).then_some(start..start + length)
 }

@@ -11,6 +11,7 @@ mod connections;
 mod executor;
 mod health;
 mod large_answer;
+mod log_budget;
 mod manager;
 mod membership;
 mod quota;
@@ -24,6 +25,7 @@ pub use access::{Accepted, Access, Peer, Requester};
 pub use agent::AgentServer;
 pub use executor::ExecutorServer;
 pub use health::Health;
+pub use log_budget::LogBudget;
 pub use manager::ManagerServer;
 pub use relay::RelayedCall;
 

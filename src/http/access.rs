@@ -1,6 +1,7 @@
 //! Applies the process's access rules to HTTP requests.
 
-use super::overflow::Admission;
+use super::places::Admission;
+use super::server::SILENCE;
 use crate::page;
 use axum::Router;
 use axum::body::HttpBody;
@@ -15,6 +16,7 @@ use leasehold_rpc::security::rules::Rule;
 use leasehold_rpc::server::{Access, Peer};
 use leasehold_rpc::tunnel::Body;
 use std::sync::Arc;
+use std::time::Duration;
 use tower::ServiceExt;
 
 /// Routes behind access control. A listener serves nothing else.
@@ -25,6 +27,8 @@ pub(crate) struct Guarded {
     pub(super) access: Access,
     /// Where connections run, if not on the current runtime.
     pub(super) cores: Option<Arc<Cores>>,
+    /// How long an HTTP/1 connection is kept without a request.
+    pub(super) idle_timeout: Duration,
 }
 
 impl Guarded {
@@ -33,14 +37,24 @@ impl Guarded {
         tracing::debug!(?routes, "HTTP routes");
         // `with_state` builds the handlers once, instead of for each request.
         let routes = routes.layer(from_fn_with_state(access.clone(), check)).with_state(());
-        Self { routes, forwarder: None, access: access.clone(), cores: None }
+        Self { routes, forwarder: None, access: access.clone(), cores: None, idle_timeout: SILENCE }
     }
 
     /// A gateway's. `forwarder` takes the requests that it wants, and checks their callers itself.
     pub(crate) fn forwarding(routes: Router, access: &Access, forwarder: Arc<Forwarder>, cores: Arc<Cores>) -> Self {
         // A check that cannot fail would still cost each call several allocations.
         let routes = if access.admits_everybody() { routes.with_state(()) } else { Self::new(routes, access).routes };
-        Self { routes, forwarder: Some(forwarder), access: access.clone(), cores: Some(cores) }
+        Self { routes, forwarder: Some(forwarder), access: access.clone(), cores: Some(cores), idle_timeout: SILENCE }
+    }
+
+    /// The same with the operator's time for idle connections, if there is one.
+    pub(crate) fn with_idle_timeout(self, idle_timeout: Option<Duration>) -> Self {
+        Self { idle_timeout: idle_timeout.unwrap_or(SILENCE), ..self }
+    }
+
+    /// How long the caller may read nothing of its answer, if the request has a say in that.
+    pub(super) fn longest_pause(&self, request: &Request) -> Option<Duration> {
+        self.forwarder.as_ref().map(|forwarder| forwarder.longest_pause(request))
     }
 
     /// Whether its requests may be for a service, and so must pass if nginx would let them.
@@ -49,7 +63,7 @@ impl Guarded {
     }
 
     /// Whether forwarded requests may fill the port that probes use.
-    pub(super) fn needs_spare_connections(&self) -> bool {
+    pub(super) fn shares_port_with_probes(&self) -> bool {
         self.forwarder.as_ref().is_some_and(|forwarder| forwarder.shares_port())
     }
 
@@ -59,9 +73,9 @@ impl Guarded {
         let must_wait = !admission.has_place() && !forwarder.is_probe(&request);
         let patience = must_wait.then(|| forwarder.patience(&request));
         let response = if let Some(patience) = patience
-            && let Err(limit) = Box::pin(admission.wait(patience)).await
+            && let Err(limit) = Box::pin(admission.take_place_within(patience)).await
         {
-            Forwarder::too_many_connections(limit).into_response()
+            forwarder.too_many_connections(peer, request, limit).into_response()
         } else if forwards {
             forwarder.answer(peer, request.map(Body::new)).await.into_response()
         } else {

@@ -1,18 +1,22 @@
 //! What holds for every request and answer, whatever the route.
 
 use super::Guarded;
-use super::overflow::Admission;
+use super::places::{Admission, Busy};
 use super::server::{SILENCE, Stop};
-use axum::body::{Body, HttpBody};
+use super::tcp::Wishes;
+use axum::body::{Body, Bytes, HttpBody};
 use axum::extract::Request;
 use axum::http::{HeaderValue, StatusCode, Version, header};
 use axum::response::Response;
 use futures::{StreamExt, stream};
+use hyper::body::{Frame, SizeHint};
 use leasehold_rpc::server::Peer;
 use std::cell::RefCell;
 use std::convert::Infallible;
-use std::sync::Arc;
+use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::task::{Context, Poll};
 use std::time::{SystemTime, UNIX_EPOCH};
 use tokio::time::sleep;
 
@@ -26,22 +30,32 @@ pub(super) struct Client {
     pub(super) peer: Peer,
     pub(super) stop: Stop,
     pub(super) admission: Admission,
-    pub(super) had_request: AtomicBool,
+    pub(super) wishes: Arc<Wishes>,
+    /// That of its first request.
+    pub(super) version: OnceLock<Version>,
 }
 
 /// Answers one request of `client`.
-pub(super) async fn answer(client: Arc<Client>, mut request: Request) -> Result<Response, Infallible> {
-    let Client { routes, peer, stop, admission, had_request } = &*client;
-    had_request.store(true, Ordering::Relaxed);
+pub(super) async fn answer(client: Arc<Client>, mut request: Request) -> Result<Response<AnswerBody>, Infallible> {
+    let Client { routes, peer, stop, admission, wishes, .. } = &*client;
+    let busy = admission.busy();
+    let version = request.version();
+    client.version.get_or_init(|| version);
+    if let Some(pause) = routes.longest_pause(&request) {
+        wishes.allow_pause(pause);
+    }
+
     if *stop.begun.borrow() {
         request.extensions_mut().insert(Stopping);
     }
-    let is_http1 = request.version() < Version::HTTP_2;
+    let is_http1 = version < Version::HTTP_2;
     let unread = (!request.body().is_end_stream()).then(|| Arc::new(AtomicBool::new(true)));
     if let Some(unread) = &unread {
         request = request.map(|body| watched(body, stop.clone(), Arc::clone(unread)));
     }
+
     let mut response = routes.answer(peer, admission, request).await;
+
     // The connection ends after an unread body. A client that is not told would send its next request there.
     let ends =
         *stop.begun.borrow() || !admission.has_place() || unread.is_some_and(|unread| unread.load(Ordering::Relaxed));
@@ -50,7 +64,54 @@ pub(super) async fn answer(client: Arc<Client>, mut request: Request) -> Result<
     }
     // hyper caches its own date, which stands still after the wall clock is set back.
     response.headers_mut().insert(header::DATE, date());
-    Ok(response)
+
+    // HTTP/1.0 has no chunks.
+    let has_length = response.headers().contains_key(header::CONTENT_LENGTH) || response.size_hint().exact().is_some();
+    if version == Version::HTTP_10 && !has_length {
+        wishes.reset_unless_shut_down();
+    }
+    Ok(response.map(|body| AnswerBody { body, busy, is_http1 }))
+}
+
+/// The body of an answer. Its connection is busy until all of it has been handed to the socket.
+pub(super) struct AnswerBody {
+    body: Body,
+    busy: Busy,
+    is_http1: bool,
+}
+
+impl HttpBody for AnswerBody {
+    type Data = Bytes;
+    type Error = axum::Error;
+
+    fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
+        let frame = Pin::new(&mut self.body).poll_frame(cx);
+        if self.is_http1 {
+            return frame;
+        }
+        // HTTP/2 drops the body while its last chunk may still wait for a slow reader, so each chunk carries a guard.
+        let guarded = |bytes| Bytes::from_owner(Chunk { bytes, _busy: self.busy.clone() });
+        frame.map_ok(|frame| frame.map_data(guarded))
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.body.is_end_stream()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.body.size_hint()
+    }
+}
+
+struct Chunk {
+    bytes: Bytes,
+    _busy: Busy,
+}
+
+impl AsRef<[u8]> for Chunk {
+    fn as_ref(&self) -> &[u8] {
+        &self.bytes
+    }
 }
 
 fn date() -> HeaderValue {

@@ -7,13 +7,14 @@
 //! | [`Closing::grace`] has passed | the remaining requests are cut off |
 
 use super::exchange::Client;
-use super::overflow::{Admission, Places, SPARE};
+use super::places::{Admission, Places, SPARE};
 use super::socket::Socket;
 use super::targets::Targets;
+use super::tcp::{Tcp, Wishes};
 use super::{Guarded, exchange};
 use crate::open_files;
 use axum::body::Body;
-use axum::http::Request;
+use axum::http::{Request, Version};
 use axum::serve::Listener;
 use hyper::body::Incoming;
 use hyper::service::service_fn;
@@ -27,8 +28,7 @@ use std::convert::Infallible;
 use std::io;
 use std::net::SocketAddr;
 use std::pin::pin;
-use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
@@ -37,11 +37,8 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout_at};
 
-/// How long a client may be silent before or within a request. Proxies keep idle connections for less: usually 60 s.
+/// How long a client may be silent within a request, and by default before one. Proxies keep idle connections for less: usually 60 s.
 pub(super) const SILENCE: Duration = Duration::from_secs(75);
-
-/// Bytes that wait in the kernel to be sent on one connection.
-const MAX_UNSENT: u32 = 64 * 1024;
 
 /// How long a stopping server waits for TCP handshakes that are under way: several round trips of a local network.
 const HANDSHAKE: Duration = Duration::from_millis(10);
@@ -112,7 +109,7 @@ pub(crate) async fn bind(what: &str, address: SocketAddr) -> io::Result<TcpListe
     })
 }
 
-/// Serves `routes` until `shutdown`. At most `connections` are served at once; further ones wait.
+/// Serves `routes` until `shutdown`. At most `connections` are served at once. Further ones replace idle ones, or wait.
 pub(crate) async fn serve(
     mut listener: TcpListener,
     routes: Guarded,
@@ -124,7 +121,7 @@ pub(crate) async fn serve(
     let (begin_stop, begun) = watch::channel(false);
     let stop = Stop { begun, closing };
     let places = Places::new(connections.max(1));
-    let limit = connections.max(1) + if routes.needs_spare_connections() { SPARE } else { 0 };
+    let limit = connections.max(1) + SPARE;
     let mut open = Connections { routes, stop, places, limit, tasks: JoinSet::new(), has_had_clients: false };
     open.accept_until(shutdown, &mut listener).await;
     begin_stop.send_replace(true);
@@ -200,19 +197,22 @@ impl Connections {
     }
 
     fn start(&mut self, stream: TcpStream) {
-        // Without it a lone client waits for its delayed acknowledgement (44 ms). A socket that refuses still works.
-        drop(stream.set_nodelay(true));
-        drop(Platform::current().limit_unsent(&stream, MAX_UNSENT));
         self.has_had_clients = true;
-        let arrival = Arrival { from: stream.peer_addr().ok(), admission: Admission::new(&self.places) };
-        let (routes, stop, streams) = (self.routes.clone(), self.stop.clone(), Handle::current());
-        let Some(cores) = &self.routes.cores else {
-            return drop(self.tasks.spawn(serve_connection(stream, arrival, routes, stop, streams)));
+        let from = stream.peer_addr().ok();
+        let arrival = Arrival { from, admission: Admission::new(&self.places), wishes: Arc::default() };
+        let routes = self.routes.clone();
+        let stop = self.stop.clone();
+        let streams = Handle::current();
+        let serve = move |stream| {
+            let stream = Tcp::new(stream, Arc::clone(&arrival.wishes));
+            serve_connection(stream, arrival, routes, stop, streams)
         };
+
+        let Some(cores) = &self.routes.cores else { return drop(self.tasks.spawn(serve(stream))) };
         let stream = stream.into_std();
         let moved = async move {
             match stream.and_then(TcpStream::from_std) {
-                Ok(stream) => serve_connection(stream, arrival, routes, stop, streams).await,
+                Ok(stream) => serve(stream).await,
                 Err(error) => tracing::warn!(%error, "an HTTP connection cannot be served"),
             }
         };
@@ -234,21 +234,73 @@ impl<F: Future<Output: Send> + Send + 'static> hyper::rt::Executor<F> for Stream
 pub(super) struct Arrival {
     pub(super) from: Option<SocketAddr>,
     pub(super) admission: Admission,
+    pub(super) wishes: Arc<Wishes>,
 }
 
 /// Serves one connection to its end. Its errors are the client's to report.
-pub(super) async fn serve_connection<T>(
-    stream: T,
-    Arrival { from, admission }: Arrival,
-    routes: Guarded,
-    mut stop: Stop,
-    streams: Handle,
-) where
+pub(super) async fn serve_connection<T>(stream: T, arrival: Arrival, routes: Guarded, mut stop: Stop, streams: Handle)
+where
     T: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
+    let Arrival { from, admission, wishes } = arrival;
+    // Only a probe is answered without a place. Where no service can crowd probes out, nothing is read before there is one.
+    if !routes.shares_port_with_probes() && !admission.has_place() {
+        tokio::select! {
+            () = admission.take_place() => {}
+            () = stop.lingered() => return,
+        }
+    }
+
+    let server = http_server(&routes, streams);
+    let stream = routes.access.accept(stream, from);
+    let peer = stream.peer();
+    let (socket, closer) = Socket::new(stream, Targets::new(routes.forwards()), routes.idle_timeout);
+    let client = Arc::new(Client { routes, peer, stop: stop.clone(), admission, wishes, version: OnceLock::new() });
+    let service = service_fn(|request: Request<Incoming>| {
+        let client = Arc::clone(&client);
+        // Boxed, so that its 5 KB are not copied again and again.
+        early_answer::guard(request, move |request| Box::pin(exchange::answer(client, request.map(Body::new))))
+    });
+
+    // In a task of its own, so that it is not polled with each request.
+    let mut closing = JoinSet::new();
+    let watched = Arc::clone(&client);
+    closing.spawn(async move {
+        tokio::select! {
+            () = stop.lingered() => {}
+            () = watched.admission.unwanted() => {}
+        }
+    });
+
+    let serving = async {
+        let mut connection = pin!(server.serve_connection_with_upgrades(TokioIo::new(socket), service));
+        tokio::select! {
+            biased;
+            _ = &mut connection => return,
+            _ = closing.join_next() => {}
+        }
+
+        // hyper would wait for the rest of a first request's head. Between later requests it closes by itself.
+        let Some(version) = client.version.get() else { return };
+        closer.close_at_once();
+        connection.as_mut().graceful_shutdown();
+        tokio::select! {
+            _ = connection => {}
+            // HTTP/2 waits for the client to confirm the end, and some clients read nothing while they are idle.
+            () = client.admission.abandoned(), if *version == Version::HTTP_2 => {}
+        }
+    };
+    serving.await;
+
+    // A WebSocket goes on without hyper, and keeps its place.
+    let _websocket = client.admission.busy();
+    closer.closed().await;
+}
+
+fn http_server(routes: &Guarded, streams: Handle) -> auto::Builder<Streams> {
     let mut server = auto::Builder::new(Streams(streams));
     // Copying a small answer behind its head costs less than a vectored write.
-    server.http1().timer(TokioTimer::new()).header_read_timeout(SILENCE).writev(false);
+    server.http1().timer(TokioTimer::new()).header_read_timeout(routes.idle_timeout).writev(false);
     server.http2().timer(TokioTimer::new()).keep_alive_interval(SILENCE).keep_alive_timeout(SILENCE);
     // A forwarded body that its service does not read must not stop the connection's other requests.
     server.http2().initial_stream_window_size(STREAM_WINDOW).initial_connection_window_size(CONNECTION_WINDOW);
@@ -256,37 +308,5 @@ pub(super) async fn serve_connection<T>(
         server.http1().max_headers(MAX_HEADERS);
         server.http2().max_header_list_size(headers::RECEIVED_BY_GATEWAY);
     }
-    let (stream, targets) = (routes.access.accept(stream, from), Targets::new(routes.forwards()));
-    let client =
-        Arc::new(Client { routes, peer: stream.peer(), stop: stop.clone(), admission, had_request: false.into() });
-    let service = service_fn(|request: Request<Incoming>| {
-        let client = Arc::clone(&client);
-        // Boxed, so that its 5 KB are not copied again and again.
-        early_answer::guard(request, move |request| Box::pin(exchange::answer(client, request.map(Body::new))))
-    });
-    let (socket, closer) = Socket::new(stream, targets);
-    let mut closing = JoinSet::new();
-    closing.spawn(async move { stop.lingered().await });
-    if !client.admission.has_place() {
-        let client = Arc::clone(&client);
-        closing.spawn(async move { client.admission.unused().await });
-    }
-    let serving = async {
-        let mut connection = pin!(server.serve_connection_with_upgrades(TokioIo::new(socket), service));
-        tokio::select! {
-            biased;
-            _ = &mut connection => return,
-            // In a task of its own, so that it is not polled with each request.
-            _ = closing.join_next() => {}
-        }
-        // hyper would wait for the rest of a first request's head. Between later requests it closes by itself.
-        if client.had_request.load(Ordering::Relaxed) {
-            closer.close_at_once();
-            connection.as_mut().graceful_shutdown();
-            drop(connection.await);
-        }
-    };
-    serving.await;
-    // A WebSocket goes on without hyper, and still counts as a connection.
-    closer.closed().await;
+    server
 }

@@ -1,6 +1,5 @@
 //! The first and the last bytes of an HTTP connection, which hyper does not look after.
 
-use super::server::SILENCE;
 use super::targets::Targets;
 use std::io;
 use std::pin::Pin;
@@ -32,8 +31,9 @@ pub(super) struct Socket<T> {
 pub(super) struct Closer(watch::Sender<bool>);
 
 impl<T> Socket<T> {
-    pub(super) fn new(stream: T, targets: Targets) -> (Self, Closer) {
-        let ((closer, close_at_once), silent) = (watch::channel(false), Some((Box::pin(sleep(SILENCE)), PREFACE)));
+    pub(super) fn new(stream: T, targets: Targets, idle_timeout: Duration) -> (Self, Closer) {
+        let (closer, close_at_once) = watch::channel(false);
+        let silent = Some((Box::pin(sleep(idle_timeout)), PREFACE));
         (Self { stream, targets, silent, draining: None, close_at_once }, Closer(closer))
     }
 }

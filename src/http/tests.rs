@@ -1,16 +1,20 @@
 //! The HTTP server. Tests of times use connections in memory, where paused time is exact.
 
-use super::overflow::{Admission, Places};
+use super::places::{Admission, MIN_IDLE, Places};
 use super::server::{Arrival, SILENCE, Stop, refuse_new_connections, serve_connection};
 use super::socket::DRAIN_MOST;
 use super::*;
 use axum::body::{Body, Bytes};
 use axum::routing::post;
 use prometheus_client::registry::Registry;
+use std::convert::Infallible;
+use std::io;
+use std::net::SocketAddr;
+use std::sync::Mutex;
 use std::time::{Duration, SystemTime};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::watch;
+use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
 use tower::ServiceExt;
@@ -97,14 +101,18 @@ struct Client {
 impl Client {
     /// Connects, sends `text`, and lets the server read it.
     async fn sending(text: &str) -> Self {
+        Self::among(&Places::new(1), SILENCE, text).await
+    }
+
+    async fn among(places: &Arc<Places>, idle_timeout: Duration, text: &str) -> Self {
         let (mut stream, theirs) = tokio::io::duplex(64 * 1024);
         let (stop, begun) = watch::channel(false);
         let routes =
             ready().route("/echo", post(|body: Bytes| async { body })).route("/slow", get(|| sleep(3 * LINGER)));
         let server = tokio::spawn(serve_connection(
             theirs,
-            Arrival { from: None, admission: Admission::new(&Places::new(1)) },
-            open(routes),
+            Arrival { from: None, admission: Admission::new(places), wishes: Default::default() },
+            open(routes).with_idle_timeout(Some(idle_timeout)),
             Stop { begun, closing: Closing::PATIENT },
             tokio::runtime::Handle::current(),
         ));
@@ -231,7 +239,8 @@ async fn the_date_is_read_from_the_clock_and_not_left_to_hypers_cache() {
         peer: Default::default(),
         stop,
         admission,
-        had_request: false.into(),
+        wishes: Default::default(),
+        version: Default::default(),
     };
     let answer = exchange::answer(client.into(), Request::new(Body::empty())).await.unwrap();
     let date = httpdate::parse_http_date(answer.headers()[header::DATE].to_str().unwrap()).unwrap();
@@ -252,4 +261,128 @@ async fn metrics_are_in_the_text_format_unless_openmetrics_is_asked_for() {
             Client::sending(&format!("GET /metrics HTTP/1.1\r\naccept: {accept}\r\n\r\n")).await.answer().await;
         assert!(answer.contains(kind) && answer.contains(declared) && answer.ends_with(end), "{accept}: {answer}");
     }
+}
+
+/// Sends `/livez` on a connection, and reads the answer.
+async fn probe(stream: &mut TcpStream) {
+    stream.write_all(LIVEZ.as_bytes()).await.unwrap();
+    let mut answer = Vec::new();
+    while !answer.ends_with(b"ok\n") {
+        assert_ne!(stream.read_buf(&mut answer).await.unwrap(), 0, "the connection was closed");
+    }
+}
+
+async fn listening(routes: Router, connections: usize) -> (SocketAddr, JoinHandle<Result<(), Infallible>>) {
+    let listener = bind("listen.http", "127.0.0.1:0".parse().unwrap()).await.unwrap();
+    let address = listener.local_addr().unwrap();
+    (address, tokio::spawn(serve(listener, open(routes), connections, std::future::pending(), Closing::PATIENT)))
+}
+
+/// A route whose one answer has the chunks that the test sends.
+fn streaming() -> (Router, mpsc::UnboundedSender<io::Result<Bytes>>) {
+    let (sender, mut chunks) = mpsc::unbounded_channel();
+    let body = Body::from_stream(futures::stream::poll_fn(move |cx| chunks.poll_recv(cx)));
+    let body = Arc::new(Mutex::new(Some(body)));
+    (ready().route("/stream", get(move || std::future::ready(body.lock().unwrap().take().unwrap()))), sender)
+}
+
+#[tokio::test]
+async fn f11_at_a_full_port_an_idle_connection_makes_room_and_a_quiet_stream_stays() {
+    let (routes, chunks) = streaming();
+    let (address, _serving) = listening(routes, 2).await;
+    let mut quiet = TcpStream::connect(address).await.unwrap();
+    quiet.write_all(b"GET /stream HTTP/1.1\r\nhost: a\r\n\r\n").await.unwrap();
+    quiet.read_u8().await.unwrap();
+    let mut idle = TcpStream::connect(address).await.unwrap();
+    probe(&mut idle).await;
+
+    let mut newcomer = TcpStream::connect(address).await.unwrap();
+    timeout(SILENCE / 2, probe(&mut newcomer)).await.unwrap();
+
+    assert_eq!(idle.read(&mut [0]).await.unwrap(), 0);
+    chunks.send(Ok("still open".into())).unwrap();
+    let mut read = Vec::new();
+    while !read.ends_with(b"still open\r\n") {
+        assert_ne!(quiet.read_buf(&mut read).await.unwrap(), 0);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn f11_an_http2_connection_keeps_its_place_until_a_slow_reader_has_its_answer_and_then_closes_unconfirmed() {
+    let places = Places::new(1);
+    let Client { stream, stop: _stop, server } = Client::among(&places, SILENCE, "").await;
+    let (mut client, mut connection) =
+        h2::client::Builder::new().initial_window_size(1).handshake::<_, Bytes>(stream).await.unwrap();
+    let newcomer = Admission::new(&places);
+    let reading = async {
+        let (answer, _) = client.send_request(Request::get("http://a/livez").body(()).unwrap(), true).unwrap();
+        let mut body = answer.await.unwrap().into_body();
+        assert!(newcomer.take_place_within(10 * MIN_IDLE).await.is_err());
+        while let Some(chunk) = body.data().await {
+            body.flow_control().release_capacity(chunk.unwrap().len()).unwrap();
+        }
+    };
+    tokio::select! {
+        ended = &mut connection => panic!("{ended:?}"),
+        () = reading => {}
+    }
+
+    // The client reads nothing from here on.
+    newcomer.take_place_within(2 * MIN_IDLE).await.unwrap();
+    timeout(3 * MIN_IDLE, server).await.unwrap().unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn f11_an_idle_connection_is_kept_for_the_time_that_the_operator_sets() {
+    for (idle_timeout, sent) in [(5, LIVEZ), (620, LIVEZ), (620, "")] {
+        let idle_timeout = Duration::from_secs(idle_timeout);
+        let mut client = Client::among(&Places::new(1), idle_timeout, sent).await;
+        let began = Instant::now();
+        client.stream.read_to_end(&mut Vec::new()).await.unwrap();
+        assert_eq!((began.elapsed() + Duration::from_millis(1)).as_secs(), idle_timeout.as_secs());
+    }
+}
+
+#[tokio::test]
+async fn f11_a_body_without_length_or_chunks_ends_with_a_reset_unless_it_is_complete() {
+    const LONG: usize = 1 << 20;
+    for end in ["complete", "broken", "the server ends"] {
+        let (routes, chunks) = streaming();
+        let (address, serving) = listening(routes, 1).await;
+        let mut caller = TcpStream::connect(address).await.unwrap();
+        caller.write_all(b"GET /stream HTTP/1.0\r\n\r\n").await.unwrap();
+        chunks.send(Ok(vec![b'x'; LONG].into())).unwrap();
+        caller.read_u8().await.unwrap();
+
+        let mut chunks = Some(chunks);
+        match end {
+            "complete" => chunks = None,
+            "broken" => chunks.as_ref().unwrap().send(Err(io::Error::other("the owner has crashed"))).unwrap(),
+            _ => serving.abort(),
+        }
+        let mut read = Vec::new();
+        let outcome = caller.read_to_end(&mut read).await.map(|_| read.ends_with(&[b'x'; LONG]));
+
+        let expected = if chunks.is_none() { Ok(true) } else { Err(io::ErrorKind::ConnectionReset) };
+        assert_eq!(outcome.map_err(|error| error.kind()), expected, "{end}");
+    }
+}
+
+#[tokio::test]
+async fn f11_the_kernel_probes_a_quiet_caller() {
+    let (address, _serving) = listening(ready(), 1).await;
+    let mut caller = TcpStream::connect(address).await.unwrap();
+    probe(&mut caller).await;
+
+    // Until the answer is acknowledged, the timer is that of its retransmission.
+    let has_timer = || {
+        let listed = std::process::Command::new("ss").args(["-Hton", "src", &address.to_string()]).output().unwrap();
+        String::from_utf8(listed.stdout).unwrap().contains("timer:(keepalive")
+    };
+    let probing = async {
+        while !has_timer() {
+            sleep(Duration::from_millis(20)).await;
+        }
+    };
+    timeout(Duration::from_secs(20), probing).await.unwrap();
 }

@@ -153,6 +153,7 @@ impl GatewayProcess {
         }
         let routes = public.map_or(routes, |public| public.routes(router.clone()));
         let routes = Guarded::forwarding(routes, &of_callers, forwarder, cores);
+        let routes = routes.with_idle_timeout(loaded.forwarding.idle_timeout);
         servers.serve("HTTP", crate::http::serve(http_listener, routes, connections, servers.shutdown(), closing));
         Ok(Self { grpc, http, api, router, dialer, servers, tunnels })
     }

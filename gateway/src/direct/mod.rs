@@ -13,7 +13,7 @@ use futures::FutureExt;
 use hop::{Destination, FAILURE, Hops};
 use http::{Request, Response};
 use leasehold_model::error::CallError;
-use leasehold_model::message::Route;
+use leasehold_model::message::{Owner, Route};
 use leasehold_model::{Address, ClusterName, ExecutorId};
 use leasehold_rpc::channel::Dialer;
 use leasehold_rpc::managers::Managers;
@@ -89,10 +89,11 @@ impl Direct {
                 response.status()
             )));
         }
-        match verdict::of(&response, to, None) {
-            Some(stranger @ verdict::Verdict::Stranger) => Err(stranger.explain(response, &to.owner, None).await),
-            Some(_) | None => Ok(response),
+        if verdict::of(&response, to, None) == Some(verdict::Verdict::Stranger) {
+            let Owner { name, address, .. } = &to.owner;
+            return Err(Outcome::Unreachable(format!("another process than {name} answers at {address}")));
         }
+        Ok(response)
     }
 
     /// Begins a request for `key`.

@@ -6,7 +6,6 @@ use http::{Response, StatusCode};
 use http_body_util::{BodyExt, Limited};
 use leasehold_model::ShardId;
 use leasehold_model::error::Refusal;
-use leasehold_model::message::Owner;
 use leasehold_rpc::middleware::{MEMBER, NONE, OUTCOME, SHARD, UNKNOWN};
 use leasehold_rpc::tunnel::Body;
 use serde::Deserialize;
@@ -50,24 +49,23 @@ pub(crate) fn of(response: &Response<Body>, to: &Destination, shard: Option<Shar
 }
 
 impl Verdict {
-    /// The outcome of the attempt, with its cause.
-    pub(crate) async fn explain(self, response: Response<Body>, owner: &Owner, shard: Option<ShardId>) -> Outcome {
-        let Owner { name, address, .. } = owner;
+    /// The outcome of the attempt, with its cause. A gateway's caller may read that, so it names no executor (F13).
+    pub(crate) async fn explain(self, response: Response<Body>, shard: Option<ShardId>) -> Outcome {
         match self {
-            Self::Stranger => Outcome::Unreachable(format!("another process than {name} answers at {address}")),
-            Self::Refused(shard) => Outcome::Refused(refusal(response.into_body(), owner, shard).await),
-            Self::NoShard => Outcome::Unreachable(format!("{name} serves no shard for a new key")),
-            Self::Withheld => Outcome::Unknown(format!("{name} lost the shard while the request ran")),
+            Self::Stranger => Outcome::Unreachable("another process answers at the executor's address".to_owned()),
+            Self::Refused(shard) => Outcome::Refused(refusal(response.into_body(), shard).await),
+            Self::NoShard => Outcome::Unreachable("the executor serves no shard for a new key".to_owned()),
+            Self::Withheld => Outcome::Unknown("the executor lost the shard while the request ran".to_owned()),
             Self::RefusedAnotherShard => {
                 let refused = String::from_utf8_lossy(response.headers()[SHARD].as_bytes());
                 Outcome::Unknown(match shard {
                     Some(shard) => format!(
-                        "{name} refused shard {refused}, but the request has a key on shard {shard}: its handler enters \
-                         another key. Check route.key, and reach other keys through the gateway"
+                        "the executor refused shard {refused}, but the request has a key on shard {shard}: its handler \
+                         enters another key. Check route.key, and reach other keys through the gateway"
                     ),
                     None => format!(
-                        "{name} refused shard {refused}, but the request has no key, so it did not go to that shard's \
-                         owner. Say where the key is with --key or route.key, such as path:/rooms/{{key}}"
+                        "the executor refused shard {refused}, but the request has no key, so it did not go to that \
+                         shard's owner. Say where the key is with --key or route.key, such as path:/rooms/{{key}}"
                     ),
                 })
             }
@@ -82,13 +80,12 @@ struct Cause {
     why: Option<String>,
 }
 
-async fn refusal(body: Body, owner: &Owner, shard: ShardId) -> Refusal {
+async fn refusal(body: Body, shard: ShardId) -> Refusal {
     let body = timeout(BODY_PATIENCE, Limited::new(body, MAX_BODY).collect()).await.ok().and_then(Result::ok);
     let Cause { reason, why } = body.and_then(|it| serde_json::from_slice(&it.to_bytes()).ok()).unwrap_or_default();
-    let name = &owner.name;
-    let why = why.map_or_else(|| format!("{name} does not serve it now"), |why| format!("{name} says: {why}"));
+    let why = why.map_or_else(|| "its owner does not serve it now".to_owned(), |why| format!("its owner says: {why}"));
     match reason.as_str() {
-        "SHARDING_NOT_READY" => Refusal::ShardingNotReady { executor: name.to_string() },
+        "SHARDING_NOT_READY" => Refusal::ShardingNotReady { executor: "(not shown)".to_owned() },
         "SHARD_UNASSIGNED" => Refusal::ShardUnassigned { shard, why },
         _ => Refusal::HandoffInProgress { shard, why },
     }

@@ -1,28 +1,58 @@
-//! One log line for each forwarded request. It has no header, query or key, because those may be secrets.
+//! One log line for each forwarded request. It has no query or key, and of the headers only the caller's address and the
+//! request's id, because the rest may be secrets.
 
+use super::head;
 use super::key::Sources;
 use axum::http::request::Parts;
-use axum::http::{Method, StatusCode};
+use axum::http::{HeaderName, Method, StatusCode};
+use leasehold_model::ShardId;
 use leasehold_model::forwarding::Settings;
 use leasehold_model::message::Owner;
-use leasehold_model::{ExecutorName, ShardId};
 use leasehold_rpc::server::Peer;
 use std::net::IpAddr;
 use tokio::time::Instant;
 
 /// The status of a request whose connection closed before its answer, as nginx logs it.
 const CLOSED: u16 = 499;
+const REQUEST_ID: HeaderName = HeaderName::from_static("x-request-id");
+/// Bytes that are logged of a request's id.
+const MAX_ID: usize = 200;
 
-/// What became of one request. It is logged when this is dropped. Empty unless `route.access_log` is on.
-pub(super) struct Visit(Option<Box<Line>>);
+/// What a log line says to identify a request.
+pub(super) struct Description {
+    pub(super) caller: Option<IpAddr>,
+    pub(super) method: Method,
+    pub(super) path: String,
+    pub(super) id: Option<String>,
+}
+
+impl Description {
+    pub(super) fn of(settings: &Settings, peer: &Peer, head: &Parts) -> Self {
+        let id = head.headers.get(REQUEST_ID).map(|id| &id.as_bytes()[..id.len().min(MAX_ID)]);
+        Self {
+            caller: peer.host().map(|host| head::caller_behind(host, &head.headers, settings)),
+            method: head.method.clone(),
+            path: Sources::of(settings).path_without_key(&head.uri, &head.headers),
+            id: id.map(|id| String::from_utf8_lossy(id).into_owned()),
+        }
+    }
+}
+
+/// What became of one request. With `route.access_log`, it is logged when this is dropped.
+#[derive(Default)]
+pub(super) struct Visit {
+    pub(super) shard: Option<ShardId>,
+    /// Whom the last attempt was for.
+    pub(super) owner: Option<Owner>,
+    /// Why the last attempt failed, if the caller is told less.
+    pub(super) cause: Option<String>,
+    /// `None` unless `route.access_log` is on.
+    line: Option<Box<Line>>,
+}
 
 struct Line {
     began: Instant,
-    caller: Option<IpAddr>,
-    method: Method,
-    path: String,
-    shard: Option<ShardId>,
-    owner: Option<ExecutorName>,
+    request: Description,
     attempts: u32,
     status: u16,
     bytes: u64,
@@ -31,28 +61,19 @@ struct Line {
 
 impl Visit {
     pub(super) fn begin(settings: &Settings, peer: &Peer, head: &Parts) -> Self {
-        Self(settings.access_log.then(|| {
-            Box::new(Line {
-                began: Instant::now(),
-                caller: peer.host(),
-                method: head.method.clone(),
-                path: Sources::of(settings).path_without_key(&head.uri, &head.headers),
-                shard: None,
-                owner: None,
-                attempts: 0,
-                status: CLOSED,
-                bytes: 0,
-                error: None,
-            })
-        }))
-    }
-
-    pub(super) fn located(&mut self, shard: Option<ShardId>) {
-        self.note(|line| line.shard = shard);
+        let mut visit = Self::default();
+        if settings.access_log {
+            let request = Description::of(settings, peer, head);
+            let line = Line { began: Instant::now(), request, attempts: 0, status: CLOSED, bytes: 0, error: None };
+            visit.line = Some(Box::new(line));
+        }
+        visit
     }
 
     pub(super) fn attempted(&mut self, owner: &Owner) {
-        self.note(|line| (line.owner, line.attempts) = (Some(owner.name.clone()), line.attempts + 1));
+        self.owner = Some(owner.clone());
+        self.cause = None;
+        self.note(|line| line.attempts += 1);
     }
 
     pub(super) fn answered(&mut self, status: StatusCode) {
@@ -69,26 +90,28 @@ impl Visit {
     }
 
     fn note(&mut self, change: impl FnOnce(&mut Line)) {
-        if let Some(line) = &mut self.0 {
+        if let Some(line) = &mut self.line {
             change(line);
         }
     }
 }
 
-impl Drop for Line {
+impl Drop for Visit {
     fn drop(&mut self) {
+        let Some(line) = &self.line else { return };
         tracing::info!(
             target: "leasehold::access",
-            caller = self.caller.map(display),
-            method = %self.method,
-            path = self.path,
-            status = self.status,
-            bytes = self.bytes,
+            caller = line.request.caller.map(display),
+            method = %line.request.method,
+            path = line.request.path,
+            status = line.status,
+            bytes = line.bytes,
             shard = self.shard.map(|shard| shard.0),
-            owner = self.owner.as_ref().map(display),
-            attempts = self.attempts,
-            elapsed_ms = self.began.elapsed().as_micros() as f64 / 1000.0,
-            error = self.error,
+            owner = self.owner.as_ref().map(|owner| display(&owner.name)),
+            attempts = line.attempts,
+            elapsed_ms = line.began.elapsed().as_micros() as f64 / 1000.0,
+            error = line.error,
+            request_id = line.request.id,
             "request"
         );
     }

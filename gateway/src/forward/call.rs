@@ -1,29 +1,39 @@
 //! A forwarded request as the retry policy sees it.
+//!
+//! Its caller reads the text of the last outcome, and must not learn names or addresses of the private network from it.
+//! So these texts say only what kind of thing went wrong. The [`Visit`] keeps the whole cause for the operator's log.
 
 use super::access_log::Visit;
 use super::replay::Replay;
 use super::{Forwarder, Port};
-use crate::direct::hop::Destination;
+use crate::direct::hop::{Destination, Way};
 use crate::direct::owners::Owners;
-use crate::direct::verdict;
+use crate::direct::verdict::{self, Verdict};
 use crate::http::IDEMPOTENCY_KEY;
 use crate::retry::{Call, Deadline, Repeat, Target};
-use crate::router::Attempts;
 use crate::router::policy::Outcome;
+use crate::router::{Attempts, gateway_refused};
 use axum::http::{Method, Response, StatusCode};
 use leasehold_model::error::{CallError, Refusal};
+use leasehold_model::message::Owner;
 use leasehold_model::{ExecutorId, ShardId};
 use leasehold_rpc::middleware::MEMBER;
 use leasehold_rpc::tunnel::Body;
+use std::borrow::Cow;
 use std::pin::pin;
 use std::time::Duration;
 use tokio::time::Instant;
+
+/// How many executors may refuse a long body without a key for lack of a shard, before one must take it anyway.
+const REFUSALS_FOR_NO_SHARD: u32 = 2;
 
 pub(super) struct Forwarded<'a> {
     forwarder: &'a Forwarder,
     port: Port,
     key: Option<&'a str>,
-    request: Replay,
+    request: Replay<'a>,
+    /// Limits an attempt once the request has been sent. The retry policy's deadline limits all before that.
+    answer_deadline: &'a Deadline,
     visit: &'a mut Visit,
     shard: Option<ShardId>,
     /// Who was chosen last.
@@ -31,17 +41,33 @@ pub(super) struct Forwarded<'a> {
     /// Who has failed under it, and when.
     failed: Option<(ExecutorId, Instant)>,
     may_have_run: bool,
+    refusals_for_no_shard: u32,
+}
+
+/// What is forwarded, and how long its answer may take.
+pub(super) struct Order<'a> {
+    pub(super) port: Port,
+    pub(super) key: Option<&'a str>,
+    pub(super) request: Replay<'a>,
+    pub(super) answer_deadline: &'a Deadline,
 }
 
 impl<'a> Forwarded<'a> {
-    pub(super) fn new(
-        forwarder: &'a Forwarder,
-        port: Port,
-        key: Option<&'a str>,
-        request: Replay,
-        visit: &'a mut Visit,
-    ) -> Self {
-        Self { forwarder, port, key, request, visit, shard: None, owner: None, failed: None, may_have_run: false }
+    pub(super) fn new(forwarder: &'a Forwarder, order: Order<'a>, visit: &'a mut Visit) -> Self {
+        let Order { port, key, request, answer_deadline } = order;
+        Self {
+            forwarder,
+            port,
+            key,
+            request,
+            answer_deadline,
+            visit,
+            shard: None,
+            owner: None,
+            failed: None,
+            may_have_run: false,
+            refusals_for_no_shard: 0,
+        }
     }
 
     fn owners(&self) -> Option<Owners> {
@@ -51,39 +77,111 @@ impl<'a> Forwarded<'a> {
 
     fn destination(&mut self, owners: &Owners) -> Result<Destination, CallError> {
         let tried = self.owner.take();
-        // U1: only at the first attempt, since the unit may not know yet that its executor has failed.
-        let is_first_without_key = self.shard.is_none() && tried.is_none();
-        let own = self.forwarder.unit.as_ref().filter(|_| is_first_without_key).and_then(|unit| (unit.executor)());
-        let owner = match (self.shard, &own) {
-            (Some(shard), _) => owners.of(shard)?,
-            (None, Some(own)) => own,
-            (None, None) => owners.any(&self.forwarder.retrier.places, tried)?,
+        let owner = match self.shard {
+            Some(shard) => Cow::Borrowed(owners.of(shard)?),
+            None => self.executor_without_key(owners, tried)?,
         };
+
         self.owner = Some(owner.executor);
-        owners.destination(&self.forwarder.router, owner, self.failed)
+        owners.destination(&self.forwarder.router, &owner, self.failed).map_err(|error| self.conceal(error))
     }
 
-    /// Sets `sent` before anything of the request can leave.
-    async fn send(&mut self, to: &Destination, sent: &mut bool) -> Result<Response<Body>, CallError> {
-        // The last try must not meet a pooled connection that the service is just closing.
-        let way = tokio::select! {
-            biased;
-            way = self.forwarder.hops.open(to, !self.may_have_run) => way?,
-            () = async { Box::pin(self.rerouted()).await } => {
-                return Err(CallError::Unreachable(format!("{} lost the shard before it was reached", to.owner.name)));
+    /// A unit's own executor comes first. After it has been `tried` it comes last, since the unit may not know yet that
+    /// it has failed.
+    fn executor_without_key<'o>(
+        &self,
+        owners: &'o Owners,
+        tried: Option<ExecutorId>,
+    ) -> Result<Cow<'o, Owner>, CallError> {
+        let own = || self.forwarder.unit.as_ref().and_then(|unit| (unit.executor)()).map(Cow::Owned);
+        if tried.is_none()
+            && let Some(own) = own()
+        {
+            return Ok(own);
+        }
+
+        match owners.any(&self.forwarder.retrier.places, tried) {
+            Ok(any) => Ok(Cow::Borrowed(any)),
+            Err(nobody) => own().ok_or(nobody),
+        }
+    }
+
+    /// Keeps the text of a failed connection for the log, and returns the same outcome without it.
+    fn conceal(&mut self, error: CallError) -> CallError {
+        let is_certificate_refused = error.is_certificate_refused();
+        let (cause, concealed) = match error {
+            CallError::Refused(_) => return error,
+            // These two tell an operator what to change, as docs/errors.md promises.
+            CallError::Unreachable(_) if error == gateway_refused() => return error,
+            CallError::Unreachable(cause) if is_certificate_refused => {
+                (cause, CallError::certificate_refused("the gateway's log has the details"))
             }
+            CallError::Unreachable(cause) => {
+                (cause, CallError::Unreachable("no connection to the executor".to_owned()))
+            }
+            CallError::Unknown(cause) => (cause, CallError::Unknown("the connection to the executor broke".to_owned())),
         };
+        self.visit.cause = Some(cause);
+        concealed
+    }
+
+    /// Finds a way to `to`, and sends nothing of the request.
+    async fn open(&self, to: &Destination) -> Result<Way<'a>, CallError> {
+        // The last try must not meet a pooled connection that the service is just closing.
+        let may_reuse = !self.may_have_run;
+        tokio::select! {
+            biased;
+            way = self.forwarder.hops.open(to, may_reuse) => way,
+            () = async { Box::pin(self.rerouted()).await } => {
+                Err(CallError::Unreachable(format!("{} lost the shard before it was reached", to.owner.name)))
+            }
+        }
+    }
+
+    /// `None` if the time is up. Sets `sent` before anything of the request can leave.
+    async fn send(
+        &mut self,
+        to: &Destination,
+        deadline: &Deadline,
+        sent: &mut bool,
+    ) -> Option<Result<Response<Body>, CallError>> {
+        let way = match deadline.limit(pin!(self.open(to))).await? {
+            Ok(way) => way,
+            Err(error) => return Some(Err(error)),
+        };
+
         let mut request = self.request.request();
         request.headers_mut().insert(MEMBER, to.host.member.clone());
         *sent = true;
-        self.forwarder.hops.send(to, way, request).await
+        self.answer_deadline.limit(pin!(self.forwarder.hops.send(to, way, request))).await
+    }
+
+    /// The outcome of an attempt that was cut off, because its time was up or its executor failed.
+    fn cut_off(&mut self, to: &Destination, deadline: &Deadline, sent: bool) -> Outcome {
+        let why = if to.has_failed() {
+            self.failed = Some((to.owner.executor, Instant::now()));
+            "the executor lapsed or crashed before it answered".to_owned()
+        } else {
+            let within = if sent { self.answer_deadline.within() } else { deadline.within() };
+            format!("the executor did not answer within {within:?}")
+        };
+        if sent { Outcome::Unknown(why) } else { Outcome::Unreachable(why) }
+    }
+
+    /// Middleware without a shard refuses a request that has `Expect` and no key, so that an executor that can make a new
+    /// key gets it. In an outage none has a shard, and most such requests need none (F11).
+    fn note_refusal_for_no_shard(&mut self) {
+        self.refusals_for_no_shard += 1;
+        if self.key.is_none() && self.refusals_for_no_shard >= REFUSALS_FOR_NO_SHARD {
+            self.request.hide_expect();
+        }
     }
 
     /// Notes what an attempt has shown of its host. `ended` is `None` if it was cut off.
     fn note(&self, to: &Destination, ended: Option<&Result<Response<Body>, CallError>>, began: Instant) {
         let calls = &to.host.calls;
         match (ended, self.shard) {
-            (Some(Ok(answer)), shard) if verdict::of(answer, to, shard) == Some(verdict::Verdict::Stranger) => {
+            (Some(Ok(answer)), shard) if verdict::of(answer, to, shard) == Some(Verdict::Stranger) => {
                 calls.not_connected("another member answers at its address");
             }
             (Some(Ok(_)), _) => calls.answered(),
@@ -103,7 +201,7 @@ impl Call for Forwarded<'_> {
 
     /// F2: a request that kills its owner must not go on to kill them all.
     fn repeats_after_unknown(&self) -> u32 {
-        let head = &self.request.head;
+        let head = self.request.head;
         u32::from(matches!(head.method, Method::GET | Method::HEAD) || head.headers.contains_key(IDEMPOTENCY_KEY))
     }
 
@@ -113,7 +211,7 @@ impl Call for Forwarded<'_> {
             return (Target::default(), Err(Outcome::Unreachable(why.to_owned())));
         };
         self.shard = self.key.map(|key| owners.shard_of(key));
-        self.visit.located(self.shard);
+        self.visit.shard = self.shard;
         let to = self.destination(&owners);
         let owner = to.as_ref().ok().map(|to| to.owner.clone());
         (Target { shard: self.shard, owner, may_burst: owners.routing.table.owners.len() == 1 }, to.map_err(Into::into))
@@ -121,38 +219,36 @@ impl Call for Forwarded<'_> {
 
     async fn attempt(&mut self, to: Destination, deadline: &Deadline) -> Result<Self::Answer, Outcome> {
         self.visit.attempted(&to.owner);
-        let (name, began, mut sent) = (&to.owner.name, Instant::now(), false);
-        let ended = {
-            let sending = pin!(self.send(&to, &mut sent));
-            tokio::select! {
-                biased;
-                ended = deadline.limit(sending) => ended,
-                () = to.failed() => None,
-            }
+        let began = Instant::now();
+        let mut sent = false;
+        let ended = tokio::select! {
+            biased;
+            ended = self.send(&to, deadline, &mut sent) => ended,
+            () = to.failed() => None,
         };
         self.note(&to, ended.as_ref(), began);
-        let Some(response) = ended.transpose()? else {
-            let why = if to.has_failed() {
-                self.failed = Some((to.owner.executor, Instant::now()));
-                format!("{name} lapsed or crashed before it answered")
-            } else {
-                format!("{name} did not answer within {:?}", deadline.within())
-            };
-            return Err(if sent { Outcome::Unknown(why) } else { Outcome::Unreachable(why) });
+
+        let response = match ended {
+            Some(Ok(response)) => response,
+            Some(Err(error)) => return Err(self.conceal(error).into()),
+            None => return Err(self.cut_off(&to, deadline, sent)),
         };
         if response.status() == StatusCode::EXPECTATION_FAILED && self.request.stop_expecting() {
             return Err(Outcome::Unreachable("the service does not know `Expect: 100-continue`".to_owned()));
         }
         // Another gateway's refusal must not hide that an earlier attempt may have run.
         if self.may_have_run && Forwarder::is_own_error(&response) {
-            return Err(Outcome::Unreachable(format!("the gateway of {name} answered {}", response.status())));
+            return Err(Outcome::Unreachable(format!("the executor's gateway answered {}", response.status())));
         }
+
         let Some(verdict) = verdict::of(&response, &to, self.shard) else { return Ok((response, to)) };
-        // F1: this cannot be mended by sending the request again, whatever its method.
-        if verdict == verdict::Verdict::RefusedAnotherShard {
-            self.request.forbid_repeats();
+        match verdict {
+            // Sending the request again cannot mend this, whatever its method.
+            Verdict::RefusedAnotherShard => self.request.forbid_repeats(),
+            Verdict::NoShard => self.note_refusal_for_no_shard(),
+            Verdict::Stranger | Verdict::Refused(_) | Verdict::Withheld => {}
         }
-        Err(Box::pin(verdict.explain(response, &to.owner, self.shard)).await)
+        Err(Box::pin(verdict.explain(response, self.shard)).await)
     }
 
     fn repeat(&mut self, outcome: &Outcome, attempts: &Attempts, _: Duration) -> Repeat {

@@ -4,9 +4,11 @@ use axum::http::header::{self, Entry};
 use axum::http::request::Parts;
 use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, Response, Version};
 use leasehold_model::InvalidValue;
+use leasehold_model::forwarding::Settings;
 use leasehold_rpc::http1::remove_expect;
 use leasehold_rpc::server::Peer;
 use leasehold_rpc::tunnel::{Body, remove_connection_headers};
+use std::net::{IpAddr, SocketAddr};
 
 const FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
 const FORWARDED_HOST: HeaderName = HeaderName::from_static("x-forwarded-host");
@@ -59,7 +61,7 @@ pub(super) fn prepare(head: &mut Parts, peer: &Peer, sender: Sender) -> Result<(
         headers.insert(header::HOST, host.clone());
     }
     if sender != Sender::Gateway {
-        describe_caller(headers, peer, sender, host);
+        describe_caller(headers, peer, host);
     }
     let via = match version {
         Version::HTTP_10 => HeaderValue::from_static("1.0 leasehold"),
@@ -94,15 +96,16 @@ pub(super) fn count_hop(head: &mut Parts) -> bool {
     left > 0
 }
 
-fn describe_caller(headers: &mut HeaderMap, peer: &Peer, sender: Sender, host: Option<HeaderValue>) {
-    let is_claim = |name: &&HeaderName| {
-        // CGI and its heirs read `_` as `-`.
-        let name = name.as_str();
-        name == "forwarded" || (name.starts_with('x') && is_about_caller(&name.replace('_', "-")))
-    };
-    if sender == Sender::Caller {
-        Vec::from_iter(headers.keys().filter(is_claim).cloned()).iter().for_each(|name| drop(headers.remove(name)));
+/// Removes what a caller claims about earlier hops. Returns whether it claimed anything.
+pub(super) fn remove_forwarding_headers(headers: &mut HeaderMap) -> bool {
+    let claims = Vec::from_iter(headers.keys().filter(|name| is_forwarding_header(name.as_str())).cloned());
+    for name in &claims {
+        headers.remove(name);
     }
+    !claims.is_empty()
+}
+
+fn describe_caller(headers: &mut HeaderMap, peer: &Peer, host: Option<HeaderValue>) {
     join(headers, FORWARDED_FOR, b", ", Some(peer.host_header().clone()));
     headers.entry(FORWARDED_PROTO).or_insert(HeaderValue::from_static(if peer.has_tls() { "https" } else { "http" }));
     if let Some(host) = host {
@@ -110,8 +113,36 @@ fn describe_caller(headers: &mut HeaderMap, peer: &Peer, sender: Sender, host: O
     }
 }
 
-fn is_about_caller(name: &str) -> bool {
-    name.starts_with("x-forwarded-") || name == "x-real-ip"
+/// Whether a proxy describes its caller in the header of this lower-case name.
+pub(super) fn is_forwarding_header(name: &str) -> bool {
+    name.starts_with("x-forwarded-") || name == "x-real-ip" || name == "forwarded"
+}
+
+/// Whether `host` is one of `route.trusted_proxies`.
+pub(super) fn is_trusted(host: IpAddr, settings: &Settings) -> bool {
+    settings.trusted_proxies.iter().any(|range| range.contains(&host))
+}
+
+/// The address of the caller, for a request that came from `peer`. Each proxy appends its own caller to
+/// `X-Forwarded-For`, so the list is read from its end, and believed as far as trusted proxies have written it.
+pub(super) fn caller_behind(peer: IpAddr, headers: &HeaderMap, settings: &Settings) -> IpAddr {
+    let lines = headers.get_all(FORWARDED_FOR).iter().rev();
+    let mut hops = lines.flat_map(|line| line.as_bytes().rsplit(|byte| *byte == b','));
+
+    let mut caller = peer;
+    while is_trusted(caller, settings)
+        && let Some(earlier) = hops.next().and_then(parse_hop)
+    {
+        caller = earlier;
+    }
+    caller
+}
+
+/// Some balancers add the port.
+fn parse_hop(hop: &[u8]) -> Option<IpAddr> {
+    let text = str::from_utf8(hop).ok()?.trim();
+    let address = text.parse::<IpAddr>().or_else(|_| text.parse::<SocketAddr>().map(|it| it.ip())).ok()?;
+    Some(address.to_canonical())
 }
 
 /// Makes one line of the header `name` and of `last`.

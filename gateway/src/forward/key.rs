@@ -1,6 +1,6 @@
 //! Where a request has its key.
 
-use axum::http::{HeaderMap, HeaderName, Uri};
+use axum::http::{HeaderMap, Uri};
 use leasehold_model::InvalidValue;
 use leasehold_model::forwarding::{KeySource, Settings};
 pub(super) use leasehold_rpc::request_key::KEY;
@@ -9,9 +9,6 @@ use percent_encoding::{AsciiSet, CONTROLS, percent_decode, utf8_percent_encode};
 
 /// What [`KEY`] cannot hold as it is.
 const ENCODED: &AsciiSet = &CONTROLS.add(b'%').add(b' ');
-
-/// CGI and its heirs read this as [`KEY`].
-const KEY_WITH_UNDERSCORE: HeaderName = HeaderName::from_static("leasehold_key");
 
 /// The places that count for one request.
 #[derive(Debug, Clone, Copy)]
@@ -62,19 +59,33 @@ impl<'a> Sources<'a> {
 
     /// The path with `{key}` in place of the key. Whoever knows a key that was made at random may have access by it.
     pub(super) fn path_without_key(self, uri: &Uri, headers: &HeaderMap) -> String {
+        let path = uri.path();
+        let by_patterns = Vec::from_iter(self.listed.iter().filter_map(|source| in_path(source, path)));
+        // A key from a header, a query or a cookie may stand in the path too.
         let key = self.read(uri, headers).ok().flatten();
-        let is_key = |segment: &str| {
-            let is_at = |it: &KeySource| matches!(it, KeySource::Path(prefix) if in_path(prefix, uri) == Some(segment));
-            key.as_ref().is_some_and(|key| percent_decode(segment.as_bytes()).eq(key.bytes()))
-                || self.listed.iter().any(is_at)
-        };
-        Vec::from_iter(uri.path().split('/').map(|segment| if is_key(segment) { "{key}" } else { segment })).join("/")
+        let is_key = |segment: &str| key.as_ref().is_some_and(|key| percent_decode(segment.as_bytes()).eq(key.bytes()));
+
+        let mut shown = Vec::new();
+        let mut start = 0;
+        for segment in path.split('/') {
+            let end = start + segment.len();
+            let key_at =
+                by_patterns.iter().filter(|found| found.start <= start && end <= found.end).map(|it| it.start).min();
+            match key_at {
+                // A later segment of a key that takes the rest of the path.
+                Some(at) if at < start => {}
+                Some(_) => shown.push("{key}"),
+                None if is_key(segment) => shown.push("{key}"),
+                None => shown.push(segment),
+            }
+            start = end + 1;
+        }
+        shown.join("/")
     }
 }
 
 /// Makes [`KEY`] hold `key` and nothing else. The service and the next gateway find it there, wherever the caller had it.
 pub(super) fn write(headers: &mut HeaderMap, key: Option<&str>) {
-    headers.remove(KEY_WITH_UNDERSCORE);
     let Some(key) = key else { return drop(headers.remove(KEY)) };
     // A caller's own encoding of the key stays.
     let given = headers.get(KEY).filter(|given| percent_decode(given.as_bytes()).eq(key.bytes())).cloned();
@@ -85,7 +96,7 @@ pub(super) fn write(headers: &mut HeaderMap, key: Option<&str>) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use axum::http::Request;
+    use axum::http::{HeaderName, Request};
 
     #[test]
     fn the_gateway_finds_the_key_of_each_shared_vector_and_passes_it_on() {
@@ -105,6 +116,21 @@ mod tests {
                 }
                 Err(invalid) => assert_eq!(Some(&*invalid.field), vector["invalid"].as_str(), "{vector}"),
             }
+        }
+    }
+
+    #[test]
+    fn a_logged_path_shows_no_part_of_a_key() {
+        let listed = ["query:room", "path:/rooms/{key}", "path:/streams/{*key}"].map(|it| it.parse().unwrap());
+        for (target, shown) in [
+            ("/rooms/a/say", "/rooms/{key}/say"),
+            ("/rooms/a/b?room=b", "/rooms/{key}/{key}"),
+            ("/streams/team/7//events/", "/streams/{key}"),
+            ("/streams/", "/streams/"),
+            ("/login", "/login"),
+        ] {
+            let sources = Sources { trusts_header: false, listed: &listed };
+            assert_eq!(sources.path_without_key(&target.parse().unwrap(), &HeaderMap::new()), shown);
         }
     }
 

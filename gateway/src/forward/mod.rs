@@ -11,6 +11,7 @@
 mod access_log;
 mod call;
 mod download;
+mod error_log;
 mod head;
 mod key;
 mod length;
@@ -18,6 +19,7 @@ mod replay;
 mod spool;
 #[cfg(test)]
 mod tests;
+mod underscores;
 mod websocket;
 
 use crate::cors::CrossOrigin;
@@ -28,11 +30,13 @@ use crate::problem::{EXECUTOR, Problem};
 use crate::reachability::{self, Prober};
 use crate::retry::{Deadline, Retrier, Target, Unanswered};
 use crate::router::{Router, RouterSettings};
-use access_log::Visit;
+use access_log::{Description, Visit};
+use axum::http::request::Parts as Head;
 use axum::http::{HeaderMap, HeaderValue, Request, Response, StatusCode, Uri, header};
 use axum::response::IntoResponse;
-use call::Forwarded;
+use call::{Forwarded, Order};
 use download::Download;
+use error_log::ErrorLog;
 use futures::FutureExt;
 use futures::future::{BoxFuture, RemoteHandle, Shared};
 use head::Sender;
@@ -62,6 +66,9 @@ use websocket::Handshake;
 
 const FORWARDING_IS_OFF: &str = "call the owner, or set route.forward at this gateway";
 const NO_LEADER: &str = "this gateway finds no leader among the managers";
+
+/// How long a unit waits for the answer to a request that it has sent, unless `route.call_deadline` is set. nginx waits as long.
+const UNIT_ANSWER_TIME: Duration = Duration::from_secs(60);
 
 type Stop = Shared<BoxFuture<'static, ()>>;
 
@@ -106,7 +113,11 @@ pub struct Forwarder {
     hops: Hops,
     /// `None` without `route.buffer_uploads`.
     spool: Option<Spool>,
+    /// How long a request may take by default until it has been sent.
     deadline: Duration,
+    /// How long until its answer begins, counted from the same moment.
+    answer_time: Duration,
+    errors: ErrorLog,
     retrier: Retrier,
     stop: Stop,
     unit: Option<Unit>,
@@ -126,6 +137,14 @@ enum Port {
     },
 }
 
+/// Where a request came in, and from whom.
+#[derive(Clone, Copy)]
+struct Origin<'a> {
+    port: Port,
+    peer: &'a Peer,
+    is_websocket: bool,
+}
+
 /// An answer whose body is still to come.
 struct Answer {
     response: Response<Body>,
@@ -140,7 +159,7 @@ fn ends_with(uri: &Uri, reserved: &str) -> bool {
     std::borrow::Cow::from(percent_encoding::percent_decode_str(uri.path())).ends_with(reserved.as_bytes())
 }
 
-fn is_method_call(head: &axum::http::request::Parts) -> bool {
+fn is_method_call(head: &Head) -> bool {
     ends_with(&head.uri, CALL_PATH)
 }
 
@@ -157,7 +176,7 @@ impl Forwarder {
         let (hops, stop) = (Hops::new(router.clone(), dialer, access.security().clone(), services), stop.shared());
         let retrier = Retrier::new("forwarded requests", &RouterSettings::with_calls(limit as usize));
         let spool = settings.buffer_space_mib.map(Spool::new);
-        let (outcomes, answered) = Default::default();
+        let answer_time = if unit.is_some() && !settings.is_deadline_set { UNIT_ANSWER_TIME } else { deadline };
         Arc::new(Self {
             router,
             access,
@@ -165,11 +184,13 @@ impl Forwarder {
             hops,
             spool,
             deadline,
+            answer_time,
+            errors: ErrorLog::new(),
             retrier,
             stop,
             unit,
-            outcomes,
-            answered,
+            outcomes: Family::default(),
+            answered: OnceLock::new(),
             _reporting,
         })
     }
@@ -221,11 +242,20 @@ impl Forwarder {
         within(request.headers()).ok().flatten().unwrap_or(self.deadline)
     }
 
+    /// How long the caller of a request may read nothing of its answer.
+    #[must_use]
+    pub fn longest_pause<B>(&self, request: &Request<B>) -> Duration {
+        self.patience(request).max(download::MIN_PATIENCE)
+    }
+
     /// The answer to a request whose connection is beyond `limit`.
     #[must_use]
-    pub fn too_many_connections(limit: usize) -> Response<Body> {
-        let (resource, limit) = ("connections".to_owned(), limit as u64);
-        failure(Problem::refused(&Refusal::Overloaded { resource, used: limit, limit }).may_have_run(false))
+    pub fn too_many_connections<B>(&self, peer: &Peer, request: Request<B>, limit: usize) -> Response<Body> {
+        let limit = limit as u64;
+        let refusal = Refusal::Overloaded { resource: "connections".to_owned(), used: limit, limit };
+        let (head, _) = request.into_parts();
+        let visit = Visit::begin(&self.settings, peer, &head);
+        self.fail(Problem::refused(&refusal).may_have_run(false), peer, &head, visit)
     }
 
     /// Adds the metric `forwarded_requests`.
@@ -260,9 +290,11 @@ impl Forwarder {
         // The first gateway watches the caller's token. A new join token must not cut what it relays.
         let held = if from_gateway { HeldTokens::default() } else { self.access.held_tokens(rule, &head.headers) };
         let (handshake, body) = Handshake::of(&mut head).map_or((None, body), |(it, upload)| (Some(it), upload));
-        let request = Request::from_parts(head, if body.is_end_stream() { body } else { held.clone().guard(body) });
+        let body = if body.is_end_stream() { body } else { held.clone().guard(body) };
+
+        let origin = Origin { port, peer, is_websocket: handshake.is_some() };
         let outcome = |outcome| self.outcomes.get_or_create(&[("outcome", outcome)]).clone();
-        match self.forward((port, peer), request, handshake.is_some(), &mut visit).await {
+        match self.forward(origin, &mut head, body, &mut visit).await {
             Ok(Answer { response, from, patience }) => {
                 self.answered.get_or_init(|| outcome("answered")).inc();
                 let upgrades = response.headers().contains_key(UPGRADE);
@@ -275,24 +307,29 @@ impl Forwarder {
             }
             Err(problem) => {
                 outcome(problem.reason()).inc();
-                visit.failed(problem.reason());
-                let response = failure(problem);
-                visit.answered(response.status());
-                response
+                self.fail(problem, peer, &head, visit)
             }
         }
     }
 
+    /// The gateway's own answer to a request that no owner has answered.
+    fn fail(&self, problem: Problem, peer: &Peer, head: &Head, mut visit: Visit) -> Response<Body> {
+        self.errors.failed(&problem, &visit, || Description::of(&self.settings, peer, head));
+        visit.failed(problem.reason());
+        visit.answered(problem.status());
+        ([(FAILURE, HeaderValue::from_static(problem.reason()))], problem).into_response().map(Body::new)
+    }
+
     async fn forward(
         &self,
-        (port, peer): (Port, &Peer),
-        request: Request<Body>,
-        is_websocket: bool,
+        origin: Origin<'_>,
+        head: &mut Head,
+        mut body: Body,
         visit: &mut Visit,
     ) -> Result<Answer, Problem> {
-        let (mut head, mut body) = request.into_parts();
+        let Origin { port, peer, is_websocket } = origin;
         // M4: only an executor or a worker sends it, and that names the owner at the port for tunnels.
-        if is_method_call(&head) && (port == Port::Http || !head.headers.contains_key(EXECUTOR)) {
+        if is_method_call(head) && (port == Port::Http || !head.headers.contains_key(EXECUTOR)) {
             let what = "methods are not public; call a route of the service".to_owned();
             return Err(Problem::refused(&Refusal::UnknownMethod { what }).may_have_run(false));
         }
@@ -309,8 +346,13 @@ impl Forwarder {
         }
         let sources = self.key_sources(port, sender);
         let key = sources.read(&head.uri, &head.headers)?;
-        head::prepare(&mut head, peer, sender)?;
-        if !head::count_hop(&mut head) {
+
+        underscores::screen(&mut head.headers, &self.settings)?;
+        if sender == Sender::Caller && head::remove_forwarding_headers(&mut head.headers) {
+            self.errors.dropped_forwarding_headers(peer);
+        }
+        head::prepare(head, peer, sender)?;
+        if !head::count_hop(head) {
             return Ok(Answer {
                 response: StatusCode::NO_CONTENT.into_response().map(Body::new),
                 from: None,
@@ -329,11 +371,17 @@ impl Forwarder {
             let adding = Box::pin(length::add(&mut head.headers, body, self.spool.as_ref(), given.as_ref()));
             body = adding.await.map_err(|problem| problem.may_have_run(false))?;
         }
+
+        let answer_time = given.as_ref().map_or(self.answer_time, Deadline::within);
         let (deadline, body) = self.deadline(given, body);
+        let answer_deadline = deadline.with_time(answer_time);
         let (mut response, from) = if let Some(executor) = relayed_for {
-            (Box::pin(self.pass_on(executor, Request::from_parts(head, body), &deadline)).await?, None)
+            let request = Request::from_parts(head.clone(), body);
+            (Box::pin(self.pass_on(executor, request, &answer_deadline)).await?, None)
         } else {
-            let mut call = Forwarded::new(self, port, key.as_deref(), Replay::new(head, body, waits), visit);
+            let request = Replay::new(head, body, waits);
+            let order = Order { port, key: key.as_deref(), request, answer_deadline: &answer_deadline };
+            let mut call = Forwarded::new(self, order, visit);
             let answer = self.retrier.run(&mut call, &deadline).await;
             let (mut response, from) = answer.map_err(|ended| self.problem(port, &ended))?;
             response.headers_mut().remove(MEMBER);
@@ -371,7 +419,7 @@ impl Forwarder {
     }
 
     fn sender(&self, port: Port, peer: &Peer, headers: &HeaderMap, is_relayed: bool) -> Sender {
-        let is_trusted = |host| self.settings.trusted_proxies.iter().any(|range| range.contains(&host));
+        let is_trusted = |host| head::is_trusted(host, &self.settings);
         match port {
             Port::Tunnels { from_gateway }
                 if is_relayed && (from_gateway || self.hops.security().is_member(headers)) =>
@@ -413,12 +461,7 @@ impl Forwarder {
     }
 }
 
-/// The gateway's own answer to a request that no owner has answered.
-fn failure(problem: Problem) -> Response<Body> {
-    ([(FAILURE, HeaderValue::from_static(problem.reason()))], problem).into_response().map(Body::new)
-}
-
-/// The same for a request that lacks credentials.
+/// The gateway's own answer to a request that lacks credentials.
 fn refuse_credentials(denied: Denied) -> Response<Body> {
     ([(FAILURE, HeaderValue::from_static(denied.reason()))], unauthorized(denied)).into_response().map(Body::new)
 }

@@ -22,8 +22,8 @@ pub(super) const KEPT: usize = 64 * 1024;
 const CONTINUE_PATIENCE: Duration = Duration::from_secs(1);
 
 /// A request that can be sent again until more than [`KEPT`] bytes of its body were sent.
-pub(super) struct Replay {
-    pub(super) head: Parts,
+pub(super) struct Replay<'a> {
+    pub(super) head: &'a Parts,
     /// `None` without a body.
     recording: Option<Shared>,
     /// `None` unless the body waits for `100 Continue`.
@@ -38,6 +38,8 @@ pub(super) struct Replay {
 enum Expect {
     Caller,
     Gateway,
+    /// Nobody, so the service does not send it. The body still waits a moment, in case the service refuses it unread.
+    Nobody,
 }
 
 #[derive(Clone)]
@@ -51,9 +53,9 @@ struct Recording {
     attempt: u32,
 }
 
-impl Replay {
+impl<'a> Replay<'a> {
     /// If the caller `waits` for `100 Continue`, it gets that only when the service has sent it.
-    pub(super) fn new(head: Parts, body: Body, waits: bool) -> Self {
+    pub(super) fn new(head: &'a Parts, body: Body, waits: bool) -> Self {
         if body.is_end_stream() {
             return Self { head, recording: None, expects: None, proceed: None, repeatable: true };
         }
@@ -76,7 +78,9 @@ impl Replay {
         let Some(shared) = &self.recording else { return request };
         let proceed = self.expects.map(|expect| {
             let proceed = self.proceed.insert(Continue::default()).clone();
-            request.headers_mut().insert(header::EXPECT, HeaderValue::from_static("100-continue"));
+            if expect != Expect::Nobody {
+                request.headers_mut().insert(header::EXPECT, HeaderValue::from_static("100-continue"));
+            }
             if expect == Expect::Gateway {
                 request.headers_mut().insert(middleware::EXPECT, HeaderValue::from_static(middleware::ADDED));
             }
@@ -104,14 +108,21 @@ impl Replay {
         self.repeatable = false;
     }
 
-    /// Sends later attempts without `Expect`. Returns whether earlier ones had it.
+    /// Sends later attempts without `Expect`, but still holds their body back.
+    pub(super) fn hide_expect(&mut self) {
+        if let Some(expect) = &mut self.expects {
+            *expect = Expect::Nobody;
+        }
+    }
+
+    /// Sends later attempts without `Expect`, and their body at once. Returns whether earlier ones had it.
     pub(super) fn stop_expecting(&mut self) -> bool {
         self.expects.take().is_some()
     }
 }
 
 /// Nothing is sent again from here on, so a long upload keeps nothing. A service that has answered may still read the body.
-impl Drop for Replay {
+impl Drop for Replay<'_> {
     fn drop(&mut self) {
         self.recording.iter().for_each(|shared| shared.lock().kept = None);
         self.proceed.iter().for_each(Continue::give);

@@ -25,6 +25,11 @@ impl Deadline {
         move || *progress.lock().unwrap_or_else(PoisonError::into_inner) = Instant::now()
     }
 
+    /// Another deadline for the same call. It counts from the same moment, and starts anew with this one.
+    pub(crate) fn with_time(&self, within: Duration) -> Self {
+        Self { within, began: self.began, progress: self.progress.clone() }
+    }
+
     /// The whole time that the call was given.
     #[must_use]
     pub const fn within(&self) -> Duration {

@@ -54,14 +54,20 @@ def key_from_header(name: str = "Leasehold-Key", *, decode: bool = True) -> KeyF
 def key_from_path(pattern: str, *, allow_slash: bool = True) -> KeyFunction:
     """Takes the key from paths that begin as `pattern` does, such as `/rooms/{key}`. A `*` matches any one segment.
 
+    A pattern that ends with `{*key}` takes the rest of the path, with its slashes.
+
     Args:
         pattern: It may leave out the server's `root_path`, or the path at which the application is mounted.
         allow_slash: With `False`, a key that has `%2F` gets 400. Frameworks decode it before they match a route, so
             `/rooms/a%2Fb` has the key `a/b` and reaches the route `/rooms/{name}/b` with the name `a`.
     """
     wanted = pattern.rstrip("/").split("/")
+    takes_rest = wanted[-1] == "{*key}" and "{key}" not in wanted
+    if takes_rest:
+        wanted[-1] = "{key}"
     if wanted[0] or wanted.count("{key}") != 1:
-        raise ValueError(f"pattern must be a path with one segment {{key}}, such as /rooms/{{key}}, not {pattern!r}")
+        expected = "a path with one segment {key}, such as /rooms/{key}, or one that ends with {*key}"
+        raise ValueError(f"pattern must be {expected}, not {pattern!r}")
     index = wanted.index("{key}")
 
     def key(scope: Scope) -> str | None:
@@ -69,9 +75,10 @@ def key_from_path(pattern: str, *, allow_slash: bool = True) -> KeyFunction:
             if len(found) >= len(wanted) and all(
                 part in ("*", "{key}", unquote(segment)) for part, segment in zip(wanted, found, strict=False)
             ):
-                if not allow_slash and "/" in unquote(found[index]):
+                segments = found[index:] if takes_rest else [found[index]]
+                if not allow_slash and any("/" in unquote(segment) for segment in segments):
                     raise BadKey("path: the key has %2F; expected a key without a slash")
-                return one_key("path", [found[index]])
+                return one_key("path", [b"/".join(segments)])
         return None
 
     return key

@@ -39,10 +39,13 @@ export function keyFromHeader(name = "Leasehold-Key"): KeyFunction {
 
 /**
  * Takes the key from paths that begin as `pattern` does, such as `/rooms/{key}`. A `*` matches any one segment.
+ * A pattern that ends with `{*key}` takes the rest of the path, with its slashes.
  * Inside a router that Express has mounted, the pattern may have the mount's path or leave it out.
  */
 export function keyFromPath(pattern: string): KeyFunction {
   const wanted = String(pattern).replace(/\/$/, "").split("/");
+  const takesRest = wanted.at(-1) === "{*key}" && !wanted.includes("{key}");
+  if (takesRest) wanted[wanted.length - 1] = "{key}";
   const index = wanted.indexOf("{key}");
   if (wanted[0] !== "" || index < 0 || index !== wanted.lastIndexOf("{key}")) {
     throw new TypeError(`pattern: ${inspect(pattern)} is not accepted; expected a path such as /rooms/{key}`);
@@ -53,7 +56,8 @@ export function keyFromPath(pattern: string): KeyFunction {
     (part === segment || isWild(part) || Buffer.from(part).equals(bytesOf(unescaped(segment))));
   const segmentIn = (url: string): string | undefined => {
     const found = url.replace(/^https?:\/\/[^/?]*|[?#].*/g, "").split("/");
-    return wanted.every((part, at) => matches(part, found[at])) ? found[index] : undefined;
+    if (!wanted.every((part, at) => matches(part, found[at]))) return undefined;
+    return takesRest ? found.slice(index).join("/") : found[index];
   };
   return ({ url = "", originalUrl = url }: IncomingMessage & { originalUrl?: string }) => {
     // A pattern that begins with a wildcard would also match the mount's path.

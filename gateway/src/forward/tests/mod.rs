@@ -3,6 +3,7 @@
 mod lengths;
 mod limits;
 mod members;
+mod public_port;
 mod reachability;
 mod repeats;
 mod streams;

@@ -58,14 +58,14 @@ async fn f3_a_request_that_was_only_refused_ends_with_that_refusal_and_its_cause
     };
     for patience in [0, 2] {
         let world = World::scripted(&[Act::Refuse("HANDOFF_IN_PROGRESS", patience)]).await;
-        ends_with(world, "HANDOFF_IN_PROGRESS", "h0 says: it is loading").await;
+        ends_with(world, "HANDOFF_IN_PROGRESS", "its owner says: it is loading").await;
     }
     let world = World::scripted(&[Act::Refuse("SHARDING_NOT_READY", 0)]).await;
     world.lose_leader();
     ends_with(world, "SHARDING_NOT_READY", "no leader").await;
     let world = World::scripted(&[]).await;
     world.host(0).server = Server::Nobody;
-    ends_with(world, "UNREACHABLE", "h0 at h0:1: connection refused").await;
+    ends_with(world, "UNREACHABLE", "no connection to the executor").await;
 }
 
 #[tokio::test(start_paused = true)]

@@ -1,6 +1,6 @@
 //! Three hosts with one shard each, on an in-memory network.
 
-use crate::forward::{Forwarder, Parts};
+use crate::forward::{Forwarder, Parts, Unit};
 use crate::router::{Router, RouterSettings};
 use async_trait::async_trait;
 use axum::http::{HeaderName, Request, Response, StatusCode, request};
@@ -54,6 +54,10 @@ pub enum Act {
     Raise,
     /// Sends the body back as it comes, with the request's `Content-Length` in `x-length`.
     Echo,
+    /// Answers with the request's headers.
+    Mirror,
+    /// Middleware without a shard: it refuses a request that has `Expect`, and else answers.
+    NoShardIfExpected,
 }
 
 /// What listens at a host's address.
@@ -154,6 +158,19 @@ impl World {
 
     /// The gateway has done nothing yet.
     pub fn start(change: impl FnOnce(&mut Settings)) -> Self {
+        Self::start_in(None, change)
+    }
+
+    /// The gateway of a unit whose own executor is host 0.
+    pub async fn unit(change: impl FnOnce(&mut Settings)) -> Self {
+        let executor = Arc::new(|| Some(owner(0)));
+        let unit = Unit { health_path: "/readyz".to_owned(), executor, is_aside: Arc::new(|| false) };
+        let world = Self::start_in(Some(unit), change);
+        sleep(SECOND).await;
+        world
+    }
+
+    fn start_in(unit: Option<Unit>, change: impl FnOnce(&mut Settings)) -> Self {
         let (owners, routes) = ((0..3).map(owner).collect(), (0..3).map(owned_by).collect());
         let (cluster, manager) = ("test".parse().unwrap(), ManagerId::from_u128(1));
         let table = RoutingTable { cluster, manager, revision: Revision(1), owners, routes };
@@ -174,7 +191,7 @@ impl World {
             deadline: 30 * SECOND,
             limit: LIMIT as u32,
             stop: future::pending().boxed(),
-            unit: None,
+            unit,
         });
         Self { forwarder, manager, hosts }
     }
@@ -203,6 +220,13 @@ impl World {
         self.manager.0.send_modify(|(table, failures, _)| {
             (table.revision, table.routes[0]) = (table.revision.next(), route);
             failures.extend(failed.map(|host| Failure { executor: owner(host).executor, revision: table.revision }));
+        });
+    }
+
+    pub fn unassign_all(&self) {
+        self.manager.0.send_modify(|(table, ..)| {
+            table.revision = table.revision.next();
+            table.routes.fill(Route::Unassigned);
         });
     }
 
@@ -279,6 +303,8 @@ async fn answer(
         }
         let act =
             if host.script.len() > 1 { host.script.remove(0) } else { *host.script.first().unwrap_or(&Act::Answer(0)) };
+        let is_expected = request.headers().contains_key("expect");
+        let act = if act == Act::NoShardIfExpected && is_expected { Act::NoShard } else { act };
         if act == Act::CloseIfReused && reused {
             return Err(io::ErrorKind::ConnectionReset.into());
         }
@@ -296,7 +322,12 @@ async fn perform(act: Act, request: Request<Incoming>) -> io::Result<axum::respo
             sleep(seconds * SECOND).await;
             ().into_response()
         }
+        Act::NoShardIfExpected => {
+            let body = request.into_body().collect().await.map_err(io::Error::other)?;
+            [("x-length", body.to_bytes().len())].into_response()
+        }
         Act::CloseIfReused => ().into_response(),
+        Act::Mirror => request.headers().clone().into_response(),
         Act::Raise => (StatusCode::INTERNAL_SERVER_ERROR, r#"{"raised": true}"#).into_response(),
         Act::Echo => {
             let length = request.headers().get("content-length").map(|length| [("x-length", length.clone())]);

@@ -3,20 +3,19 @@
 use super::Peer;
 use crate::manager::Manager;
 use crate::security::client::{REASON, USER};
+use crate::server::LogBudget;
 use leasehold_model::ExecutorName;
 use leasehold_model::error::CallError;
 use std::fmt::Display;
 use std::sync::{Mutex, PoisonError};
-use std::time::Duration;
 use tokio::time::Instant;
 use tonic::Request;
 
 const TARGET: &str = "leasehold::audit";
 /// Characters that are logged of a text that a caller chose.
 const MAX_TEXT: usize = 256;
-/// Refusals that are logged in one [`WINDOW`]. Without a bound, strangers could fill the disk.
+/// Refusals that are logged in one minute.
 const MAX_REFUSALS: u32 = 600;
-const WINDOW: Duration = Duration::from_secs(60);
 
 /// A caller's text, made safe for a log line.
 pub(super) fn printable(bytes: &[u8]) -> String {
@@ -102,46 +101,12 @@ impl Drop for Line {
 
 /// Logs refused credentials at a bounded rate.
 #[derive(Debug, Default)]
-pub(super) struct RefusalLog(Mutex<Budget>);
-
-#[derive(Debug, Default)]
-struct Budget {
-    since: Option<Instant>,
-    logged: u32,
-    skipped: u64,
-}
-
-impl Budget {
-    /// If a line may be written, the number of lines that were skipped before it.
-    fn take(&mut self, now: Instant) -> Option<u64> {
-        if self.since.is_none_or(|since| now - since >= WINDOW) {
-            (self.since, self.logged) = (Some(now), 0);
-        }
-        if self.logged == MAX_REFUSALS {
-            self.skipped += 1;
-            return None;
-        }
-        self.logged += 1;
-        Some(std::mem::take(&mut self.skipped))
-    }
-}
+pub(super) struct RefusalLog(Mutex<LogBudget<MAX_REFUSALS>>);
 
 impl RefusalLog {
     pub(super) fn log(&self, peer: &Peer, route: &str, reason: &str) {
         let Some(skipped) = self.0.lock().unwrap_or_else(PoisonError::into_inner).take(Instant::now()) else { return };
         let (certificate, skipped) = (peer.certificate(), (skipped > 0).then_some(skipped));
         tracing::warn!(target: TARGET, %peer, certificate, route, reason, skipped, "credentials refused");
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn refusals_beyond_the_bound_are_counted_in_the_next_line() {
-        let (mut budget, now) = (Budget::default(), Instant::now());
-        assert_eq!((0..MAX_REFUSALS + 7).filter_map(|_| budget.take(now)).count(), MAX_REFUSALS as usize);
-        assert_eq!([budget.take(now + WINDOW), budget.take(now + WINDOW)], [Some(7), Some(0)]);
     }
 }

@@ -1,0 +1,50 @@
+//! Keeps a caller from posing as a proxy by a header name with underscores.
+//!
+//! WSGI, CGI and their relatives read `X_Auth_User` and `X-Auth-User` as one header, while a proxy that sets or removes one
+//! spelling lets the other pass. The *dashed form* of a name has a dash for each underscore.
+
+use super::head::is_forwarding_header;
+use axum::http::{HeaderMap, HeaderName};
+use leasehold_model::InvalidValue;
+use leasehold_model::forwarding::{KeySource, Settings};
+use std::collections::BTreeMap;
+
+/// The names of all our own headers begin with this.
+const OWN_PREFIX: &str = "leasehold-";
+
+/// Drops the names with underscores that the service must not get (F12).
+///
+/// # Errors
+/// Two of the remaining names have the same dashed form and different values. Nobody can tell which is the proxy's.
+pub(super) fn screen(headers: &mut HeaderMap, settings: &Settings) -> Result<(), InvalidValue> {
+    let with_underscores = Vec::from_iter(headers.keys().filter(|name| name.as_str().contains('_')).cloned());
+    // The first name that stays, by its dashed form.
+    let mut kept = BTreeMap::<String, HeaderName>::new();
+
+    for name in with_underscores {
+        let dashed = name.as_str().replace('_', "-");
+        let is_reserved = is_forwarding_header(&dashed) || dashed.starts_with(OWN_PREFIX);
+        if (is_reserved || settings.drops_underscores) && !holds_key(settings, &name) {
+            headers.remove(name);
+            continue;
+        }
+
+        check_agreement(headers, &name, &dashed)?;
+        let first = kept.entry(dashed).or_insert_with(|| name.clone());
+        check_agreement(headers, &name, first.as_str())?;
+    }
+    Ok(())
+}
+
+fn holds_key(settings: &Settings, name: &HeaderName) -> bool {
+    settings.keys.iter().any(|source| matches!(source, KeySource::Header(listed) if name == listed.as_str()))
+}
+
+/// The error leaves the values out, because they may be secrets.
+fn check_agreement(headers: &HeaderMap, name: &HeaderName, other: &str) -> Result<(), InvalidValue> {
+    if !headers.contains_key(other) || headers.get_all(name) == headers.get_all(other) {
+        return Ok(());
+    }
+    let accepted = "one spelling of this name, or the same value in each";
+    Err(InvalidValue::new(name.as_str(), format!("another value than in {other}"), accepted))
+}

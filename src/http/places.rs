@@ -1,0 +1,324 @@
+//! Decides which connections a listener serves, when more are open than `limits.connections` allows.
+//!
+//! Each served connection holds a *place*. A connection is *busy* while a request, an answer or a WebSocket is under way
+//! on it, and *idle* otherwise. When no place is free, a new connection gets that of the connection that has been idle
+//! longest, provided that this is at least [`MIN_IDLE`]. If there is none, the new connection waits.
+//!
+//! A listener accepts [`SPARE`] connections beyond its limit. On a port that a service shares with probes, these are read:
+//!
+//! | request on a connection without a place | answer |
+//! | --- | --- |
+//! | `/livez`, `/readyz`, `/metrics` | at once |
+//! | any other | once it has a place; 429 if [`MAX_WAITING`] wait already, or at its deadline |
+//! | none within [`MIN_IDLE`] | the connection is closed |
+//!
+//! Requests touch only their own connection's state. The list of all connections is brought up to date when a place is
+//! needed, so a port that is not full pays nothing for it.
+
+use std::collections::BTreeMap;
+use std::pin::pin;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, SetOnce};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
+
+/// How many connections are accepted beyond the limit.
+pub(super) const SPARE: usize = 192;
+/// How many requests may wait on them. The other spare connections turn over quickly.
+const MAX_WAITING: usize = 64;
+/// How long a connection must be idle before it is closed for lack of places. Until then its next request is likely.
+pub(super) const MIN_IDLE: Duration = Duration::from_secs(1);
+
+/// The places of one listener.
+pub(super) struct Places {
+    limit: usize,
+    free: Arc<Semaphore>,
+    queue: Semaphore,
+    next_id: AtomicU64,
+    /// The connections that hold a place, by a time and their id. None has been idle since before its time.
+    /// Lock this before the state of a connection.
+    holders: Mutex<BTreeMap<(Instant, u64), Arc<Connection>>>,
+}
+
+struct Connection {
+    id: u64,
+    state: Mutex<State>,
+    /// Set when its place is given to another connection.
+    evicted: SetOnce<()>,
+}
+
+struct State {
+    place: Option<OwnedSemaphorePermit>,
+    /// How many [`Busy`] guards exist.
+    busy: usize,
+    /// When the last of them was dropped.
+    idle_since: Instant,
+    /// Its time in [`Places::holders`], while it has a place.
+    listed_at: Instant,
+}
+
+impl Places {
+    pub(super) fn new(limit: usize) -> Arc<Self> {
+        Arc::new(Self {
+            limit,
+            free: Arc::new(Semaphore::new(limit)),
+            queue: Semaphore::new(MAX_WAITING),
+            next_id: AtomicU64::new(0),
+            holders: Mutex::default(),
+        })
+    }
+
+    /// Frees the place of the connection that has been idle longest, and tells it to close (F11).
+    /// If none has been idle long enough, the error is the earliest time at which that can change.
+    fn evict(&self) -> Result<(), Instant> {
+        let now = Instant::now();
+        let mut holders = lock(&self.holders);
+
+        while let Some(first) = holders.first_entry() {
+            let (listed_at, id) = *first.key();
+            if now < listed_at + MIN_IDLE {
+                return Err(listed_at + MIN_IDLE);
+            }
+
+            let connection = first.remove();
+            let mut state = lock(&connection.state);
+            if state.busy == 0 && state.idle_since <= listed_at {
+                state.place = None;
+                connection.evicted.set(()).ok();
+                return Ok(());
+            }
+
+            // The connection has worked since it was listed, so it moves back in the list.
+            state.listed_at = if state.busy == 0 { state.idle_since } else { now };
+            holders.insert((state.listed_at, id), Arc::clone(&connection));
+        }
+        Err(now + MIN_IDLE)
+    }
+}
+
+/// One connection's claim to a place, which it may not have yet. Dropping it frees the place.
+pub(super) struct Admission {
+    places: Arc<Places>,
+    connection: Arc<Connection>,
+    /// Held by the request that waits for the place. The other requests of an HTTP/2 connection wait for that one.
+    turn: tokio::sync::Mutex<()>,
+}
+
+impl Admission {
+    pub(super) fn new(places: &Arc<Places>) -> Self {
+        let now = Instant::now();
+        let connection = Connection {
+            id: places.next_id.fetch_add(1, Ordering::Relaxed),
+            state: Mutex::new(State { place: None, busy: 0, idle_since: now, listed_at: now }),
+            evicted: SetOnce::new(),
+        };
+
+        let admission = Self { places: Arc::clone(places), connection: Arc::new(connection), turn: Default::default() };
+        admission.has_place();
+        admission
+    }
+
+    /// Takes a free place if the connection has none. Returns whether it has one now.
+    pub(super) fn has_place(&self) -> bool {
+        if lock(&self.connection.state).place.is_some() {
+            return true;
+        }
+        let Ok(place) = Arc::clone(&self.places.free).try_acquire_owned() else { return false };
+        self.hold(place);
+        true
+    }
+
+    /// Like [`Self::has_place`], but closes an idle connection if no place is free.
+    fn make_room(&self) -> bool {
+        // A freed place goes first to those who wait already, so one eviction may not be enough.
+        while !self.has_place() {
+            if self.places.evict().is_err() {
+                return false;
+            }
+        }
+        true
+    }
+
+    fn hold(&self, place: OwnedSemaphorePermit) {
+        let mut holders = lock(&self.places.holders);
+        let mut state = lock(&self.connection.state);
+        if state.place.is_some() {
+            return;
+        }
+
+        // Time spent without a place does not count as idle: a request may have been waiting unread.
+        state.idle_since = Instant::now();
+        state.listed_at = state.idle_since;
+        state.place = Some(place);
+        holders.insert((state.listed_at, self.connection.id), Arc::clone(&self.connection));
+    }
+
+    /// Waits until the connection has a place, in the order of arrival.
+    pub(super) async fn take_place(&self) {
+        let _turn = self.turn.lock().await;
+        if self.make_room() {
+            return;
+        }
+
+        let mut freed = pin!(Arc::clone(&self.places.free).acquire_owned());
+        let mut next_eviction = Instant::now();
+        loop {
+            tokio::select! {
+                biased;
+                place = &mut freed => return self.hold(place.expect("the semaphore is never closed")),
+                () = sleep_until(next_eviction) => next_eviction = self.places.evict().err().unwrap_or_else(Instant::now),
+            }
+        }
+    }
+
+    /// Waits for a place on behalf of a request. If too many wait or none comes in time, the error is the limit.
+    pub(super) async fn take_place_within(&self, patience: Duration) -> Result<(), usize> {
+        if self.make_room() {
+            return Ok(());
+        }
+        let _queued = self.places.queue.try_acquire().map_err(|_| self.places.limit)?;
+        timeout(patience, self.take_place()).await.map_err(|_| self.places.limit)
+    }
+
+    /// Marks the connection as busy until the guard is dropped.
+    pub(super) fn busy(&self) -> Busy {
+        lock(&self.connection.state).busy += 1;
+        Busy(Arc::clone(&self.connection))
+    }
+
+    /// Resolves when the connection should close: it is idle and finds no place, or it has lost its place to another.
+    pub(super) async fn unwanted(&self) {
+        while !self.has_place() && !self.connection.evicted.initialized() {
+            sleep(MIN_IDLE).await;
+            if self.idle_time().is_some() && !self.make_room() {
+                return;
+            }
+        }
+        self.connection.evicted.wait().await;
+    }
+
+    /// Resolves when the connection has lost its place or found none, and has been idle for [`MIN_IDLE`].
+    pub(super) async fn abandoned(&self) {
+        self.unwanted().await;
+        loop {
+            sleep(MIN_IDLE).await;
+            if self.idle_time().is_some_and(|idle| idle >= MIN_IDLE) {
+                return;
+            }
+        }
+    }
+
+    /// `None` while the connection is busy.
+    fn idle_time(&self) -> Option<Duration> {
+        let state = lock(&self.connection.state);
+        (state.busy == 0).then(|| state.idle_since.elapsed())
+    }
+}
+
+impl Drop for Admission {
+    fn drop(&mut self) {
+        let mut holders = lock(&self.places.holders);
+        let mut state = lock(&self.connection.state);
+        holders.remove(&(state.listed_at, self.connection.id));
+        state.place = None;
+    }
+}
+
+/// Keeps a connection from counting as idle.
+pub(super) struct Busy(Arc<Connection>);
+
+impl Drop for Busy {
+    fn drop(&mut self) {
+        let mut state = lock(&self.0.state);
+        state.busy -= 1;
+        state.idle_since = Instant::now();
+    }
+}
+
+impl Clone for Busy {
+    fn clone(&self) -> Self {
+        lock(&self.0.state).busy += 1;
+        Self(Arc::clone(&self.0))
+    }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use rand::prelude::*;
+
+    /// What the test knows of a connection that has a place.
+    struct Holder {
+        admission: Admission,
+        requests: Vec<Busy>,
+        idle_since: Instant,
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn f11_a_newcomer_gets_the_place_of_the_longest_idle_connection_and_never_of_a_busy_or_recent_one() {
+        const LIMIT: usize = 5;
+        let mut evictions = 0;
+        for seed in 0..100 {
+            let mut random = StdRng::seed_from_u64(seed);
+            let places = Places::new(LIMIT);
+            let mut holders = Vec::<Holder>::new();
+            for _ in 0..200 {
+                sleep(Duration::from_millis(random.random_range(1..300))).await;
+                let chosen = random.random_range(0..LIMIT);
+                match (random.random_range(0..10), holders.get_mut(chosen)) {
+                    (0..2, Some(holder)) => holder.requests.push(holder.admission.busy()),
+                    (2..5, Some(holder)) if !holder.requests.is_empty() => {
+                        holder.requests.pop();
+                        holder.idle_since = Instant::now();
+                    }
+                    (5, Some(_)) => drop(holders.remove(chosen)),
+                    _ => {
+                        let may_go = |it: &&Holder| it.requests.is_empty() && it.idle_since.elapsed() >= MIN_IDLE;
+                        let longest_idle = holders.iter().filter(may_go).min_by_key(|it| it.idle_since);
+                        let is_full = holders.len() == LIMIT;
+                        let expected = if is_full { longest_idle.map(|it| it.admission.connection.id) } else { None };
+
+                        let admission = Admission::new(&places);
+                        let has_place = admission.make_room();
+
+                        let evicted = holders.extract_if(.., |it| it.admission.connection.evicted.initialized());
+                        let evicted = Vec::from_iter(evicted.map(|it| it.admission.connection.id));
+                        assert_eq!(evicted, Vec::from_iter(expected), "seed {seed}");
+                        assert_eq!(has_place, !is_full || expected.is_some(), "seed {seed}");
+                        evictions += evicted.len();
+                        if has_place {
+                            holders.push(Holder { admission, requests: Vec::new(), idle_since: Instant::now() });
+                        }
+                    }
+                }
+                assert_eq!(lock(&places.holders).len(), holders.len(), "seed {seed}");
+            }
+        }
+        assert!(evictions > 1000, "{evictions}");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn f11_a_waiting_request_gets_a_place_a_second_after_a_connection_has_turned_idle() {
+        let places = Places::new(1);
+        let holder = Admission::new(&places);
+        let request = holder.busy();
+        let began = Instant::now();
+        tokio::spawn(async move {
+            sleep(Duration::from_millis(5500)).await;
+            drop(request);
+        });
+
+        let newcomer = Admission::new(&places);
+        assert_eq!(newcomer.take_place_within(Duration::from_secs(3)).await, Err(1));
+        let two_streams = [(); 2].map(|()| newcomer.take_place_within(Duration::from_secs(30)));
+        assert_eq!(futures::future::join_all(two_streams).await, [Ok(()), Ok(())]);
+
+        assert_eq!(began.elapsed(), Duration::from_millis(6500));
+        assert!(!holder.has_place());
+    }
+}
