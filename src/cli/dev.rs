@@ -10,6 +10,7 @@ use crate::unit::{Inherited, find_program, worker_variables};
 use crate::up::database_url;
 use clap::ArgGroup;
 use leasehold_config::{ManagerConfig, Sources, load_with_security, typed};
+use leasehold_model::forwarding::KeySource;
 use leasehold_model::quota::{Definitions, QuotaChange};
 use leasehold_model::{Address, ExecutorName};
 use leasehold_rpc::manager::Manager;
@@ -18,6 +19,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Instant;
 use tokio::sync::Mutex;
+
+/// Warnings, and the lines of `route.access_log`, which exist only if the user has asked for them.
+const DEFAULT_LOG: &str = "warn,leasehold::access=info";
 
 /// What to run.
 #[derive(Debug, Clone, clap::Args)]
@@ -104,7 +108,9 @@ enum Ask {
 /// # Errors
 /// What could not start, or what the running `dev` refused.
 pub(super) async fn run(options: DevOptions, config: &ConfigOptions, log: &LogOptions) -> Result<Exit, Failure> {
-    init_logging(log, QUIET)?;
+    let given = log.filter.as_deref().filter(|text| !text.is_empty());
+    init_logging(&LogOptions { filter: Some(given.unwrap_or(DEFAULT_LOG).to_owned()), ..*log }, QUIET)?;
+
     match options.ask {
         None => serve(options, config).await,
         Some(_) if config.is_given() => Err(Failure::new(Exit::Usage, "--config and --set are for the dev that runs")),
@@ -256,15 +262,17 @@ fn banner(plan: &Plan, copies: usize, cluster: &Cluster, transport: &Transport, 
         let processes = if copies > 1 { format!("{copies} processes") } else { "one process".to_owned() };
         (
             format!("a manager, a gateway and {processes} of your application serve {shards} shards"),
-            format!("curl {url}/alice{kill}\n  {me} objects list {at}"),
+            format!("{}{kill}\n  {me} objects list {at}", example_request(&url, cluster.keys.first())),
         )
     } else if *executors == 0 {
+        let key_header = KeySource::Header("Leasehold-Key".to_owned());
+        let request = example_request(&url, Some(cluster.keys.first().unwrap_or(&key_header)));
         // The manager is asked for the owner, because `--key` may forward every path of the gateway.
         (
             format!("a manager and a gateway wait for your service to hold {shards} shards"),
             format!(
                 "# Start your service, and let it join {}. Then:\
-                 \n  curl -H 'Leasehold-Key: alice' {url}/alice\n  curl {scheme}://{}/v1/where/alice",
+                 \n  {request}\n  curl {scheme}://{}/v1/where/alice",
                 manager.grpc, manager.http
             ),
         )
@@ -290,6 +298,20 @@ fn banner(plan: &Plan, copies: usize, cluster: &Cluster, transport: &Transport, 
         gateway.http,
         folder.display(),
     )
+}
+
+/// A command that sends a request with the key `alice` in the place that `source` names.
+fn example_request(url: &str, source: Option<&KeySource>) -> String {
+    match source {
+        Some(KeySource::Path(prefix) | KeySource::RestOfPath(prefix)) => {
+            let segments = prefix.iter().map(|segment| if segment == "*" { "any" } else { segment });
+            format!("curl {url}/{}", Vec::from_iter(segments.chain(["alice"])).join("/"))
+        }
+        Some(KeySource::Query(name)) => format!("curl '{url}/?{name}=alice'"),
+        Some(KeySource::Cookie(name)) => format!("curl -b '{name}=alice' {url}/"),
+        Some(KeySource::Header(name)) => format!("curl -H '{name}: alice' {url}/alice"),
+        Some(_) | None => format!("curl {url}/alice"),
+    }
 }
 
 /// How this binary is called from here: by its name if it is on the path, otherwise by where it is.

@@ -79,7 +79,12 @@ fn shown(plan: &Plan) -> Vec<ShownValue> {
         HungAfter::Never => "never".to_owned(),
     };
     let own = [
-        ("up.public", plan.gateway.config.listen.http.to_string(), "--port", "the port for the load balancer"),
+        (
+            "up.public",
+            plan.gateway.config.listen.http.to_string(),
+            "--port",
+            "the port for the load balancer, at the address of --bind",
+        ),
         ("up.address", plan.place.host.clone(), "--address, or found", "where other units reach this one"),
         ("up.application", plan.application_port().0.to_string(), "--cluster-port + 2", "its HOST and PORT"),
         ("up.copies", plan.options.copies.to_string(), "--copies", "further ones listen from --cluster-port + 4 on"),

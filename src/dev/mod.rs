@@ -19,12 +19,13 @@ use crate::cli::{Exit, Failure};
 use crate::http::UnitMetrics;
 use crate::serve::gateway::{GatewayProcess, service_dialer};
 use crate::serve::manager::ManagerProcess;
-use crate::unit::join_options;
+use crate::unit::{Statuses, join_options};
 use executor::ExecutorThread;
 use futures::future::{join_all, try_join_all};
 use leasehold_agents::agent_type::resolve_uses;
 use leasehold_config::{ExecutorConfig, Loaded};
 use leasehold_model::ExecutorName;
+use leasehold_model::forwarding::KeySource;
 use leasehold_model::status::Detail;
 use leasehold_model::unit::JoinOptions;
 use leasehold_rpc::channel::Dialer;
@@ -33,8 +34,7 @@ use leasehold_rpc::security::Security;
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
@@ -63,7 +63,10 @@ pub struct Cluster {
     security: Security,
     /// What a worker of the application connects with.
     worker: Option<JoinOptions>,
-    has_started: Arc<AtomicBool>,
+    /// How the application's copies are doing, once all have started.
+    started: Arc<OnceLock<Statuses>>,
+    /// Where the gateway finds a request's key.
+    pub(crate) keys: Vec<KeySource>,
 }
 
 enum Slot {
@@ -126,12 +129,13 @@ impl Cluster {
         let types = resolve_uses(&AgentTypes::new(shipped()).with_uses(&setup.uses));
         let types = types.map_err(|why| Failure::new(Exit::Usage, format!("--uses {why}")))?;
         let (manager, name) = setup.manager(plan).await?;
-        let has_started = Arc::default();
+        let started = Arc::default();
         let metrics = Arc::new(UnitMetrics { manager: Some(manager.metrics.clone()), copies: Default::default() });
-        let (gateway, loaded) = setup.gateway(plan, manager.grpc, &has_started, &metrics).await?;
+        let (gateway, loaded) = setup.gateway(plan, manager.grpc, &started, &metrics).await?;
         let worker = setup.program.as_ref().map(|program| join_options(&loaded, name.as_str(), &program.store));
         let (executors, security) = (BTreeMap::new(), setup.security.clone());
-        let mut cluster = Self { manager, gateway, executors, types, security, worker, has_started };
+        let keys = loaded.forwarding.keys.clone();
+        let mut cluster = Self { manager, gateway, executors, types, security, worker, started, keys };
         for name in (1..=plan.executors).map(executor_name) {
             let config = Box::new(setup.executor(plan, &name, cluster.manager.grpc)?);
             cluster.executors.insert(name.clone(), Slot::Agents { config, running: None });
@@ -160,7 +164,7 @@ impl Cluster {
     /// Waits until each copy of the application has settled, and lets the health path say so. It fails if one ends first.
     pub(crate) async fn application_ready(&self) -> Result<(), Failure> {
         try_join_all(self.copies().map(|(name, copy)| copy.ready(name))).await?;
-        self.has_started.store(true, Ordering::Release);
+        self.started.get_or_init(|| Statuses::of(self.copies().map(|(_, copy)| &copy.application)));
         Ok(())
     }
 

@@ -6,13 +6,12 @@ use crate::cli::{Exit, Failure};
 use crate::http::UnitMetrics;
 use crate::serve::gateway::{GatewayProcess, Public};
 use crate::serve::manager::ManagerProcess;
-use crate::unit::{GATEWAY_DEFAULTS, Settings};
+use crate::unit::{GATEWAY_DEFAULTS, Settings, Statuses};
 use leasehold_config::{Configuration, ExecutorConfig, GatewayConfig, Loaded, ManagerConfig, Sources};
 use leasehold_model::{ClusterName, ExecutorName};
 use leasehold_rpc::security::Security;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 
 #[derive(Default)]
 pub(crate) struct Setup {
@@ -88,7 +87,7 @@ impl Setup {
         &self,
         plan: &Plan,
         manager: SocketAddr,
-        has_started: &Arc<AtomicBool>,
+        copies: &Arc<OnceLock<Statuses>>,
         metrics: &Arc<UnitMetrics>,
     ) -> Result<(GatewayProcess, Loaded<GatewayConfig>), Failure> {
         let start = async |[grpc, http, api]: [SocketAddr; 3]| {
@@ -97,15 +96,18 @@ impl Setup {
             let fixed = fixed.map(|(key, address)| (key, address.to_string()));
             let api = (self.keyless || self.program.is_some()).then(|| ("listen.api", api.to_string()));
             let loaded = self.load(plan, api.as_slice(), &fixed)?;
-            let has_started = Arc::clone(has_started);
-            let not_ready =
-                move || (!has_started.load(Ordering::Acquire)).then(|| "the application is starting".to_owned());
+
+            let started = Arc::clone(copies);
+            let not_ready = move || started.get().is_none().then(|| "the application is starting".to_owned());
+            // A development server such as Vite's knows only the pages that its own process has served.
+            let started = Arc::clone(copies);
+            let executor = move || started.get()?.same_serving();
             let public = self.program.as_ref().map(|_| Public {
                 is_aside: Arc::new(|| false),
                 security: Security::default(),
                 health_path: "/readyz".to_owned(),
                 not_ready: Arc::new(not_ready),
-                executor: Arc::new(|| None),
+                executor: Arc::new(executor),
                 metrics: Arc::clone(metrics),
             });
             let gateway = GatewayProcess::launch_for(public, &loaded, &self.security).await?;

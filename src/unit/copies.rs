@@ -21,7 +21,7 @@ impl Copies {
     }
 
     pub(crate) fn statuses(&self) -> Arc<Statuses> {
-        Arc::new(Statuses { all: self.0.iter().map(Application::status).collect(), turns: AtomicUsize::new(0) })
+        Arc::new(Statuses::of(&self.0))
     }
 
     pub(crate) fn metrics_sockets(&self) -> Vec<PathBuf> {
@@ -43,9 +43,16 @@ impl Copies {
 pub(crate) struct Statuses {
     all: Vec<watch::Receiver<Status>>,
     turns: AtomicUsize,
+    /// The index of the copy that [`Self::same_serving`] has chosen.
+    chosen: AtomicUsize,
 }
 
 impl Statuses {
+    pub(crate) fn of<'a>(copies: impl IntoIterator<Item = &'a Application>) -> Self {
+        let all = copies.into_iter().map(Application::status).collect();
+        Self { all, turns: AtomicUsize::new(0), chosen: AtomicUsize::new(0) }
+    }
+
     /// U13: the unit is ready while one copy is, once each has been.
     pub(crate) fn not_ready(&self) -> Option<String> {
         let is_one_ready = self.any(|status| status.not_ready().is_none());
@@ -82,5 +89,17 @@ impl Statuses {
         let serving = || self.all.iter().filter(|status| status.borrow().serves());
         let turn = self.turns.fetch_add(1, Ordering::Relaxed).checked_rem(serving().count())?;
         serving().nth(turn)?.borrow().serving()
+    }
+
+    /// The same executor for every request without a key, for as long as it serves.
+    pub(crate) fn same_serving(&self) -> Option<Owner> {
+        let chosen = self.chosen.load(Ordering::Relaxed);
+        for index in (chosen..self.all.len()).chain(0..chosen) {
+            if let Some(executor) = self.all[index].borrow().serving() {
+                self.chosen.store(index, Ordering::Relaxed);
+                return Some(executor);
+            }
+        }
+        None
     }
 }

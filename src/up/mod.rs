@@ -247,7 +247,7 @@ impl Plan {
         let manager = &self.manager.config.listen;
         let mut ports = Vec::new();
         if !self.options.worker {
-            ports.push(("set --port or PORT", self.gateway.config.listen.http));
+            ports.push(("set --port or PORT, or --bind", self.gateway.config.listen.http));
             ports.extend(self.application_ports().map(|(port, _)| ("set --cluster-port", port)));
         }
         if self.place.runs_manager() {

@@ -11,7 +11,7 @@ use leasehold_hold::unit_folders::UnitFolders;
 use leasehold_model::{Address, ClusterName};
 use leasehold_persistence::election::ClusterValues;
 use std::ffi::OsString;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -49,6 +49,9 @@ pub(crate) struct Options {
     /// The public port, for the load balancer
     #[arg(long, env = "PORT", default_value_t = 8080, value_parser = number::<u16>(0, u16::MAX))]
     port: u16,
+    /// The IP address of the public port, such as 127.0.0.1 behind a proxy on this machine [default: every interface]
+    #[arg(long, value_name = "IP", env = "LEASEHOLD_BIND", value_parser = ip_address)]
+    bind: Option<IpAddr>,
     /// Where a request has its key, such as path:/rooms/{key} (may be repeated)
     #[arg(long, value_name = "SOURCE", env = "LEASEHOLD_KEY", value_delimiter = ',', value_parser = key_source)]
     key: Vec<String>,
@@ -107,6 +110,11 @@ pub(crate) struct Options {
 fn stop_time(text: &str) -> Result<Duration, String> {
     let accepted = Duration::from_secs(5)..=Duration::from_secs(3600);
     Some(typed::duration(text)?).filter(|time| accepted.contains(time)).ok_or_else(|| "expected 5s to 1h".to_owned())
+}
+
+fn ip_address(text: &str) -> Result<IpAddr, &'static str> {
+    let bare = text.trim().trim_matches(['[', ']']);
+    bare.parse().map_err(|_| "expected an IP address without a port, such as 127.0.0.1 or ::1")
 }
 
 fn path(text: &str) -> Result<String, &'static str> {
@@ -219,7 +227,7 @@ impl Plan {
         let (leadership, listen) = (manager.config.leadership.as_ref(), manager.config.listen.grpc);
         let own = leadership.map(|it| it.reached_at(listen)).transpose()?.filter(|_| place.peers.is_empty());
         settings.set_defaults([("route.managers", list(own.as_ref().map_or(&place.peers, std::slice::from_ref)))]);
-        let public = SocketAddr::new(address::everywhere(), options.port).to_string();
+        let public = SocketAddr::new(options.bind.unwrap_or_else(address::everywhere), options.port).to_string();
         // Only agents are called by gRPC.
         let fixed =
             [("listen.http", public), ("listen.grpc", "127.0.0.1:0".to_owned()), ("cluster.name", cluster.to_string())];

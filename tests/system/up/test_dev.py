@@ -3,6 +3,7 @@
 import json
 import re
 import select
+import shlex
 import signal
 import time
 
@@ -12,6 +13,7 @@ from system.up.programs import APP, KEY, VISITS, key_in, visit
 from testbed import commands
 from testbed.calls import answer, call, send
 from testbed.clusters.base import Cluster
+from testbed.marks import slow
 from testbed.ports import free_port
 from testbed.processes import Child
 from testbed.waiting import poll, wait_for
@@ -59,7 +61,7 @@ def dev(folder):
 
 
 def test_u8_dev_runs_the_application_twice_and_kills_and_starts_it(dev):
-    dev.start(*KEY, "--set", "route.access_log=true", "--log", "info", *APP, DATABASE_URL="postgres://127.0.0.1:1/unused")
+    dev.start(*KEY, "--set", "route.access_log=true", *APP, DATABASE_URL="postgres://127.0.0.1:1/unused")
     assert dev.executors() == {"executor-1": 32, "executor-2": 32}
     variables = call(dev.address, "GET /metrics").value["variables"]
     assert variables["HOST"] == "127.0.0.1" and json.loads(variables["LEASEHOLD_JOIN"])["store"].startswith("sqlite:")
@@ -78,6 +80,28 @@ def test_u8_dev_runs_the_application_twice_and_kills_and_starts_it(dev):
     left = dev.adopt_children(dev.process)
     dev.stop("dev")
     assert len(left) >= 2 and all(it.has_ended() for it in left)
+
+
+def test_u8_requests_without_a_key_stay_with_one_copy_while_it_is_ready(dev):
+    def copies_that_answer():
+        return {call(dev.address, "GET /page").value["pid"] for _ in range(20)}
+
+    dev.start(*KEY, *APP)
+    assert copies_that_answer() == {dev.pid_of(dev.key_of("executor-1"))}
+    commands.output(dev.control("kill", "executor-1"))
+    second = copies_that_answer()
+    commands.output(dev.control("start", "executor-1"))
+    wait_for("its share", lambda: dev.executors() == {"executor-1": 32, "executor-2": 32}, 0.2)
+    assert copies_that_answer() == second == {dev.pid_of(dev.key_of("executor-2"))}
+
+
+@pytest.mark.parametrize(
+    "source", ["path:/api/*/streams/{*key}", *map(slow, ("path:/rooms/{key}", "query:room", "cookie:sid", "header:X-Room"))]
+)
+def test_u8_the_request_that_dev_suggests_has_a_key(dev, source):
+    dev.start("--copies", 1, "--key", source, *APP)
+    suggestion = re.search(r"curl .*", dev.process.log.read_text())[0]
+    assert json.loads(commands.run(*shlex.split(suggestion), "--silent", "--noproxy", "*"))["key"] == "alice"
 
 
 @pytest.mark.slow

@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from system.up.programs import about, key_of
+from system.up.programs import APP, KEY, about, key_of
 from testbed.calls import call
 from testbed.commands import run
 
@@ -102,3 +102,39 @@ def test_u6_without_peers_every_unit_is_a_manager_and_status_says_what_that_cost
     assert len(status["managers"]) == 2
     [note] = [str(it) for it in status["notes"] if "--peers" in str(it)]
     assert all(word in note for word in ("database is away", "sessions", "asynchronous")), note
+
+
+def test_f11_bind_keeps_the_public_port_from_other_addresses(units):
+    unit = units.up("a", "--bind", "127.0.0.1", *APP).await_ready()
+    with pytest.raises(ConnectionRefusedError):
+        call(f"127.0.0.2:{unit.port}", "GET /readyz")
+    assert "--bind" in units.up("b", "--bind", "localhost:80", *APP).refusal(64)
+
+
+def test_f13_the_log_has_what_the_caller_is_not_told(units):
+    settings = ("--set=route.access_log=true", "--set=route.trusted_proxies=127.0.0.1")
+    unit = units.up("a", *KEY, *settings, *APP).await_ready()
+    proxied = {"X_Forwarded_For": "192.0.2.66, 192.0.2.7", "X_Request_Id": "r-4711"}
+    answer = call(unit.public, "GET /visits/secret?sleep_ms=300", Leasehold_Timeout="100ms", **proxied)
+    assert answer.status in (503, 504) and "127.0.0.1" not in answer.text + str(answer.headers)
+
+    unit.await_output("leasehold::access")
+    for mark in ("the gateway answered a request with an error", "leasehold::access"):
+        [line] = [it for it in unit.output().splitlines() if mark in it]
+        assert all(it in line for it in ("caller=192.0.2.7 ", "r-4711", "/visits/{key}", "owner=127.0.0.1-")), line
+        assert "secret" not in line
+
+    for _ in range(50):
+        assert call(unit.public, "GET /", Leasehold_Timeout="never").status == 400
+    about(unit, "/last")
+    unit.await_output('path="/last"')
+    assert sum("WARN" in it and "INVALID_FIELD" in it for it in unit.output().splitlines()) == 10
+    assert "route.trusted_proxies" not in unit.output()
+
+
+def test_f13_dropped_forwarding_headers_get_one_warning_that_names_the_setting(pair):
+    unit = pair.units["a"]
+    for _ in range(5):
+        assert about(unit, X_Forwarded_Proto="https")["url"].startswith("http://")
+    unit.await_output("route.trusted_proxies")
+    assert unit.output().count("route.trusted_proxies") == 1
