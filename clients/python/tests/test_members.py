@@ -84,3 +84,21 @@ async def a_long_body_without_a_key_is_refused_unread_while_no_shard_is_served()
         assert (await client.get("/", headers=headers)).headers["leasehold-shard"] == "none"
         await test.assign(0)
         assert (await client.get("/", headers=headers)).status_code == 200
+
+
+@pytest.mark.parametrize("root_path", ["", "/shop"])
+async def only_successful_probes_are_left_out_of_the_access_log(caplog, root_path):
+    app = FastAPI()
+    app.get("/", status_code=204)(lambda: None)
+    caplog.set_level("INFO", "uvicorn.access")
+
+    async with (
+        TestShards(Recorder(), 1) as test,
+        calling(ShardMiddleware(app, test.shards), lifespan="off", root_path=root_path) as client,
+    ):
+        own = (await client.get(f"/?next={PROBE}")).headers[MEMBER]
+        assert (await client.get(PROBE, headers={MEMBER: own})).status_code == 204
+        await client.get(PROBE, headers={MEMBER: "another"})
+
+    lines = [it.getMessage().partition(" - ")[2] for it in caplog.records if it.name == "uvicorn.access"]
+    assert lines == [f'"GET {root_path}/?next={PROBE} HTTP/1.1" 204', f'"GET {root_path}{PROBE} HTTP/1.1" 421']

@@ -11,10 +11,11 @@ from ._core.errors import milliseconds
 from ._core.interface import Lifecycle
 from ._core.not_mine import NotMine, no_shard
 from ._core.responses import PROBLEM_HEADERS, problem_body
-from ._http import calls, django, starlette
+from ._http import calls, django, probes, starlette
 from ._http.entered import EnteredRequest
 from ._http.keys import KEY_HEADER, BadKey, gateway_key, header_values, one_key, paths
 from ._http.lifespan import Lifespan
+from ._http.probes import PROBE_PATH
 from ._http.reply import MEMBER_HEADER, Reply
 from ._http.request import Request, answerable_in
 from ._http.types import App, Receive, Scope, Send
@@ -24,7 +25,6 @@ __all__ = ["ShardMiddleware", "key_from_cookie", "key_from_header", "key_from_pa
 
 KeyFunction = Callable[[Scope], str | None]
 
-PROBE_PATH = "/.well-known/leasehold-member"
 # With the value `added`, the request's `Expect` is the gateway's own.
 EXPECT_HEADER = b"leasehold-expect"
 # A gateway asks again by itself. It must hear a refusal before its deadline, and while it holds back a long body.
@@ -153,6 +153,7 @@ class ShardMiddleware:
         self._app, self._shards, self._key, self._patience, self._linger = app, shards, key, patience, linger
         django.install_hooks()
         starlette.install_hooks()
+        probes.hide_from_access_log()
 
     @property
     def _executor(self) -> Lifecycle:
