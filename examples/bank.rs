@@ -104,10 +104,13 @@ async fn follow(
     let cursor = header(&headers, "Last-Event-ID")?.filter(|it| !it.is_empty());
     let start = cursor.map_or(Start::Oldest, |cursor| Start::After(cursor.into()));
     let entries = client.at(ACCOUNTS, &key).log::<Entry>("ledger").follow(start).await?;
-    Ok(Sse::new(entries.filter_map(async |entry| {
+    let events = entries.filter_map(async |entry| {
         let entry = entry.inspect_err(|error| tracing::warn!(%error, "a follower of a ledger ends")).ok()?;
         Some(Event::default().id(&entry.cursor).json_data(&entry.value))
-    })))
+    });
+
+    // Without the header, nginx holds events back.
+    Ok(([("x-accel-buffering", "no")], Sse::new(events)))
 }
 
 #[tokio::main]

@@ -41,6 +41,27 @@ fn the_rust_samples_of_calls_entries_and_messages_are_compiled() {
     }
 }
 
+/// `tests/system/nginx/test_event_streams.py` runs the examples, and one sample, behind nginx.
+#[test]
+fn every_sample_and_example_of_an_event_stream_turns_off_the_buffering_of_nginx() {
+    let is_shown = |file: &str| file.starts_with("docs/") || file.contains("examples/") || file.ends_with("README.md");
+    let mut shown = files(&[".md", ".py", ".rs", ".ts", ".mjs"]);
+    shown.retain(|file| is_shown(file) && !file.contains("node_modules/") && !file.contains("/build/examples/"));
+
+    let mut streams = Vec::new();
+    for file in shown {
+        let text = read(&file).to_lowercase();
+        // sse-starlette's `EventSourceResponse` sets the header by itself.
+        for line in text.lines().filter(|line| line.contains("\"text/event-stream") || line.contains("sse::new(")) {
+            streams.push(format!("{file}: {line}"));
+        }
+    }
+    assert!(streams.len() >= 7, "{streams:#?}");
+
+    streams.retain(|line| !line.contains("x-accel-buffering"));
+    assert!(streams.is_empty(), "{streams:#?}");
+}
+
 #[test]
 fn the_guide_for_separate_processes_starts_etcd_with_pre_vote() {
     assert!(read("docs/run/separate-processes.md").lines().any(|line| line == "ETCD_PRE_VOTE=true"));

@@ -80,7 +80,8 @@ def routes(shards: leasehold.Shards[None]) -> FastAPI:
     async def follow(key: str, last_event_id: Annotated[str | None, Header()] = None) -> StreamingResponse:
         entries = await accounts.at(key).log("ledger", Entry).follow(after=last_event_id)
         events = (f"id: {cursor}\ndata: {json.dumps(asdict(entry))}\n\n" async for cursor, entry in entries)
-        return StreamingResponse(events, media_type="text/event-stream")
+        # Without the header, nginx holds events back.
+        return StreamingResponse(events, media_type="text/event-stream", headers={"X-Accel-Buffering": "no"})
 
     return app
 

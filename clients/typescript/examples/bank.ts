@@ -85,7 +85,8 @@ app.get<Route>("/accounts/:key/ledger", ({ params, headers }, reply) => {
       yield `id: ${cursor}\ndata: ${JSON.stringify(value)}\n\n`;
     }
   }
-  return reply.type("text/event-stream").send(Readable.from(events()));
+  // Without the header, nginx holds events back.
+  return reply.type("text/event-stream").header("x-accel-buffering", "no").send(Readable.from(events()));
 });
 
 const [, host = process.env.HOST, port = process.env.PORT] = address?.match(/^\[?(.*?)\]?:(\d+)$/) ?? [];

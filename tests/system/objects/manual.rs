@@ -220,5 +220,6 @@ fn prompt(chat: &mut Turn<String>, text: String) -> MethodResult<String> {
 async fn answer(client: Client, key: &str, id: &str, headers: HeaderMap) -> Result<impl IntoResponse + use<>, Error> {
     let after = headers.get("last-event-id").and_then(|it| it.to_str().ok());
     let events = client.at(CHATS, key).output::<String>(TaskRef::Id(id), after).await?;
-    Ok(Sse::new(events.map_ok(|it| Event::default().id(it.cursor).data(json!(it.event).to_string()))))
+    let lines = events.map_ok(|it| Event::default().id(it.cursor).data(json!(it.event).to_string()));
+    Ok(([("x-accel-buffering", "no")], Sse::new(lines)))
 }
