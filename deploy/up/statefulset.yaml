@@ -27,8 +27,16 @@ spec:
             - {name: LEASEHOLD_PEERS, value: "visits-0.visits-peers,visits-1.visits-peers,visits-2.visits-peers"}
             - {name: LEASEHOLD_STATE_DIR, value: /var/lib/leasehold}
             - {name: LEASEHOLD_EXIT_ON_REFUSED_PASSWORD, value: "true"}
+            - {name: LEASEHOLD__ROUTE__UNDERSCORES_IN_HEADERS, value: drop}
           volumeMounts: [{name: state, mountPath: /var/lib/leasehold}]
-          readinessProbe: {httpGet: {path: /readyz, port: 8080}, periodSeconds: 2}
+          # A stopping unit is left out after 2 s. It keeps its port open for 5 s.
+          readinessProbe:
+            httpGet: {path: /readyz, port: 8080}
+            periodSeconds: 1
+            timeoutSeconds: 2
+            failureThreshold: 2
+          # There is no CPU limit, because a throttled unit can lose its lease.
+          resources: {requests: {cpu: 250m, memory: 256Mi}}
           securityContext:
             runAsNonRoot: true
             allowPrivilegeEscalation: false
@@ -58,3 +66,16 @@ metadata: {name: visits}
 spec:
   maxUnavailable: 1
   selector: {matchLabels: {app: visits}}
+---
+# Anyone reaches the public port. Only units and workers reach the private ones.
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata: {name: visits}
+spec:
+  podSelector: {matchLabels: {app: visits}}
+  policyTypes: [Ingress]
+  ingress:
+    - ports: [{port: 8080}]
+    - from:
+        - podSelector: {matchLabels: {app: visits}}
+        - podSelector: {matchLabels: {app: visits-worker}}

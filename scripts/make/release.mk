@@ -66,7 +66,7 @@ test-image: $(if $(UNITS_ONLY),,image) wheel target/release-tests/debian target/
 	$(if $(UNITS_ONLY),,$(ISOLATED) tests/release/image.py $(or $(ARCH),amd64 arm64))
 	$(ISOLATED) tests/release/image_units.py
 
-test-chart: python-env ## validate the Helm chart and the plain manifests against a real API server (root)
+test-chart: python-env ## validate the Helm chart, the plain manifests and those of `up` against a real API server (root)
 	@scripts/install.sh etcd-server:etcd openssl:openssl iproute2:ip
 	@scripts/conda-tool.sh kubernetes-helm:helm kubernetes-server:kube-apiserver kubernetes-client:$(CURDIR)/target/tools/bin/kubectl
 	$(ISOLATED) tests/release/chart.py

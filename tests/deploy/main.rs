@@ -4,6 +4,7 @@
 
 mod builds;
 mod commands;
+mod up;
 
 use std::collections::BTreeMap;
 use std::fs;

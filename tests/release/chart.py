@@ -4,7 +4,9 @@ import json
 import os
 import re
 import secrets
+import shlex
 from functools import partial
+from pathlib import Path
 
 import yaml
 
@@ -18,6 +20,7 @@ from testbed.waiting import eventually
 CHART = ROOT / "deploy/helm"
 EXAMPLE = ROOT / "deploy/kubernetes/example/visits.yaml"
 MANUAL = "docs/kubernetes.md"
+UNITS = (ROOT / "deploy/up/deployment.yaml", ROOT / "deploy/up/statefulset.yaml")
 # Turns on what the shipped values leave off.
 OPTIONS = {
     "ipv6": True,
@@ -414,6 +417,53 @@ def check_upgrade(check) -> None:
         expect(shell(read_secrets) == generated, f"{command} replaced the Secrets")
 
 
+def check_units(file: Path) -> None:
+    say(f"{file.name} of `up` has requests, a budget and a spread, and only units and workers reach its private ports")
+    accepted = json.loads(validate(file.read_text(), "--warnings-as-errors", "--output=json"))["items"]
+    specs = {item["kind"]: item["spec"] for item in accepted}
+    template = specs[accepted[0]["kind"]]["template"]
+    own_pods = {"matchLabels": template["metadata"]["labels"]}
+
+    resources = template["spec"]["containers"][0]["resources"]
+    expect(set(resources["requests"]) == {"cpu", "memory"} and "limits" not in resources, f"it has {resources}")
+
+    [spread] = template["spec"]["topologySpreadConstraints"]
+    expect(spread["labelSelector"] == own_pods, f"the spread is {spread}")
+
+    budget = specs["PodDisruptionBudget"]
+    expect(budget["selector"] == own_pods and budget["maxUnavailable"] == 1, f"the budget is {budget}")
+
+    policy = specs["NetworkPolicy"]
+    public = {"ports": [{"port": 8080, "protocol": "TCP"}]}
+    private = {"from": [{"podSelector": own_pods}, {"podSelector": {"matchLabels": {"app": "visits-worker"}}}]}
+    expect(policy["podSelector"] == own_pods and policy["ingress"] == [public, private], f"the policy is {policy}")
+
+
+def check_drain(file: Path, page: str) -> None:
+    say(f"the command of {page} drains a node with a pod of {file.name}, and needs its flag for that")
+    # No controller runs here, so this makes what they would: the account, the node, and the workload's pod.
+    workload = next(yaml.safe_load_all(file.read_text()))
+    owner = {"apiVersion": "apps/v1", "kind": workload["kind"], "name": "visits", "uid": "1", "controller": True}
+    pod = workload["spec"]["template"]
+    pod["metadata"] |= {"name": "visits-0", "ownerReferences": [owner]}
+    pod["spec"]["nodeName"] = "first"
+    made = yaml.safe_dump_all(
+        [
+            {"apiVersion": "v1", "kind": "ServiceAccount", "metadata": {"name": "default"}},
+            {"apiVersion": "v1", "kind": "Node", "metadata": {"name": "first"}},
+            {"apiVersion": "v1", "kind": "Pod"} | pod,
+        ]
+    )
+    run("kubectl", "create", "--filename=-", stdin=made)
+
+    command = [*shlex.split(block(page, "kubectl drain").replace("$NODE", "first")), "--dry-run=server"]
+    without_flag = [it for it in command if it != "--delete-emptydir-data"]
+    refused("local storage", lambda: run(*without_flag))
+    expect("evicting pod default/visits-0" in run(*command), "the drain has left the pod out")
+
+    run("kubectl", "delete", "--filename=-", "--force", "--grace-period=0", stdin=made)
+
+
 def check_chart(check):
     run("scripts/manifests.sh", check.folder)
     start_api_server(check)
@@ -425,6 +475,11 @@ def check_chart(check):
     for plain in (ROOT / "deploy/kubernetes").glob("*.yaml"):
         expect(plain.read_text() == (check.folder / plain.name).read_text(), f"{plain} is stale: run `make manifests`")
         validate(plain.read_text())
+
+    for file in UNITS:
+        check_units(file)
+        check_drain(file, "docs/run/deployment.md")
+    check_drain(EXAMPLE, MANUAL)
 
     check_callers()
     check_stop()
