@@ -4,20 +4,21 @@
 QUICK = -m "not (slow or root or citus or old_release)"
 OBJECT_EXAMPLES = --example objects-app --example likes
 UP_EXAMPLES = $(addprefix --example ,visits-up up-crowd hanging-app up-job up-worker bank counter)
+NGINX = nginx-light:/usr/sbin/nginx
 SLOW_TOOLS = faketime:faketime haproxy:/usr/sbin/haproxy prometheus:prometheus
 
 build-examples: $(COMPILER)
 	$(call build,$(OBJECT_EXAMPLES) $(UP_EXAMPLES))
 
 test-services: $(COMPILER) python-env node-env
-	@scripts/install.sh $(POSTGRES) pgbouncer:/usr/sbin/pgbouncer iproute2:ip
+	@scripts/install.sh $(POSTGRES) pgbouncer:/usr/sbin/pgbouncer iproute2:ip $(NGINX)
 	$(call build,$(OBJECT_EXAMPLES))
 	$(PYTEST_SHARED) tests/selftest/test_teardown.py tests/system $(QUICK)
 
 SHARE ?= 24
 SHARE_SEED ?= $(shell git rev-parse --short=12 HEAD)
 test-share: build-examples browser python-env node-env ## SHARE (24) of the tests that are slow or need root, chosen by SHARE_SEED (the commit)
-	@scripts/install.sh $(POSTGRES) pgbouncer:/usr/sbin/pgbouncer iproute2:ip iptables:iptables time:/usr/bin/time $(SLOW_TOOLS)
+	@scripts/install.sh $(POSTGRES) pgbouncer:/usr/sbin/pgbouncer iproute2:ip iptables:iptables time:/usr/bin/time $(NGINX) $(SLOW_TOOLS)
 	@trap 'echo "To repeat these tests: make test-share SHARE=$(SHARE) SHARE_SEED=$(SHARE_SEED)"' EXIT; \
 	  $(PYTEST_SHARED) tests/system -m "(slow or root) and not (citus or old_release)" --share=$(SHARE) --share-seed=$(SHARE_SEED)
 
@@ -40,6 +41,11 @@ test-task-crowds: ## no task fails in seeded crowds, stops, moves and outages, i
 
 test-sessions: ## units on a role with few connections: under load, and replaced with a surge; part of `make test-up`
 	PYTEST_ADDOPTS="-k test_sessions" $(MAKE) --no-print-directory test-up WORKERS=0
+
+test-beside-nginx: $(COMPILER) python-env node-env ## the same requests through nginx and through a unit, and our balancers' files (root); SHORT=1 is part of `make test`
+	@scripts/install.sh $(POSTGRES) $(NGINX) $(if $(SHORT),,haproxy:/usr/sbin/haproxy iproute2:ip iptables:iptables)
+	$(call build,$(if $(SHORT),,--example bank))
+	$(PYTEST_SHARED) tests/system/nginx $(if $(SHORT),$(QUICK))
 
 test-partitions: $(COMPILER) python-env ## objects in partitions, and their conversion, on plain PostgreSQL; SHORT=1 is part of `make test`
 	@scripts/install.sh $(POSTGRES) $(if $(SHORT),,time:/usr/bin/time)
@@ -88,4 +94,5 @@ screenshots: page-tools ## take the pictures of the page in docs/images; ONLY="o
 	scripts/node-env.sh node tests/system/page/screenshots.mjs $(ONLY)
 
 .PHONY: test-services test-share test-clients test-objects test-up test-task-crowds test-sessions test-partitions
+.PHONY: test-beside-nginx
 .PHONY: build-examples apps-env citus-folder test-citus test-apps test-compat test-upgrade-objects page-tools test-page screenshots

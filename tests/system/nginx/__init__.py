@@ -1,0 +1,1 @@
+"""A unit beside nginx, and units behind the load balancers of deploy/up."""

@@ -1,0 +1,180 @@
+"""The proxies that the tests call: a unit, nginx, and the load balancers of deploy/up."""
+
+import re
+from collections.abc import Sequence
+from dataclasses import dataclass
+from pathlib import Path
+
+from websockets.sync.client import ClientConnection, connect
+
+from system.nginx.app import LINE, Record
+from system.nginx.callers import Caller, Http1Caller, Http2Caller, Protocol, Request
+from testbed import calls
+from testbed.clusters.units import Unit, Units
+from testbed.paths import PYTHON, ROOT
+from testbed.ports import free_port
+from testbed.processes import Child, Group
+from testbed.waiting import PATIENCE, wait_for
+
+# The end of a command line of `up`.
+APP = ("--key", "query:key", "--", PYTHON, Path(__file__).resolve().with_name("app.py"))
+
+# What makes nginx a usual reverse proxy. All else has its default. docs/run/balancers.md describes this.
+USUAL = """
+    proxy_http_version 1.1;
+    proxy_set_header Upgrade $http_upgrade;
+    proxy_set_header Connection $upstream_connection;
+    proxy_set_header Host $http_host;
+    proxy_set_header X-Forwarded-For $remote_addr;
+    proxy_set_header X-Forwarded-Host $http_host;
+    proxy_set_header X-Forwarded-Proto $scheme;
+"""
+NGINX = """
+events {{ worker_connections {connections}; }}
+http {{
+  map $http_upgrade $upstream_connection {{ default ""; websocket upgrade; }}
+  server {{
+    listen {http1};
+    listen {http2} http2;
+    {settings}
+    location / {{ proxy_pass http://{upstream}; }}
+  }}
+}}
+"""
+
+
+@dataclass(frozen=True)
+class Proxy:
+    process: Child
+    address: str
+    # In cleartext, nginx needs a port of its own for HTTP/2.
+    http2_address: str
+
+    def connect(self, protocol: Protocol = Protocol.HTTP_1_1, source: str = "") -> Caller:
+        if protocol is Protocol.HTTP_2:
+            return Http2Caller(self.http2_address, source)
+
+        return Http1Caller(self.address, protocol, source)
+
+    def open_stream(self, protocol: Protocol = Protocol.HTTP_1_1, query: str = "") -> Caller:
+        """A caller that has read the first line of an answer that stays open."""
+        caller = self.connect(protocol)
+        caller.send(Request(f"/stream?{query}"))
+        assert caller.read_head().status == 200
+        assert caller.read_part().startswith(LINE)
+        return caller
+
+    def open_websocket(self, record: str = "") -> ClientConnection:
+        """It sends no pings."""
+        headers = {"X-Record": record}
+        url = f"ws://{self.address}/socket"
+        return connect(url, additional_headers=headers, proxy=None, ping_interval=None, open_timeout=PATIENCE)
+
+
+@dataclass(frozen=True)
+class Application:
+    """app.py, called directly."""
+
+    address: str
+
+    def get(self, path: str) -> object:
+        return calls.call(self.address, f"GET {path}").value
+
+    def record(self, name: str) -> Record | None:
+        found = self.get(f"/record/{name}")
+        return Record(**found) if isinstance(found, dict) else None
+
+    def await_record(self, name: str) -> Record:
+        return wait_for("the request to reach the application", lambda: self.record(name))
+
+    def await_departure(self, name: str) -> None:
+        wait_for("the application to learn that its caller has left", lambda: self.await_record(name).caller_has_left)
+
+
+@dataclass(frozen=True)
+class Pair:
+    """nginx and a unit, which both lead to the unit's application."""
+
+    nginx: Proxy
+    unit: Proxy
+    application: Application
+    # Another nginx, which has only its defaults, and leads to the unit.
+    nginx_before_unit: Proxy
+
+
+def proxy_of(unit: Unit) -> Proxy:
+    return Proxy(unit, unit.public, unit.public)
+
+
+def application_of(unit: Unit) -> Application:
+    return Application(unit.address("application"))
+
+
+def beside(units: Units, unit: Unit, connections: int = 512) -> Pair:
+    application = application_of(unit.await_ready())
+    nginx = start_nginx(units, application.address, USUAL, connections)
+    return Pair(nginx, proxy_of(unit), application, start_nginx(units, unit.public))
+
+
+def start_nginx(group: Group, upstream: str, settings: str = "", connections: int = 512) -> Proxy:
+    """Without `settings`, it has nginx's defaults, and so speaks HTTP/1.0 to `upstream`."""
+    http1 = f"{group.host('nginx')}:{free_port()}"
+    http2 = f"{group.host('nginx')}:{free_port()}"
+    text = NGINX.format(connections=connections, http1=http1, http2=http2, settings=settings, upstream=upstream)
+    return await_listening(Proxy(run_nginx(group, text), http1, http2))
+
+
+def run_nginx(group: Group, text: str) -> Child:
+    """Runs it as one process, which writes only to the group's folder."""
+    name = f"nginx-{len(group.started)}"
+    folders = (f"{it}_temp_path {name}-{it};" for it in ("client_body", "proxy", "fastcgi", "uwsgi", "scgi"))
+    file = group.folder / f"{name}.conf"
+    file.write_text(replace(text, r"(?m)^http \{", f"http {{ access_log off; {' '.join(folders)}"))
+
+    options = f"daemon off; master_process off; pid {name}.pid;"
+    return Child(group, "nginx", ["/usr/sbin/nginx", "-e", "stderr", "-p", group.folder, "-c", file, "-g", options])
+
+
+def start_our_nginx(group: Group, units: Sequence[Unit]) -> Proxy:
+    """Runs deploy/up/nginx.conf with other addresses."""
+    address = f"127.0.0.1:{free_port()}"
+    text = (ROOT / "deploy/up/nginx.conf").read_text()
+    text = replace(text, "listen 8080", f"listen {address}")
+    text = replace(text, r"server 10\.0\.0\.1:8080(.*)", "".join(rf"server {it.public}\1" for it in units))
+    text = replace(text, r"server 10\.0\.0\..*", "")
+    return await_listening(Proxy(run_nginx(group, text), address, address))
+
+
+def start_our_haproxy(group: Group, units: Sequence[Unit]) -> Proxy:
+    """Runs deploy/up/haproxy.cfg with a list of addresses, in place of the name of a Compose service."""
+    address = f"127.0.0.1:{free_port()}"
+    servers = "\n    ".join(rf"server {it.name} {it.public} \1" for it in units)
+    text = (ROOT / "deploy/up/haproxy.cfg").read_text()
+    text = replace(text, "bind :8080", f"bind {address}")
+    text = replace(text, r"server-template .* (check .*) resolvers .*", servers)
+    text = replace(text, r"\nresolvers .*(\n .*)*", "")
+
+    file = group.folder / "haproxy.cfg"
+    file.write_text(text)
+    process = Child(group, "haproxy", ["/usr/sbin/haproxy", "-db", "-n", 100, "-f", file])
+    return await_listening(Proxy(process, address, address))
+
+
+def replace(text: str, pattern: str, replacement: str) -> str:
+    changed, count = re.subn(pattern, replacement, text)
+    assert count, f"the file has no {pattern!r}"
+    return changed
+
+
+def await_listening(proxy: Proxy) -> Proxy:
+    def listens() -> bool:
+        proxy.process.must_run()
+        try:
+            proxy.connect().close()
+        except ConnectionRefusedError:
+            return False
+
+        return True
+
+    wait_for(f"{proxy.process.name} to listen", listens)
+    return proxy
