@@ -26,6 +26,10 @@ mod moves_program;
 #[allow(clippy::all, clippy::wildcard_enum_match_arm, reason = "frozen with its release")]
 #[path = "../compat/ef044e5/program.rs"]
 mod objects_program;
+#[rustfmt::skip]
+#[allow(clippy::all, clippy::wildcard_enum_match_arm, reason = "frozen with its release")]
+#[path = "../compat/65584b7/program.rs"]
+mod outputs_program;
 mod records;
 #[rustfmt::skip]
 #[allow(clippy::all, reason = "frozen with its release")]
@@ -330,5 +334,15 @@ mod release_6d41bc3 {
     #[test]
     fn its_program_builds_and_runs() {
         super::tasks_program::main();
+    }
+}
+
+/// `tests/system/up` opens its outputs, failures and links. It stores all else as 6d41bc3 does.
+mod release_65584b7 {
+    release!("65584b7": sample_configurations_are_accepted);
+
+    #[test]
+    fn its_program_builds_and_runs() {
+        super::outputs_program::main();
     }
 }

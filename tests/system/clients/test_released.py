@@ -23,7 +23,7 @@ once = pytest.mark.parametrize("world", ["python"], indirect=True)
 
 COMPAT = ROOT / "tests/compat"
 # Its surface includes those of the earlier releases.
-LATEST = COMPAT / "6d41bc3"
+LATEST = COMPAT / "65584b7"
 PACKAGE = ROOT / "clients/typescript"
 SURFACE = json.loads((LATEST / "surface.json").read_text())
 POST = ("curl", "-sS", "--noproxy", "*", "-X", "POST")

@@ -56,11 +56,15 @@ class Released(LocalUnits):
     def environment(self) -> dict[str, str]:
         return super().environment() | {"XDG_RUNTIME_DIR": str(self.folder)}
 
+    def moved(self, address: str) -> str:
+        """The address that a killed process gets in place of its own. Nobody listens there."""
+        return self.manager_grpc
+
     def unpack(self, name: str, age_ms: int, *expiring: str) -> None:
-        """The killed processes get an address at which nobody listens. What expires is made as young as it was."""
+        """What expires is made as young as it was."""
         if self.is_up:
             dump = gzip.decompress((self.release / f"{name}.sql.gz").read_bytes()).decode()
-            dump = re.sub(r"127\.43\.0\.\d:\d+", self.manager_grpc, dump)
+            dump = re.sub(r"127\.43\.0\.\d:\d+", lambda it: self.moved(it[0]), dump)
             commands.run(PROGRAMS / "psql", "--set=ON_ERROR_STOP=1", self.store, stdin=dump)
             self.sql(f"UPDATE leasehold.managers SET http_port = {self.manager_grpc.partition(':')[2]}")
         else:
