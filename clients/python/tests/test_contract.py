@@ -33,7 +33,7 @@ def described(event):
 async def read_output(boxes, key, step):
     task_id = boxes.started[step["started"] - 1] if "started" in step else None
     after = boxes.cursor if step.get("resume") else step.get("after")
-    reader = boxes.tasks["stream"].output(key, name=step.get("name"), id=task_id, after=after)
+    reader = boxes.tasks[step.get("task", "stream")].output(key, name=step.get("name"), id=task_id, after=after)
     events = await take(reader, step.get("take"))
     boxes.cursor = events[-1].cursor
     return list(map(described, events))

@@ -17,9 +17,10 @@ function toHex(bytes: unknown): string {
   return Buffer.from(bytes).toString("hex");
 }
 
-async function readOutput(boxes: Boxes, { output: key, name, started, resume, after, take }: Json): Promise<unknown[]> {
+async function readOutput(boxes: Boxes, step: Json): Promise<unknown[]> {
+  const { output: key, task = "stream", name, started, resume, after, take } = step;
   const options = { name, id: boxes.started[started - 1], after: resume ? boxes.cursor : after };
-  const events = await collect<OutputEvent>(boxes.tasks.stream.output(key, options), take);
+  const events = await collect<OutputEvent>(boxes.tasks[task].output(key, options), take);
   boxes.cursor = events.at(-1)?.cursor;
   return events.map((event) => {
     if (event.type === "end") return { end: event.status, error: event.failure?.error ?? null };

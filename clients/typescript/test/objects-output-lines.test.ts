@@ -68,7 +68,7 @@ test("J13: a shared commit lists the output of a task that it also replaces", as
   const ids = [0, 1].map((at) => JSON.parse(runs[at].outcome).result);
   assert.deepEqual(
     outputs,
-    ids.map((id) => ({ id, name: "answer", keep_ms: 3_600_000 })),
+    ids.map((id) => ({ id, task: "work", name: "answer", keep_ms: 3_600_000 })),
   );
   assert.deepEqual([sends.length, sends[0].id, entries], [1, ids[1], undefined]);
 });

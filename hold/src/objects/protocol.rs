@@ -316,7 +316,7 @@ impl Fields {
     fn follow(self) -> Result<Query, String> {
         let (cursor, wait) = (self.cursor, self.wait.unwrap_or(false));
         Ok(match self.output {
-            Some(task) => Query::Output(OutputRead { task, cursor, wait }),
+            Some(task) => Query::Output(OutputRead { task, definition: self.task, cursor, wait }),
             None => Query::Follow(Follow { log: required("log", self.log)?, cursor, last: self.last, wait }),
         })
     }

@@ -211,6 +211,9 @@ pub struct Follow {
 pub struct OutputRead {
     /// The task. A cursor has its own, which counts before a name.
     pub task: WhichTask,
+    /// The name of the reader's definition. `None` reads the output of any. Owners before 0.1.6 ignore it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub definition: Option<Arc<str>>,
     /// What the reader has seen. `None`: it begins with the latest attempt.
     pub cursor: Option<String>,
     /// Whether it waits a while for an event.

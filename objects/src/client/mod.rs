@@ -1,6 +1,7 @@
 //! Calls and reads any object of the cluster, from an executor or a worker (M1, M7).
 
 mod call;
+mod compat;
 mod feeds;
 mod follow;
 mod output;

@@ -19,11 +19,11 @@ pub enum TaskRef<'a> {
     Name(&'a str),
 }
 
-/// One event of a task's output. See [`Remote::output`](crate::Remote::output).
+/// One event of a task's output. See [`Remote::output_of`](crate::Remote::output_of).
 #[derive(Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Output<V> {
-    /// Send it as an event's id, and give it to `output` to go on from there.
+    /// Send it as an event's id, and give it to `output_of` to go on from there.
     pub cursor: Arc<str>,
     /// The readers of one process share it.
     pub event: Arc<OutputEvent<V>>,
@@ -61,7 +61,15 @@ pub enum TaskEnd {
     Cancelled,
 }
 
-impl<V: DeserializeOwned> Source<OutputEvent<V>> for WhichTask {
+/// The output that a reader asks for.
+#[derive(Debug, Clone)]
+struct OutputSource {
+    task: WhichTask,
+    /// The name of the reader's definition. `None` reads the output of any.
+    definition: Option<Arc<str>>,
+}
+
+impl<V: DeserializeOwned> Source<OutputEvent<V>> for OutputSource {
     /// The name may lead to a newer task by now.
     const SHARES_FIRST_READ: bool = false;
 
@@ -70,7 +78,7 @@ impl<V: DeserializeOwned> Source<OutputEvent<V>> for WhichTask {
     }
 
     fn query(&self, cursor: Option<String>, _: Option<u32>, wait: bool) -> Query {
-        Query::Output(OutputRead { task: self.clone(), cursor, wait })
+        Query::Output(OutputRead { task: self.task.clone(), definition: self.definition.clone(), cursor, wait })
     }
 
     fn decode(&self, number: u64, text: &str) -> Result<OutputEvent<V>, Error> {
@@ -90,6 +98,7 @@ impl<V: DeserializeOwned> Source<OutputEvent<V>> for WhichTask {
 pub(super) async fn read<V: DeserializeOwned + Send + Sync + 'static>(
     feeds: &Arc<Feeds>,
     asker: &Asker,
+    definition: Option<&str>,
     task: TaskRef<'_>,
     after: Option<&str>,
 ) -> Result<impl Stream<Item = Result<Output<V>, Error>> + use<V>, Error> {
@@ -97,6 +106,7 @@ pub(super) async fn read<V: DeserializeOwned + Send + Sync + 'static>(
         TaskRef::Id(id) => WhichTask::Id(id.to_owned().try_into()?),
         TaskRef::Name(name) => WhichTask::Name(name.into()),
     };
+    let source = OutputSource { task, definition: definition.map(Arc::from) };
     let start = after.filter(|it| !it.is_empty()).map_or(Start::Oldest, |it| Start::After(it.into()));
-    Ok(follow(feeds, asker, task, start).await?.map_ok(|it| Output { cursor: it.cursor, event: it.value }))
+    Ok(follow(feeds, asker, source, start).await?.map_ok(|it| Output { cursor: it.cursor, event: it.value }))
 }

@@ -4,7 +4,8 @@ use super::feeds::{Asker, unexpected};
 use super::{Appended, Call, Client, DEFAULT_TIMEOUT, Output, Start, TaskRef, follow, output, watch};
 use crate::codec::Codec;
 use crate::page::{Named, only};
-use crate::{Encoded, Error, Kind, Page, State, limits};
+use crate::{Encoded, Error, Kind, Page, State, TaskDefinition, limits};
+use futures::stream::BoxStream;
 use futures::{Stream, StreamExt};
 use leasehold_objects_calls::{Answer, Query};
 use leasehold_objects_storage::ObjectId;
@@ -49,20 +50,37 @@ impl<T> Remote<T> {
         RemoteMap(self.entries(false, name), PhantomData)
     }
 
-    /// What one of its tasks [emits](crate::Task::emit), each item once and in order, before, during or after the run. It
+    /// What a task of `definition` [emits](crate::Task::emit), each item once and in order, before, during or after the run. It
     /// begins `after` an [`Output::cursor`], or else with the latest attempt. The stream ends only after
     /// [`OutputEvent::End`](crate::OutputEvent::End) or an error.
     ///
     /// # Errors
-    /// [`Error::NotFound`] if there is no such output. Here or from the stream, [`Error::CursorLost`] if it has been removed.
-    /// Also [`Error::Unreachable`] when this executor leaves the cluster.
-    pub async fn output<V: DeserializeOwned + Send + Sync + 'static>(
+    /// [`Error::NotFound`] if there is no such output, or its task is of another definition. Here or from the stream,
+    /// [`Error::CursorLost`] if it has been removed. Also [`Error::Unreachable`] when this executor leaves the cluster.
+    pub async fn output_of<V: DeserializeOwned + Send + Sync + 'static>(
         &self,
+        definition: TaskDefinition<T, impl Sized, impl Sized>,
         task: TaskRef<'_>,
         after: Option<&str>,
-    ) -> Result<impl Stream<Item = Result<Output<V>, Error>> + Send + Unpin + use<T, V>, Error> {
+    ) -> Result<BoxStream<'static, Result<Output<V>, Error>>, Error> {
+        let kind = self.kind.name();
+        if definition.kind().name() != kind {
+            return Err(Error::InvalidField(format!("definition: {definition} is not a task of the kind {kind}")));
+        }
+
+        self.read_output(Some(definition.name()), task, after).await
+    }
+
+    /// Without a `definition`, it reads the output of any.
+    pub(super) async fn read_output<V: DeserializeOwned + Send + Sync + 'static>(
+        &self,
+        definition: Option<&str>,
+        task: TaskRef<'_>,
+        after: Option<&str>,
+    ) -> Result<BoxStream<'static, Result<Output<V>, Error>>, Error> {
+        let first_read = output::read(&self.client.feeds, &self.asker, definition, task, after);
         tokio::select! {
-            events = output::read(&self.client.feeds, &self.asker, task, after) => Ok(self.client.fail_on_stop(events?)),
+            events = first_read => Ok(self.client.fail_on_stop(events?)),
             () = self.client.left() => Err(super::stopping()),
         }
     }

@@ -72,7 +72,7 @@ impl<T> Task<T> {
         call.instrument(span.clone()).await.inspect_err(|error| trace::fail(&span, error))
     }
 
-    /// Adds `item` to the task's [output](crate::Remote::output). It waits only while the buffer is full. All items are stored
+    /// Adds `item` to the task's [output](crate::Remote::output_of). It waits only while the buffer is full. All items are stored
     /// before the task ends.
     ///
     /// # Errors

@@ -160,7 +160,7 @@ impl<T> Turn<T> {
     }
 
     /// Like [`start_with`](Self::start_with), and returns the task's [id](crate::Task::id), by which its
-    /// [output](crate::Remote::output) can be read.
+    /// [output](crate::Remote::output_of) can be read.
     ///
     /// # Errors
     /// As [`start`](Self::start).
@@ -178,8 +178,11 @@ impl<T> Turn<T> {
         let send = self
             .timed(timer, Outgoing { task: true, id: Some(id), ..self.outgoing(task.signature, &self.key(), &args)? });
         send.check()?;
-        let added = match task.keep_output_ms().map(|keep_ms| NewOutput { id, name: send.name.clone(), keep_ms }) {
-            Some(output) => self.draft.start_with_output(send, output),
+        let added = match task.keep_output_ms() {
+            Some(keep_ms) => {
+                let output = NewOutput { id, task: Some(send.method.clone()), name: send.name.clone(), keep_ms };
+                self.draft.start_with_output(send, output)
+            }
             None => self.draft.send(send),
         };
         added.map(|()| id.into()).map_err(|why| self.base.object.invalid("send", why))

@@ -36,6 +36,8 @@ impl From<TaskId> for String {
 pub struct NewOutput {
     /// The task's id.
     pub id: TaskId,
+    /// The name of its definition. Clients of 0.1.5 do not give it.
+    pub task: Option<Arc<str>>,
     /// The name under which it is started.
     pub name: Option<Arc<str>>,
     /// How long it is kept after the task's end.
@@ -45,11 +47,12 @@ pub struct NewOutput {
 impl NewOutput {
     fn add_to(&self, effects: &mut Effects) -> Result<(), Error> {
         limits::check_keep_output(self.keep_ms)?;
+        self.task.iter().try_for_each(|name| limits::check_name("task", name))?;
         self.name.iter().try_for_each(|name| limits::check_text("name", name, limits::MAX_TIMER_NAME_BYTES))?;
         let (TaskId(task), status) = (self.id, OutputStatus::open(self.name.clone(), self.keep_ms));
         let expiry = Expiry::After(status.first_check_ms());
         effects.outcomes.push(CallOutcome { id: outputs::status_id(task), outcome: status.text(), expiry });
-        effects.entries.push(Offset { attempt: 1, number: 0 }.append(task, &[]));
+        effects.entries.push(Offset { attempt: 1, number: 0 }.append(task, self.task.as_deref(), &[]));
         Ok(())
     }
 }

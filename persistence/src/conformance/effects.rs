@@ -473,13 +473,13 @@ pub async fn j11_keys_are_listed_by_pages_in_byte_order(store: &dyn ObjectStore)
 
 pub async fn j13_an_output_needs_the_attempt_but_no_version_and_is_swept_once_it_has_expired(store: &dyn ObjectStore) {
     let emits = |task, record: &str| {
-        let items = Offset { attempt: 1, number: 0 }.append(task, &["1".into(), "2".into()]);
+        let items = Offset { attempt: 1, number: 0 }.append(task, Some("think"), &["1".into(), "2".into()]);
         let entries = [items].into_iter().chain(outputs::naming([("answer", task)])).collect();
         with("a", 0, Change::Output, Effects { entries, attempts: vec![(task, record.into())], ..Effects::default() })
     };
     let count = async |of| page(store, PageRead { of, ..whole(false) }).await.entries.len();
     assert_eq!(write(store, [commit("a", 0, save("1"))]).await, [Applied]);
-    for (task, until, left) in [(1, 1001, (3, 1)), (2, 1000, (0, 0))] {
+    for (task, until, left) in [(1, 1001, (4, 1)), (2, 1000, (0, 0))] {
         assert_eq!(write(store, [with("a", 1, Change::Keep, starts(task))]).await, [Applied]);
         assert_eq!(swap(store, task, None, records("first")).await, Swapped::Applied);
         for (record, expected) in [("rival", Conflict), ("first", Applied), ("first", Applied)] {
@@ -496,5 +496,5 @@ pub async fn j13_an_output_needs_the_attempt_but_no_version_and_is_swept_once_it
         assert_eq!(store.sweep_outputs(1000, 2).await, Ok(false));
         assert_eq!((count(outputs::items(task)).await, count(outputs::names()).await), left);
     }
-    assert_eq!(count(outputs::items(1)).await, 3);
+    assert_eq!(count(outputs::items(1)).await, 4);
 }

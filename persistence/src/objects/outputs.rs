@@ -3,6 +3,7 @@
 //! | What | Where |
 //! | --- | --- |
 //! | The items, and a marker where each attempt begins | The map `#output:TASK` of the task's object |
+//! | The name of the task's definition, unless 0.1.5 has stored the output | That map, before the first marker |
 //! | The task that was last started under each name | Its map `#outputs` |
 //! | The [`OutputStatus`] | Its outcome `output:TASK`, whose expiry is the time of the sweep's next look |
 
@@ -46,6 +47,18 @@ pub fn naming<'a>(tasks: impl IntoIterator<Item = (&'a str, MessageId)>) -> Opti
     Some(EntryChanges { of: names(), last: 0, changes }).filter(|it| !it.changes.is_empty())
 }
 
+/// The place in [`items`] that has the task's definition. No cursor of any release leads there, since attempts count from 1.
+#[must_use]
+pub fn definition_place() -> Place {
+    Offset { attempt: 0, number: 0 }.place()
+}
+
+/// What [`definition_place`] holds for the definition with this name.
+#[must_use]
+pub fn definition_text(name: &str) -> Arc<str> {
+    serde_json::Value::from(name).to_string().into()
+}
+
 /// Where an item is in an output.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Offset {
@@ -69,14 +82,22 @@ impl Offset {
         Some(Self { attempt: attempt.parse().ok()?, number: number.parse().ok()? })
     }
 
-    /// Stores `texts` after this offset, with the marker if they are an attempt's first. It may be repeated.
+    /// Stores `texts` after this offset. An attempt's first come with its marker, and with the name of the task's
+    /// `definition`. It may be repeated.
     #[must_use]
-    pub fn append(self, task: MessageId, texts: &[Arc<str>]) -> EntryChanges {
+    pub fn append(self, task: MessageId, definition: Option<&str>, texts: &[Arc<str>]) -> EntryChanges {
         let marker = format!(r#"{{"type":"restart","attempt":{}}}"#, self.attempt);
         let marker = (self.number == 0).then(|| (0, marker.into()));
         let numbered = marker.into_iter().chain((self.number + 1..).zip(texts.iter().cloned()));
         let changes = numbered.map(|(number, text)| (Self { number, ..self }.place(), Some(text))).collect();
-        EntryChanges { of: items(task), last: 0, changes }
+        let mut appended = EntryChanges { of: items(task), last: 0, changes };
+
+        if let Some(name) = definition
+            && self.number == 0
+        {
+            appended.changes.insert(definition_place(), Some(definition_text(name)));
+        }
+        appended
     }
 }
 

@@ -219,7 +219,7 @@ fn prompt(chat: &mut Turn<String>, text: String) -> MethodResult<String> {
 
 async fn answer(client: Client, key: &str, id: &str, headers: HeaderMap) -> Result<impl IntoResponse + use<>, Error> {
     let after = headers.get("last-event-id").and_then(|it| it.to_str().ok());
-    let events = client.at(CHATS, key).output::<String>(TaskRef::Id(id), after).await?;
+    let events = client.at(CHATS, key).output_of::<String>(REPLY, TaskRef::Id(id), after).await?;
     let lines = events.map_ok(|it| Event::default().id(it.cursor).data(json!(it.event).to_string()));
     Ok(([("x-accel-buffering", "no")], Sse::new(lines)))
 }

@@ -14,7 +14,7 @@ const TASKS: [TaskDefinition<Room, (String,), u32>; 4] = [
     ROOMS.task("hasty").then(DONE).tries(2).timeout(Duration::from_secs(4)).on_failure(GAVE_UP),
     ROOMS.task("narrow").then(DONE).tries(1).limit(3),
 ];
-const TALKER: TaskDefinition<Room, (String,), u32> = ROOMS.task("talker").then(DONE).tries(1).output();
+pub const TALKER: TaskDefinition<Room, (String,), u32> = ROOMS.task("talker").then(DONE).tries(1).output();
 
 /// Notices the signal, which drops the attempt's future.
 struct Waiting(Option<(Task<Room>, String)>);

@@ -88,6 +88,8 @@ export interface Send {
 /** The output of a task that a commit starts. */
 export interface NewOutput {
   id: string;
+  /** The name of the task's definition. */
+  task: string;
   name?: string;
   keep_ms: number;
 }
@@ -123,7 +125,7 @@ export interface Call extends Target {
 export type Read = Target & { type: "read"; seen?: string; cached?: true };
 type Following = Target & { type: "follow"; cursor?: string; last?: number; wait?: true };
 export type FollowLog = Following & { log: string };
-export type FollowOutput = Following & { output: { id: string } | { name: string } };
+export type FollowOutput = Following & { task: string; output: { id: string } | { name: string } };
 export type Follow = FollowLog | FollowOutput;
 export type FollowedEntry = [cursor: string, number: number, text: string];
 export type Reading = Read | Follow | (Target & Range & { type: "page" });

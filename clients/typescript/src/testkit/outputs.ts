@@ -12,11 +12,14 @@ export class TestOutput {
   /** On the testkit's clock. */
   expiry = Number.POSITIVE_INFINITY;
   readonly id: string;
+  /** The name of its task's definition. */
+  readonly definition: string;
   readonly #keepMs: number;
   readonly #events: [number: number, text: string][] = [];
 
-  constructor({ id, keep_ms }: NewOutput) {
+  constructor({ id, task, keep_ms }: NewOutput) {
     this.id = id;
+    this.definition = task;
     this.#keepMs = keep_ms;
   }
 
@@ -71,9 +74,10 @@ export function answerOutputReader(
   to: number,
 ): Answer | Failure | undefined {
   const fail = (code: string, message: string): Failure => ({ type: "error", to, code, message });
+  const notFound = fail("NOT_FOUND", "the object has no such output");
   if (line.cursor === undefined) {
     const output = row?.outputs.find(line.output, now);
-    if (!row || !output) return fail("NOT_FOUND", "the object has no such output");
+    if (!row || output?.definition !== line.task) return notFound;
     return { type: "appended", to, ...output.page(output.attemptStart, row.life) };
   }
   const [, position, life, id] = /^(\d+)-(\d+)-([1-9]\d*)$/.exec(line.cursor) ?? [];
@@ -83,6 +87,7 @@ export function answerOutputReader(
   if (row?.life !== Number(life)) return fail("OBJECT_DELETED", "the cursor's object was deleted");
   const output = row.outputs.find({ id }, now);
   if (!output) return fail("LOG_TRIMMED", "the cursor's output has expired");
+  if (output.definition !== line.task) return notFound;
   if (Number(position) > output.length) return fail("LOG_REWOUND", "the output ends before the cursor");
   const page = output.page(Number(position), row.life);
   return page.entries.length === 0 && line.wait ? undefined : { type: "appended", to, ...page };

@@ -9,6 +9,7 @@ use leasehold_objects_storage::error::CursorLoss;
 use leasehold_objects_storage::{Change, Commit, Draft, Error, ObjectId, limits};
 use leasehold_persistence::objects::messages::MessageId;
 use leasehold_persistence::objects::outputs::{self, Offset, OutputStatus};
+use leasehold_persistence::objects::tasks;
 use leasehold_shards::Lease;
 use std::fmt;
 use std::sync::Arc;
@@ -88,10 +89,10 @@ impl Owner {
         deadline: Instant,
     ) -> Result<Answer, Error> {
         let watch = self.watches.open(&lease, &object, attempt, None)?;
-        let Current { task, record, name } = watch.current(&lease, deadline).await?;
+        let Current { task, record, name, method } = watch.current(&lease, deadline).await?;
         // The task may have been started before it had an output, or be retried after that has expired.
         let naming = outputs::naming(name.as_deref().filter(|_| after.number == 0).map(|name| (name, task)));
-        let entries = naming.into_iter().chain([after.append(task, &items)]).collect();
+        let entries = naming.into_iter().chain([after.append(task, tasks::task_of(&method), &items)]).collect();
         let mut effects = self.effects_of(Draft { entries, ..Draft::default() })?;
         effects.attempts.push((task, record));
         let commit = Commit { effects: Some(Arc::new(effects)), ..Commit::new(object, 0, Change::Output) };
@@ -142,6 +143,16 @@ impl Owner {
         };
         span.places.start = cursor.offset.place();
         let page = self.storage.page(lease, object, &span, true).await?;
+
+        // A long poll goes on from a cursor that its reader's first read has had checked.
+        let has_begun = read.wait && read.cursor.is_some();
+        if let Some(definition) = &read.definition
+            && !has_begun
+            && page.life == cursor.life
+        {
+            self.check_definition(lease, object, cursor, definition).await?;
+        }
+
         // A reader that has begun may finish what the sweep has left.
         let may_read = !has_expired || (read.wait && end.is_some());
         let (loss, why) = match cursor.read(&page, end) {
@@ -153,6 +164,28 @@ impl Owner {
             _ => (CursorLoss::LogRewound, "the database has gone back, and lost some of its items"),
         };
         Err(Error::CursorLost(loss, format!("{} {:?}, the output of task {task}: {why}", object.kind, object.key)))
+    }
+
+    /// J13: refuses the output of `cursor` if it records another definition. Call it after the items were read, because
+    /// the record is stored with the first of them.
+    async fn check_definition(
+        &self,
+        lease: &Lease,
+        object: &ObjectId,
+        cursor: Cursor,
+        definition: &str,
+    ) -> Result<(), Error> {
+        let place = outputs::definition_place();
+        let span =
+            Span { of: outputs::items(cursor.task), places: place.clone()..place.next(), reverse: false, limit: 1 };
+        let page = self.storage.page(lease, object, &span, true).await?;
+
+        let is_own = match page.entries.first() {
+            Some(recorded) => recorded.value == Some(outputs::definition_text(definition)),
+            // Either 0.1.5 has stored the output without a record, or the object was deleted after its items were read.
+            None => page.life == cursor.life,
+        };
+        if is_own { Ok(()) } else { Err(not_found(object)) }
     }
 
     async fn progress(&self, lease: &Lease, object: &ObjectId, task: MessageId) -> Result<Progress, Error> {

@@ -258,7 +258,7 @@ impl Runs {
         for (number, outcome) in runs {
             match state.open.get(&number).filter(|open| open.object == *object).map(|open| &open.completion) {
                 Some(Completion::Call { id, expiry, arguments, attempt }) => {
-                    if let Some(Current { task, record, name }) = attempt {
+                    if let Some(Current { task, record, name, .. }) = attempt {
                         // J2: the database would not see that an earlier turn of this commit has ended the task.
                         let ends_task = commit.change == Change::Delete
                             || effects.ended_timers().any(|it| Some(it) == name.as_ref());

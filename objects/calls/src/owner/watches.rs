@@ -8,7 +8,7 @@ use crate::wire::{AttemptId, Remainder};
 use futures::FutureExt;
 use futures::future::try_join_all;
 use leasehold_objects_storage::{AnyShards, Change, Commit, Error, ObjectId, Storage, lock};
-use leasehold_persistence::objects::messages::MessageId;
+use leasehold_persistence::objects::messages::{Message, MessageId};
 use leasehold_persistence::objects::tasks::{TaskRecord, TaskSwap};
 use leasehold_rpc::manager::Manager;
 use leasehold_rpc::managers::Managers;
@@ -31,6 +31,8 @@ pub(super) struct Current {
     pub task: MessageId,
     pub record: Arc<str>,
     pub name: Option<Arc<str>>,
+    /// The method of its timer, which names its definition.
+    pub method: Arc<str>,
 }
 
 #[derive(Clone)]
@@ -336,7 +338,8 @@ impl Watches {
             if watch.doubted.notified().now_or_never().is_some() {
                 continue;
             }
-            watch.learn(Known::Current(Current { task: attempt.task, record: text.clone(), name: task.timer.name }));
+            let Message { name, method, .. } = task.timer;
+            watch.learn(Known::Current(Current { task: attempt.task, record: text.clone(), name, method }));
             tokio::select! {
                 biased;
                 () = watch.doubted.notified() => continue,

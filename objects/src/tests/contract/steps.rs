@@ -1,6 +1,6 @@
 //! Takes the steps of a scenario, and compares what each gives with what it expects.
 
-use super::kind::{self, BOXES, RUN};
+use super::kind::{self, BOXES, RUN, WITH_OUTPUT};
 use super::scripts::{Scripts, collection, limit, list, millis, name, number, page, text};
 use crate::testkit::TestStore;
 use crate::tests::{HOUR, start};
@@ -18,8 +18,8 @@ use tokio::task::{JoinHandle, spawn_local};
 use tokio::time::{sleep, timeout};
 
 /// The fields of a step beside the one that says what it does.
-const OPTIONS: &str = "method do idempotency_key timeout parts of range wait_for_tasks sorted name started after resume take \
-    as gives count fails saying";
+const OPTIONS: &str = "method do idempotency_key timeout parts of range wait_for_tasks sorted task name started after resume \
+    take as gives count fails saying";
 
 type Ended = Result<Value, Error>;
 
@@ -136,12 +136,14 @@ impl Player {
     async fn read_output(&self, key: &str, step: &Value) -> Ended {
         let id = step.get("started").map(|nth| lock(&self.scripts.outputs)[number(nth) as usize - 1].clone());
         let task = id.as_deref().map_or_else(|| TaskRef::Name(text(&step["name"])), TaskRef::Id);
+        let wanted = step["task"].as_str().unwrap_or("stream");
+        let definition = WITH_OUTPUT.into_iter().find(|it| it.name() == wanted).unwrap();
         let resumed = self.cursor.borrow().clone().filter(|_| step["resume"] == true);
         let events = self
             .scripts
             .client
             .at(BOXES, key)
-            .output::<Value>(task, resumed.as_deref().or(step["after"].as_str()))
+            .output_of::<Value>(definition, task, resumed.as_deref().or(step["after"].as_str()))
             .await?;
         let given = events.take(step.get("take").map_or(u64::MAX, number) as usize).map_ok(|it| {
             self.cursor.replace(Some(it.cursor));

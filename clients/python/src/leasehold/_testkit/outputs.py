@@ -14,6 +14,8 @@ CURSOR = re.compile(r"([0-9]{1,18})-([0-9]{1,18})-task([0-9]{1,19})")
 
 @dataclass
 class Output:
+    # The name of its task's definition.
+    definition: str
     keep_ms: int
     # Whether each is an item, and its JSON text.
     events: list[tuple[bool, str]] = field(default_factory=list)
@@ -56,7 +58,7 @@ class Outputs:
         for declared in commit.get("outputs", ()):
             outputs = self._objects.setdefault(name_in(commit), ObjectOutputs(next(self._lives)))
             task_id = declared["id"]
-            new[task_id] = outputs.by_id[task_id] = Output(declared["keep_ms"])
+            new[task_id] = outputs.by_id[task_id] = Output(declared["task"], declared["keep_ms"])
             if "name" in declared:
                 outputs.id_by_name[declared["name"]] = task_id
             if task_id not in started:
@@ -67,10 +69,12 @@ class Outputs:
         """Answers the line `follow`."""
         outputs, wanted = self._objects.get(name_in(line), ObjectOutputs()), line["output"]
         owner = f"{line['kind']} {line['key']!r}"
+        not_found = failure("NOT_FOUND", f"{owner} has no such output")
         if line.get("cursor") is None:
             task_id = wanted.get("id") or outputs.id_by_name.get(wanted["name"], "")
-            if (output := self._kept(outputs, task_id)) is None:
-                return failure("NOT_FOUND", f"{owner} has no such output")
+            output = self._kept(outputs, task_id)
+            if output is None or output.definition != line["task"]:
+                return not_found
             return _page(output, output.start, outputs.life, task_id)
         cursor = CURSOR.fullmatch(line["cursor"])
         if cursor is None or wanted.get("id", cursor[3]) != cursor[3]:
@@ -80,6 +84,8 @@ class Outputs:
             return failure("OBJECT_DELETED", f"{owner} was deleted")
         if (output := self._kept(outputs, task_id)) is None:
             return failure("LOG_TRIMMED", f"{owner}: the output has expired")
+        if output.definition != line["task"]:
+            return not_found
         if seen > len(output.events):
             return failure("LOG_REWOUND", f"{owner}: the database has gone back, and lost the cursor's item")
         return _page(output, seen, life, task_id)

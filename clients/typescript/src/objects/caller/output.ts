@@ -25,7 +25,7 @@ export function outputSubscription(
   return {
     feeds: task.kind.binding.caller.feeds,
     id: JSON.stringify([task.kind.name, task.name, key, output]),
-    start: { type: "follow", kind: task.kind.name, key, timeout_ms: timeoutMs, output, cursor },
+    start: { type: "follow", kind: task.kind.name, key, timeout_ms: timeoutMs, task: task.name, output, cursor },
     decode: (entry) => eventOf(task, entry),
     isLast: ({ type }) => type === "end",
     signal: options.signal,

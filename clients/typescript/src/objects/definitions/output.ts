@@ -34,8 +34,8 @@ export interface OutputTaskDefinition<Args extends unknown[] = any, T = any, Ite
   /**
    * Yields each event of one task of the object `key` once and in order, through moves and crashes. The last is `end`.
    * Readers share what it yields, and must not change it.
-   * @throws NotFound if there is no such output, CursorLost if that of the cursor is gone, and NotRun with the code
-   * `UNREACHABLE` when this process stops.
+   * @throws NotFound if there is no such output or its task is of another definition, CursorLost if that of the cursor
+   * is gone, and NotRun with the code `UNREACHABLE` when this process stops.
    */
   output(key: string, options: OutputOptions): AsyncGenerator<OutputEvent<Item>, void, undefined>;
   /**

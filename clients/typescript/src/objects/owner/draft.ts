@@ -131,10 +131,14 @@ export class Draft<T> implements Turn<T, AnyEntries>, EntrySource {
     const at = taskTime(when, this.now().getTime());
     const send: Send = { ...this.#sendTo(task, this.key, args), task: true, at, name: when.name };
     const keepMs = task.line.keep_output_ms;
-    const output = keepMs === undefined ? undefined : { id: newTaskId(), name: when.name, keep_ms: keepMs };
-    if (output) this.writes.startWithOutput(send, output);
-    else this.writes.send(send);
-    return output?.id;
+    if (keepMs === undefined) {
+      this.writes.send(send);
+      return undefined;
+    }
+
+    const id = newTaskId();
+    this.writes.startWithOutput(send, { id, task: task.name, name: when.name, keep_ms: keepMs });
+    return id;
   }
 
   cancel(name: string): void {

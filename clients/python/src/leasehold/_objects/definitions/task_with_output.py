@@ -66,8 +66,9 @@ class TaskWithOutput(TaskDefinition[*Arguments], Generic[V, *Arguments]):
     ) -> OutputReader[V]:
         """Yields each item once and in order, a restart when another attempt begins, and at last the end.
 
-        It waits through moves and outages. Raises `NotFound` if there is no such output, and `CursorLost` if that of
-        the cursor is gone. When this process stops, it raises `NotRun` with the code `UNREACHABLE`.
+        It waits through moves and outages. Raises `NotFound` if there is no such output or its task is of another
+        definition, and `CursorLost` if that of the cursor is gone. When this process stops, it raises `NotRun` with the
+        code `UNREACHABLE`.
 
         Args:
             key: The key of the task's object.
@@ -77,7 +78,7 @@ class TaskWithOutput(TaskDefinition[*Arguments], Generic[V, *Arguments]):
         """
         owner = self._at(key)
         with before_sending():
-            line = owner._line("follow", DEFAULT_TIMEOUT_S) | {"output": output_field(name, id)}
+            line = owner._line("follow", DEFAULT_TIMEOUT_S) | {"task": self.name, "output": output_field(name, id)}
         source = OutputSource(line, self._items(key))
         return OutputReader(Following(owner._requests(), source, (checked_cursor(after), None), raise_on_stop=True))
 

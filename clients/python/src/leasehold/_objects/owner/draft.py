@@ -63,7 +63,8 @@ class Draft:
             self._make_room(changes, 1, size_of(send["args"]))
             self.sends.append(send)
         if keep_output_ms:
-            self.outputs.append({it: send[it] for it in ("id", "name") if it in send} | {"keep_ms": keep_output_ms})
+            output = {it: send[it] for it in ("id", "name") if it in send}
+            self.outputs.append(output | {"task": send["method"], "keep_ms": keep_output_ms})
 
     def set_timer(self, name: str, timer: Message | None, changes: int = 0) -> None:
         earlier = self.timers.get(name)
