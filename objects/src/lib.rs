@@ -27,7 +27,7 @@
 //! | read, watch or follow from any process | [`Client::at`] |
 //! | send a message, or set a timer | [`Turn::send`], [`Turn::schedule`] |
 //! | run slow work that outlives a deployment | [`TaskDefinition`], [`Methods::task`], [`Turn::start`] |
-//! | stream what a task produces | [`Task::emit`], [`Remote::output`] |
+//! | stream what a task produces | [`Task::emit`], [`Remote::output_of`] |
 //! | pass or keep bytes | [`Bytes`] |
 //! | list the objects of a kind | [`Client::keys`] |
 //! | store a type without serde | [`State`] |
@@ -40,6 +40,7 @@ mod binary;
 mod cache;
 mod client;
 mod codec;
+mod commit_flag;
 mod database;
 mod format;
 mod kind_options;

@@ -1,6 +1,7 @@
 //! One object in memory: its committed row, and the queue of its turns.
 
 use crate::codec::Codec;
+use crate::commit_flag::CommitFlag;
 use crate::runs::Batch;
 use crate::turn::Changes;
 use crate::watch::SharedState;
@@ -59,6 +60,7 @@ pub(crate) struct Object {
     row: watch::Sender<Option<Row>>,
     /// Held during a load or a commit, so that a load's answer never replaces a later row.
     in_store: Mutex<()>,
+    commit_flag: CommitFlag,
     /// When its last request failed because the database was away. `None` if it succeeded.
     failed_at: std::sync::Mutex<Option<Instant>>,
     shared: std::sync::Mutex<Weak<SharedState>>,
@@ -88,6 +90,7 @@ impl Object {
             calls: Arc::clone(calls),
             row: watch::Sender::new(None),
             in_store: Mutex::default(),
+            commit_flag: CommitFlag::default(),
             failed_at: std::sync::Mutex::default(),
             shared: std::sync::Mutex::default(),
             turns: Arc::default(),
@@ -196,7 +199,13 @@ impl Object {
         self.noted(self.storage.entries((&self.lease, &self.id), range, changes, self.storage.deadline()).await)
     }
 
-    /// The committed row.
+    /// K14: the row with every commit that anybody has seen so far, for a reader without a turn. Check the lease afterwards.
+    pub async fn read(&self) -> Result<Row, Error> {
+        self.commit_flag.wait().await;
+        self.row().await
+    }
+
+    /// The committed row. It may lack a commit that is under way.
     pub async fn row(&self) -> Result<Row, Error> {
         let cached = || self.row.borrow().clone();
         if let Some(row) = cached() {
@@ -255,6 +264,7 @@ impl Object {
 
     async fn store(&self, turn: &TurnGuard, row: &Row, commit: Commit) -> Result<(), Error> {
         let (deadline, _in_store) = (self.storage.deadline(), self.in_store.lock().await);
+        let _committing = self.commit_flag.raise();
         let outcome = self.noted(self.calls.commit(&self.lease, &commit, deadline).await);
         match outcome {
             // Watchers need not hear of a new stamp.
@@ -271,6 +281,7 @@ impl Object {
     /// Carries out the operation `number`, and shows the row after it. It decodes nothing. Run it to its end.
     pub async fn operate(&self, turn: &TurnGuard, number: u64) -> Result<(), Error> {
         let (deadline, _in_store) = (self.storage.deadline(), self.in_store.lock().await);
+        let _committing = self.commit_flag.raise();
         let row = self.noted(self.calls.operate(number, &self.lease, &self.id, deadline).await);
         let row = row.inspect_err(|_| self.unload(turn))?;
         self.row.send_if_modified(|known| known.replace(row.clone()) != Some(row));

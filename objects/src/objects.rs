@@ -142,14 +142,15 @@ impl<T: State> Objects<T> {
         Ok(value)
     }
 
-    /// A copy of the committed state. It waits for no turn, and for the database only if the object is not in memory.
+    /// A copy of the committed state. It waits for no running block, and for the database only if the object is not in
+    /// memory or has a commit under way.
     ///
     /// # Errors
     /// The key is invalid or not served here, or its row cannot be loaded or decoded.
     pub async fn read(&self, key: &str) -> Result<T, Error> {
         let object = self.kind.find(&self.shards, key, None)?;
         object.lease.add_cost(1);
-        object.decode(&self.kind.codec, &while_served(&self.shards, &object.lease, object.row()).await?)
+        object.decode(&self.kind.codec, &while_served(&self.shards, &object.lease, object.read()).await?)
     }
 
     /// The committed state, now and after each commit. The stream skips states if it is read slowly, and ends when the shard

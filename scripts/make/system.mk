@@ -31,6 +31,12 @@ test-objects: $(COMPILER) $(if $(SHORT),,browser) python-env node-env ## one sui
 	$(call build,$(OBJECT_EXAMPLES))
 	$(PYTEST_SHARED) tests/system/objects $(if $(SHORT),$(QUICK))
 
+READ_SEEDS ?= 0 1 2 3 4 5 6 7 8 9
+test-read-order: $(COMPILER) python-env node-env ## no read lacks a commit that was seen, with delayed answers of the database, in three languages; READ_SEEDS="10 11" for others; seed 0 is part of `make test`
+	@scripts/install.sh $(POSTGRES)
+	$(call build,--example objects-app)
+	READ_SEEDS="$(READ_SEEDS)" $(PYTEST) tests/system/objects/test_read_order.py
+
 test-up: $(COMPILER) python-env node-env ## `up` and `dev` with real applications (root); SHORT=1 needs no root, and is part of `make test`
 	@scripts/install.sh $(POSTGRES) pgbouncer:/usr/sbin/pgbouncer iproute2:ip $(if $(SHORT),,$(SLOW_TOOLS))
 	$(call build,$(if $(SHORT),,$(UP_EXAMPLES)))
@@ -73,13 +79,18 @@ test-compat: tools python-env node-env ## open the stores and run the programs o
 	$(PYTEST) tests/system/clients/test_released.py
 	$(PYTEST) tests/system/objects/test_released_rows.py
 	$(PYTEST) tests/system/up/test_released_calls.py tests/system/up/test_released_tasks.py
+	$(PYTEST) tests/system/up/test_released_outputs.py tests/system/up/test_released_links.py
 
 # The last release without methods, entries and messages. OLD_BIN names a folder with its binaries.
 BEFORE_CALLS = ef044e5
-test-upgrade-objects: $(COMPILER) python-env node-env ## executors of 0.1.2 serve objects beside new ones and after a rollback; nothing stored may be lost
+# The last one whose outputs do not record their definition. BEFORE_DEFINITIONS_BIN names a folder with its binaries.
+BEFORE_DEFINITIONS = 65584b7
+test-upgrade-objects: $(COMPILER) python-env node-env ## executors of 0.1.2 and 0.1.5 serve objects beside new ones and after a rollback; nothing stored may be lost
 	@scripts/install.sh $(POSTGRES)
 	$(call build,--example objects-app)
-	old=$(or $(OLD_BIN),$$(tests/release/upgrade/build-release.sh $(BEFORE_CALLS))) && OLD_BIN="$$old" OLD_COMMIT=$(BEFORE_CALLS) \
+	old=$(or $(OLD_BIN),$$(tests/release/upgrade/build-release.sh $(BEFORE_CALLS))) && \
+	  before_definitions=$(or $(BEFORE_DEFINITIONS_BIN),$$(tests/release/upgrade/build-release.sh $(BEFORE_DEFINITIONS))) && \
+	  OLD_BIN="$$old" OLD_COMMIT=$(BEFORE_CALLS) BEFORE_DEFINITIONS_BIN="$$before_definitions" \
 	  $(PYTEST) -m old_release tests/system/objects
 
 page-tools: $(COMPILER) browser
@@ -93,6 +104,6 @@ test-page: page-tools python-env ## drive the operator's page in Chromium agains
 screenshots: page-tools ## take the pictures of the page in docs/images; ONLY="objects good load bad" for some
 	scripts/node-env.sh node tests/system/page/screenshots.mjs $(ONLY)
 
-.PHONY: test-services test-share test-clients test-objects test-up test-task-crowds test-sessions test-partitions
+.PHONY: test-services test-share test-clients test-objects test-read-order test-up test-task-crowds test-sessions test-partitions
 .PHONY: test-beside-nginx
 .PHONY: build-examples apps-env citus-folder test-citus test-apps test-compat test-upgrade-objects page-tools test-page screenshots

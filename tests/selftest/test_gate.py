@@ -17,7 +17,7 @@ NOT_NAMED = {
     "are parts of `make test`": {"test-services", "test-packages", "test-rustdoc", "test-python", "test-node"},
     "choose among the tests of other targets": {
         *("test-share", "test-compat", "test-retries", "test-quota-examples"),
-        *("test-pacing", "test-task-crowds", "test-sessions"),
+        *("test-pacing", "test-read-order", "test-task-crowds", "test-sessions"),
     },
 }
 

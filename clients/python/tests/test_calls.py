@@ -236,8 +236,10 @@ async def m5_plain_methods_share_a_commit_and_nothing_leaves_before_it_is_durabl
             all_of(*(note.call("a", text) for text in ("x", "bad", "no", "y")), run(lambda it: it.state))
         )
         commit = await shop.held()
-        assert (json.loads(commit["json"]), shop.sent("ran"), await rooms.read("a")) == (["x", "y"], [], [])
+        reading = await started(rooms.read("a"))
+        assert (json.loads(commit["json"]), shop.sent("ran"), reading.done()) == (["x", "y"], [], False)
         shop.pass_on(commit)
+        assert await reading == ["x", "y"]
         assert [getattr(it, "code", it) for it in await calls] == [1, "METHOD_ERROR", "NO", 2, ["x", "y"]]
         assert sizes_of_commits(shop) == [2]
 

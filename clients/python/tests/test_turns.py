@@ -152,11 +152,21 @@ async def k4_nobody_sees_uncommitted_state_and_copies_change_nothing():
             assert await shop.carts.read("a") == {"items": []}
         cart.state["items"].clear()
         (await shop.carts.read("a"))["items"].clear()
+        assert await shop.carts.read("a") == {"items": ["tea"]}
+
+
+async def k14_a_read_waits_for_the_commit_that_is_under_way_and_for_no_later_one():
+    async with opened() as shop:
         shop.holding = {"commit"}
-        committing = await started(shop.add())
-        assert (await shop.carts.read("a"), committing.done()) == ({"items": ["tea"]}, False)
+        turns = [await started(shop.assign(state={"n": n})) for n in (1, 2)]
+        first = await shop.held()
+        reading = await started(shop.carts.read("a"))
+        assert not reading.done()
+
+        shop.pass_on(first)
+        assert await reading == {"n": 1}
         shop.pass_on(await shop.held())
-        await committing
+        await asyncio.gather(*turns)
 
 
 async def k4_an_unchanged_object_writes_nothing_whatever_its_form():

@@ -58,15 +58,30 @@ test("K1, K2: the holder gets the store's options, and a commit has the exact ep
   assert.match(holder.text, /"commit".*"epoch":9007199254740993,/);
 });
 
+test("K14: a read waits for the commit that is under way, and for no later one", async (t) => {
+  const { objects, expect, send, load } = await scripted(t);
+  await load();
+  const opened = Promise.all([objects.open("a", add), objects.open("a", add)]);
+  const first = await expect("commit");
+  const reading = objects.read("a");
+  await turns();
+
+  send({ type: "committed", version: 5, to: first.line });
+  const second = await expect("commit");
+  assert.deepEqual(await reading, { count: 2 });
+  send({ type: "committed", version: 6, to: second.line });
+  await opened;
+});
+
 test("K3, K4: a commit under way is not read, holds the hand-over, and never ends as NotMine", async (t) => {
   const { holder, objects, expect, send, load } = await scripted(t);
   await load();
   const turn = objects.open("a", add);
   const { line } = await expect("commit");
-  assert.deepEqual(await objects.read("a"), { count: 1 });
-  const loading = [objects.read("b"), objects.open("b", add)].map((call) => assert.rejects(call, NotMine));
+  const waiting = [objects.read("a"), objects.read("b"), objects.open("b", add)];
+  const refused = waiting.map((call) => assert.rejects(call, NotMine));
   await holder.answer({ leaving: { 0: LONG_MS / 4 } });
-  await Promise.all([...loading, turns()]);
+  await Promise.all([...refused, turns()]);
   assert.deepEqual((await holder.answer({ leaving: { 0: LONG_MS / 4 } })).have, { 0: 7 });
   send({ ...failure("TURN_CANCELLED"), to: line });
   await assert.rejects(turn, { code: "TURN_CANCELLED" });

@@ -19,9 +19,11 @@ test("M5: plain methods share a commit, one that throws leaves nothing, and noth
   assert.deepEqual([json, entries.length, entries[0].last, entries[0].changes.flat()], ["3", 1, 12, changes]);
   const completed = runs.flatMap((it: { run: number; outcome: string }) => [it.run, it.outcome]);
   assert.deepEqual(completed, [1, result(1), 4, result(3)]);
-  assert.equal(await kind.read("a"), 0);
+  const reading = kind.read("a");
   await silent();
+  assert.equal(await Promise.race([reading, "waits"]), "waits");
   send({ ...COMMITTED, to: line });
+  assert.equal(await reading, 3);
   const rejected = '{"rejected":{"code":"REJECTED","message":"too little"}}';
   assert.deepEqual(await ran(5), { 1: result(1), 2: rejected, 3: result(1), 4: result(3), 5: result(3) });
 });

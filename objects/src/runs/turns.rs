@@ -66,7 +66,7 @@ impl Runner for Turns {
         let (calls, object) = (Arc::clone(&self.cache.calls), self.cache.object(lease, id));
         tokio::spawn(async move {
             object.lease.add_cost(1);
-            match object.row().await.and_then(|row| object.check_lease().map(|()| row)) {
+            match object.read().await.and_then(|row| object.check_lease().map(|()| row)) {
                 Ok(row) => calls.peeked(number, row.state),
                 Err(error) => calls.ran(number, Err(error)),
             }

@@ -15,6 +15,7 @@ It prints each event as one line, such as `event begun a`:
   begun TAG        the block of a turn with a `tag` has made its changes
   alarm KEY        a counter's `on_alarm` was called
   ran TAG          a turn of a room has reached the step `say`
+  reading KEY      the read of /read_here has begun
   error TEXT       /call, /open or /ask passes on an error of objects, whose whole text (as for a log) this is
 
 Kind `counter` is `{"n": 0, "text": ""}` at first. A row whose `n` is no integer cannot be decoded. Its `on_alarm`
@@ -89,6 +90,7 @@ Only in run_async and /open:
                  first enters that key's shard, takes the step `hold` with `tag`, and then calls, before it leaves.
                  With `next: KEY`, it enters that key's shard after the call, and passes a refusal on.
   POST /open     Takes `steps` in a turn of `open`, and answers their values. No test has it fail or reject.
+  POST /read_here  The state from `read`, which works only at the owner.
   POST /ask      Reads through the owner. It answers the value of `step`, a `get` or a `page`; without one, the state.
   POST /bytes    Calls `reverse` with `bytes`, a list of numbers. It answers the result and the first entry as such lists.
   POST /keys     A page of the rooms' keys, by `limit` and the optional `after`.

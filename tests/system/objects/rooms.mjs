@@ -146,6 +146,10 @@ export const roomRoutes = (shards) => ({
     return body.next ? shards.enter(body.next, () => result) : result;
   }),
   open: route(({ key, steps }) => rooms.open(key, (room) => runAsync(room, steps))),
+  read_here: route(({ key }) => {
+    setImmediate(() => log("reading", key));
+    return rooms.read(key);
+  }),
   ask: route(({ key, step }) => (step ? take(rooms.at(key), step) : rooms.at(key).read())),
   bytes: route(async ({ key, bytes }) => {
     const result = await reverse.call(key, Uint8Array.from(bytes));

@@ -220,6 +220,11 @@ async fn open(
     noted(rooms.open(&asked.key, async |room| take_all(room, &client, &asked.steps).await).await)
 }
 
+async fn read_here(State(rooms): State<Objects<Room>>, Json(asked): Json<Asked>) -> Result<Json<Room>, Error> {
+    let (state, ()) = futures::join!(rooms.read(&asked.key), async { println!("event reading {}", asked.key) });
+    noted(state)
+}
+
 async fn read(room: Remote<Room>, step: Option<Step>) -> Result<Value, Error> {
     let Some(step) = step else { return Ok(json!(room.read().await?)) };
     if text(&step, 0)? == "cached" {
@@ -251,7 +256,7 @@ async fn keys(State((client, _)): Process, Json(asked): Json<Asked>) -> Result<J
 
 async fn followed(room: Remote<Room>, asked: Asked) -> Result<BoxStream<'static, Result<Value, Error>>, Error> {
     if let Some(name) = &asked.output {
-        let events = room.output::<Value>(TaskRef::Name(name), asked.after.as_deref()).await?;
+        let events = room.output_of::<Value>(tasks::TALKER, TaskRef::Name(name), asked.after.as_deref()).await?;
         return Ok(events.map_ok(|it| json!([it.cursor, 0, it.event])).boxed());
     }
     let Some(log) = asked.log else { return Ok(room.watch().await?.map_ok(|state| json!(state)).boxed()) };
@@ -296,5 +301,7 @@ pub fn serve(store: &Store, shards: &Shards<()>, release: u8) -> Result<Router, 
         let call = caller.call(RUN, &key, (vec![vec![json!("append"), json!("log"), json!("alarm")]],));
         async { call.await.map(drop) }
     })?;
-    Ok(routes(client.clone(), Some(shards.clone())).route("/open", post(open).with_state((client, rooms))))
+    Ok(routes(client.clone(), Some(shards.clone()))
+        .route("/read_here", post(read_here).with_state(rooms.clone()))
+        .route("/open", post(open).with_state((client, rooms))))
 }

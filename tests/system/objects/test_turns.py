@@ -117,10 +117,8 @@ def test_k4_an_unchanged_object_writes_nothing(shared: Cluster) -> None:
 def test_k4_reads_see_only_committed_state_and_get_a_copy(shared: Cluster) -> None:
     app, key = shared.owner, shared.key()
     app.change(key, add=1)
-    with shared.writers_blocked():
-        with shared.holding(key):
-            running = app.begin(key, key, add=1)
-            assert app.n(key) == 1
+    with shared.holding(key):
+        running = app.begin(key, key, add=1)
         assert {app.n(key) for _ in range(30)} == {1}
     assert answer(running).value["n"] == app.n(key) == app.change(key) == 2
     assert shared.row(key) == Row(2, 2)
@@ -137,12 +135,13 @@ def test_k4_state_alarm_and_result_are_one_transaction(shared: Cluster) -> None:
 
 
 def test_k4_memory_follows_a_commit_whose_caller_has_left(shared: Cluster) -> None:
-    app, key = shared.owner, shared.key()
+    app, key, other = shared.owner, shared.key(), shared.key()
     app.change(key, add=1)
     with shared.writers_blocked():
         abandoned, waiting = app.begin(key, key, add=1), app.enqueue(key, add=10)
         abandoned.close()
-        assert {app.n(key) for _ in range(10)} == {1}
+        # These requests let the application notice that the caller has left.
+        assert {app.n(other) for _ in range(10)} == {0}
     assert answer(waiting).value["n"] == shared.row(key).n == 12
 
 

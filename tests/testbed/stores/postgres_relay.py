@@ -1,4 +1,4 @@
-"""A relay before a test's PostgreSQL that delays a chosen statement, withholds it, or loses its answer."""
+"""A relay before a test's PostgreSQL that delays or withholds a chosen statement, or delays or loses its answer."""
 
 import contextlib
 import select
@@ -13,7 +13,7 @@ from testbed.waiting import PATIENCE, wait_for
 POLL = 0.05
 QUERY, PARSE, BIND, SYNC, READY, ERROR = b"Q", b"P", b"B", b"S", b"Z", b"E"
 
-Mode = Literal["delay", "withhold", "lose answer", "ignore"]
+Mode = Literal["delay", "withhold", "delay answer", "lose answer", "ignore"]
 
 
 def receive(source: socket.socket, count: int) -> bytes:
@@ -41,8 +41,9 @@ def read_through(source: socket.socket, last_type: bytes) -> list[bytes]:
 class Fault:
     """Hits the next statement that has `marker` in its parameters.
 
-    `delay` passes it on once `resume` is set. `ignore` never does, and looks for the marker in the SQL instead. The
-    other modes close its connection. With `outage`, the database is away from that moment.
+    `delay` passes it on once `resume` is set. `ignore` never does, and looks for the marker in the SQL instead.
+    `delay answer` runs it at once, and passes its answer on once `resume` is set. The other modes close its
+    connection. With `outage`, the database is away from that moment.
     """
 
     mode: Mode
@@ -102,17 +103,21 @@ class Session(socketserver.BaseRequestHandler):
 
     def disturb(self, fault: Fault, statement: bytes) -> None:
         fault.recording = (*self.startup, self.prepared[statement[5:].split(b"\0", 2)[1]] + statement)
-        if fault.mode == "lose answer":
+        answers = []
+        if fault.mode in ("delay answer", "lose answer"):
             self.database.sendall(statement)
-            read_through(self.database, READY)
+            answers = read_through(self.database, READY)
         if fault.outage:
             self.server.away = True
             wait_for("the other sessions to close", lambda: self.server.sessions == {self})
         fault.hit.set()
-        if fault.mode != "delay":
+        if fault.mode not in ("delay", "delay answer"):
             raise ConnectionAbortedError
         fault.resume.wait(PATIENCE)
-        self.database.sendall(statement)
+        if fault.mode == "delay":
+            self.database.sendall(statement)
+        else:
+            self.request.sendall(b"".join(answers))
 
 
 class PostgresRelay(socketserver.ThreadingTCPServer):

@@ -8,10 +8,11 @@ use futures::FutureExt;
 use leasehold_objects_storage::entries::Changes;
 use leasehold_objects_storage::{Error, ObjectId};
 use leasehold_shards::Lease;
+use std::pin::pin;
 use std::time::Duration;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep_until, timeout_at};
 
-/// After so long, a cached read goes to the database.
+/// After so long, a cached read also asks the database.
 const PEEK_PATIENCE: Duration = Duration::from_secs(1);
 
 impl Owner {
@@ -22,12 +23,22 @@ impl Owner {
         query: &Query,
         deadline: Instant,
     ) -> Result<Answer, Error> {
-        if matches!(query, Query::State { seen: None, cached: true })
-            && let Some(state) = self.runs.peek(lease, object, deadline.min(Instant::now() + PEEK_PATIENCE)).await
-        {
-            return Ok(Answer::State(State::new(state)));
+        let stored = || self.read_stored(lease, object, query, deadline).boxed();
+        if !matches!(query, Query::State { seen: None, cached: true }) {
+            return stored().await;
         }
-        self.read_stored(lease, object, query, deadline).boxed().await
+
+        let mut peek = pin!(self.runs.peek(lease, object));
+        match timeout_at(deadline.min(Instant::now() + PEEK_PATIENCE), &mut peek).await {
+            Ok(Some(state)) => Ok(Answer::State(State::new(state))),
+            Ok(None) => stored().await,
+            // The application may be waiting for a commit. In an outage, it answers once that commit has failed.
+            Err(_) => tokio::select! {
+                biased;
+                Some(state) = peek => Ok(Answer::State(State::new(state))),
+                answer = stored() => answer,
+            },
+        }
     }
 
     async fn read_stored(

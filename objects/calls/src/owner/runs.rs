@@ -96,7 +96,8 @@ pub trait Runner: Send + Sync {
     /// Why it will not run.
     fn run(&self, run: Run) -> Result<(), Error>;
 
-    /// Asks for an object's state in memory. It ends with [`Calls::peeked`](crate::Calls::peeked), or as a refused run does.
+    /// Asks for an object's state in memory, after the commit that is under way. It ends with
+    /// [`Calls::peeked`](crate::Calls::peeked), or as a refused run does.
     ///
     /// # Errors
     /// Why it will not be answered.
@@ -237,12 +238,12 @@ impl Runs {
         lock(&self.0).open.remove(&number).map(|open| open.ended.send((ended, began)));
     }
 
-    /// The state in the runner's memory. `None` if it has not given that by `deadline`, whatever the reason.
-    pub(super) async fn peek(&self, lease: &Lease, object: &ObjectId, deadline: Instant) -> Option<Option<Encoded>> {
+    /// The state in the runner's memory. `None` if it refuses, whatever the reason. It may never answer.
+    pub(super) async fn peek(&self, lease: &Lease, object: &ObjectId) -> Option<Option<Encoded>> {
         let state = Arc::new(OnceLock::new());
         let mut ticket = self.open(object, Completion::Peek(Arc::clone(&state))).ok()?;
         ticket.runner.peek(ticket.number, lease, object).ok()?;
-        drop(timeout_at(deadline, &mut ticket.ended).await);
+        drop((&mut ticket.ended).await);
         state.get().cloned()
     }
 

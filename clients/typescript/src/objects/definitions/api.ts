@@ -120,7 +120,7 @@ export interface Objects<T> {
    * If `block` throws, nothing changes. It must not call `open`.
    */
   open<R>(key: string, block: (turn: Turn<T>) => Awaitable<R>, options?: OpenOptions): Promise<R>;
-  /** A copy of the committed state. It waits for no turn. */
+  /** A copy of the committed state. It waits for a commit of the object that is under way, but for no running block. */
   read(key: string): Promise<T>;
   /** A copy of the state now and after each change, until the shard begins to leave. A slow reader skips states. */
   watch(key: string, options?: WatchOptions): AsyncGenerator<T, void, undefined>;

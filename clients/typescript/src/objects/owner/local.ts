@@ -79,8 +79,8 @@ export class LocalKind<T> implements Objects<T> {
       const object = this.#find(key) ?? (await this.#refuse(key));
       const { held } = object.shard;
       let { row } = object;
-      if (row) object.touch();
-      else row = await load(object);
+      if (row && !object.isCommitting) object.touch();
+      else row = await waitForRow(object);
       held.addCost(1);
       return object.decode(this.encoding, row.state);
     } catch (error) {
@@ -208,12 +208,14 @@ function ifHeldByBlock(held: HeldShard | undefined): HeldShard | undefined {
   return held && blockAssignment() === held && held.check() ? held : undefined;
 }
 
-async function load(object: CachedObject): Promise<Row> {
+/** Waits for the commit that is under way now, and for no later one. Then it loads the row, unless that is in memory. */
+async function waitForRow(object: CachedObject): Promise<Row> {
   const access = new Access(object);
   const { held } = object.shard;
   if (ifHeldByBlock(held) || access.scope?.holds(held)) access.until = "the lease's end";
   try {
-    const row = await access.wait(object.load());
+    if (object.isCommitting) await access.wait(object.commitEnd());
+    const row = object.row ?? (await access.wait(object.load()));
     access.check();
     return row;
   } finally {

@@ -1,5 +1,6 @@
 /** One object in memory: its committed row, and the loads and commits that change it. */
 
+import { Deferred } from "../../core/waiting.js";
 import type { WireInteger } from "../../core/wire.js";
 import { hasCode, OutcomeUnknown } from "../errors.js";
 import { type Encoded, type Encoding, stateIn } from "../values/encoding.js";
@@ -41,6 +42,9 @@ export class CachedObject {
   newer: CachedObject | undefined;
   usedAt = 0;
   #users = 0;
+  #isCommitting = false;
+  /** It is made for the first read that waits. */
+  #commitEnded: Deferred | undefined;
   #removed = false;
 
   constructor(shard: ShardObjects, kind: string, key: string) {
@@ -78,6 +82,17 @@ export class CachedObject {
     this.#removed = true;
     this.shard.objects.delete(this);
     this.shard.context.cache.delete(this);
+  }
+
+  /** K14: the database may show a commit before its answer arrives here, so `row` must not be read meanwhile. */
+  get isCommitting(): boolean {
+    return this.#isCommitting;
+  }
+
+  /** Resolves when the outcome of the commit that is under way is in memory. Call it only while `isCommitting`. */
+  commitEnd(): Promise<void> {
+    this.#commitEnded ??= new Deferred();
+    return this.#commitEnded.promise;
   }
 
   /** All callers share one load. The holder answers in order, so its answer cannot replace a later commit. */
@@ -118,6 +133,7 @@ export class CachedObject {
     const { kind, key, epoch } = this.address;
     const { cache, store } = this.shard.context;
     const { drops } = cache;
+    this.#isCommitting = true;
     try {
       const { version, stamp } = await this.#ask({
         type: "commit",
@@ -134,6 +150,8 @@ export class CachedObject {
       // The holder answers the next load only when this write has landed or cannot land (K5).
       if (error instanceof OutcomeUnknown || hasCode(error, "VERSION_CONFLICT", "TURN_CANCELLED")) this.#set(undefined);
       throw error;
+    } finally {
+      this.#endCommit();
     }
   }
 
@@ -141,6 +159,7 @@ export class CachedObject {
   async operate(run: number): Promise<void> {
     const { cache } = this.shard.context;
     const { drops } = cache;
+    this.#isCommitting = true;
     try {
       const answer = await this.#ask({ type: "operate", run, ...this.address });
       if (drops === cache.drops) this.#adopt(answer);
@@ -148,7 +167,15 @@ export class CachedObject {
     } catch (error) {
       this.#set(undefined);
       throw error;
+    } finally {
+      this.#endCommit();
     }
+  }
+
+  #endCommit(): void {
+    this.#isCommitting = false;
+    this.#commitEnded?.resolve();
+    this.#commitEnded = undefined;
   }
 
   async #fetch(): Promise<Row> {

@@ -2,21 +2,32 @@
 
 import type { PeekLine } from "../wire.js";
 import type { OwnerContext } from "./context.js";
-import type { Row } from "./object.js";
+import type { CachedObject, Row } from "./object.js";
+
+/** The row, if it can be read now without waiting. */
+export function peek(context: OwnerContext, kind: string, key: string): Row | undefined {
+  const object = context.cache.find(kind, key);
+  return object?.isCommitting ? undefined : servedRow(object);
+}
+
+/** Answers after the object's commit that is under way. One that is not in memory is loaded for the next read. */
+export function onPeek(context: OwnerContext, line: PeekLine): void {
+  const object = context.cache.find(line.kind, line.key);
+  if (object?.isCommitting) void object.commitEnd().then(() => answer(context, line, servedRow(object)));
+  else answer(context, line, servedRow(object));
+}
 
 /** The row, if it is in memory and its shard is served here now. */
-export function peek({ stall, cache }: OwnerContext, kind: string, key: string): Row | undefined {
-  const object = stall.mustWait() ? undefined : cache.find(kind, key);
-  if (!object?.row || !object.shard.held.check() || !object.shard.held.admits) return undefined;
+function servedRow(object: CachedObject | undefined): Row | undefined {
+  if (!object || object.shard.context.stall.mustWait()) return undefined;
+  if (!object.row || !object.shard.held.check() || !object.shard.held.admits) return undefined;
   object.shard.held.addCost(1);
   object.touch();
   return object.row;
 }
 
-/** An object that is not in memory is loaded for the next read. */
-export function onPeek(context: OwnerContext, { run, kind, key }: PeekLine): void {
+function answer(context: OwnerContext, { run, kind, key }: PeekLine, row: Row | undefined): void {
   const { store, membership, stall } = context;
-  const row = peek(context, kind, key);
   if (row) {
     store.tell(row.state ? { type: "peeked", run, [row.state.format]: row.state.text } : { type: "peeked", run });
     return;

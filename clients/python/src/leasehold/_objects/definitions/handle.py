@@ -54,7 +54,10 @@ class Objects(Generic[T]):
         return TurnContext(self._runtime.store, self._kind, key, idempotency_key)
 
     async def read(self, key: str) -> T:
-        """A copy of the committed state, or the initial one if there is no row. It waits for no turn."""
+        """A copy of the committed state, or the initial one if there is no row.
+
+        It waits for a commit of the object that is under way, but for no running block.
+        """
         store = self._runtime.store
         note_activity()
         try:
@@ -62,6 +65,7 @@ class Objects(Generic[T]):
                 return self._serve(cached)
             await store.wait_after_stall()
             with closing(self._access(key)) as access:
+                await access.wait_for_commit()
                 if not access.cached.loaded:
                     await access.load()
                 return self._serve(access.cached)

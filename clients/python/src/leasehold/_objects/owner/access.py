@@ -114,6 +114,16 @@ class Access:
         finally:
             del self.cached.listeners[self]
 
+    async def wait_for_commit(self) -> None:
+        """Waits for the commit that is under way now, if there is one, and for no later one."""
+        waiters = self.cached.commit_waiters
+        if waiters is None:
+            return
+
+        waiters.append(self.wake)
+        while self.cached.commit_waiters is waiters:
+            await self.wait()
+
     def join_queue(self) -> None:
         cached, self._arrived, self._queued = self.cached, now(), True
         if cached.turns:
@@ -271,6 +281,7 @@ class Access:
         if stamp is not None:
             line["base"] = stamp
         size = change.add_fields(line, knows_tasks="tasks" in self.store.channel.features)
+        self.cached.begin_commit()
         self.store.channel.ask(line, self._committed, self.assignment, size=size, needs=change.needs())
         if (answer := await outcome)["type"] == "error":
             raise self._error(answer)
@@ -280,6 +291,7 @@ class Access:
         (change, outcome, keeps_turn), self._commit = self._commit, None
         self._note_outage(answer)
         self._apply(change, answer)
+        self.cached.end_commit()
         if not outcome.done():
             outcome.set_result(answer)
         if not keeps_turn:

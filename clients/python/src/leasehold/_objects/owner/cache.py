@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import OrderedDict
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Any
 
@@ -28,6 +28,7 @@ class Cached:
     __slots__ = (
         "alarm",
         "alarm_sets",
+        "commit_waiters",
         "data",
         "encoded_here",
         "failed_at",
@@ -73,6 +74,19 @@ class Cached:
         self.sharing = 0
         # Those who wait for the next load or commit, in order of arrival.
         self.listeners: dict[Access, None] = {}
+        # The reads that wait for the commit that is under way. `None` if no commit is.
+        self.commit_waiters: list[Callable[[], None]] | None = None
+
+    def begin_commit(self) -> None:
+        """K14: the database may show a commit before its answer arrives here, so reads wait until `end_commit`."""
+        self.commit_waiters = []
+
+    def end_commit(self) -> None:
+        """Call it once the commit's outcome is in memory."""
+        waiters = self.commit_waiters
+        self.commit_waiters = None
+        for waiter in waiters or ():
+            waiter()
 
     def decode(self) -> Any:
         """A copy of the state."""
@@ -175,7 +189,7 @@ class Cache:
         cached, time = self.objects.get((kind, key)), now()
         if cached is None or not cached.loaded or cached.undecodable or cached.shard.assignment.ending:
             return None
-        if not self.membership.is_valid_on_loop(time):
+        if cached.commit_waiters is not None or not self.membership.is_valid_on_loop(time):
             return None
         if not cached.pins:
             cached.used_at = time

@@ -59,6 +59,7 @@ class Operation:
         def answered(answer: Message) -> None:
             if self._access is not None:
                 self._access.replace_row(answer)
+                self._access.cached.end_commit()
             self._assignment.end_work()
             if not outcome.done():
                 outcome.set_result(answer)
@@ -66,6 +67,8 @@ class Operation:
         outcome: asyncio.Future[Message] = self._store.membership.loop.create_future()
         line = {"type": "operate"} | {name: self.line[name] for name in ("run", "kind", "key", "epoch")}
         self._assignment.begin_work()
+        if self._access is not None:
+            self._access.cached.begin_commit()
         self._store.channel.ask(line, answered, self._assignment, needs="operations")
         answer = await outcome
         return ObjectError(answer["code"], answer["message"]) if answer["type"] == "error" else None

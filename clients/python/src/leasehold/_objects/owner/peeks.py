@@ -4,9 +4,11 @@ from __future__ import annotations
 
 from base64 import b64encode
 from contextlib import closing
+from functools import partial
 from typing import TYPE_CHECKING
 
 from ..._core.channel import Message
+from ..definitions.definition import Definition
 from .access import Access
 
 if TYPE_CHECKING:
@@ -14,17 +16,40 @@ if TYPE_CHECKING:
 
 
 def answer_peek(store: Store, line: Message) -> None:
-    """An object that is not in memory is loaded for the next read."""
-    kind, key = store.kinds.get(line["kind"]), line["key"]
-    if kind is not None and (cached := store.cache.at_hand(kind, key)):
-        cached.shard.assignment.count_call()
-        data = cached.data
-        state = {"bytes": b64encode(data).decode()} if isinstance(data, bytes) else {"json": data}
-        store.channel.tell({"type": "peeked", "run": line["run"], **state})
+    """Answers after the object's commit that is under way. One that is not in memory is loaded for the next read."""
+    kind = store.kinds.get(line["kind"])
+    if kind is None:
+        _refuse(store, line)
         return
+
+    cached = store.cache.objects.get((kind, line["key"]))
+    if cached is not None and cached.commit_waiters is not None:
+        cached.commit_waiters.append(partial(_answer_now, store, kind, line))
+        return
+
+    _answer_now(store, kind, line)
+    if cached is None or not cached.loaded:
+        _begin_load(store, kind, line["key"])
+
+
+def _answer_now(store: Store, kind: Definition, line: Message) -> None:
+    cached = store.cache.at_hand(kind, line["key"])
+    if cached is None:
+        _refuse(store, line)
+        return
+
+    cached.shard.assignment.count_call()
+    data = cached.data
+    state = {"bytes": b64encode(data).decode()} if isinstance(data, bytes) else {"json": data}
+    store.channel.tell({"type": "peeked", "run": line["run"], **state})
+
+
+def _refuse(store: Store, line: Message) -> None:
     store.channel.tell({"type": "ran", "run": line["run"], "code": "NOT_MINE", "message": "it is not in memory"})
+
+
+def _begin_load(store: Store, kind: Definition, key: str) -> None:
     assignment = store.membership.held(store.membership.shard_of(key))
-    if kind is not None and assignment is not None and assignment.admits and not assignment.ended:
+    if assignment is not None and assignment.admits and not assignment.ended:
         with closing(Access(store, assignment, kind, key, stays=False)) as access:
-            if not access.cached.loaded:
-                access.begin_load()
+            access.begin_load()

@@ -1,0 +1,41 @@
+//! Lets a read from memory wait for the commit that is under way.
+//!
+//! The database shows a commit to pages, followers and receivers before its answer has updated the owner's memory. A read
+//! in that gap would return an older state than its caller may have seen already.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use tokio::sync::Notify;
+
+/// Whether an object has a commit under way. It has one at a time.
+#[derive(Default)]
+pub(crate) struct CommitFlag {
+    is_raised: AtomicBool,
+    lowered: Notify,
+}
+
+/// Lowers the flag when it is dropped.
+pub(crate) struct Committing<'a>(&'a CommitFlag);
+
+impl CommitFlag {
+    /// Keep the result from before the commit is sent until its outcome is in memory.
+    pub fn raise(&self) -> Committing<'_> {
+        self.is_raised.store(true, Ordering::SeqCst);
+        Committing(self)
+    }
+
+    /// Waits for the commit that is under way now, if there is one, and for no later one.
+    pub async fn wait(&self) {
+        // This future is made before the check, so that it hears of an end just after the check.
+        let lowered = self.lowered.notified();
+        if self.is_raised.load(Ordering::SeqCst) {
+            lowered.await;
+        }
+    }
+}
+
+impl Drop for Committing<'_> {
+    fn drop(&mut self) {
+        self.0.is_raised.store(false, Ordering::SeqCst);
+        self.0.lowered.notify_waiters();
+    }
+}
