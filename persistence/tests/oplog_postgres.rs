@@ -570,6 +570,9 @@ async fn settings_that_lose_what_was_acknowledged_are_warned_about() {
     let store = open(&unsafe_server).await.unwrap();
     assert_eq!(store.warnings(), [Warning::PostgresUnsafe("fsync"), Warning::PostgresUnsafe("full_page_writes")]);
     assert!(store.warnings()[0].to_string().contains("set fsync = on"));
+    // Neon has both off, and keeps the log on other machines.
+    unsafe_server.sql("ALTER ROLE leasehold SET neon.tenant_id = 'f00d'");
+    assert_eq!(open(&unsafe_server).await.unwrap().warnings(), []);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -7,7 +7,7 @@ use leasehold_model::ClusterName;
 use leasehold_persistence::cluster::PostgresClusterStore;
 use leasehold_persistence::{StateStore, StoreUrl, oplog};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 const ECDSA: &str = "-newkey ec -pkeyopt ec_paramgen_curve:prime256v1";
 const GUARDED: &str = "CREATE ROLE guarded LOGIN SUPERUSER PASSWORD 'hunter2'";
@@ -67,6 +67,38 @@ async fn a_self_signed_certificate_is_trusted_only_if_sslrootcert_has_it() {
     works(&url("127.0.0.1", "verify-full", &own)).await;
     refused(&url("localhost", "verify-full", &own), &["does not name localhost"]).await;
     refused(&url("localhost", "verify-ca", &other), &["is not trusted"]).await;
+}
+
+#[tokio::test]
+async fn t10_require_auth_refuses_a_server_that_asks_for_another_method() {
+    let hba = "host all leasehold all trust\nhost all guarded all scram-sha-256\nhost all plain all password\n";
+    let server = Postgres::start_with_tls(&Certificates::make("db").files(), hba);
+    server.sql(GUARDED);
+    server.sql(&GUARDED.replace("guarded", "plain"));
+
+    for (user, method) in [("leasehold", "none"), ("guarded:hunter2", "scram-sha-256"), ("plain:hunter2", "password")] {
+        works(&login(&server, user, &format!("require_auth=md5,{method}"))).await;
+        refused(&login(&server, user, &format!("require_auth=!{method}")), &["require_auth", method]).await;
+    }
+}
+
+#[tokio::test]
+async fn t11_all_stores_of_a_process_share_the_pause_after_a_refused_login() {
+    let server = Postgres::start_with_tls(&Certificates::make("db").files(), HBA);
+    server.sql(GUARDED);
+    let wrong = login(&server, "guarded:hunter3", "");
+    let cluster = ClusterName::new("c").unwrap();
+
+    let began = Instant::now();
+    for _ in 0..20 {
+        refused(&wrong, &["password refused", "28P01"]).await;
+        assert!(oplog::open(&StoreUrl::Postgres(wrong.clone()), &cluster, Duration::from_secs(60)).await.is_err());
+    }
+    let allowed = 1 + (began.elapsed().as_secs() + 1).ilog2() as usize;
+    works(&login(&server, "guarded:hunter2", "")).await;
+
+    let logins = server.log().matches("password authentication failed").count();
+    assert!((1..=allowed).contains(&logins), "{logins} logins, but at most {allowed} are allowed");
 }
 
 #[tokio::test]

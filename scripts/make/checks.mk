@@ -6,7 +6,7 @@ ROOT_TESTS = binary(namespaces) | test(/::as_root_/)
 
 # What `make test-all` runs, in this order. tests/selftest/test_gate.py fails if a test or a demo is missing here.
 ALL_TESTS = test test-root test-clients test-objects test-up test-partitions test-apps test-page \
-  test-beside-nginx test-node-cluster test-node-bursts test-node-dev test-rooms test-chat test-python-newest \
+  test-beside-nginx test-node-cluster test-node-bursts test-node-dev test-rooms test-chat test-python-newest test-psql \
   check-shipped check-library doc licenses test-api test-site test-workflows test-alerts test-chart \
   test-upgrade test-upgrade-objects \
   demo demo-ha demo-secure demo-quota demo-edge demo-library demo-day demo-bank demo-outage demo-up demo-links \

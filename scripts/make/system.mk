@@ -1,7 +1,7 @@
 # The suites of tests/system.
 
 # With SHORT=1, a suite runs only these tests, as `make test` does.
-QUICK = -m "not (slow or root or citus or old_release)"
+QUICK = -m "not (slow or root or citus or old_release or psql)"
 OBJECT_EXAMPLES = --example objects-app --example likes
 UP_EXAMPLES = $(addprefix --example ,visits-up up-crowd hanging-app up-job up-worker bank counter)
 NGINX = nginx-light:/usr/sbin/nginx
@@ -52,6 +52,13 @@ test-beside-nginx: $(COMPILER) python-env node-env ## the same requests through 
 	@scripts/install.sh $(POSTGRES) $(NGINX) $(if $(SHORT),,haproxy:/usr/sbin/haproxy iproute2:ip iptables:iptables)
 	$(call build,$(if $(SHORT),,--example bank))
 	$(PYTEST_SHARED) tests/system/nginx $(if $(SHORT),$(QUICK))
+
+PSQL ?= $(CURDIR)/target/psql/bin/psql
+test-psql: $(COMPILER) python-env ## psql and Leasehold trust the same servers; micromamba fetches psql unless PSQL names version 16 or later
+	@scripts/install.sh $(POSTGRES)
+	@TOOLS=$(CURDIR)/target/psql scripts/conda-tool.sh postgresql=18:$(PSQL)
+	$(call build)
+	PSQL=$(PSQL) $(PYTEST) -m psql tests/system/up/test_database_tls.py
 
 test-partitions: $(COMPILER) python-env ## objects in partitions, and their conversion, on plain PostgreSQL; SHORT=1 is part of `make test`
 	@scripts/install.sh $(POSTGRES) $(if $(SHORT),,time:/usr/bin/time)
@@ -105,5 +112,5 @@ screenshots: page-tools ## take the pictures of the page in docs/images; ONLY="o
 	scripts/node-env.sh node tests/system/page/screenshots.mjs $(ONLY)
 
 .PHONY: test-services test-share test-clients test-objects test-read-order test-up test-task-crowds test-sessions test-partitions
-.PHONY: test-beside-nginx
+.PHONY: test-beside-nginx test-psql
 .PHONY: build-examples apps-env citus-folder test-citus test-apps test-compat test-upgrade-objects page-tools test-page screenshots

@@ -1,9 +1,11 @@
 //! The URL of a database: its hosts, its password and its parameters.
 
 use super::Error;
+use super::environment::Environment;
 use super::host::Host;
 use super::parameters::{ENCODE, Parameters};
-use super::relay::{ChannelBinding, Relay, socket_folder};
+use super::relay::{ChannelBinding, Methods, Relay, Tls, socket_folder};
+use super::trust::{Encryption, Policy};
 use leasehold_credentials::{File, Reread};
 use leasehold_model::ClusterName;
 use leasehold_model::secret::keyword_password;
@@ -26,8 +28,6 @@ pub(crate) struct Address {
     pub hosts: Vec<Host>,
     /// What to check if the password is refused.
     pub password_advice: String,
-    /// What was asked for of TLS, as the URL would say it.
-    pub tls: String,
     /// How long connecting to one host may take, if the URL says.
     pub connect_timeout: Option<Duration>,
     /// The most sessions that objects keep, if the URL says.
@@ -77,14 +77,73 @@ fn for_driver(base: &str, parameters: &Parameters) -> String {
     format!("{scheme}:///{database}?{}{}", String::from_iter(moved), parameters.for_driver())
 }
 
+/// The driver's options for each host. `host` and `port` parameters replace the hosts and the ports of `base`.
+fn drivers(base: &str, parameters: &Parameters) -> Result<Vec<PgConnectOptions>, String> {
+    let mut of_base = Vec::new();
+    for base in one_per_host(&base.replace('#', "%23"))? {
+        of_base.push(PgConnectOptions::from_str(&for_driver(&base, parameters)).map_err(|error| error.to_string())?);
+    }
+
+    let names = parameters.list("host")?;
+    let count = if names.is_empty() { of_base.len() } else { names.len() };
+    if count > MAX_HOSTS || names.contains(&String::new()) {
+        return Err(format!("host: expected 1 to {MAX_HOSTS} hosts, with one comma between two of them"));
+    }
+    let ports = parameters.list("port")?;
+    if count > 1 && ports.len() > 1 && ports.len() != count {
+        return Err(format!("port: expected one for all hosts, or one for each of the {count}"));
+    }
+
+    let mut drivers = Vec::new();
+    for index in 0..count {
+        let mut driver = of_base.get(index).unwrap_or(&of_base[0]).clone();
+        let port = if ports.len() == count { ports.get(index) } else { ports.last() };
+        if let Some(port) = port {
+            driver = with_port(driver, port)?;
+        }
+        if let Some(name) = names.get(index) {
+            driver = with_host(driver, name)?;
+        }
+        drivers.push(driver);
+    }
+    Ok(drivers)
+}
+
+fn with_port(driver: PgConnectOptions, port: &str) -> Result<PgConnectOptions, String> {
+    let number = port.parse().map_err(|_| format!("port: {port:?} is not accepted; expected a number up to 65535"))?;
+    Ok(driver.port(number))
+}
+
+/// `name` is a socket's folder, a host, or `HOST:PORT` as SQLAlchemy writes it.
+fn with_host(driver: PgConnectOptions, name: &str) -> Result<PgConnectOptions, String> {
+    if name.starts_with('/') {
+        return Ok(driver.socket(name));
+    }
+    match name.rsplit_once(':') {
+        // The colons of an IPv6 address are not followed by a port.
+        Some((host, port)) if !host.contains(':') || host.ends_with(']') => with_port(driver.host(host), port),
+        Some(_) | None => Ok(driver.host(name)),
+    }
+}
+
 /// The host of `driver`.
-fn host(driver: PgConnectOptions, relay: Relay) -> Result<Host, String> {
+fn host(driver: PgConnectOptions, relay: Relay, parameters: &Parameters) -> Result<Host, String> {
     let is_tcp = socket_folder(&driver).is_none();
-    if relay.binding == ChannelBinding::Require && (!is_tcp || matches!(relay.tls.mode, PgSslMode::Disable)) {
+    if relay.binding == ChannelBinding::Require && (!is_tcp || relay.tls.policy.encryption == Encryption::Never) {
         return Err("channel_binding=require needs TLS, so neither sslmode=disable nor a Unix socket".to_owned());
     }
-    let driver = relay.tls.apply(driver).password(&relay.password);
-    Ok(Host { driver, relay, claim: None })
+    if !is_tcp && parameters.variable("PGREQUIREPEER").is_some() {
+        return Err(
+            "PGREQUIREPEER: a socket's owner is not checked; protect the socket's folder, and unset it".to_owned()
+        );
+    }
+    if parameters.variable("PGHOSTADDR").is_some_and(|address| !is_tcp || address.value != driver.get_host()) {
+        return Err("PGHOSTADDR: only the URL's host is connected to; unset it".to_owned());
+    }
+
+    // As in libpq, a Unix socket has no TLS in any mode.
+    let driver = if is_tcp { relay.tls.apply(driver) } else { driver.ssl_mode(PgSslMode::Disable) };
+    Ok(Host { driver: driver.password(&relay.password), relay, claim: None })
 }
 
 impl Address {
@@ -126,7 +185,8 @@ impl Address {
     /// The file of the client's certificate, if `url` is valid and there is one.
     pub fn certificate(url: &str) -> Option<File> {
         let (_, query) = url.split_once('?').unwrap_or_default();
-        Parameters::parse(query).ok()?.file("sslcert", "PGSSLCERT").ok()?
+        let parameters = Parameters::parse(query, Environment::current()).ok()?;
+        Some(Policy::new(&parameters).ok()?.client?.certificate.to_file())
     }
 
     fn of(url: &str) -> Result<Self, String> {
@@ -136,14 +196,18 @@ impl Address {
         }
         let (base, query) = url.split_once('?').unwrap_or((url, ""));
         let (base, before_host) = split_password(base)?;
-        let parameters = Parameters::parse(query)?;
+        let parameters = Parameters::parse(query, Environment::current())?;
         let in_url = parameters.raw("password").or(before_host).map(|it| percent_decode_str(it).decode_utf8());
         let in_url = in_url.transpose().map_err(|_| format!("its password is not UTF-8; {ENCODE}"))?;
-        let ((tls, told), keepalives) = (parameters.tls()?, parameters.keepalives()?);
-        let (binding, mut hosts, mut password_advice) = (parameters.channel_binding()?, Vec::new(), String::new());
-        for base in one_per_host(&base.replace('#', "%23"))? {
-            let driver = PgConnectOptions::from_str(&for_driver(&base, &parameters));
-            let driver = driver.map_err(|error| error.to_string())?;
+
+        let tls = Tls::read(Policy::new(&parameters)?)?;
+        let keepalives = parameters.keepalives()?;
+        let binding = parameters.channel_binding()?;
+        let methods = parameters.setting("require_auth", "PGREQUIREAUTH")?.map(Methods::parse).transpose()?;
+
+        let mut hosts = Vec::new();
+        let mut password_advice = String::new();
+        for driver in drivers(&base, &parameters)? {
             let (password, advice) = match &in_url {
                 Some(password) => (password.to_string(), URL_PASSWORD_ADVICE.to_owned()),
                 None => parameters.password(&driver)?.unwrap_or_else(|| (String::new(), NO_PASSWORD_ADVICE.to_owned())),
@@ -151,13 +215,14 @@ impl Address {
             if hosts.is_empty() || password.is_empty() {
                 password_advice = advice;
             }
-            hosts.push(host(driver, Relay { keepalives, tls: tls.clone(), binding, password })?);
+            let relay = Relay { keepalives, tls: tls.clone(), binding, methods: methods.clone(), password };
+            hosts.push(host(driver, relay, &parameters)?);
         }
+
         let connect_timeout = parameters.seconds("connect_timeout")?;
         Ok(Self {
             hosts,
             password_advice,
-            tls: told,
             connect_timeout,
             max_sessions: parameters.max_sessions()?,
             application_name: parameters.text("application_name")?,
@@ -172,7 +237,7 @@ mod tests {
     use std::fs;
 
     fn refused(url: &str) -> String {
-        match Address::parse(url).map(|it| it.tls) {
+        match Address::parse(url).map(|it| it.database()) {
             Err(Error::Misconfigured(why)) => why,
             other => panic!("{url}: {other:?}"),
         }
@@ -201,7 +266,9 @@ mod tests {
             ("sslmode=%2", "is not percent-encoded"),
             ("geheim42@db/x", "in a password write %3F"),
             ("target_session_attrs=standby", "\"standby\" is not accepted; expected read-write"),
-            ("host=a,b", "host: name several hosts as in"),
+            ("host=a,,b", "host: expected 1 to 16 hosts"),
+            ("host=a,b&port=1,2,3", "port: expected one for all hosts"),
+            ("require_auth=md5,!none", "require_auth: \"md5,!none\" is not accepted"),
             ("passfile=/no/such", "passfile: /no/such cannot be read: No such file"),
         ] {
             let told = refused(&format!("postgres://me@db/x?{query}"));
@@ -244,21 +311,36 @@ mod tests {
     }
 
     #[test]
-    fn what_a_url_asks_for_of_tls_is_what_the_driver_is_told() {
+    fn t10_repeated_host_parameters_are_a_list() {
+        for (rest, expected) in [
+            ("/x?host=a&host=b&port=7", "a:7,b:7"),
+            (":7/x?host=a&host=b%3A8&host=[::1]:9&host=::1", "a:7,b:8,[::1]:9,::1:7"),
+            ("/x?host=a,b&port=7,8", "a:7,b:8"),
+            ("/x?host=a&port=7&host=/run/a:b&port=8", "a:7,/run/a:b:8"),
+            ("db:1/x?host=a&port=7&port=8", "a:8"),
+        ] {
+            let address = Address::parse(&format!("postgres://me@{rest}")).unwrap();
+            assert_eq!(address.database(), format!("PostgreSQL {expected}/x"), "{rest}");
+        }
+    }
+
+    #[test]
+    fn only_a_url_that_verifies_no_server_is_left_to_the_driver() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("a b.pem");
         fs::copy(Certificates::make("db").files().ca, &path).unwrap();
         let root = path.display().to_string().replace(' ', "%20");
-        for (query, mode) in [
-            (String::new(), PgSslMode::Prefer),
-            ("sslmode=require".into(), PgSslMode::Require),
-            (format!("sslmode=require&sslrootcert={root}"), PgSslMode::VerifyCa),
-            ("sslmode=verify-full&sslrootcert=system".into(), PgSslMode::VerifyFull),
-            ("sslmode=disable".into(), PgSslMode::Disable),
+        for (query, needs_relay) in [
+            (String::new(), false),
+            ("sslmode=require".into(), false),
+            (format!("sslmode=require&sslrootcert={root}"), true),
+            (format!("sslrootcert={root}"), true),
+            ("sslrootcert=system".into(), true),
+            ("sslmode=verify-ca".into(), true),
+            ("sslmode=disable".into(), false),
         ] {
             let address = Address::parse(&format!("postgres://me:secret@db:7/x?{query}")).unwrap();
-            let told = address.hosts[0].driver.get_ssl_mode();
-            assert!(std::mem::discriminant(&told) == std::mem::discriminant(&mode), "{query}: {told:?}");
+            assert_eq!(address.hosts[0].relay.is_needed(true), needs_relay, "{query}");
             assert_eq!((address.hosts[0].driver.get_host(), address.hosts[0].driver.get_port()), ("db", 7));
             assert_ne!(address.password_advice, NO_PASSWORD_ADVICE);
         }

@@ -10,14 +10,19 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 /// Poolers have one SQLSTATE for all their errors, so only the text tells. These are PgBouncer's and Supavisor's.
-const POOLER_FULL: [&str; 4] =
-    ["no more connections allowed", "query_wait_timeout", "max clients reached", "max client connections reached"];
+const POOLER_FULL: [&str; 5] = [
+    "no more connections allowed",
+    "client connections exceeded",
+    "query_wait_timeout",
+    "max clients reached",
+    "max client connections reached",
+];
 
 /// `None` for any other failure, such as that of a server which is down.
 pub(crate) fn cause_of(failed: &Failed) -> Option<Cause> {
     let error = match failed {
         Failed::Sql(error) => error,
-        Failed::Silent(_) => return None,
+        Failed::Silent(_) | Failed::Authentication(_) => return None,
         Failed::NoPrimary(_, cause) => return *cause,
         Failed::Found(cause, _) => return Some(*cause),
     };
@@ -89,6 +94,7 @@ impl RecentCauses {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::postgres::error::tests::answer;
 
     #[tokio::test(start_paused = true)]
     async fn u17_a_cause_is_shown_only_while_it_recurs() {
@@ -97,6 +103,14 @@ mod tests {
             tokio::time::advance(Duration::from_secs(pause)).await;
             causes.note(Cause::Locked);
             assert_eq!(causes.lasting() == [Cause::Locked], is_shown, "after {pause} s");
+        }
+    }
+
+    #[tokio::test]
+    async fn u17_a_pooler_at_its_limit_for_a_database_or_a_user_is_full() {
+        for limit in ["max_db_client_connections", "max_user_client_connections"] {
+            let error = answer("08P01", &format!("client connections exceeded ({limit})")).await;
+            assert_eq!(cause_of(&Failed::Sql(error)), Some(Cause::PoolerFull));
         }
     }
 

@@ -9,6 +9,10 @@ use sqlx::{FromRow, raw_sql};
 pub(super) const WAITS_FOR_REPLICA: &str = "(current_setting('synchronous_standby_names') <> '' \
     AND current_setting('synchronous_commit') NOT IN ('local', 'off'))";
 
+/// SQL for whether the server is Neon's. There a commit waits for other machines that store the log, and the server's own disk
+/// is only a cache, so its settings for that disk weaken nothing.
+const IS_NEON: &str = "coalesce(current_setting('neon.tenant_id', true), '') <> ''";
+
 /// SQL that makes a session's commits wait for the server's disk.
 pub(super) const WAIT_FOR_DISK: &str =
     "SELECT set_config('synchronous_commit', 'on', false) WHERE current_setting('synchronous_commit') = 'off'";
@@ -43,7 +47,8 @@ impl Durability {
     pub fn query() -> String {
         format!(
             "SELECT current_setting('synchronous_commit'), current_setting('synchronous_standby_names') <> '', \
-             {WAITS_FOR_REPLICA}, current_setting('fsync')::boolean, current_setting('full_page_writes')::boolean"
+             {WAITS_FOR_REPLICA}, current_setting('fsync')::boolean OR {IS_NEON}, \
+             current_setting('full_page_writes')::boolean OR {IS_NEON}"
         )
     }
 

@@ -1,16 +1,21 @@
 //! Why a call failed, and what that says of its write and of its session.
 
 use super::causes::cause_of;
+use super::trust;
 use crate::cause::Cause;
-use leasehold_credentials::explain_refusal;
 use leasehold_model::unit::PASSWORD_REFUSED;
 use sqlx::postgres::{PgDatabaseError, PgSeverity};
 use std::fmt;
 use std::io::ErrorKind;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// The SQLSTATE of "permission denied".
 pub(crate) const DENIED: &str = "42501";
+/// The SQLSTATE of a wrong password.
+pub(super) const WRONG_PASSWORD: &str = "28P01";
+/// The SQLSTATE of any other refused login.
+pub(super) const NOT_AUTHORIZED: &str = "28000";
 /// The SQLSTATE of a duplicate in a unique index.
 pub(crate) const UNIQUE_VIOLATION: &str = "23505";
 /// The SQLSTATE of a lock timeout.
@@ -44,6 +49,8 @@ pub(crate) enum Error {
 pub(crate) enum Failed {
     /// What the driver says.
     Sql(sqlx::Error),
+    /// The host has refused these credentials, now or at the last attempt.
+    Authentication(Arc<sqlx::Error>),
     /// No answer for so long.
     Silent(Duration),
     /// Why each of several hosts is not the primary.
@@ -62,7 +69,7 @@ impl Failed {
 impl fmt::Display for Failed {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Sql(error) if is_refused_password(self) => write!(f, "{PASSWORD_REFUSED}: {}", told(error)),
+            Self::Authentication(error) => write!(f, "{PASSWORD_REFUSED}: {}", told(error)),
             Self::Sql(error) => f.write_str(&told(error)),
             Self::Silent(span) => write!(f, "no answer within {span:?}"),
             Self::NoPrimary(reasons, _) => write!(f, "no server accepts writes ({})", reasons.join("; ")),
@@ -75,7 +82,7 @@ impl fmt::Display for Failed {
 pub(crate) fn told(error: &sqlx::Error) -> String {
     match (state(error), error.as_database_error()) {
         (Some(state), Some(said)) => format!("{} (SQLSTATE {state})", said.message()),
-        _ => explain_refusal(error, "sslrootcert").unwrap_or_else(|| error.to_string()),
+        _ => trust::explain(error).unwrap_or_else(|| error.to_string()),
     }
 }
 
@@ -88,19 +95,30 @@ pub(super) fn state(error: &sqlx::Error) -> Option<&str> {
 pub(crate) fn code(failed: &Failed) -> Option<&str> {
     match failed {
         Failed::Sql(error) => state(error),
+        Failed::Authentication(error) => state(error),
         Failed::Silent(_) | Failed::NoPrimary(..) | Failed::Found(..) => None,
     }
 }
 
 /// Whether a connection failed for its credentials, its certificates or its database, which waiting does not mend.
 pub(crate) fn is_misconfiguration(failed: &Failed) -> bool {
-    is_tls(failed) || matches!(code(failed), Some("28000" | "28P01" | "3D000" | DENIED))
+    is_tls(failed) || matches!(code(failed), Some(NOT_AUTHORIZED | WRONG_PASSWORD | "3D000" | DENIED))
 }
 
-/// Whether a login failed for its password. PgBouncer has one SQLSTATE for all its errors, so there only the text tells.
-pub(crate) fn is_refused_password(failed: &Failed) -> bool {
-    let Failed::Sql(sqlx::Error::Database(said)) = failed else { return false };
-    code(failed) == Some("28P01") || (code(failed) == Some("08P01") && said.message().contains("authentication failed"))
+/// Whether a login failed for its password, token or certificate, by any method.
+pub(super) fn is_failed_authentication(error: &sqlx::Error) -> bool {
+    let Some(said) = error.as_database_error().and_then(|it| it.try_downcast_ref::<PgDatabaseError>()) else {
+        return false;
+    };
+    match said.code() {
+        WRONG_PASSWORD => true,
+        // These have other causes too, and PgBouncer has the second for all its errors. PostgreSQL may translate its message,
+        // but also names the routine that has failed.
+        NOT_AUTHORIZED | "08P01" => {
+            said.routine() == Some("auth_failed") || said.message().to_lowercase().contains("authentication failed")
+        }
+        _ => false,
+    }
 }
 
 /// Whether a connection failed because the server, the database, the role or a pooler has no free one.
@@ -114,7 +132,9 @@ pub(super) fn is_tls(failed: &Failed) -> bool {
         Failed::Sql(sqlx::Error::Configuration(_) | sqlx::Error::Tls(_)) => true,
         // What the TLS library says of the other side; nothing else in making a connection reports this kind.
         Failed::Sql(sqlx::Error::Io(why)) => why.kind() == ErrorKind::InvalidData,
-        Failed::Sql(_) | Failed::Silent(_) | Failed::NoPrimary(..) | Failed::Found(..) => false,
+        Failed::Sql(_) | Failed::Authentication(_) | Failed::Silent(_) | Failed::NoPrimary(..) | Failed::Found(..) => {
+            false
+        }
     }
 }
 
@@ -161,5 +181,44 @@ pub(super) fn is_damage(failed: &Failed) -> bool {
             failed,
             Failed::Sql(sqlx::Error::ColumnDecode { .. } | sqlx::Error::Decode(_) | sqlx::Error::ColumnNotFound(_))
         ),
+    }
+}
+
+#[cfg(test)]
+pub(super) mod tests {
+    use super::*;
+    use sqlx::ConnectOptions;
+    use sqlx::postgres::{PgConnectOptions, PgSslMode};
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+    use tokio::net::TcpListener;
+
+    /// The driver's error for a server that answers a login so. `message` may end with further fields, after a NUL.
+    pub async fn answer(code: &str, message: &str) -> sqlx::Error {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let port = listener.local_addr().unwrap().port();
+        let serve = async {
+            let (mut client, _) = listener.accept().await.unwrap();
+            let body = format!("SFATAL\0C{code}\0M{message}\0\0");
+            let length = (body.len() as u32 + 4).to_be_bytes();
+            client.write_all(&[b"E", &length[..], body.as_bytes()].concat()).await.unwrap();
+            client.read_to_end(&mut Vec::new()).await.ok();
+        };
+
+        let driver = PgConnectOptions::new_without_pgpass().host("127.0.0.1").port(port).ssl_mode(PgSslMode::Disable);
+        tokio::join!(driver.connect(), serve).0.unwrap_err()
+    }
+
+    #[tokio::test]
+    async fn t11_a_failed_authentication_counts_by_any_method() {
+        for (code, message, expected) in [
+            ("28P01", "password authentication failed", true),
+            ("28000", "PAM authentication failed", true),
+            ("28000", "LDAP-Authentifizierung fehlgeschlagen\0Rauth_failed", true),
+            ("08P01", "SASL authentication failed", true),
+            ("28000", "role is not permitted to log in", false),
+            ("08P01", "no more connections allowed", false),
+        ] {
+            assert_eq!(is_failed_authentication(&answer(code, message).await), expected, "{message}");
+        }
     }
 }

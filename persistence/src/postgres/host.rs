@@ -1,10 +1,13 @@
 //! One host of a URL, and how a connection to it is made.
 
+use super::error::{NOT_AUTHORIZED, is_failed_authentication, state};
 use super::pooler::Claim;
 use super::relay::{Relay, socket_folder};
+use super::trust::{self, Encryption};
+use leasehold_credentials::tls_error;
 use sqlx::ConnectOptions;
-use sqlx::postgres::{PgConnectOptions, PgConnection};
-use std::sync::Arc;
+use sqlx::postgres::{PgConnectOptions, PgConnection, PgSslMode};
+use std::sync::{Arc, Once};
 
 /// One host of a URL.
 #[derive(Clone)]
@@ -23,14 +26,55 @@ impl Host {
         format!("{name}:{}", driver.get_port())
     }
 
-    /// Connects and logs in. The caller bounds the time.
-    pub async fn connect(&self) -> sqlx::Result<PgConnection> {
+    /// Connects and logs in. Only [`super::gate`] calls this, and it bounds the time.
+    pub(super) async fn connect(&self) -> sqlx::Result<PgConnection> {
+        let may_be_plain = self.relay.tls.policy.encryption == Encryption::Preferred;
+        match self.connect_as_configured().await {
+            Err(error) if may_be_plain && trust::is_refused_by_libpq_too(&error) => {
+                self.connect_without_tls(error).await
+            }
+            connected => connected,
+        }
+    }
+
+    async fn connect_as_configured(&self) -> sqlx::Result<PgConnection> {
         // The driver would look an IPv6 address in brackets up as a name.
         let driver = self.driver.clone().host(self.driver.get_host().trim_matches(['[', ']']));
-        if self.claim.is_some() || (socket_folder(&driver).is_none() && self.relay.is_needed()) {
-            // Boxed, because the state of TLS would enlarge every future that connects.
-            return Box::pin(self.relay.connect(&driver, self.claim.clone())).await;
+
+        if self.claim.is_none() && !self.relay.is_needed(socket_folder(&driver).is_none()) {
+            match driver.connect().await {
+                // The driver cannot read every certificate, such as version 1, even though it verifies none.
+                Err(error) if matches!(tls_error(&error), Some(rustls::Error::InvalidCertificate(_))) => {}
+                connected => return connected,
+            }
         }
-        driver.connect().await
+        self.relay.connect(&driver, self.claim.clone()).await
+    }
+
+    /// What libpq does under `sslmode=prefer` when it has refused the server's certificate.
+    async fn connect_without_tls(&self, refusal: sqlx::Error) -> sqlx::Result<PgConnection> {
+        static WARNING: Once = Once::new();
+
+        let mut plain = self.clone();
+        plain.relay.tls.policy.encryption = Encryption::Never;
+        plain.driver = plain.driver.ssl_mode(PgSslMode::Disable);
+
+        match plain.connect_as_configured().await {
+            Ok(connection) => {
+                WARNING.call_once(|| {
+                    tracing::warn!(
+                        server = self.endpoint(),
+                        tls = self.relay.tls.policy.summary,
+                        why = trust::explain(&refusal),
+                        "connections to the database are not encrypted, because its certificate is refused"
+                    );
+                });
+                Ok(connection)
+            }
+            // The server or the URL insists on TLS, so the certificate is what has to be mended.
+            Err(sqlx::Error::Configuration(_)) => Err(refusal),
+            Err(error) if state(&error) == Some(NOT_AUTHORIZED) && !is_failed_authentication(&error) => Err(refusal),
+            Err(error) => Err(error),
+        }
     }
 }

@@ -1,27 +1,41 @@
-//! Remembers whether the database refuses the password, and logs when that changes (U12).
+//! Remembers whether the database refuses a store's password, and logs when that changes (U12).
 
-use super::error::{Failed, is_refused_password};
+use super::gate;
+use super::host::Host;
 use leasehold_model::unit::{PASSWORD_ADVICE, PASSWORD_REFUSED};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 
-/// For each host that has judged the password at the last attempt, whether it has refused it.
+/// For each host, whether it has refused the password. A refusal stays until a login succeeds or the credentials change. An
+/// acceptance stays only until a login fails.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Logins(Arc<Mutex<BTreeMap<String, bool>>>);
 
 impl Logins {
-    pub fn note(&self, endpoint: &str, failure: Option<&Failed>) {
+    /// Takes in the outcome of a login at `host`.
+    pub fn note(&self, host: &Host, has_succeeded: bool) {
+        let server = host.endpoint();
         let mut hosts = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let was_refused = hosts.remove(endpoint) == Some(true);
-        match failure {
-            // A login that took too long says nothing against the last refusal.
-            Some(Failed::Silent(_)) if was_refused => {}
-            Some(failed) if !is_refused_password(failed) => return,
-            Some(_) if !was_refused => tracing::error!(server = endpoint, "{PASSWORD_REFUSED}: {PASSWORD_ADVICE}"),
-            None if was_refused => tracing::info!(server = endpoint, "the database accepts the password again"),
-            Some(_) | None => {}
+        let was_refused = hosts.get(&server) == Some(&true);
+
+        if has_succeeded {
+            if was_refused {
+                tracing::info!(server, "the database accepts the password again");
+            }
+            hosts.insert(server, false);
+        } else if gate::remembers_refusal(host) {
+            if !was_refused {
+                tracing::error!(server, "{PASSWORD_REFUSED}: {PASSWORD_ADVICE}");
+            }
+            hosts.insert(server, true);
+        } else {
+            hosts.remove(&server);
         }
-        hosts.insert(endpoint.to_owned(), failure.is_some());
+    }
+
+    /// Whether the last login at some host has succeeded.
+    pub fn were_accepted(&self) -> bool {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).values().any(|is_refused| !is_refused)
     }
 
     /// Whether a host has refused the password, and none has accepted it.

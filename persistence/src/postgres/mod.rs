@@ -2,8 +2,9 @@
 //!
 //! | Part | Job |
 //! | --- | --- |
-//! | `address`, `parameters`, `passfile`, `host`, `relay` | What a URL says, and how one host is connected to |
-//! | `logins` | Whether the password is refused |
+//! | `address`, `parameters`, `environment`, `passfile`, `host`, `relay` | What a URL says, and how one host is connected to |
+//! | `trust` | Which servers' certificates are accepted |
+//! | `gate`, `logins` | How often a refused login is tried again, and whether the password is refused |
 //! | `primary`, `timeline`, `promotions`, `history` | Which host is the primary, and which must not be used |
 //! | `server` | One store's database: its timeouts, new sessions, and errors that say what to do |
 //! | `session`, `backend` | A connection, and its process at the server |
@@ -18,7 +19,9 @@ pub(crate) mod address;
 pub(crate) mod backend;
 pub(crate) mod causes;
 pub(crate) mod durability;
+mod environment;
 pub(crate) mod error;
+mod gate;
 mod growth;
 mod history;
 pub(crate) mod host;
@@ -35,6 +38,7 @@ pub(crate) mod schema;
 pub(crate) mod server;
 pub(crate) mod session;
 mod timeline;
+mod trust;
 pub(crate) mod unsettled;
 
 pub(crate) use error::{Error, Failed};

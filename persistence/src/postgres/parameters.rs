@@ -2,22 +2,32 @@
 //!
 //! What is not understood is refused: the driver would only log it, and `sslmod=verify-full` would pass for no wish at all.
 
+use super::environment::Environment;
 use super::passfile;
-use super::relay::{ChannelBinding, Keepalives, Tls};
-use leasehold_credentials::{Authorities, File, Identity};
+use super::relay::{ChannelBinding, Keepalives};
+use leasehold_credentials::File;
 use percent_encoding::percent_decode_str;
-use sqlx::postgres::{PgConnectOptions, PgSslMode};
+use sqlx::postgres::PgConnectOptions;
 use std::env;
-use std::sync::Arc;
 use std::time::Duration;
 
 /// Read here.
-const OURS: [&str; 15] = [
+const OURS: [&str; 25] = [
     "sslmode",
     "sslrootcert",
     "sslcert",
     "sslkey",
+    "sslcertmode",
+    "sslcrl",
+    "sslcrldir",
+    "sslnegotiation",
+    "sslsni",
+    "ssl_min_protocol_version",
+    "ssl_max_protocol_version",
     "channel_binding",
+    "require_auth",
+    "host",
+    "port",
     "password",
     "passfile",
     "application_name",
@@ -30,15 +40,14 @@ const OURS: [&str; 15] = [
     "tcp_user_timeout",
 ];
 /// Left to the driver.
-const DRIVERS: [&str; 5] = ["user", "host", "port", "dbname", "options"];
-/// Accepted with the values that every connection satisfies.
-const FIXED: [(&str, &[&str]); 6] = [
-    ("target_session_attrs", &["read-write", "primary", "any"]),
-    ("gssencmode", &["disable", "prefer"]),
-    ("client_encoding", &["UTF8", "utf8", "UTF-8", "utf-8"]),
-    ("sslcompression", &["0"]),
-    ("sslnegotiation", &["postgres"]),
-    ("sslsni", &["1"]),
+const DRIVERS: [&str; 3] = ["user", "dbname", "options"];
+/// Accepted with the values that every connection satisfies. A variable is listed if ignoring it would be less safe.
+const FIXED: [(&str, Option<&str>, &[&str]); 5] = [
+    ("target_session_attrs", Some("PGTARGETSESSIONATTRS"), &["read-write", "primary", "any", "prefer-standby"]),
+    ("gssencmode", Some("PGGSSENCMODE"), &["disable", "prefer"]),
+    ("min_protocol_version", Some("PGMINPROTOCOLVERSION"), &["3.0"]),
+    ("client_encoding", None, &["UTF8", "utf8", "UTF-8", "utf-8"]),
+    ("sslcompression", None, &["0"]),
 ];
 
 /// Linux takes no longer keepalive times, and no more probes.
@@ -49,12 +58,33 @@ const MAX_PROBES: u32 = 127;
 pub(super) const ENCODE: &str =
     "percent-encode special characters: in a password write %3F for ?, %2F for /, %40 for @, %26 for & and %25 for %";
 
-/// The parameters of a URL.
-pub(super) struct Parameters<'a>(Vec<(&'a str, &'a str)>);
+/// A value, and the parameter or the variable that has it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Setting {
+    pub name: &'static str,
+    pub value: String,
+}
+
+impl Setting {
+    pub fn to_file(&self) -> File {
+        File::new(self.name, &self.value)
+    }
+
+    /// The error for its value.
+    pub fn not_accepted(&self, expected: &str) -> String {
+        format!("{}: {:?} is not accepted; expected {expected}", self.name, self.value)
+    }
+}
+
+/// The parameters of a URL, and what stands in for those that it lacks.
+pub(crate) struct Parameters<'a> {
+    pairs: Vec<(&'a str, &'a str)>,
+    environment: Environment,
+}
 
 impl<'a> Parameters<'a> {
-    pub fn parse(query: &'a str) -> Result<Self, String> {
-        let known = || OURS.into_iter().chain(DRIVERS).chain(FIXED.map(|(key, _)| key));
+    pub(super) fn parse(query: &'a str, environment: Environment) -> Result<Self, String> {
+        let known = || OURS.into_iter().chain(DRIVERS).chain(FIXED.map(|(key, ..)| key));
         let mut all = Vec::new();
         for pair in query.split('&').filter(|pair| !pair.is_empty()) {
             let (key, value) = pair.split_once('=').unwrap_or((pair, ""));
@@ -68,15 +98,32 @@ impl<'a> Parameters<'a> {
                 let expected = known().collect::<Vec<_>>().join(", ");
                 return Err(format!("the parameter {key:?} is not known here; expected one of {expected}"));
             }
-            check(key, value)?;
             all.push((key, value));
         }
-        Ok(Self(all))
+
+        let parameters = Self { pairs: all, environment };
+        parameters.refuse_unmet()?;
+        Ok(parameters)
+    }
+
+    /// Refuses the settings that no connection of ours can meet.
+    fn refuse_unmet(&self) -> Result<(), String> {
+        for (key, variable, accepted) in FIXED {
+            self.choice(key, variable.unwrap_or_default(), accepted)?;
+        }
+
+        // The service's section can hold any parameter.
+        if self.variable("PGSERVICE").is_some() {
+            return Err(
+                "PGSERVICE: service files are not read; put its parameters into the URL, and unset it".to_owned()
+            );
+        }
+        Ok(())
     }
 
     /// The last value of `key`, as it is written.
     pub fn raw(&self, key: &str) -> Option<&'a str> {
-        self.0.iter().rev().find(|(name, _)| *name == key).map(|(_, text)| *text)
+        self.pairs.iter().rev().find(|(name, _)| *name == key).map(|(_, text)| *text)
     }
 
     /// The value of `key`, unless it is empty.
@@ -85,18 +132,50 @@ impl<'a> Parameters<'a> {
         text.map(|text| decoded(text).ok_or_else(|| format!("{key} is not percent-encoded"))).transpose()
     }
 
-    /// The value of `key`, or else of the environment's `variable`, and where it was found.
-    fn value<'n>(&self, key: &'n str, variable: &'n str) -> Result<Option<(&'n str, String)>, String> {
-        if self.raw(key).is_some() {
-            return Ok(self.text(key)?.map(|value| (key, value)));
+    /// The values of a parameter that may be repeated, and may have commas between them.
+    pub fn list(&self, key: &str) -> Result<Vec<String>, String> {
+        let mut values = Vec::new();
+        for (_, text) in self.pairs.iter().filter(|(name, text)| *name == key && !text.is_empty()) {
+            let text = decoded(text).ok_or_else(|| format!("{key} is not percent-encoded"))?;
+            values.extend(text.split(',').map(|value| value.trim().to_owned()));
         }
-        let value = env::var(variable).ok().map(|value| value.trim().to_owned());
-        Ok(value.filter(|value| !value.is_empty()).map(|value| (variable, value)))
+        Ok(values)
     }
 
-    /// The file that `key` or `variable` names.
-    pub fn file(&self, key: &'static str, variable: &'static str) -> Result<Option<File>, String> {
-        Ok(self.value(key, variable)?.map(|(name, path)| File::new(name, path)))
+    /// A variable, unless it is empty.
+    pub fn variable(&self, name: &'static str) -> Option<Setting> {
+        let value = self.environment.variables.get(name)?.trim();
+        if value.is_empty() {
+            return None;
+        }
+        Some(Setting { name, value: value.to_owned() })
+    }
+
+    /// The value of `key`, or else of `variable`. An empty `key` turns the variable off.
+    pub fn setting(&self, key: &'static str, variable: &'static str) -> Result<Option<Setting>, String> {
+        if self.raw(key).is_none() {
+            return Ok(self.variable(variable));
+        }
+        Ok(self.text(key)?.map(|value| Setting { name: key, value }))
+    }
+
+    /// The value of `key`, or else of `variable`, which must be `accepted`. An empty `key` leaves the variable in force.
+    pub fn choice(
+        &self,
+        key: &'static str,
+        variable: &'static str,
+        accepted: &[&'static str],
+    ) -> Result<Option<&'static str>, String> {
+        let Some(setting) = self.setting(key, variable)?.or_else(|| self.variable(variable)) else { return Ok(None) };
+        match accepted.iter().find(|it| **it == setting.value) {
+            Some(chosen) => Ok(Some(chosen)),
+            None => Err(setting.not_accepted(&format!("{}, or nothing", accepted.join(", ")))),
+        }
+    }
+
+    /// The file `name` in `~/.postgresql` as the value of `key`, if it exists.
+    pub fn default_file(&self, key: &'static str, name: &str) -> Option<Setting> {
+        self.environment.default_files.get(name).map(|path| Setting { name: key, value: path.clone() })
     }
 
     fn number(&self, key: &str, max: u32) -> Result<Option<u32>, String> {
@@ -117,7 +196,7 @@ impl<'a> Parameters<'a> {
 
     /// The query of the URL that the driver reads.
     pub fn for_driver(&self) -> String {
-        let drivers = self.0.iter().filter(|(key, _)| DRIVERS.contains(key));
+        let drivers = self.pairs.iter().filter(|(key, _)| DRIVERS.contains(key));
         // The driver takes a plus for a space, and a hash for the end.
         let drivers = drivers.map(|(key, value)| format!("&{key}={}", value.replace('+', "%2B").replace('#', "%23")));
         // A password keeps the driver from reading passfiles: it would log a line that it cannot read.
@@ -125,7 +204,7 @@ impl<'a> Parameters<'a> {
     }
 
     pub fn keepalives(&self) -> Result<Keepalives, String> {
-        let is_tuned = self.0.iter().any(|(key, _)| key.starts_with("keepalives_"));
+        let is_tuned = self.pairs.iter().any(|(key, _)| key.starts_with("keepalives_"));
         let user_timeout = self.number("tcp_user_timeout", MAX_SECONDS * 1000)?.filter(|it| *it > 0);
         Ok(Keepalives {
             enabled: self.number("keepalives", 1)?.map_or(is_tuned, |it| it == 1),
@@ -137,63 +216,26 @@ impl<'a> Parameters<'a> {
     }
 
     pub fn channel_binding(&self) -> Result<ChannelBinding, String> {
-        let Some((name, text)) = self.value("channel_binding", "PGCHANNELBINDING")? else {
-            return Ok(ChannelBinding::Disable);
-        };
-        match text.as_str() {
-            "disable" => Ok(ChannelBinding::Disable),
-            "prefer" => Ok(ChannelBinding::Prefer),
-            "require" => Ok(ChannelBinding::Require),
-            _ => Err(format!("{name}: {text:?} is not accepted; expected disable, prefer or require")),
-        }
-    }
-
-    /// What is asked of TLS; and that in words.
-    pub fn tls(&self) -> Result<(Tls, String), String> {
-        let (name, text) = self.value("sslmode", "PGSSLMODE")?.unwrap_or(("sslmode", "prefer".to_owned()));
-        let root = self.value("sslrootcert", "PGSSLROOTCERT")?;
-        let mode = match text.as_str() {
-            "disable" => PgSslMode::Disable,
-            "prefer" => PgSslMode::Prefer,
-            // As libpq has it: whoever names an authority wants it to be asked.
-            "require" if root.is_some() => PgSslMode::VerifyCa,
-            "require" => PgSslMode::Require,
-            "verify-ca" => PgSslMode::VerifyCa,
-            "verify-full" => PgSslMode::VerifyFull,
-            // "allow", too: the driver would never use TLS.
-            _ => {
-                let accepted = "disable, prefer, require, verify-ca or verify-full";
-                return Err(format!("{name}: {text:?} is not accepted; expected {accepted}"));
-            }
-        };
-        let (mut told, mut authorities) = (format!("sslmode={text}"), None);
-        if let Some((name, root)) = root.filter(|(_, root)| root != "system") {
-            authorities = Some(Arc::new(Authorities::parse(&File::new(name, &root).read()?)?));
-            told = format!("{told}, sslrootcert={root}");
-        }
-        let identity = match (self.file("sslcert", "PGSSLCERT")?, self.file("sslkey", "PGSSLKEY")?) {
-            (Some(cert), Some(key)) => Some(Arc::new(Identity::read_for_store(&cert, &key)?)),
-            (None, None) => None,
-            (Some(_), None) | (None, Some(_)) => {
-                return Err("sslcert and sslkey are used together; one of them is missing".to_owned());
-            }
-        };
-        Ok((Tls { mode, authorities, identity }, told))
+        Ok(match self.choice("channel_binding", "PGCHANNELBINDING", &["disable", "prefer", "require"])? {
+            Some("require") => ChannelBinding::Require,
+            Some("prefer") => ChannelBinding::Prefer,
+            _ => ChannelBinding::Disable,
+        })
     }
 
     /// The password that is not in the URL, and the advice for its refusal.
     pub fn password(&self, connect: &PgConnectOptions) -> Result<Option<(String, String)>, String> {
         // It is not trimmed: any character may belong to it.
-        if let Some(password) = env::var("PGPASSWORD").ok().filter(|password| !password.is_empty()) {
-            return Ok(Some(with_advice(password, "PGPASSWORD")));
+        if let Some(password) = self.environment.variables.get("PGPASSWORD").filter(|password| !password.is_empty()) {
+            return Ok(Some(with_advice(password.clone(), "PGPASSWORD")));
         }
         let of_file = |file: File| {
             let origin =
                 format!("the passfile {file}: the rest of the first line that fits, with \\\\ for a backslash");
             passfile::password(&file, connect).map(|found| found.map(|password| with_advice(password, &origin)))
         };
-        if let Some(file) = self.file("passfile", "PGPASSFILE")? {
-            return Ok(of_file(file)?);
+        if let Some(named) = self.setting("passfile", "PGPASSFILE")? {
+            return Ok(of_file(named.to_file())?);
         }
         let Some(file) = env::home_dir().map(|home| home.join(".pgpass")).filter(|file| file.exists()) else {
             return Ok(None);
@@ -208,17 +250,6 @@ impl<'a> Parameters<'a> {
 fn with_advice(password: String, origin: &str) -> (String, String) {
     let blanks = if password.trim() == password { "" } else { "; it begins or ends with a space or a line break" };
     (password, format!("the password is from {origin}{blanks}"))
-}
-
-/// Refuses a value that cannot be honoured.
-fn check(key: &str, value: &str) -> Result<(), String> {
-    if let Some((_, accepted)) = FIXED.iter().find(|(name, accepted)| *name == key && !accepted.contains(&value)) {
-        return Err(format!("{key}: {value:?} is not accepted; expected {}, or nothing", accepted.join(", ")));
-    }
-    if ["host", "port"].contains(&key) && value.contains(',') {
-        return Err(format!("{key}: name several hosts as in postgres://USER@HOST:PORT,HOST:PORT/DATABASE"));
-    }
-    Ok(())
 }
 
 /// `None` for an incomplete escape, invalid UTF-8 or a NUL.

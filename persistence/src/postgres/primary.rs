@@ -6,7 +6,7 @@ use super::error::{Failed, is_misconfiguration};
 use super::host::Host;
 use super::logins::Logins;
 use super::session::is_read_only;
-use super::{Session, timeline, within};
+use super::{Session, gate, timeline, within};
 use crate::cause::Cause;
 use futures::stream::{FuturesUnordered, StreamExt};
 use sqlx::Connection;
@@ -95,8 +95,10 @@ impl Primary {
     /// Connects to `host`, whatever its role.
     pub async fn dial(&self, host: &Host, limit: Duration) -> Result<Session, Failed> {
         let began = Instant::now();
-        let (connection, endpoint) = (within(limit, host.connect()).await, host.endpoint());
-        self.logins.note(&endpoint, connection.as_ref().err());
+        let connection = gate::log_in(host, limit).await;
+        self.logins.note(host, connection.is_ok());
+
+        let endpoint = host.endpoint();
         if matches!(&connection, Err(Failed::Sql(sqlx::Error::Io(why))) if why.kind() == ErrorKind::ConnectionRefused) {
             self.record(&endpoint, None);
         }

@@ -3,16 +3,18 @@
 use super::address::Address;
 use super::causes::{RecentCauses, cause_of};
 use super::durability::{WAIT_FOR_DISK, WAIT_FOR_REPLICAS};
-use super::error::{DENIED, OF_ANOTHER_SESSION, code, is_damage, is_misconfiguration, is_rolled_back, is_tls, refused};
+use super::error::{DENIED, NOT_AUTHORIZED, OF_ANOTHER_SESSION, WRONG_PASSWORD};
+use super::error::{code, is_damage, is_misconfiguration, is_rolled_back, is_tls, refused};
 use super::history::History;
 use super::pooler::Pooler;
 use super::primary::Primary;
 use super::session::is_read_only;
+use super::trust::Encryption;
 use super::{Error, Failed, Schema, Session, timeline, within};
 use crate::cause::Cause;
 use leasehold_credentials::Reread;
 use leasehold_model::ClusterName;
-use sqlx::postgres::{PgConnection, PgSslMode};
+use sqlx::postgres::PgConnection;
 use sqlx::{Row, raw_sql};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -84,6 +86,12 @@ fn quoted(name: &str) -> String {
     format!("\"{}\"", name.replace('"', "\"\""))
 }
 
+/// Whether the server says that pg_hba.conf does not admit a connection with TLS. Only advice depends on these words.
+fn is_of_hba(failed: &Failed) -> bool {
+    let message = failed.to_string();
+    message.contains("pg_hba.conf") && message.contains("SSL")
+}
+
 impl Server {
     /// `cluster` is named in errors.
     ///
@@ -121,7 +129,7 @@ impl Server {
         self.primary.connect(&self.address().await, self.timeouts().connect).await
     }
 
-    /// Logs in, only to see whether the password is refused.
+    /// Whether the password is refused. This logs in to find out, unless a refusal is too recent for a retry.
     pub async fn refuses_password(&self) -> bool {
         if let Ok(session) = self.connect_briefly().await {
             self.close(session).await;
@@ -250,16 +258,22 @@ impl Server {
         if !is_misconfiguration(failed) {
             return self.unwritten(&self.place, failed);
         }
-        let Address { hosts, password_advice, tls, .. } = self.address.last();
+        let Address { hosts, password_advice, .. } = self.address.last();
+        let policy = &hosts[0].relay.tls.policy;
+        let tls = &policy.summary;
         let advice = match code(failed) {
             _ if is_tls(failed) => format!(" ({tls})"),
-            Some("28P01") => format!("; {password_advice}"),
+            Some(WRONG_PASSWORD) => format!("; {password_advice}"),
             // No line of pg_hba.conf fits: whether it asks for TLS is not said.
-            Some("28000") if matches!(hosts[0].driver.get_ssl_mode(), PgSslMode::Disable) => {
+            Some(NOT_AUTHORIZED) if policy.encryption == Encryption::Never => {
                 format!(
                     " ({tls}: if the server takes only connections over TLS, ask for them with sslmode=verify-full and sslrootcert=FILE)"
                 )
             }
+            Some(NOT_AUTHORIZED) if policy.encryption == Encryption::Preferred && is_of_hba(failed) => {
+                format!(" ({tls}: if the server takes only connections without TLS, use sslmode=disable)")
+            }
+            Some(NOT_AUTHORIZED) => format!(" ({tls})"),
             _ => self.missing_grant(failed),
         };
         self.misconfigured(failed, &advice)

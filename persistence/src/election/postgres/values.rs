@@ -65,12 +65,17 @@ impl ClusterValues {
         self.database.server.address().await.hosts.iter().map(|host| host.endpoint()).collect()
     }
 
-    /// Whether the last login failed for its password.
+    /// Whether the password was refused, and no login has succeeded since.
     pub fn was_password_refused(&self) -> bool {
         self.database.server.primary.logins.were_refused()
     }
 
-    /// Logs in, only to see whether the password is refused.
+    /// Whether the last login has succeeded.
+    pub fn was_password_accepted(&self) -> bool {
+        self.database.server.primary.logins.were_accepted()
+    }
+
+    /// Whether the password is refused. This logs in to find out, unless a refusal is too recent for a retry.
     pub async fn refuses_password(&self) -> bool {
         self.database.server.refuses_password().await
     }

@@ -1,5 +1,6 @@
 //! Channel binding: the login covers a hash of the server's certificate, so it fails if somebody between ends the TLS.
 
+use crate::postgres::trust::Certificate;
 use ring::digest::{SHA256, SHA384, SHA512, digest};
 
 /// libpq's `channel_binding`.
@@ -18,9 +19,7 @@ const ECDSA: &[u8] = &[0x2a, 0x86, 0x48, 0xce, 0x3d, 4];
 /// `tls-server-end-point` (RFC 5929): hashes with the function of the certificate's signature, and SHA-256 at least.
 /// `None` for other signatures than RSA (PKCS #1) and ECDSA.
 pub(super) fn certificate_hash(certificate: &[u8]) -> Option<Vec<u8>> {
-    let (fields, _) = element(certificate)?;
-    let (_signed, rest) = element(fields)?;
-    let (identifier, _) = element(element(rest)?.0)?;
+    let identifier = Certificate::parse(certificate)?.signature_algorithm()?;
     let function = match (identifier.strip_prefix(RSA), identifier.strip_prefix(ECDSA)) {
         (Some([4 | 5 | 11]), _) | (_, Some([1] | [3, 2])) => &SHA256,
         (Some([12]), _) | (_, Some([3, 3])) => &SHA384,
@@ -28,13 +27,4 @@ pub(super) fn certificate_hash(certificate: &[u8]) -> Option<Vec<u8>> {
         _ => return None,
     };
     Some(digest(function, certificate).as_ref().to_vec())
-}
-
-/// The content of the first DER element, and what follows the element.
-fn element(der: &[u8]) -> Option<(&[u8], &[u8])> {
-    match der {
-        [_, length @ ..=0x7f, rest @ ..] | [_, 0x81, length, rest @ ..] => rest.split_at_checked(usize::from(*length)),
-        [_, 0x82, high, low, rest @ ..] => rest.split_at_checked(u16::from_be_bytes([*high, *low]).into()),
-        _ => None,
-    }
 }

@@ -12,6 +12,9 @@ const MAX_MESSAGE: u32 = 64 << 10;
 const AUTHENTICATION: u8 = b'R';
 const PASSWORD: u8 = b'p';
 /// The steps of an authentication.
+const ACCEPTED: u32 = 0;
+const CLEARTEXT: u32 = 3;
+const MD5: u32 = 5;
 const SASL: u32 = 10;
 const SASL_CONTINUE: u32 = 11;
 const SASL_FINAL: u32 = 12;
@@ -22,10 +25,16 @@ impl Message {
         self.body.strip_prefix(&step.to_be_bytes()).filter(|_| self.kind == AUTHENTICATION)
     }
 
+    /// The method that this request asks for, as `require_auth` names it.
+    fn method(&self) -> &'static str {
+        let known = [(ACCEPTED, "none"), (CLEARTEXT, "password"), (MD5, "md5"), (SASL, "scram-sha-256")];
+        known.into_iter().find(|(step, _)| self.step(*step).is_some()).map_or("unknown", |(_, name)| name)
+    }
+
     /// Lets the driver report the server's error. Any other message would skip a step of the login.
     async fn pass_error(&self, client: &mut impl Stream) -> Result<()> {
         if self.kind != ERROR {
-            return Err(Error::Protocol("the server skipped a step of SCRAM".to_owned()));
+            return Err(Error::Protocol("the server skipped a step of the login".to_owned()));
         }
         Ok(write(client, &[ERROR], &self.body).await?)
     }
@@ -44,6 +53,10 @@ pub(super) async fn run(
     if request.kind == ERROR {
         return request.pass_error(client).await;
     }
+    if let Some(methods) = &relay.methods {
+        methods.check(request.method())?;
+    }
+
     let mechanisms = request.step(SASL).unwrap_or_default();
     let offers = |name: &str| mechanisms.split(|byte| *byte == 0).any(|it| it == name.as_bytes());
     let hash = match certificate {
@@ -59,29 +72,56 @@ pub(super) async fn run(
         ChannelBinding::Prefer => hash.ok(),
         ChannelBinding::Require => Some(hash.map_err(unmet)?),
     };
-    if bound_to.is_none() && !offers(SCRAM_SHA_256) {
-        return Ok(write(client, &[request.kind], &request.body).await?);
-    }
-    exchange(&relay.password, bound_to, client, server).await
-}
 
-/// SCRAM, bound to the hash of a certificate if there is one.
-async fn exchange(
-    password: &str,
-    bound_to: Option<Vec<u8>>,
-    client: &mut impl Stream,
-    server: &mut impl Stream,
-) -> Result<()> {
     let (mechanism, binding) = match bound_to {
         Some(hash) => (SCRAM_SHA_256_PLUS, sasl::ChannelBinding::tls_server_end_point(hash)),
+        None if !offers(SCRAM_SHA_256) => return leave_to_driver(&request, client, server).await,
+        // A server that did offer binding then refuses the login, because somebody between has removed the offer.
+        None if relay.binding == ChannelBinding::Prefer && certificate.is_some() && !offers(SCRAM_SHA_256_PLUS) => {
+            (SCRAM_SHA_256, sasl::ChannelBinding::unrequested())
+        }
         None => (SCRAM_SHA_256, sasl::ChannelBinding::unsupported()),
     };
+    match exchange(&relay.password, mechanism, binding, server).await? {
+        Some(error) => error.pass_error(client).await,
+        None => pass_verdict(client, server).await,
+    }
+}
+
+/// Lets the driver answer a request for another method than SCRAM.
+async fn leave_to_driver(request: &Message, client: &mut impl Stream, server: &mut impl Stream) -> Result<()> {
+    write(client, &[request.kind], &request.body).await?;
+    if request.step(CLEARTEXT).is_none() && request.step(MD5).is_none() {
+        return Ok(());
+    }
+
+    let answer = Message::read(client, MAX_MESSAGE).await?;
+    write(server, &[answer.kind], &answer.body).await?;
+    pass_verdict(client, server).await
+}
+
+/// Passes on the server's acceptance or its error. The driver would also answer a second request, by any method.
+async fn pass_verdict(client: &mut impl Stream, server: &mut impl Stream) -> Result<()> {
+    let verdict = Message::read(server, MAX_MESSAGE).await?;
+    if verdict.step(ACCEPTED).is_none() {
+        return verdict.pass_error(client).await;
+    }
+    Ok(write(client, &[verdict.kind], &verdict.body).await?)
+}
+
+/// SCRAM. Returns the message that the server sends instead of a step, if it does.
+async fn exchange(
+    password: &str,
+    mechanism: &str,
+    binding: sasl::ChannelBinding,
+    server: &mut impl Stream,
+) -> Result<Option<Message>> {
     let mut scram = ScramSha256::new(password.as_bytes(), binding);
     let first = [mechanism.as_bytes(), &[0], &(scram.message().len() as u32).to_be_bytes(), scram.message()].concat();
     write(server, &[PASSWORD], &first).await?;
     let message = Message::read(server, MAX_MESSAGE).await?;
     let Some(challenge) = message.step(SASL_CONTINUE).map(<[u8]>::to_vec) else {
-        return message.pass_error(client).await;
+        return Ok(Some(message));
     };
     // Hashing the password takes milliseconds of CPU.
     let updated = tokio::task::spawn_blocking(move || scram.update(&challenge).map(|()| scram)).await;
@@ -91,8 +131,8 @@ async fn exchange(
     let unproved = |why| Error::Protocol(format!("the server did not prove that it knows the password: {why}"));
     let message = Message::read(server, MAX_MESSAGE).await?;
     match message.step(SASL_FINAL) {
-        Some(last) => scram.finish(last).map_err(unproved),
-        None => message.pass_error(client).await,
+        Some(last) => scram.finish(last).map(|()| None).map_err(unproved),
+        None => Ok(Some(message)),
     }
 }
 
@@ -119,8 +159,12 @@ mod tests {
                         .unwrap();
                 }
             };
-            let error =
-                tokio::join!(exchange("secret", Some(vec![1]), &mut client, &mut server), answer).0.unwrap_err();
+            let login = async {
+                let binding = sasl::ChannelBinding::tls_server_end_point(vec![1]);
+                let other = exchange("secret", SCRAM_SHA_256_PLUS, binding, &mut server).await?;
+                other.unwrap().pass_error(&mut client).await
+            };
+            let error = tokio::join!(login, answer).0.unwrap_err();
             assert!(error.to_string().contains(why), "{error}");
         }
     }

@@ -1,5 +1,5 @@
-//! Does for the driver what it cannot do: TCP keepalives, trusting a self-signed certificate, channel binding, and a
-//! guard behind poolers.
+//! Does for the driver what it cannot do: TCP keepalives, verifying a server as libpq does, channel binding, and
+//! a guard behind poolers.
 //!
 //! The driver takes no socket from its caller. So it connects to a Unix socket of this process, and the relay passes its bytes
 //! to the server. See docs/internals/decisions/0013.
@@ -8,10 +8,12 @@ mod binding;
 mod guard;
 mod login;
 mod message;
+mod methods;
 mod socket;
 mod tls;
 
 pub(super) use binding::ChannelBinding;
+pub(super) use methods::Methods;
 pub(super) use socket::Keepalives;
 pub(super) use tls::Tls;
 
@@ -38,16 +40,19 @@ pub(super) struct Relay {
     pub keepalives: Keepalives,
     pub tls: Tls,
     pub binding: ChannelBinding,
+    /// `None` allows every method of logging in.
+    pub methods: Option<Methods>,
     pub password: String,
 }
 
 impl Relay {
     /// Whether the driver alone would fail, or ignore something.
-    pub fn is_needed(&self) -> bool {
-        self.keepalives != Keepalives::default()
-            || self.tls.verifies_by_file()
-            || self.binding != ChannelBinding::Disable
-            || stringprep::saslprep(&self.password).is_err()
+    pub fn is_needed(&self, is_tcp: bool) -> bool {
+        let is_needed_for_tcp = self.keepalives != Keepalives::default()
+            || !self.tls.suits_driver()
+            || self.binding != ChannelBinding::Disable;
+
+        (is_tcp && is_needed_for_tcp) || self.methods.is_some() || stringprep::saslprep(&self.password).is_err()
     }
 
     /// A connection to the server that `driver` names. A task of the current runtime serves it until either side closes.

@@ -1,0 +1,37 @@
+//! What libpq reads besides the URL. It is copied once, so that the code which interprets it does no I/O.
+
+use std::collections::BTreeMap;
+use std::env;
+
+/// The files that libpq looks for in `~/.postgresql`.
+const DEFAULT_FILES: [&str; 4] = ["root.crt", "root.crl", "postgresql.crt", "postgresql.key"];
+
+/// It has no `Debug`, because a variable may hold a password.
+#[derive(Default)]
+pub(super) struct Environment {
+    /// Those whose names begin with `PG`.
+    pub variables: BTreeMap<String, String>,
+    /// The path of each default file that exists, by its name.
+    pub default_files: BTreeMap<String, String>,
+}
+
+impl Environment {
+    /// That of this process, now.
+    pub fn current() -> Self {
+        let mut environment = Self::default();
+        for (name, value) in env::vars_os() {
+            if let Some(name) = name.to_str().filter(|name| name.starts_with("PG")) {
+                environment.variables.insert(name.to_owned(), value.to_string_lossy().into_owned());
+            }
+        }
+
+        let Some(home) = env::home_dir() else { return environment };
+        for name in DEFAULT_FILES {
+            let path = home.join(".postgresql").join(name);
+            if path.exists() {
+                environment.default_files.insert(name.to_owned(), path.display().to_string());
+            }
+        }
+        environment
+    }
+}

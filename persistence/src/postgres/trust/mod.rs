@@ -1,0 +1,22 @@
+//! Which servers a URL trusts.
+//!
+//! Operators try a URL with `psql`, so it must not trust here what it distrusts there. [`Policy`] reads the URL, the variables
+//! and the default files as libpq does, and [`Verifier`] judges a server's certificate by it.
+//!
+//! One rule differs from libpq's: the system's authorities count beside the root file, for a certificate that names the host.
+//!
+//! A *root* is a trusted certificate that is its own issuer. A *path* leads from the server's certificate to a root.
+
+mod der;
+mod names;
+mod path;
+mod policy;
+mod refusal;
+mod revocation;
+mod verifier;
+mod x509;
+
+pub(super) use policy::{ClientFiles, Encryption, Policy, Version};
+pub(super) use refusal::{explain, is_refused_by_libpq_too};
+pub(super) use verifier::Verifier;
+pub(super) use x509::Certificate;
