@@ -115,6 +115,9 @@ pub struct Report {
     /// Whether it has the problem [`STORE_FAILING`].
     #[serde(default)]
     pub store_fails: bool,
+    /// Whether it has the problem [`PASSWORD_REFUSED`].
+    #[serde(default)]
+    pub password_refused: bool,
     /// Whether a call seems to have kept it from listening. The unit logs that, since a Rust service may have no logger.
     #[serde(default)]
     pub calls_early: bool,

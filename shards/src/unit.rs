@@ -5,7 +5,7 @@ use crate::member::Member;
 use crate::{Error, Handler, lock, metrics};
 use leasehold_actors::extension::metrics_socket;
 use leasehold_model::unit::{
-    ADMITTED, Announcement, Heartbeat, Order, Report, STORE_FAILING, Service, announcement_socket,
+    ADMITTED, Announcement, Heartbeat, Order, PASSWORD_REFUSED, Report, STORE_FAILING, Service, announcement_socket,
 };
 use std::convert::Infallible;
 use std::io::{self, ErrorKind, Write};
@@ -111,6 +111,7 @@ async fn report<H: Handler>(mut writer: WriteHalf<'_>, host: &Host<H>, service: 
             (heartbeat, read_at) = (last_heartbeat(host), Instant::now());
         }
         let store_fails = lock(&member.problems).has(STORE_FAILING);
+        let password_refused = lock(&member.problems).has(PASSWORD_REFUSED);
         let report = Report {
             member: member.as_owner(),
             service: Service { kinds: lock(&member.kinds).clone(), ..service.clone() },
@@ -118,6 +119,7 @@ async fn report<H: Handler>(mut writer: WriteHalf<'_>, host: &Host<H>, service: 
             settled: member.settled.initialized(),
             heartbeat: Some(heartbeat),
             store_fails,
+            password_refused,
             takes_orders: true,
             calls_early: member.calls_early.initialized(),
         };

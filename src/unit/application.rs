@@ -14,6 +14,7 @@ use leasehold_hold::unit_folders::UnitFolder;
 use leasehold_model::backoff::doubled;
 use leasehold_model::unit::{self, ExecutorOptions, JoinOptions};
 use leasehold_model::{Address, ExecutorName};
+use leasehold_persistence::election::ClusterValues;
 use leasehold_rpc::channel::Dialer;
 use rustix::process::Signal;
 use std::convert::Infallible;
@@ -30,6 +31,11 @@ const FIRST_PAUSE: Duration = Duration::from_millis(100);
 const LONGEST_PAUSE: Duration = Duration::from_secs(10);
 /// An application that has run this long is started again after the first pause.
 const STABLE_AFTER: Duration = Duration::from_secs(30);
+/// After so many failures in a row, a restart waits while the database refuses the password.
+const FAILURES_BEFORE_PASSWORD_CHECK: u32 = 2;
+/// That wait is bounded, because the application may need no database.
+const LONGEST_PASSWORD_WAIT: Duration = Duration::from_secs(120);
+const PASSWORD_CHECK_EVERY: Duration = Duration::from_secs(1);
 /// The log says after this long why an application is not ready, and then again after each [`REPEAT_EVERY`].
 const EXPLAIN_AFTER: Duration = Duration::from_secs(8);
 const REPEAT_EVERY: Duration = Duration::from_secs(30);
@@ -85,6 +91,7 @@ impl Application {
         let variables = Variables::new(&mut launch, folder.path(), &socket);
         let Launch { command, times, hung_after, signals_group, runs_once, dialer, service, port, .. } = launch;
         let announcements = Announcements::listen(&socket, status.clone())?;
+        let database = service.as_ref().map(|it| Arc::clone(&it.values));
         let link = port.map(|_| Link::listen(&socket, status.clone(), dialer, service)).transpose()?;
         let ((orders, ordered), ended) = (watch::channel(Order::Run), Arc::new(SetOnce::new()));
         let supervisor = Supervisor {
@@ -94,6 +101,7 @@ impl Application {
             hung_after,
             signals_group,
             runs_once,
+            database,
             children: children.clone(),
             status,
             orders: ordered,
@@ -193,6 +201,12 @@ pub(crate) fn worker_variables(options: &JoinOptions) -> Result<Vec<(&'static st
     Ok([(unit::VARIABLE, options.into())].into_iter().chain(holder.map(|it| (HOLDER_VARIABLE, it.into()))).collect())
 }
 
+async fn wait_while_refused(database: &ClusterValues) {
+    while database.refuses_password().await {
+        sleep(PASSWORD_CHECK_EVERY).await;
+    }
+}
+
 struct Supervisor {
     command: Vec<OsString>,
     variables: Variables,
@@ -200,6 +214,8 @@ struct Supervisor {
     hung_after: Option<HungAfter>,
     signals_group: bool,
     runs_once: bool,
+    /// `None` under `dev`.
+    database: Option<Arc<ClusterValues>>,
     children: Children,
     status: watch::Sender<Status>,
     orders: watch::Receiver<Order>,
@@ -239,10 +255,29 @@ impl Supervisor {
                 let pause = doubled(FIRST_PAUSE, failures, LONGEST_PAUSE);
                 failures = failures.saturating_add(1);
                 tracing::info!(?pause, "the application is started again");
-                timeout(pause, self.order(|order| order != Order::Run)).await.ok();
+                tokio::select! {
+                    () = self.wait_for_restart(pause, failures) => {}
+                    _ = self.order(|order| order != Order::Run) => {}
+                }
             }
         }
         Ok(())
+    }
+
+    /// Each new process logs in at once, because it knows of no earlier refusal. The unit's own logins are paced.
+    async fn wait_for_restart(&self, pause: Duration, failures: u32) {
+        let pause = sleep(pause);
+        if let Some(database) = &self.database
+            && failures >= FAILURES_BEFORE_PASSWORD_CHECK
+        {
+            // A database that is only slow must not delay the restart.
+            let is_refused = timeout(PASSWORD_CHECK_EVERY, database.refuses_password()).await;
+            if is_refused.unwrap_or_else(|_| database.was_password_refused()) {
+                tracing::warn!("the application's restart waits, because the database refuses the password");
+                timeout(LONGEST_PASSWORD_WAIT, wait_while_refused(database)).await.ok();
+            }
+        }
+        pause.await;
     }
 
     async fn order(&self, wanted: impl Fn(Order) -> bool) -> Order {

@@ -10,6 +10,7 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
+use std::time::{Duration, SystemTime};
 
 const MANAGER: &str = env!("CARGO_BIN_EXE_shard-manager");
 const EXECUTOR: &str = env!("CARGO_BIN_EXE_shard-executor");
@@ -62,6 +63,34 @@ fn systemd_accepts_the_units() {
     assert_eq!(systemd_says(|unit| unit), "");
     let refused = systemd_says(|unit| unit.replace("Restart=always", "Restart=sometimes"));
     assert!(refused.contains("sometimes"), "the check would not have noticed: {refused}");
+}
+
+/// Runs the shell command of `key` in visits.service, with its files in `folder`. Returns the pause that it would make.
+fn run_hook(key: &str, folder: &Path, exit_status: &str) -> String {
+    let service = fs::read_to_string(deploy("up/visits.service")).unwrap();
+    let line = service.lines().find_map(|line| line.strip_prefix(&format!("{key}=-/bin/sh -c "))).unwrap();
+    let script = line.trim_matches('\'').replace("$$", "$").replace("sleep", "echo");
+    let script = script.replace("/var/lib/visits", ".").replace("/etc/", "");
+
+    said(&output(Command::new("sh").args(["-c", &script]).env("EXIT_STATUS", exit_status).current_dir(folder)))
+}
+
+#[test]
+fn t11_systemd_waits_before_it_starts_a_refused_unit_with_the_same_password() {
+    // The exit code, the ages in seconds of the last start and of the file with the password, and the pause.
+    for (exit_status, start_age, file_age, pause) in
+        [("75", 5, 900, "60\n"), ("75", 5, 2, ""), ("75", 600, 900, ""), ("1", 5, 900, "")]
+    {
+        let folder = tempfile::tempdir().unwrap();
+        let set_age = |file: fs::File, seconds| file.set_modified(SystemTime::now() - Duration::from_secs(seconds));
+        set_age(fs::File::create(folder.path().join("visits.env")).unwrap(), file_age).unwrap();
+        assert_eq!(run_hook("ExecStartPre", folder.path(), ""), "");
+        set_age(fs::File::open(folder.path().join("started")).unwrap(), start_age).unwrap();
+
+        assert_eq!(run_hook("ExecStopPost", folder.path(), exit_status), "");
+        assert_eq!(run_hook("ExecStartPre", folder.path(), ""), pause, "{exit_status}, {start_age}, {file_age}");
+        assert_eq!(run_hook("ExecStartPre", folder.path(), ""), "", "a restart by hand does not wait");
+    }
 }
 
 /// The environment of every service of the compose file, as docker-compose resolves it: aliases, merges and all.

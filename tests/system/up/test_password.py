@@ -1,6 +1,9 @@
 """The database changes the password of running units."""
 
+import math
 import signal
+import socket
+import time
 from collections.abc import Iterator
 
 import pytest
@@ -8,6 +11,8 @@ import pytest
 from system.up.programs import APP, HANGING, KEY, visit
 from testbed.calls import succeeds
 from testbed.clusters.units import LocalUnits
+from testbed.ports import free_port
+from testbed.relay import Relay
 from testbed.stores.postgres import ROLE, PostgresServer, postgres_server
 from testbed.waiting import wait_for
 
@@ -101,3 +106,68 @@ def test_u12_only_the_option_changes_the_exit_code_of_a_start(units: LocalUnits,
     write_passfile(units, "wrong")
     assert REFUSED in units.up("a", *login, *APP).refusal(78)
     assert REFUSED in units.up("b", *login, *APP, LEASEHOLD_EXIT_ON_REFUSED_PASSWORD="true").refusal(TRY_AGAIN)
+
+
+def failed_logins(server: PostgresServer) -> int:
+    return server.process.log.read_text().count("password authentication failed")
+
+
+def logins_of_one_process(began: float) -> int:
+    """The most that it may try since then: a few at once before it knows, and one after each pause."""
+    return 3 + int(math.log2(time.monotonic() - began + 1))
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("crashes", [False, True])
+def test_t11_a_unit_and_its_application_try_a_refused_password_seldom_and_a_new_one_at_once(
+    units: LocalUnits, server: PostgresServer, login: tuple[str, str], crashes: bool
+) -> None:
+    unit = units.up("a", *login, *KEY, *APP).await_ready()
+    before = failed_logins(server)
+    began = time.monotonic()
+    units.sql("ALTER ROLE app PASSWORD 'new'")
+    if crashes:
+        unit.application().kill()
+        unit.await_output("the application's restart waits")
+    else:
+        end_sessions(units)
+
+    assert not unit.has_ended(within=16)
+    assert 1 <= failed_logins(server) - before <= 2 * logins_of_one_process(began)
+
+    write_passfile(units, "new")
+    wait_for("a visit", lambda: unit.must_run() or succeeds(unit.public, "GET /visits/bob"), 0.5)
+
+
+class Provider(Relay):
+    """Once `refuses` is set, the next login of objects fails with 28000, and every other connection is closed."""
+
+    refuses = False
+    has_refused = False
+
+    def accept(self) -> None:
+        if not self.refuses:
+            super().accept()
+            return
+
+        client: socket.socket = self.listener.accept()[0]
+        with client:
+            client.settimeout(30)
+            if b"leasehold-objects" in client.recv(65536) and not self.has_refused:
+                body = b"SFATAL\0C28000\0MPAM authentication failed\0\0"
+                client.sendall(b"E" + (len(body) + 4).to_bytes(4) + body)
+                self.has_refused = True
+
+
+@pytest.mark.slow
+def test_t11_a_unit_exits_although_it_is_blocked_after_one_refusal_that_only_its_application_saw(
+    units: LocalUnits, server: PostgresServer, login: tuple[str, str]
+) -> None:
+    port = free_port()
+    provider = Provider(("127.0.0.1", port), ("127.0.0.1", server.port))
+    units.resources.callback(provider.stop)
+    unit = units.up("a", EXITS, "--store", login[1].replace(f":{server.port}/", f":{port}/"), *KEY, *APP).await_ready()
+
+    provider.refuses = True
+    end_sessions(units, "leasehold-objects")
+    assert REFUSED in unit.refusal(TRY_AGAIN)
