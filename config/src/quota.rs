@@ -135,7 +135,7 @@ impl Section {
         };
         let linger = |text| {
             let advice = typed::duration_advice(text).map(|it| format!("; {it}")).unwrap_or_default();
-            typed::duration(text)
+            typed::short_duration(text)
                 .map_err(|_| InvalidValue::new("linger", text, format!("a duration such as 30s{advice}")))
         };
         let options = Options {

@@ -33,27 +33,32 @@ pub(crate) fn word(text: &str, words: &[&'static str]) -> Option<&'static str> {
     words.iter().copied().find(|word| *word == text || is_synonym(*word))
 }
 
-/// A duration with its unit.
+/// A duration with its unit. `m` means minutes, and `M` means months.
 ///
 /// # Errors
 /// How to write it.
 pub fn duration(text: &str) -> Result<Duration, String> {
+    let general = || "expected a duration such as 500ms, 30s, 5m, 1h or 2d".to_owned();
+    humantime::parse_duration(text).map_err(|_| duration_advice(text).unwrap_or_else(general))
+}
+
+/// The same for a setting that nobody means to last for months. There, `M` is a mistyped `m`.
+///
+/// # Errors
+/// How to write it.
+pub fn short_duration(text: &str) -> Result<Duration, String> {
     match duration_advice(text) {
         Some(advice) => Err(advice),
-        None => {
-            humantime::parse_duration(text).map_err(|_| "expected a duration such as 500ms, 30s, 5m, 1h or 2d".into())
-        }
+        None => duration(text),
     }
 }
 
-/// What to write for a duration whose unit is missing or ambiguous.
+/// What to write for a refused duration, if its unit is missing or may be mistyped.
 pub(crate) fn duration_advice(text: &str) -> Option<String> {
-    let (text, is_read) = (text.trim(), |text: &str| humantime::parse_duration(text).is_ok());
+    let text = text.trim();
+    let is_read = |text: &str| humantime::parse_duration(text).is_ok();
     if is_read(text) {
-        let with = |unit| text.replace('M', unit);
-        return text
-            .contains('M')
-            .then(|| format!("M is ambiguous: write {} for minutes, or {}", with("m"), with("months")));
+        return text.contains('M').then(|| format!("M means months: write {} for minutes", text.replace('M', "m")));
     }
     let is_number = text.ends_with(|it: char| it.is_ascii_digit()) && is_read(&format!("{text}s"));
     is_number.then(|| format!("the unit is missing: write {text}s for seconds"))
@@ -86,7 +91,7 @@ mod tests {
                 assert_eq!(["Off", "0", "True", "1"].map(load), [*no, no, yes, yes].map(load), "{}", key.path);
             }
             if let Kind::Duration { .. } = key.kind {
-                for (text, advice) in [("2M", "write 2m"), ("60", "unit is missing"), ("'5s'", "quotes")] {
+                for (text, advice) in [("20M", "write 20m"), ("60", "unit is missing"), ("'5s'", "quotes")] {
                     assert!(load(text).is_err_and(|why| why.contains(advice)), "{} = {text}", key.path);
                 }
             }
@@ -105,6 +110,15 @@ mod tests {
         for (text, seconds) in [("0", 0), ("2m", 120), ("1m 30s\r", 90), ("1month", 2_630_016)] {
             assert_eq!(duration(text), Ok(Duration::from_secs(seconds)), "{text}");
         }
+    }
+
+    #[test]
+    fn a_capital_m_means_months_wherever_months_are_allowed() {
+        assert_eq!(duration("2M"), duration("2months"));
+        assert_eq!(short_duration("2M").unwrap_err(), "M means months: write 2m for minutes");
+
+        let variables = crate::tests::env(&[("LEASEHOLD__OPLOG__ARCHIVE__AFTER_AGE", "2M")]);
+        assert!(load_with_security::<ExecutorConfig>(&variables).is_ok());
     }
 
     #[test]

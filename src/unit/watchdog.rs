@@ -32,7 +32,7 @@ impl FromStr for HungAfter {
         if text.trim().eq_ignore_ascii_case("never") {
             return Ok(Self::Never);
         }
-        match typed::duration(text) {
+        match typed::short_duration(text) {
             Ok(time) if time >= SHORTEST_SILENCE => Ok(Self::Time(time)),
             Ok(_) => Err("expected 2s or more, or never".to_owned()),
             Err(why) => Err(format!("{why}; `never` switches it off")),

@@ -109,7 +109,9 @@ pub(crate) struct Options {
 
 fn stop_time(text: &str) -> Result<Duration, String> {
     let accepted = Duration::from_secs(5)..=Duration::from_secs(3600);
-    Some(typed::duration(text)?).filter(|time| accepted.contains(time)).ok_or_else(|| "expected 5s to 1h".to_owned())
+    Some(typed::short_duration(text)?)
+        .filter(|time| accepted.contains(time))
+        .ok_or_else(|| "expected 5s to 1h".to_owned())
 }
 
 fn ip_address(text: &str) -> Result<IpAddr, &'static str> {

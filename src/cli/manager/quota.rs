@@ -81,7 +81,7 @@ pub(super) struct Fields {
     #[arg(long, value_name = "N", conflicts_with = "capacity")]
     concurrency: Option<u64>,
     /// With a concurrency: for how long a lapsed executor's slots stay taken
-    #[arg(long, value_name = "DURATION", value_parser = typed::duration)]
+    #[arg(long, value_name = "DURATION", value_parser = typed::short_duration)]
     linger: Option<Duration>,
     /// Units in all, or per period
     #[arg(long, value_name = "N")]

@@ -37,6 +37,21 @@ WORDS = {
     "LEASEHOLD__ROUTE__BUFFER_UPLOADS": "true",
     "LEASEHOLD__LEASE__PROFILE": "wan",
 }
+# Command lines that end before a duration. Only the long ones may be months.
+SHORT_DURATIONS = [
+    f"{SHOW} --hung-after=",
+    f"{SHOW} --stop-within=",
+    f"{SHOW} --set=route.call_deadline=",
+    f"{SHOW} --set=quota.a.concurrency=1 --set=quota.a.linger=",
+    "shard-manager quota set a --linger=",
+    "shard-executor invoke counter/a get --timeout=",
+]
+LONG_DURATIONS = [
+    "shard-manager status --timeout=",
+    "shard-manager history --since=",
+    "shard-manager drain a --wait=",
+    "shard-manager pin 0 --to a --for=",
+]
 
 
 @pytest.fixture
@@ -71,25 +86,23 @@ def test_a_word_may_have_capitals(offline: dict[str, str]) -> None:
     assert command("shard-manager quota set a --renews Never --when-exhausted Wait --help", offline).returncode == 0
 
 
-@pytest.mark.parametrize(
-    "line",
-    [
-        f"{SHOW} --hung-after=",
-        f"{SHOW} --stop-within=",
-        f"{SHOW} --set=route.call_deadline=",
-        f"{SHOW} --set=quota.a.concurrency=1 --set=quota.a.linger=",
-        "shard-manager status --timeout=",
-        "shard-manager history --since=",
-        "shard-manager drain a --wait=",
-        "shard-manager pin 0 --to a --for=",
-        "shard-manager quota set a --linger=",
-        "shard-executor invoke counter/a get --timeout=",
-    ],
-)
-def test_a_duration_with_an_ambiguous_or_missing_unit_is_refused_with_the_cure(offline: dict[str, str], line: str) -> None:
-    for value, cure in {"2M": "write 2m", "60": "the unit is missing"}.items():
-        refused = command(line + value, offline)
-        assert refused.returncode in (64, 78) and cure in refused.stderr, refused
+@pytest.mark.parametrize("line", SHORT_DURATIONS + LONG_DURATIONS)
+def test_a_duration_without_a_unit_is_refused_with_the_cure(offline: dict[str, str], line: str) -> None:
+    refused = command(f"{line}60", offline)
+    assert refused.returncode in (64, 78) and "the unit is missing" in refused.stderr, refused
+
+
+@pytest.mark.parametrize("line", SHORT_DURATIONS)
+def test_a_capital_m_is_refused_with_the_cure_where_months_make_no_sense(offline: dict[str, str], line: str) -> None:
+    refused = command(f"{line}2M", offline)
+    assert refused.returncode in (64, 78) and "write 2m" in refused.stderr, refused
+
+
+@pytest.mark.parametrize("line", LONG_DURATIONS)
+def test_a_capital_m_is_accepted_where_months_are_allowed(offline: dict[str, str], line: str) -> None:
+    """The values before `--help` are checked, and no manager is asked."""
+    accepted = command(f"{line}2M --help", offline)
+    assert accepted.returncode == 0, accepted
 
 
 @pytest.mark.parametrize("name", ["DATABASE_URL", "LEASEHOLD_NAME", "PORT", *WORDS])
