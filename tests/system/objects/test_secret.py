@@ -8,7 +8,7 @@ import pytest
 from system.objects.cluster import MIB, SHARDS, Cluster, note, tell
 from system.objects.front import CALL_PATH, Front, Request, proved
 from testbed.calls import answer
-from testbed.commands import run
+from testbed.commands import attempt, run
 from testbed.paths import BIN
 from testbed.ports import free_port
 from testbed.waiting import PATIENCE, wait_for
@@ -56,6 +56,32 @@ def test_m4_the_command_takes_the_variables_of_a_unit(shared: Cluster) -> None:
     variables = (f"LEASEHOLD_STORE={shared.store}", "LEASEHOLD_NAME=shop")
     secret = run("env", *variables, BIN / "shard-manager", "objects", "secret").strip()
     assert secret == secret_of(shared, "--namespace", "shop") != secret_of(shared)
+
+
+@pytest.mark.only("rust")
+def test_m4_without_a_name_the_command_makes_no_secret_that_no_service_uses(fresh: Cluster) -> None:
+    def refusal(*flags: str) -> str:
+        ended = attempt(BIN / "shard-manager", "objects", "secret", "--store", fresh.store, *flags)
+        assert (ended.returncode, ended.stdout) == (64, "")
+        return ended.stderr
+
+    fresh.kill_with_children(fresh.boot())
+    fresh.sql("UPDATE namespaces SET namespace = 'shop'")
+    secret = secret_of(fresh)
+    assert "give --name or --namespace; the database has shop" in refusal("--replace")
+
+    fresh.sql("INSERT INTO namespaces (namespace, shard_count) VALUES ('blog', 4)")
+    assert "the database has blog, shop" in refusal()
+    assert fresh.sql("SELECT namespace, secret FROM secrets") == [("shop", secret)]
+
+    fresh.sql("UPDATE namespaces SET namespace = 'leasehold' WHERE namespace = 'blog'")
+    assert secret_of(fresh, "--replace") == secret_of(fresh, "--name", "leasehold") != secret
+
+
+@pytest.mark.only("rust")
+def test_m4_the_command_makes_the_default_secret_before_any_service_has_started(fresh: Cluster) -> None:
+    secret = secret_of(fresh)
+    assert fresh.sql("SELECT namespace, secret FROM secrets") == [("leasehold", secret)]
 
 
 @pytest.mark.slow

@@ -6,6 +6,7 @@ mod list;
 mod migrate;
 mod retry;
 mod rollout;
+mod secret;
 mod show;
 
 use super::Ask;
@@ -14,9 +15,8 @@ use crate::cli::{Exit, Failure, number, say};
 use crate::operator::change::{Change, Changed};
 use crate::operator::namespace::{HttpsArgs, Namespace};
 use crate::operator::object_id;
-use crate::up::database_url;
-use leasehold_objects_calls::{Operation, stored_secret};
-use leasehold_objects_storage::{Error, ObjectId, Settings};
+use leasehold_objects_calls::Operation;
+use leasehold_objects_storage::ObjectId;
 use leasehold_persistence::objects::postgres_script;
 use std::io::{self, Write};
 
@@ -92,20 +92,7 @@ pub(super) enum ObjectsCommand {
     /// Print the SQL that adds to PostgreSQL the tables and columns that are made at first use, for a service that may not create them
     Schema,
     /// Print the secret with which methods are called, for a worker's secret_file. It is made if there is none
-    Secret {
-        /// The database of the objects: postgres://USER@HOST/DATABASE or sqlite:FILE [default with a name: DATABASE_URL]
-        #[arg(long, value_name = "URL", env = "LEASEHOLD_STORE", hide_env_values = true)]
-        store: Option<String>,
-        /// The namespace of the objects, which is the cluster's name unless the service sets another [default: --name]
-        #[arg(long)]
-        namespace: Option<String>,
-        /// The name that `up` was given [default: leasehold]
-        #[arg(long, env = "LEASEHOLD_NAME")]
-        name: Option<String>,
-        /// Make a new one. Executors stop accepting the old one within 10 seconds
-        #[arg(long)]
-        replace: bool,
-    },
+    Secret(secret::SecretArgs),
 }
 
 pub(super) async fn run(command: ObjectsCommand, options: &ConfigOptions) -> Result<Exit, Failure> {
@@ -121,24 +108,7 @@ pub(super) async fn run(command: ObjectsCommand, options: &ConfigOptions) -> Res
         ObjectsCommand::Retry(retry) => return retry::run(retry, options).await,
         ObjectsCommand::Distribute(args) => distribute::run(args).await?,
         ObjectsCommand::Schema => say(&postgres_script())?,
-        ObjectsCommand::Secret { store, namespace, name, replace } => {
-            let namespace = namespace.or(name);
-            let store = Settings::new(database_url::required(store, namespace.is_some())?);
-            let namespace = namespace.unwrap_or_else(|| "leasehold".to_owned());
-            let secret = stored_secret(store, &namespace, replace).await.map_err(|error| {
-                let exit =
-                    if matches!(error, Error::StoreUnavailable(_)) { Exit::TryAgain } else { Exit::BadConfiguration };
-                Failure::new(exit, error.to_string())
-            });
-            let (is_new, secret) = secret?;
-            if is_new && !replace {
-                drop(writeln!(
-                    io::stderr(),
-                    "the namespace {namespace:?} had no secret, so this one is new; if yours is another, give --namespace"
-                ));
-            }
-            say(&secret)?;
-        }
+        ObjectsCommand::Secret(args) => secret::run(args).await?,
     }
     Ok(Exit::Fine)
 }
