@@ -22,18 +22,35 @@ async def failure_of(function):
         return await jobs.read("a"), json.loads(shop.sent("attempt_done")[0]["outcome"])["error"]
 
 
-async def v5_causes_are_those_that_python_prints():
+async def v5_an_error_that_was_only_being_handled_is_for_operators():
     async def pay(task):
         try:
             try:
                 raise KeyError("hidden")
             except KeyError:
-                raise OSError("expired") from None
+                raise OSError("key=1") from None
         except OSError:
             raise ValueError("cannot pay")
 
     message, error = await failure_of(pay)
-    assert (message, ", in pay" in error["traceback"]) == ("cannot pay: OSError: expired", True)
+    assert message == "cannot pay"
+    assert error["context"] == ["OSError: key=1"]
+    assert ", in pay" in error["traceback"]
+
+
+async def v5_the_message_has_the_named_causes_up_to_the_first_unnamed_one():
+    async def pay(task):
+        try:
+            try:
+                raise OSError("key=1") from EOFError("key=2")
+            except OSError:
+                raise LookupError("no card")
+        except LookupError as cause:
+            raise ValueError("cannot pay") from cause
+
+    message, error = await failure_of(pay)
+    assert message == "cannot pay: LookupError: no card"
+    assert error["context"] == ["OSError: key=1", "EOFError: key=2"]
 
 
 async def v5_a_long_cycle_of_causes_is_bounded_and_keeps_its_root():

@@ -163,6 +163,7 @@ async def j3_any_exception_is_an_outcome_and_only_a_rejection_is_not_logged(erro
         found = await jobs.outcome()
         if "error" in found:
             assert found["error"].pop("traceback") and isinstance(found["error"].pop("causes"), list)
+            assert found["error"].pop("context") == []
         assert found == outcome
         assert caplog.messages == ["attempt 1 of the task job.work of 'a' failed"] * ("error" in outcome)
 

@@ -29,7 +29,10 @@ pub enum Outcome<R> {
         /// From the outermost to the root cause. Only tasks and messages have them, since no caller reads those outcomes.
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         causes: Vec<String>,
-        /// Where it was raised. The same holds.
+        /// A task's further causes, which its code did not name as causes. They may hold secrets, so only operators see them.
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        context: Vec<String>,
+        /// Where it was raised. Only tasks and messages have it.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         traceback: Option<String>,
     },

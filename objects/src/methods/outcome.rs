@@ -20,9 +20,15 @@ fn failed(error: &Error, causes: Vec<String>, traceback: Option<String>) -> Arc<
     let outcome: Outcome<()> = if let Error::Rejected { code, message } = error.clone() {
         Outcome::Rejected { code, message }
     } else if let Error::MethodError { name, message } = error.clone() {
-        Outcome::Error { name, message, causes, traceback }
+        Outcome::Error { name, message, causes, context: Vec::new(), traceback }
     } else {
-        Outcome::Error { name: error.code().to_owned(), message: error.to_string(), causes, traceback }
+        Outcome::Error {
+            name: error.code().to_owned(),
+            message: error.to_string(),
+            causes,
+            context: Vec::new(),
+            traceback,
+        }
     };
     serde_json::to_string(&outcome).expect("it has only strings").into()
 }

@@ -70,7 +70,7 @@ impl Admitted {
                 tracing::warn!(kind, key, method, id, code, why, "a method has rejected a message, which is consumed");
                 Ok(())
             }
-            Ok(Outcome::Error { name, message, causes, traceback }) => {
+            Ok(Outcome::Error { name, message, causes, traceback, .. }) => {
                 Err(ErrorReport::new(&format!("{name}: {message}"), &causes, traceback.as_deref()))
             }
             Err(why) => Err(ErrorReport::plain(&error::about(to, lease, format!("outcome: {why}")))),

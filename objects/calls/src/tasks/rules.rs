@@ -63,6 +63,13 @@ impl Failure {
         let message = report.causes.iter().fold(storable(message), |text, cause| text + ": " + cause);
         Self { error: storable(error), message, code: None, report }
     }
+
+    /// Adds causes to the report for operators, and not to the message.
+    fn with_context(mut self, context: &[String]) -> Self {
+        let causes = [&self.report.causes, context].concat();
+        *self.report = ErrorReport::new(&self.report.error, &causes, self.report.traceback.as_deref());
+        self
+    }
 }
 
 impl End {
@@ -75,8 +82,8 @@ impl End {
                 Err(why) => return Self::invalid(&why),
             },
             Ok(Outcome::Rejected { code, message }) => Err(Failure::new("Rejected", &message, Some(&code))),
-            Ok(Outcome::Error { name, message, causes, traceback }) => {
-                Err(Failure::with_causes(&name, &message, &causes, traceback.as_deref()))
+            Ok(Outcome::Error { name, message, causes, context, traceback }) => {
+                Err(Failure::with_causes(&name, &message, &causes, traceback.as_deref()).with_context(&context))
             }
             Err(why) => return Self::invalid(&format!("outcome: {why}")),
         })
@@ -274,6 +281,14 @@ mod tests {
             assert_eq!((record.suspect_slots, time / 1000, failures), expected);
         }
         assert_eq!(record.used_tries, 0);
+    }
+
+    #[test]
+    fn v5_the_context_of_an_error_is_in_the_report_and_not_in_the_message() {
+        let outcome = json!({"error": {"name": "E", "message": "no", "causes": ["named"], "context": ["key=1"]}});
+        let End::Finished(Err(failure)) = End::of(&outcome.to_string()) else { panic!("it has not failed") };
+        assert_eq!(failure.message, "no: named");
+        assert_eq!(failure.report.summary(), "E: no, caused by: named, caused by: key=1");
     }
 
     #[test]

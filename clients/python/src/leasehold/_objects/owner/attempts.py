@@ -19,6 +19,7 @@ from ..channel import lacks_feature
 from ..errors import AttemptEnded, ObjectError, Rejected
 from ..scheduler import Job
 from ..tracing import attempt_span
+from .evidence import task_evidence_fields
 from .outcomes import error_outcome, refusal_fields, result_outcome
 from .threads import Threads
 
@@ -137,7 +138,7 @@ async def _run(
         is_signal = task.has_ended and isinstance(error, asyncio.CancelledError)
         if not is_signal and not isinstance(error, Rejected | AttemptEnded):
             log.exception("%s failed", task)
-        return {"outcome": error_outcome(error, with_evidence=not is_signal)}
+        return {"outcome": error_outcome(error, None if is_signal else task_evidence_fields)}
     finally:
         task._end("its function is over")
 

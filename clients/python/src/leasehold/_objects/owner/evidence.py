@@ -1,6 +1,7 @@
 """V5: the causes and the traceback of an error, for operators. The outcome of a call never has them."""
 
 from asyncio import CancelledError
+from collections.abc import Callable
 from traceback import format_exception
 
 from ..._core.channel import Message
@@ -12,11 +13,17 @@ MAX_TRACEBACK_CHARS = 8000
 
 
 def evidence_fields(error: BaseException) -> Message:
-    # Every timeout of asyncio has a cancellation as its cause, which explains nothing. Our own errors quote their `BadValue`.
-    causes = [it for it in _causes_of(error) if not isinstance(it, CancelledError | BadValue)]
-    del causes[MAX_CAUSES - 1 : -1]
-    texts = [f"{type(it).__name__}: {text_of(it)}".removesuffix(": ")[:MAX_CAUSE_CHARS] for it in causes]
-    return {"causes": [well_formed(it) for it in texts], "traceback": well_formed(_traceback_of(error))}
+    return {"causes": _texts_of(_chain_of(error, _printed_cause)), "traceback": well_formed(_traceback_of(error))}
+
+
+def task_evidence_fields(error: BaseException) -> Message:
+    """A task's `causes` join the message that `on_failure` and the readers of its output get.
+
+    So they end at the first error that was merely being handled, which may hold a secret. The rest is `context`.
+    """
+    named = _chain_of(error, _named_cause)
+    context = _chain_of(error, _printed_cause)[len(named) :]
+    return {"causes": _texts_of(named), "context": _texts_of(context), "traceback": well_formed(_traceback_of(error))}
 
 
 def text_of(error: BaseException) -> str:
@@ -30,17 +37,30 @@ def well_formed(text: str) -> str:
     return text.encode(errors="replace").decode()
 
 
-def _causes_of(error: BaseException) -> list[BaseException]:
+def _texts_of(chain: list[BaseException]) -> list[str]:
+    # Every timeout of asyncio has a cancellation as its cause, which explains nothing. Our own errors quote their `BadValue`.
+    causes = [it for it in chain if not isinstance(it, CancelledError | BadValue)]
+    del causes[MAX_CAUSES - 1 : -1]
+    texts = [f"{type(it).__name__}: {text_of(it)}".removesuffix(": ")[:MAX_CAUSE_CHARS] for it in causes]
+    return [well_formed(it) for it in texts]
+
+
+def _chain_of(error: BaseException, cause_of: Callable[[BaseException], BaseException | None]) -> list[BaseException]:
     chain = {id(error): error}
-    while (cause := _cause_of(error)) is not None and id(cause) not in chain:
+    while (cause := cause_of(error)) is not None and id(cause) not in chain:
         chain[id(cause)] = error = cause
     return list(chain.values())[1:]
 
 
-def _cause_of(error: BaseException) -> BaseException | None:
-    if isinstance(error, BaseExceptionGroup):
-        return error.exceptions[0]
-    return error.__cause__ if error.__suppress_context__ else error.__context__
+def _named_cause(error: BaseException) -> BaseException | None:
+    return error.exceptions[0] if isinstance(error, BaseExceptionGroup) else error.__cause__
+
+
+def _printed_cause(error: BaseException) -> BaseException | None:
+    named = _named_cause(error)
+    if named is not None or error.__suppress_context__:
+        return named
+    return error.__context__
 
 
 def _traceback_of(error: BaseException) -> str:

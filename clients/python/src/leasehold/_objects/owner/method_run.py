@@ -17,6 +17,7 @@ from ..errors import NOT_FOUND_CODE, NotRun, ObjectError, Rejected
 from ..tracing import RunTrace
 from .block import Base, Block, TurnAccess
 from .change import Change
+from .evidence import evidence_fields
 from .migration import MIGRATION_METHODS
 from .outcomes import error_outcome, result_outcome
 from .turn import Turn, begin_turn, change_of
@@ -160,7 +161,8 @@ class Run:
         else:
             if not self.is_successor:
                 log.error("%s failed on %s", self.method, access.cached, exc_info=error)
-            self.outcome, self.is_error = error_outcome(error, with_evidence=self.consumes_message), True
+            self.outcome = error_outcome(error, evidence_fields if self.consumes_message else None)
+            self.is_error = True
 
 
 def _refusal_for(error: Exception) -> ObjectError | None:

@@ -1,10 +1,11 @@
 """How the end of a method or a task is told to the holder."""
 
 import json
+from collections.abc import Callable
 
 from ..._core.channel import Message
 from ..errors import ObjectError, Rejected
-from .evidence import evidence_fields, text_of, well_formed
+from .evidence import text_of, well_formed
 
 MAX_ERROR_CHARS = 2000
 
@@ -13,11 +14,11 @@ def result_outcome(text: str) -> str:
     return f'{{"result":{text}}}'
 
 
-def error_outcome(error: BaseException, *, with_evidence: bool = False) -> str:
+def error_outcome(error: BaseException, evidence_of: Callable[[BaseException], Message] | None = None) -> str:
     if isinstance(error, Rejected):
         return json.dumps({"rejected": {"code": _cut(error.code), "message": _cut(error.message)}})
     message = f"{error.code}: {error}" if isinstance(error, ObjectError) else text_of(error)
-    evidence = evidence_fields(error) if with_evidence else {}
+    evidence = evidence_of(error) if evidence_of else {}
     return json.dumps({"error": {"name": type(error).__name__, "message": _cut(message), **evidence}})
 
 
