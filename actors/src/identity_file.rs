@@ -1,27 +1,31 @@
 //! A locked file with the process's id and lease key, for quick restarts.
 //!
 //! Whoever gets the lock knows that the previous process has ended, and can deregister it instead of waiting for its
-//! lease. That proof holds only for the same file under the same kernel, so the record names both. A copy is ignored.
+//! lease. That proof holds only for the same file under the same kernel, so the record names both. A copy is ignored, and
+//! so is a file on a file system that is not known to be local.
 //!
 //! An application can outlive its holder, and a process its membership. So a unit makes a second file, the *alive file*, on
-//! which the application keeps a shared lock until it ends. Children that it forks inherit that lock.
+//! which the application keeps a shared lock until it ends.
+//!
+//! A process also loses a lock if it closes the descriptor. So the record names the processes too, and a free lock proves
+//! nothing while its process still runs.
 
 use crate::succession::Wait;
 use leasehold_model::ExecutorId;
 use leasehold_model::holder::Life;
 use leasehold_model::message::LeaseKey;
 use leasehold_model::protocol::{Deregistration, Ending};
-use leasehold_rpc::platform::Platform;
+use leasehold_rpc::platform::{Platform, ProcessId};
 use rustix::fs::{Mode, OFlags};
 use serde::{Deserialize, Serialize};
-use std::fs::{File, Metadata, TryLockError};
+use std::fs::{File, TryLockError};
 use std::io::{self, ErrorKind, Read, Seek};
 use std::os::fd::AsFd;
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// Every record is padded to this many bytes, so that one write replaces it.
+/// Every record is padded to this many bytes, so that one write replaces it. Released versions read no more than this.
 const RECORD_BYTES: usize = 512;
 
 #[derive(Serialize, Deserialize)]
@@ -35,6 +39,10 @@ struct Record {
     leaving: bool,
     /// The place of the alive file, if the application has locked it. Releases before 0.1.5 do not.
     alive_place: Option<String>,
+    /// The process that has locked this file. Releases before 0.1.6 name no process, so their locks alone count.
+    writer: Option<ProcessId>,
+    /// The process that serves the shards, if it is known. Without a holder, that is the writer.
+    application: Option<ProcessId>,
 }
 
 impl Record {
@@ -44,23 +52,14 @@ impl Record {
     }
 }
 
-/// What the process is that locks an identity file.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Role {
-    /// It serves the shards itself.
-    Application,
-    /// Another process does. That one keeps the alive file open, and has made it the standard input of this one.
-    Holder,
-}
-
-/// What the locks say of the executor in an identity file.
+/// What is known of the executor in an identity file.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Proof {
     /// All its processes have ended.
     Ended(Deregistration),
-    /// One of them still exists.
-    Locked,
-    /// The locks were not taken, or not on these files under this kernel.
+    /// One of them may still run.
+    Alive,
+    /// The locks were not taken, or not on these files under this kernel, or the files are not local.
     Missing,
 }
 
@@ -70,16 +69,20 @@ pub struct IdentityFile {
     file: File,
     place: String,
     alive_place: Option<String>,
-    /// The process that held the lock before.
+    writer: ProcessId,
+    application: Option<ProcessId>,
+    /// The executor that held the lock before, if its end is proved.
     pub predecessor: Option<Deregistration>,
 }
 
 impl IdentityFile {
     /// Opens or creates the file, and locks it until this value is dropped.
     ///
+    /// `application` is the PID of the process that serves the shards. Unless it is this process, this one is its holder.
+    ///
     /// # Errors
     /// It cannot be opened, is not private, has other content, or stays locked.
-    pub async fn lock(path: &Path, role: Role, join_timeout: Duration) -> io::Result<Self> {
+    pub async fn lock(path: &Path, application: Option<u32>, join_timeout: Duration) -> io::Result<Self> {
         let mut wait = Wait::new(path.display(), join_timeout);
         let flags = OFlags::RDWR | OFlags::CREATE | OFlags::NOFOLLOW | OFlags::CLOEXEC;
         let file = File::from(rustix::fs::open(path, flags, Mode::RUSR | Mode::WUSR)?);
@@ -96,20 +99,34 @@ impl IdentityFile {
                 ))
             })?;
         }
-        let place = place_of(&metadata);
-        let predecessor = read(&file)?.filter(|record| record.place == place).map(Record::into_crash);
-        let alive_place = lock_alive_file(path, role).unwrap_or_else(|error| {
+
+        if Platform::current().is_local(&file) == Some(false) {
+            tracing::warn!(path = %path.display(), "the identity file is not on a known local file system; a restart after a crash will wait for the lease");
+        }
+        let place = place_of(&file)?;
+        let writer = ProcessId::of(std::process::id());
+        let predecessor = find_predecessor(&file, &place, &writer)?;
+
+        let is_holder = application != Some(std::process::id());
+        let alive_place = lock_alive_file(path, is_holder).unwrap_or_else(|error| {
             tracing::warn!(path = %alive_file(path).display(), %error, "cannot lock it; a restart of the unit will wait for the lease");
             None
         });
-        Ok(Self { path: path.to_owned(), file, place, alive_place, predecessor })
+        let application = application.map(ProcessId::of);
+        Ok(Self { path: path.to_owned(), file, place, alive_place, writer, application, predecessor })
     }
 
     /// Records `life`. There is no sync, because the record is void after a reboot.
     pub fn record(&self, life: &Life) {
-        let Life { executor, lease_key, .. } = life;
-        let (place, alive_place) = (self.place.clone(), self.alive_place.clone());
-        self.write(&Record { place, alive_place, executor: *executor, lease_key: lease_key.0, leaving: false });
+        self.write(&Record {
+            place: self.place.clone(),
+            executor: life.executor,
+            lease_key: life.lease_key.0,
+            leaving: false,
+            alive_place: self.alive_place.clone(),
+            writer: Some(self.writer.clone()),
+            application: self.application.clone(),
+        });
     }
 
     /// Tells a successor to wait.
@@ -135,7 +152,7 @@ pub fn alive_file(identity_file: &Path) -> PathBuf {
     identity_file.with_added_extension("alive")
 }
 
-/// U16: looks whether the executor in `identity_file` has ended, without waiting and without process ids.
+/// U16: looks whether the executor in `identity_file` has ended, without waiting.
 ///
 /// # Errors
 /// One of the two files is missing or cannot be read.
@@ -143,26 +160,48 @@ pub fn prove_end(identity_file: &Path) -> io::Result<Proof> {
     let open = |path: &Path| File::options().read(true).write(true).open(path);
     let (identity, alive) = (open(identity_file)?, open(&alive_file(identity_file))?);
     if !try_lock(&identity)? || !try_lock(&alive)? {
-        return Ok(Proof::Locked);
+        return Ok(Proof::Alive);
     }
-    let (place, alive_place) = (place_of(&identity.metadata()?), Some(place_of(&alive.metadata()?)));
-    let record = read(&identity)?.filter(|record| record.place == place && record.alive_place == alive_place);
-    Ok(record.map_or(Proof::Missing, |record| Proof::Ended(record.into_crash())))
+
+    let Some(record) = read(&identity)? else { return Ok(Proof::Missing) };
+    if record.place != place_of(&identity)? || record.alive_place != Some(place_of(&alive)?) {
+        return Ok(Proof::Missing);
+    }
+
+    if record.writer.iter().chain(&record.application).any(ProcessId::may_run_here) {
+        return Ok(Proof::Alive);
+    }
+    Ok(Proof::Ended(record.into_crash()))
+}
+
+/// The executor in the `file` that this process has just locked, if the process that wrote it has ended.
+///
+/// The recorded application does not count here. It may be replacing its holder, and a holder waits for it separately.
+fn find_predecessor(file: &File, place: &str, own: &ProcessId) -> io::Result<Option<Deregistration>> {
+    let Some(record) = read(file)? else { return Ok(None) };
+    if record.place != place {
+        return Ok(None);
+    }
+
+    // A process that joins again has unlocked the file itself, after its last callback.
+    if record.writer.as_ref().is_some_and(|writer| writer != own && writer.may_run_here()) {
+        tracing::info!(executor = %record.executor, "an earlier executor's process still runs, so its lease applies");
+        return Ok(None);
+    }
+    Ok(Some(record.into_crash()))
 }
 
 /// Returns the place of the alive file, if there is one and the application has it open.
-fn lock_alive_file(identity_file: &Path, role: Role) -> io::Result<Option<String>> {
+fn lock_alive_file(identity_file: &Path, is_holder: bool) -> io::Result<Option<String>> {
     let opened = match File::open(alive_file(identity_file)) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
         opened => opened?,
     };
-    let place = place_of(&opened.metadata()?);
-    let file = match role {
-        Role::Application => opened,
-        // A lock belongs to the open file, so it lasts until both processes have ended.
-        Role::Holder => io::stdin().as_fd().try_clone_to_owned()?.into(),
-    };
-    if place_of(&file.metadata()?) != place {
+    let place = place_of(&opened)?;
+    // An application makes the alive file the standard input of its holder. A lock belongs to the open file, so it lasts
+    // until both processes have closed that.
+    let file = if is_holder { io::stdin().as_fd().try_clone_to_owned()?.into() } else { opened };
+    if place_of(&file)? != place {
         return Ok(None);
     }
     file.try_lock_shared()?;
@@ -170,10 +209,16 @@ fn lock_alive_file(identity_file: &Path, role: Role) -> io::Result<Option<String
     Ok(Some(place))
 }
 
-/// Where the boot is not known, no two places match, and a restart after a crash waits for the lease.
-fn place_of(file: &Metadata) -> String {
-    let boot = Platform::current().boot_id().unwrap_or_else(|| rand::random::<u128>().to_string());
-    format!("{boot}/{}/{}", file.dev(), file.ino())
+/// Names a file under this kernel. Where a lock on the file proves nothing, the name is random, so that no two match.
+fn place_of(file: &File) -> io::Result<String> {
+    let platform = Platform::current();
+    let metadata = file.metadata()?;
+    match platform.boot_id() {
+        Some(boot) if platform.is_local(file) == Some(true) => {
+            Ok(format!("{boot}/{}/{}", metadata.dev(), metadata.ino()))
+        }
+        Some(_) | None => Ok(rand::random::<u128>().to_string()),
+    }
 }
 
 fn try_lock(file: &File) -> io::Result<bool> {
@@ -194,4 +239,106 @@ fn read(mut file: &File) -> io::Result<Option<Record>> {
     }
     let foreign = |_| io::Error::other("it is not an identity file; remove it or choose another path");
     serde_json::from_slice(&bytes).map(Some).map_err(foreign)
+}
+
+#[cfg(all(test, target_os = "linux"))]
+mod tests {
+    use super::*;
+    use serde_json::{Value, json};
+    use std::os::unix::fs::OpenOptionsExt;
+    use std::process::{Child, Command, Stdio};
+    use tempfile::TempDir;
+
+    const EXECUTOR: &str = "00000000-0000-0000-0000-000000000001";
+
+    /// The two files of an executor, with free locks.
+    struct Files {
+        identity: PathBuf,
+        _folder: TempDir,
+    }
+
+    impl Files {
+        /// The record is that of 0.1.5, with the further fields in `processes`.
+        fn naming(processes: Value) -> Self {
+            let folder = tempfile::tempdir().unwrap();
+            let identity = folder.path().join("identity");
+            let create = |path: &Path| File::options().write(true).create_new(true).mode(0o600).open(path).unwrap();
+            let file = create(&identity);
+            let alive = create(&alive_file(&identity));
+
+            let mut record = processes;
+            record["place"] = json!(place_of(&file).unwrap());
+            record["alive_place"] = json!(place_of(&alive).unwrap());
+            record["executor"] = json!(EXECUTOR);
+            record["lease_key"] = json!(vec![7; 32]);
+            serde_json::to_writer(file, &record).unwrap();
+            Self { identity, _folder: folder }
+        }
+
+        fn prove_end(&self) -> Proof {
+            prove_end(&self.identity).unwrap()
+        }
+
+        async fn has_predecessor(&self) -> bool {
+            IdentityFile::lock(&self.identity, None, Duration::ZERO).await.unwrap().predecessor.is_some()
+        }
+    }
+
+    fn start() -> Child {
+        Command::new("cat").stdin(Stdio::piped()).spawn().unwrap()
+    }
+
+    #[test]
+    fn u16_free_locks_prove_no_end_while_a_recorded_process_lives() {
+        for field in ["writer", "application"] {
+            let mut child = start();
+            let files = Files::naming(json!({field: ProcessId::of(child.id())}));
+            assert_eq!(files.prove_end(), Proof::Alive, "{field}");
+
+            child.wait().unwrap();
+            assert!(matches!(files.prove_end(), Proof::Ended(_)), "{field}");
+        }
+    }
+
+    #[tokio::test]
+    async fn u16_whoever_gets_the_lock_has_no_predecessor_while_another_writer_lives() {
+        let mut child = start();
+        let files = Files::naming(json!({"writer": ProcessId::of(child.id())}));
+        assert!(!files.has_predecessor().await);
+
+        child.wait().unwrap();
+        assert!(files.has_predecessor().await);
+    }
+
+    #[tokio::test]
+    async fn u16_a_process_that_joins_again_is_its_own_predecessor() {
+        let own = ProcessId::of(std::process::id());
+        assert!(Files::naming(json!({"writer": own, "application": own})).has_predecessor().await);
+    }
+
+    #[tokio::test]
+    async fn u16_the_locks_alone_count_for_a_record_that_names_no_process() {
+        let files = Files::naming(json!({}));
+        assert!(matches!(files.prove_end(), Proof::Ended(_)));
+        assert!(files.has_predecessor().await);
+    }
+
+    #[test]
+    fn u16_no_record_matches_a_file_that_is_not_known_to_be_local() {
+        let file = File::open("/proc/self/stat").unwrap();
+        assert_ne!(place_of(&file).unwrap(), place_of(&file).unwrap());
+    }
+
+    #[test]
+    fn the_longest_record_fits_into_what_released_versions_read() {
+        let place = format!("{EXECUTOR}/{}/{}", u64::MAX, u64::MAX);
+        // The largest PID of Linux, a century after the boot.
+        let process = json!([format!("pid:[{}]", u32::MAX), 4_194_304, 315_576_000_000_u64]);
+        let record = json!({
+            "place": place, "alive_place": place, "executor": EXECUTOR, "lease_key": vec![255; 32],
+            "writer": process, "application": process,
+        });
+        let record: Record = serde_json::from_value(record).unwrap();
+        assert!(serde_json::to_string(&record).unwrap().len() <= RECORD_BYTES);
+    }
 }

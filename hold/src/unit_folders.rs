@@ -9,6 +9,7 @@ use leasehold_actors::identity_file::{Proof, alive_file, prove_end};
 use leasehold_model::error::CallError;
 use leasehold_model::refusal::Class;
 use leasehold_rpc::manager::Manager;
+use leasehold_rpc::platform::Platform;
 use std::convert::Infallible;
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, Write};
@@ -80,7 +81,7 @@ async fn try_deregister(path: &Path, leader: &impl Manager) -> bool {
     let Some(folder) = IdentityFolder::lock(path) else { return false };
     let crash = match prove_end(&folder.identity_file()) {
         Ok(Proof::Ended(crash)) => crash,
-        Ok(Proof::Locked) => return false,
+        Ok(Proof::Alive) => return false,
         unproved @ (Ok(Proof::Missing) | Err(_)) => {
             let (folder, error) = (path.display(), unproved.err().map(tracing::field::display));
             tracing::info!(%folder, error, "nothing proves that an earlier executor has ended, so its lease applies");
@@ -111,6 +112,9 @@ impl UnitFolder {
         let Some(folder) = IdentityFolder::lock(&path).map(Self) else {
             return fs::remove_dir(path).and(Err(io::Error::other("a folder there cannot be locked or made private")));
         };
+        if Platform::current().is_local(&File::open(&path)?) == Some(false) {
+            return Err(io::Error::other("its file system is not known to be local"));
+        }
         folder.prepare().map(|_| folder)
     }
 

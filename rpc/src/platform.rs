@@ -1,9 +1,14 @@
 //! The calls that only Linux has, each with a portable fallback. `LEASEHOLD_PLATFORM=portable` selects the fallbacks on Linux.
 
+mod process;
+
+pub use process::ProcessId;
+
 use rustix::io::Errno;
 use rustix::process::{Pid, getppid, test_kill_process};
 use rustix::time::{ClockId, clock_gettime};
 use std::collections::BTreeSet;
+use std::fs::File;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::path::PathBuf;
@@ -119,6 +124,17 @@ impl Platform {
         Some(link.display().to_string())
     }
 
+    /// Whether `file` is on a file system that is known to be local. Only there does a lock exclude every other process:
+    /// NFS, FUSE and the shared folders of virtual machines may grant it twice. The fallback does not know.
+    #[must_use]
+    pub fn is_local(self, file: &File) -> Option<bool> {
+        match (self, file) {
+            #[cfg(target_os = "linux")]
+            (Self::Linux, file) => linux::is_local(file),
+            (Self::Portable, _) => None,
+        }
+    }
+
     /// Whether the process was started with SIGHUP ignored, as `nohup` does. The fallback guesses: `nohup` takes the
     /// terminal away from standard output.
     #[must_use]
@@ -229,6 +245,26 @@ mod linux {
     use rustix::process::{Pid, PidfdFlags, pidfd_open};
     use tokio::net::unix::pipe;
 
+    /// The types that `statfs` reports for local file systems.
+    const LOCAL_FILE_SYSTEMS: [u32; 10] = [
+        0x0000_ef53, // ext2, ext3 and ext4
+        0x5846_5342, // XFS
+        0x9123_683e, // Btrfs
+        0x2fc1_2fc1, // ZFS
+        0xf2f5_2010, // F2FS
+        0xca45_1a4e, // bcachefs
+        0x2405_1905, // UBIFS
+        0x794c_7630, // overlayfs
+        0x0102_1994, // tmpfs
+        0x8584_58f6, // ramfs
+    ];
+
+    pub(super) fn is_local(file: &std::fs::File) -> Option<bool> {
+        // The width and the sign of this field depend on the processor.
+        let file_system = rustix::fs::fstatfs(file).ok()?.f_type as u32;
+        Some(LOCAL_FILE_SYSTEMS.contains(&file_system))
+    }
+
     pub(super) async fn process_ended(pid: Pid) -> std::io::Result<()> {
         let process = match pidfd_open(pid, PidfdFlags::empty()) {
             Err(Errno::SRCH) => return Ok(()),
@@ -266,6 +302,15 @@ mod tests {
             tokio::time::timeout(Duration::from_secs(30), ended).await.unwrap();
             assert!(platform.process_ended(Pid::from_child(&child)).now_or_never().is_some());
         }
+    }
+
+    #[test]
+    #[cfg(target_os = "linux")]
+    fn u16_only_a_listed_file_system_is_local() {
+        let in_tmpfs = File::from(rustix::fs::memfd_create("test", rustix::fs::MemfdFlags::CLOEXEC).unwrap());
+        assert_eq!(Platform::Linux.is_local(&in_tmpfs), Some(true));
+        assert_eq!(Platform::Linux.is_local(&File::open("/proc/self/stat").unwrap()), Some(false));
+        assert_eq!(Platform::Portable.is_local(&in_tmpfs), None);
     }
 
     #[test]

@@ -5,7 +5,7 @@ QUICK = -m "not (slow or root or citus or old_release or psql)"
 OBJECT_EXAMPLES = --example objects-app --example likes
 UP_EXAMPLES = $(addprefix --example ,visits-up up-crowd hanging-app up-job up-worker bank counter)
 NGINX = nginx-light:/usr/sbin/nginx
-SLOW_TOOLS = faketime:faketime haproxy:/usr/sbin/haproxy prometheus:prometheus
+SLOW_TOOLS = bindfs:bindfs faketime:faketime haproxy:/usr/sbin/haproxy prometheus:prometheus
 
 build-examples: $(COMPILER)
 	$(call build,$(OBJECT_EXAMPLES) $(UP_EXAMPLES))

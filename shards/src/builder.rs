@@ -13,7 +13,7 @@ use leasehold_actors::clock::{DebuggingClock, HolderClock, SharedClock};
 use leasehold_actors::expiry;
 use leasehold_actors::extension::{BuilderExt, Reach, options_from_env};
 use leasehold_actors::holder::message::CurrentLife;
-use leasehold_actors::identity_file::{IdentityFile, Role};
+use leasehold_actors::identity_file::IdentityFile;
 use leasehold_model::fence::FenceKeeper;
 use leasehold_model::holder::{Identity, Settings};
 use leasehold_model::lease::Allowance;
@@ -406,8 +406,7 @@ impl Builder {
 
     async fn lock_identity_file(&self) -> Result<Option<Arc<IdentityFile>>, Error> {
         let Some(path) = &self.identity_file else { return Ok(None) };
-        let role = if self.server == Some(std::process::id()) { Role::Application } else { Role::Holder };
-        match IdentityFile::lock(path, role, self.join_timeout).await {
+        match IdentityFile::lock(path, self.server, self.join_timeout).await {
             Ok(file) => Ok(Some(Arc::new(file))),
             Err(error) => Err(Error::IdentityFile { path: path.clone(), why: error.to_string() }),
         }

@@ -8,6 +8,7 @@ import re
 import shutil
 import signal
 import time
+from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
@@ -16,6 +17,7 @@ from system.up.programs import APP, HANGING, KEY, SOURCE, key_of, listed, visit
 from system.up.takeover import LEASE_S, WORDS, freeze, has_second_attempt, kill, restart, start_task
 from testbed.calls import passes
 from testbed.clusters.units import PARTS, LocalUnits, Unit
+from testbed.commands import run
 from testbed.marks import slow
 from testbed.paths import BIN, PYTHON, ROOT
 from testbed.ports import free_port
@@ -30,6 +32,24 @@ WATCH_S = 1.5
 FORKS_A_CHILD = f"""import os, runpy, signal, time
 signal.signal(signal.SIGALRM, lambda *_: os.fork() or time.sleep(3600))
 runpy.run_path({str(SOURCE)!r}, run_name="__main__")"""
+CLOSES_THE_ALIVE_FILE = f"""import os, runpy, signal
+def close(*_):
+    for number in os.listdir("/proc/self/fd"):
+        if os.path.realpath("/proc/self/fd/" + number).endswith(".alive"):
+            os.close(int(number))
+            print("the alive file is closed", flush=True)
+signal.signal(signal.SIGALRM, close)
+runpy.run_path({str(SOURCE)!r}, run_name="__main__")"""
+
+
+@pytest.fixture
+def fuse_folder(tmp_path: Path) -> Iterator[Path]:
+    """A folder on a file system that is not known to be local."""
+    folder = tmp_path / "fuse"
+    folder.mkdir()
+    run("bindfs", folder, folder)
+    yield folder
+    run("umount", "--lazy", folder)
 
 
 def epochs(units: LocalUnits) -> dict[int, int]:
@@ -99,6 +119,15 @@ def test_case_103_a_unit_in_a_new_pid_namespace_frees_the_shards_of_its_predeces
     successor = units.up("a", *KEY, *HANGING[language], **unit.variables | {"TMPDIR": units.folder})
     await_new_owners(units, before)
     assert visit(successor.await_ready().public, "ann") == 2
+
+
+@pytest.mark.slow
+@pytest.mark.root
+def test_u16_a_new_pid_namespace_without_its_own_proc_frees_the_shards_too(units: LocalUnits) -> None:
+    units.launcher = lambda _: [it for it in CONTAINER if it != "--mount-proc"]
+    unit, before = start_beside_leader(units, *APP)
+    restart(units, unit)
+    await_new_owners(units, before)
 
 
 def test_case_104_a_restart_at_the_same_address_removes_only_the_old_lives(units: LocalUnits) -> None:
@@ -191,6 +220,51 @@ def test_u16_a_frozen_process_keeps_the_shards_until_it_ends(units: LocalUnits, 
     kill(processes)
     check_that_a_restart_frees_nothing(units, unit, before)
     frozen.kill()
+    await_new_owners(units, before)
+
+
+@pytest.mark.slow
+def test_u16_an_application_that_has_closed_its_lock_keeps_the_shards_until_it_ends(units: LocalUnits) -> None:
+    unit, before = start_beside_leader(units, "--", PYTHON, "-c", CLOSES_THE_ALIVE_FILE)
+    unit.application().signal(signal.SIGALRM)
+    unit.await_output("the alive file is closed")
+
+    up, application, holder = freeze(unit)
+    kill([up, holder])
+    check_that_a_restart_frees_nothing(units, unit, before)
+
+    application.kill()
+    await_new_owners(units, before)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("language", HANGING)
+def test_u16_locks_that_exclude_nobody_free_no_shard_of_a_process_that_lives(units: LocalUnits, language: str) -> None:
+    library = units.folder / "flock.so"
+    run("cc", "-shared", "-fPIC", "-o", library, "-x", "c", "-", stdin="int flock(int file, int how) { return 0; }")
+    unit, before = start_beside_leader(units, *HANGING[language], LD_PRELOAD=library)
+
+    processes = freeze(unit)
+    check_that_a_restart_frees_nothing(units, unit, before)
+
+    kill(processes)
+    await_new_owners(units, before)
+
+
+@pytest.mark.slow
+@pytest.mark.root
+def test_u16_a_file_system_that_is_not_local_frees_no_shard(fuse_folder: Path, units: LocalUnits) -> None:
+    unit, before = start_beside_leader(units, *APP, LEASEHOLD_STATE_DIR=fuse_folder, TMPDIR=fuse_folder)
+    kill(freeze(unit))
+    check_that_a_restart_frees_nothing(units, unit, before)
+
+
+@pytest.mark.slow
+@pytest.mark.root
+def test_u16_a_state_folder_that_is_not_local_gives_way_to_the_temporary_one(fuse_folder: Path, units: LocalUnits) -> None:
+    unit, before = start_beside_leader(units, *APP, LEASEHOLD_STATE_DIR=fuse_folder)
+    assert "not known to be local" in unit.output()
+    restart(units, unit)
     await_new_owners(units, before)
 
 
