@@ -87,6 +87,31 @@ async def m15_threads_that_compute_begin_a_few_at_a_time(monkeypatch):
         assert (together <= 10, ends) == (True, ["done"] * 20)
 
 
+async def m15_threads_that_keep_computing_delay_the_next_start_only_for_a_bounded_time(monkeypatch):
+    monkeypatch.setattr(threads, "BUSY_SHARE", 0)
+    monkeypatch.setattr(threads, "MAX_DELAY_S", 0.1)
+    monkeypatch.setattr(threads, "_time_gil_wait", lambda: 3600)
+    begun, may_end = [], threading.Event()
+
+    def work(task):
+        begun.append(task)
+        while not may_end.wait(0.01):
+            sum(range(1000))
+
+    async with tasks_of(work) as (test, start, ends):
+        try:
+            await start(4)
+            await until(lambda: len(begun) == 4)
+        finally:
+            may_end.set()
+        await test.deliver()
+        assert ends == ["done"] * 4
+
+
+def m15_a_short_wait_for_the_gil_delays_the_next_thread_only_briefly():
+    assert threads._delay_for(2 * sys.getswitchinterval()) < 1
+
+
 async def m15_threads_that_wait_all_run_together():
     everybody = threading.Barrier(20)
     async with tasks_of(lambda _: everybody.wait(PATIENCE_S)) as (test, start, ends):

@@ -114,6 +114,16 @@ def test_j12_tasks_that_compute_between_their_waits_do_not_use_up_each_others_ti
 
 @pytest.mark.slow
 @pytest.mark.parametrize("language", CROWD)
+def test_m15_long_tasks_that_compute_a_little_do_not_wait_for_each_other_to_end(units, language):
+    """Each task notes its start by taking a slot, and then ticks for longer than the test waits."""
+    crowd = Crowd(units, language, 1)
+    steps = [("slot", 0), *[("compute", 20), ("sleep", 180)] * 1400]
+    crowd.order({str(n): ("long", steps) for n in range(8)})
+    wait_for("all tasks to begin", lambda: len(crowd.slots_in_use()) == 2 * 8)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("language", CROWD)
 def test_j12_a_stopping_unit_hands_its_shards_over_and_keeps_its_slots_until_its_attempts_end(units, language):
     crowd = Crowd(units, language, 2)
     staying, stopping = units.running()

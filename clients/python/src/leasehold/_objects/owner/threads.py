@@ -1,9 +1,12 @@
 """Starts the threads of a plain `def` task no faster than the interpreter can run them.
 
-Each thread that computes takes the GIL in turn with the event loop, and nothing can pause it once it has begun.
+Each thread that computes takes the GIL in turn with the event loop, and nothing can pause it once it has begun. So the
+longer the event loop waits for the GIL, the longer the next thread waits to start. That delay is bounded, because the
+running threads may never end.
 """
 
 import asyncio
+import statistics
 import sys
 import threading
 import time
@@ -23,6 +26,10 @@ MIN_THREADS = 2
 BUSY_SHARE, LOOK_S = 0.05, 0.25
 # The CPU time that an attempt is expected to need before one has ended, and at most.
 UNKNOWN_COST_S, MAX_COST_S = 0.05, 1.0
+# The longest time for which computing threads delay the next start.
+MAX_DELAY_S = 30.0
+# A wait for the GIL that causes the longest delay. It takes about 15 threads that compute all the time.
+LONG_GIL_WAIT_S = 0.075
 
 
 class ThreadClock:
@@ -90,9 +97,15 @@ class Threads:
             return
         # A thread may first wait for its input, and compute later.
         await self._ended.until(lambda: len(self._running) < count, self._last_start + self._cost_s - now())
-        if _is_gil_contended():
-            while len(self._running) >= MIN_THREADS and await self._are_computing():
-                pass
+        if _time_gil_wait() < sys.getswitchinterval():
+            return
+
+        began = now()
+        gil_waits: list[float] = []
+        while len(self._running) >= MIN_THREADS and await self._are_computing():
+            gil_waits.append(_time_gil_wait())
+            if now() - began >= _delay_for(statistics.fmean(gil_waits)):
+                return
 
     async def _are_computing(self) -> bool:
         # A thread that ignores the end of its attempt must not hold up the others for ever.
@@ -101,8 +114,13 @@ class Threads:
         return sum(clock.used() - used for clock, used in before.items()) > BUSY_SHARE * LOOK_S
 
 
-def _is_gil_contended() -> bool:
+def _delay_for(gil_wait_s: float) -> float:
+    """The delay grows with the square of the wait, so that threads which compute a little hardly delay each other."""
+    return MAX_DELAY_S * min(1.0, gil_wait_s / LONG_GIL_WAIT_S) ** 2
+
+
+def _time_gil_wait() -> float:
     """Gives the GIL up, and sees how long it takes to come back. Code that computes without it delays nobody."""
     began = now()
     time.sleep(0.0001)
-    return now() - began >= sys.getswitchinterval()
+    return now() - began
