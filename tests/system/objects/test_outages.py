@@ -183,7 +183,7 @@ def test_k3_an_outage_cuts_no_block_and_fails_no_turn_that_has_just_come(fresh: 
             first, early = app.begin("a", "first", add=100), app.enqueue("a", add=100, tag="early")
             fresh.relay.go_away()
             assert app.read("not loaded").error == (503, "STORE_UNAVAILABLE")
-        assert app.read("a").status == 200
+            assert app.read("a").status == 200
         time.sleep(STORE_TIMEOUT)
         late = app.enqueue("a", add=10, tag="late")
         assert {answer(it).error for it in (first, early)} == {(503, "STORE_UNAVAILABLE")}
