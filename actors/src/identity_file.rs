@@ -241,7 +241,8 @@ fn read(mut file: &File) -> io::Result<Option<Record>> {
     serde_json::from_slice(&bytes).map(Some).map_err(foreign)
 }
 
-#[cfg(all(test, target_os = "linux"))]
+#[cfg(test)]
+#[cfg(target_os = "linux")]
 mod tests {
     use super::*;
     use serde_json::{Value, json};
