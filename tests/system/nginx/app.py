@@ -1,6 +1,6 @@
 """The application behind both proxies. It keeps a record of each request, under the value of the header `X-Record`.
 
-    /answer?status=N&header=NAME:VALUE&bytes=N&chunks&after=SECONDS
+    /answer?status=N&header=NAME:VALUE&long_header=N&bytes=N&chunks&after=SECONDS
                              reads the body, and answers so; any path that is not listed here does the same
     /stream?length&buffered&heartbeat
                              sends one line, or one a second, until it is told to go on or its caller leaves
@@ -120,6 +120,8 @@ async def answer(options: dict[str, list[str]], send: Any) -> None:
 
     body = bytes(number("bytes", 2))
     headers = [it.encode().split(b":", 1) for it in options.get("header", [])]
+    if "long_header" in options:
+        headers.append([b"x-long", b"a" * number("long_header", 0)])
     if "chunks" not in options:
         headers.append([b"content-length", b"%d" % len(body)])
 

@@ -43,6 +43,18 @@ def test_our_balancer_passes_every_kind_of_request(units: LocalUnits, start: Sta
         assert websocket.recv() == "hello"
 
 
+def test_no_answer_makes_our_nginx_give_up_its_units(units: LocalUnits) -> None:
+    unit = units.up("a", TRUST, *APP).await_ready()
+    # nginx never gives up its only server.
+    balancer = start_our_nginx(units, [unit, unit])
+
+    def status_with_header_of(length: int) -> int:
+        with balancer.connect() as caller:
+            return caller.ask(Request(f"/answer?long_header={length}"))
+
+    assert [status_with_header_of(it) for it in (6000, 50_000, 50_000, 1)] == [200, 502, 502, 200]
+
+
 def check_forwarding_headers(balancer: Proxy, application: Application) -> None:
     claims = ["Forwarded", "X-Real-IP", "X_Forwarded_For"]
     claims += [f"X-Forwarded-{it}" for it in ("For", "Host", "Port", "Prefix", "Proto", "Scheme", "Ssl", "User")]
