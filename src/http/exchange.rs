@@ -16,7 +16,7 @@ use std::convert::Infallible;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 use std::time::{SystemTime, UNIX_EPOCH};
 use tokio::time::sleep;
 
@@ -70,7 +70,7 @@ pub(super) async fn answer(client: Arc<Client>, mut request: Request) -> Result<
     if version == Version::HTTP_10 && !has_length {
         wishes.reset_unless_shut_down();
     }
-    Ok(response.map(|body| AnswerBody { body, busy, is_http1 }))
+    Ok(response.map(|body| AnswerBody { body, busy, is_http1, failure: None }))
 }
 
 /// The body of an answer. Its connection is busy until all of it has been handed to the socket.
@@ -78,6 +78,8 @@ pub(super) struct AnswerBody {
     body: Body,
     busy: Busy,
     is_http1: bool,
+    /// Why the body broke, until hyper is told.
+    failure: Option<axum::Error>,
 }
 
 impl HttpBody for AnswerBody {
@@ -85,17 +87,29 @@ impl HttpBody for AnswerBody {
     type Error = axum::Error;
 
     fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
-        let frame = Pin::new(&mut self.body).poll_frame(cx);
-        if self.is_http1 {
-            return frame;
+        if let Some(failure) = self.failure.take() {
+            return Poll::Ready(Some(Err(failure)));
         }
-        // HTTP/2 drops the body while its last chunk may still wait for a slow reader, so each chunk carries a guard.
-        let guarded = |bytes| Bytes::from_owner(Chunk { bytes, _busy: self.busy.clone() });
-        frame.map_ok(|frame| frame.map_data(guarded))
+
+        match ready!(Pin::new(&mut self.body).poll_frame(cx)) {
+            // At an error hyper discards what it has not written yet, which may be the head. A balancer takes a
+            // connection that closes without a head for a failed server. So hyper gets a turn to write first.
+            Some(Err(failure)) => {
+                self.failure = Some(failure);
+                cx.waker().wake_by_ref();
+                Poll::Pending
+            }
+            // HTTP/2 drops the body while its last chunk may still wait for a slow reader, so each chunk has a guard.
+            Some(Ok(frame)) if !self.is_http1 => {
+                let guarded = |bytes| Bytes::from_owner(Chunk { bytes, _busy: self.busy.clone() });
+                Poll::Ready(Some(Ok(frame.map_data(guarded))))
+            }
+            other => Poll::Ready(other),
+        }
     }
 
     fn is_end_stream(&self) -> bool {
-        self.body.is_end_stream()
+        self.failure.is_none() && self.body.is_end_stream()
     }
 
     fn size_hint(&self) -> SizeHint {

@@ -369,6 +369,21 @@ async fn f11_a_body_without_length_or_chunks_ends_with_a_reset_unless_it_is_comp
 }
 
 #[tokio::test]
+async fn a_body_that_breaks_at_once_still_has_its_head() {
+    let (routes, chunks) = streaming();
+    let (address, _serving) = listening(routes, 1).await;
+    chunks.send(Ok("part".into())).unwrap();
+    chunks.send(Err(io::Error::other("the handler has failed"))).unwrap();
+
+    let mut caller = TcpStream::connect(address).await.unwrap();
+    caller.write_all(b"GET /stream HTTP/1.1\r\nhost: a\r\n\r\n").await.unwrap();
+    let mut read = String::new();
+    caller.read_to_string(&mut read).await.unwrap();
+
+    assert!(read.starts_with("HTTP/1.1 200") && read.ends_with("\r\npart\r\n"), "{read:?}");
+}
+
+#[tokio::test]
 async fn f11_the_kernel_probes_a_quiet_caller() {
     let (address, _serving) = listening(ready(), 1).await;
     let mut caller = TcpStream::connect(address).await.unwrap();

@@ -29,6 +29,8 @@ const RECOMMENDED: [(&str, &str); 6] = [
 const DEMOTION_TIME: &str = "30s";
 /// The database sessions that a leading unit keeps beside those of its application.
 const OWN_SESSIONS: u16 = 3;
+/// An operator who lowers `limits.connections` means the public port. The units themselves must still reach the manager.
+const MIN_MANAGER_CONNECTIONS: u32 = 1024;
 
 /// The private ports, as offsets from `--cluster-port`.
 const MANAGER_GRPC: u16 = 0;
@@ -226,6 +228,7 @@ impl Plan {
         settings.set_defaults(placed(&place, matches!(managers_store, StorageUrl::Postgres(_))));
         let mut manager = settings.load::<ManagerConfig>(&[])?;
         manager.warnings.retain(|_| place.runs_manager());
+        manager.config.limits.connections = manager.config.limits.connections.max(MIN_MANAGER_CONNECTIONS);
         let (leadership, listen) = (manager.config.leadership.as_ref(), manager.config.listen.grpc);
         let own = leadership.map(|it| it.reached_at(listen)).transpose()?.filter(|_| place.peers.is_empty());
         settings.set_defaults([("route.managers", list(own.as_ref().map_or(&place.peers, std::slice::from_ref)))]);

@@ -111,6 +111,12 @@ def test_f11_bind_keeps_the_public_port_from_other_addresses(units):
     assert "--bind" in units.up("b", "--bind", "localhost:80", *APP).refusal(64)
 
 
+def test_f11_a_small_limit_of_connections_leaves_the_cluster_its_own(units):
+    unit = units.up("a", "--set=limits.connections=1", *KEY, *APP).await_ready()
+    assert "All 16 shards are served" in units.admin("status")
+    assert call(unit.public, "GET /visits/ann").value["visits"] == 1
+
+
 def test_f13_the_log_has_what_the_caller_is_not_told(units):
     settings = ("--set=route.access_log=true", "--set=route.trusted_proxies=127.0.0.1")
     unit = units.up("a", *KEY, *settings, *APP).await_ready()
