@@ -26,6 +26,8 @@ use tokio::time::Instant;
 
 /// How many executors may refuse a long body without a key for lack of a shard, before one must take it anyway.
 const REFUSALS_FOR_NO_SHARD: u32 = 2;
+/// Every text for a refused certificate has this, whichever side has refused. The cause arrives here only as text.
+const ABOUT_A_CERTIFICATE: &str = "'s certificate";
 
 pub(super) struct Forwarded<'a> {
     forwarder: &'a Forwarder,
@@ -108,13 +110,12 @@ impl<'a> Forwarded<'a> {
 
     /// Keeps the text of a failed connection for the log, and returns the same outcome without it.
     fn conceal(&mut self, error: CallError) -> CallError {
-        let is_certificate_refused = error.is_certificate_refused();
         let (cause, concealed) = match error {
             CallError::Refused(_) => return error,
             // These two tell an operator what to change, as docs/errors.md promises.
             CallError::Unreachable(_) if error == gateway_refused() => return error,
-            CallError::Unreachable(cause) if is_certificate_refused => {
-                (cause, CallError::certificate_refused("the gateway's log has the details"))
+            CallError::Unreachable(cause) if cause.contains(ABOUT_A_CERTIFICATE) => {
+                (cause, CallError::certificate_refused("the gateway's log says which certificate, and why"))
             }
             CallError::Unreachable(cause) => {
                 (cause, CallError::Unreachable("no connection to the executor".to_owned()))
