@@ -14,7 +14,7 @@ mod tests;
 
 pub(crate) use access::Guarded;
 pub(crate) use metrics::{Metrics, UnitMetrics};
-pub(crate) use server::{Closing, bind, serve};
+pub(crate) use server::{Closing, bind, reserve, serve};
 
 use axum::Router;
 use axum::extract::{Request, State};

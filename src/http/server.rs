@@ -96,17 +96,35 @@ impl Stop {
 /// # Errors
 /// Names the address, and says so when it is in use.
 pub(crate) async fn bind(what: &str, address: SocketAddr) -> io::Result<TcpListener> {
-    let listen = || {
-        let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
-        socket.set_reuseaddr(true)?;
-        socket.bind(address)?;
-        // The kernel lowers it to net.core.somaxconn.
-        socket.listen(i32::MAX.unsigned_abs())
-    };
-    listen().map_err(|error| {
-        let hint = if error.kind() == io::ErrorKind::AddrInUse { "; another process listens there" } else { "" };
-        io::Error::new(error.kind(), format!("cannot listen on {address} ({what}): {error}{hint}"))
-    })
+    // The kernel lowers the backlog to net.core.somaxconn.
+    let listener = bound_socket(address).and_then(|socket| socket.listen(i32::MAX.unsigned_abs()));
+    listener.map_err(|error| cannot_listen(what, address, &error))
+}
+
+/// Keeps others from `address` until the socket is dropped. It does not listen: a balancer would send requests into the
+/// backlog, which are lost when the socket closes.
+///
+/// # Errors
+/// As [`bind`].
+pub(crate) fn reserve(what: &str, address: SocketAddr) -> io::Result<TcpSocket> {
+    let reserved = bound_socket(address).and_then(|socket| {
+        // While this option is on, only a socket that listens keeps others out.
+        socket.set_reuseaddr(false)?;
+        Ok(socket)
+    });
+    reserved.map_err(|error| cannot_listen(what, address, &error))
+}
+
+fn bound_socket(address: SocketAddr) -> io::Result<TcpSocket> {
+    let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
+    socket.set_reuseaddr(true)?;
+    socket.bind(address)?;
+    Ok(socket)
+}
+
+fn cannot_listen(what: &str, address: SocketAddr, error: &io::Error) -> io::Error {
+    let hint = if error.kind() == io::ErrorKind::AddrInUse { "; another process listens there" } else { "" };
+    io::Error::new(error.kind(), format!("cannot listen on {address} ({what}): {error}{hint}"))
 }
 
 /// Serves `routes` until `shutdown`. At most `connections` are served at once. Further ones replace idle ones, or wait.

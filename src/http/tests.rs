@@ -92,6 +92,18 @@ async fn a_port_in_use_is_named_with_what_it_is_for() {
     assert!(error.contains("another process listens there"), "{error}");
 }
 
+#[tokio::test]
+async fn a_reserved_port_takes_no_connection_and_no_listener() {
+    let reserved = reserve("listen.http", "127.0.0.1:0".parse().unwrap()).unwrap();
+    let address = reserved.local_addr().unwrap();
+    assert_eq!(TcpStream::connect(address).await.unwrap_err().kind(), io::ErrorKind::ConnectionRefused);
+    assert_eq!(bind("listen.grpc", address).await.unwrap_err().kind(), io::ErrorKind::AddrInUse);
+
+    drop(reserved);
+    let _listener = bind("listen.http", address).await.unwrap();
+    assert_eq!(reserve("listen.http", address).unwrap_err().kind(), io::ErrorKind::AddrInUse);
+}
+
 struct Client {
     stream: DuplexStream,
     stop: watch::Sender<bool>,

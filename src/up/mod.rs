@@ -12,7 +12,7 @@ mod settings;
 pub(crate) use settings::{Options, Plan};
 
 use crate::cli::{Exit, Failure};
-use crate::http::UnitMetrics;
+use crate::http::{UnitMetrics, reserve};
 use crate::serve::gateway::{GatewayProcess, Public, service_dialer};
 use crate::serve::replica::{InUnit, ReplicaProcess};
 use crate::serve::{bind, load_security};
@@ -246,8 +246,10 @@ impl Plan {
     async fn check_ports(&self) -> Result<(), Failure> {
         let manager = &self.manager.config.listen;
         let mut ports = Vec::new();
+        let mut _public = None;
         if !self.options.worker {
-            ports.push(("set --port or PORT, or --bind", self.gateway.config.listen.http));
+            let reserved = reserve("set --port or PORT, or --bind", self.gateway.config.listen.http);
+            _public = Some(reserved.map_err(|error| Failure::new(Exit::Failed, error.to_string()))?);
             ports.extend(self.application_ports().map(|(port, _)| ("set --cluster-port", port)));
         }
         if self.place.runs_manager() {
