@@ -164,10 +164,11 @@ KINDS = {
     "only-for-signing": Kind("private", (AUTHORITY, NAMED, "keyUsage=keyCertSign")),
     "unknown-extension": Kind("private", (NAMED, "1.2.3.4=critical,ASN1:NULL")),
     "named-as-issuer": Kind("private", (NAMED, "authorityKeyIdentifier=none"), subject="private"),
+    "named-as-issuer-with-key-id": Kind("private", (NAMED, "authorityKeyIdentifier=keyid:always"), subject="private"),
     "self-signed": Kind("self-signed", (AUTHORITY,)),
     "self-signed-version-1": Kind("self-signed-version-1", ()),
     "self-signed-no-authority": Kind("self-signed-no-authority", (NAMED, "basicConstraints=CA:FALSE")),
-    "public": Kind("public"),
+    "of-public": Kind("public"),
     "public-stranger": Kind("public", ("subjectAltName=DNS:stranger.example",)),
     "through-intermediate": Kind("intermediate"),
     "version-1-through-intermediate": Kind("intermediate", (), cure="issue it as version 3"),
@@ -238,6 +239,7 @@ def cases_of(files: Certificates, name: str) -> Iterator[Case]:
 @pytest.mark.parametrize("name", KINDS)
 def test_t10_modes_and_root_files_mean_what_they_mean_to_psql(database: Database, name: str) -> None:
     kind = KINDS[name]
+    assert name not in database.files.issuers, "it would replace another certificate"
     database.files.make(name, kind.issuer, *kind.extensions, subject=kind.subject, key=kind.key, days=kind.days)
     database.serve(name)
     assert not database.psql_refusal(Case("sslmode=require")), "the server must work"
@@ -245,7 +247,7 @@ def test_t10_modes_and_root_files_mean_what_they_mean_to_psql(database: Database
     differences = []
     for case in cases_of(database.files, name):
         # The one exception: the system's authorities count in every mode, for a certificate that names the host.
-        is_excepted = name == "public" and case.host == "localhost"
+        is_excepted = name == "of-public" and case.host == "localhost"
         differences.append(compare(database, case, kind.cure, is_excepted))
     assert not any(differences), "\n".join(filter(None, differences))
 

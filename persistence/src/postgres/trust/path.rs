@@ -30,7 +30,7 @@ impl Search<'_> {
 
         let trusted = trusted.iter().filter_map(|der| Certificate::parse(der));
         let (roots, listed): (Vec<_>, Vec<_>) = trusted.partition(Certificate::is_own_issuer);
-        if roots.iter().any(|root| root.der == server.der) {
+        if roots.iter().any(|root| root.der == server.der) && !names_another_key(server) {
             return self.check_revocation(&[server]);
         }
 
@@ -123,6 +123,12 @@ impl Search<'_> {
         }
         Ok(())
     }
+}
+
+/// Whether `certificate` only shares its issuer's name. libpq sees that by the identifier of the issuer's key.
+fn names_another_key(certificate: &Certificate<'_>) -> bool {
+    let Certificate { signed, key, extensions, .. } = certificate;
+    extensions.identifies_issuer_key && signed.has_known_algorithm() && !signed.is_signed_by(key)
 }
 
 /// What must hold for every certificate of a path.
