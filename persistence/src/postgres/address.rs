@@ -132,13 +132,14 @@ fn host(driver: PgConnectOptions, relay: Relay, parameters: &Parameters) -> Resu
     if relay.binding == ChannelBinding::Require && (!is_tcp || relay.tls.policy.encryption == Encryption::Never) {
         return Err("channel_binding=require needs TLS, so neither sslmode=disable nor a Unix socket".to_owned());
     }
-    if !is_tcp && parameters.variable("PGREQUIREPEER").is_some() {
-        return Err(
-            "PGREQUIREPEER: a socket's owner is not checked; protect the socket's folder, and unset it".to_owned()
-        );
+    if !is_tcp && let Some(peer) = parameters.inherited("requirepeer", "PGREQUIREPEER") {
+        let name = peer.name;
+        return Err(format!("{name}: a socket's owner is not checked; protect the socket's folder, and unset it"));
     }
-    if parameters.variable("PGHOSTADDR").is_some_and(|address| !is_tcp || address.value != driver.get_host()) {
-        return Err("PGHOSTADDR: only the URL's host is connected to; unset it".to_owned());
+    if let Some(address) = parameters.inherited("hostaddr", "PGHOSTADDR")
+        && (!is_tcp || address.value != driver.get_host())
+    {
+        return Err(format!("{}: only the URL's host is connected to; unset it", address.name));
     }
 
     // As in libpq, a Unix socket has no TLS in any mode.
@@ -185,7 +186,7 @@ impl Address {
     /// The file of the client's certificate, if `url` is valid and there is one.
     pub fn certificate(url: &str) -> Option<File> {
         let (_, query) = url.split_once('?').unwrap_or_default();
-        let parameters = Parameters::parse(query, Environment::current()).ok()?;
+        let parameters = Parameters::parse(query, Environment::current().ok()?).ok()?;
         Some(Policy::new(&parameters).ok()?.client?.certificate.to_file())
     }
 
@@ -196,7 +197,7 @@ impl Address {
         }
         let (base, query) = url.split_once('?').unwrap_or((url, ""));
         let (base, before_host) = split_password(base)?;
-        let parameters = Parameters::parse(query, Environment::current())?;
+        let parameters = Parameters::parse(query, Environment::current()?)?;
         let in_url = parameters.raw("password").or(before_host).map(|it| percent_decode_str(it).decode_utf8());
         let in_url = in_url.transpose().map_err(|_| format!("its password is not UTF-8; {ENCODE}"))?;
 

@@ -1,5 +1,6 @@
 //! What libpq reads besides the URL. It is copied once, so that the code which interprets it does no I/O.
 
+use super::service_file::{self, Section};
 use std::collections::BTreeMap;
 use std::env;
 
@@ -11,13 +12,15 @@ const DEFAULT_FILES: [&str; 4] = ["root.crt", "root.crl", "postgresql.crt", "pos
 pub(super) struct Environment {
     /// Those whose names begin with `PG`.
     pub variables: BTreeMap<String, String>,
+    /// The parameters of the service that `PGSERVICE` names.
+    pub service: Section,
     /// The path of each default file that exists, by its name.
     pub default_files: BTreeMap<String, String>,
 }
 
 impl Environment {
     /// That of this process, now.
-    pub fn current() -> Self {
+    pub fn current() -> Result<Self, String> {
         let mut environment = Self::default();
         for (name, value) in env::vars_os() {
             if let Some(name) = name.to_str().filter(|name| name.starts_with("PG")) {
@@ -25,13 +28,15 @@ impl Environment {
             }
         }
 
-        let Some(home) = env::home_dir() else { return environment };
+        environment.service = service_file::read(&environment.variables)?;
+
+        let Some(home) = env::home_dir() else { return Ok(environment) };
         for name in DEFAULT_FILES {
             let path = home.join(".postgresql").join(name);
             if path.exists() {
                 environment.default_files.insert(name.to_owned(), path.display().to_string());
             }
         }
-        environment
+        Ok(environment)
     }
 }

@@ -36,6 +36,7 @@ pub(crate) mod promotions;
 mod relay;
 pub(crate) mod schema;
 pub(crate) mod server;
+mod service_file;
 pub(crate) mod session;
 mod timeline;
 mod trust;

@@ -109,14 +109,10 @@ impl<'a> Parameters<'a> {
     /// Refuses the settings that no connection of ours can meet.
     fn refuse_unmet(&self) -> Result<(), String> {
         for (key, variable, accepted) in FIXED {
-            self.choice(key, variable.unwrap_or_default(), accepted)?;
-        }
-
-        // The service's section can hold any parameter.
-        if self.variable("PGSERVICE").is_some() {
-            return Err(
-                "PGSERVICE: service files are not read; put its parameters into the URL, and unset it".to_owned()
-            );
+            // Without a variable, the setting says nothing about safety, and only the URL's value is checked.
+            if variable.is_some() || self.text(key)?.is_some() {
+                self.choice(key, variable.unwrap_or_default(), accepted)?;
+            }
         }
         Ok(())
     }
@@ -151,10 +147,18 @@ impl<'a> Parameters<'a> {
         Some(Setting { name, value: value.to_owned() })
     }
 
+    /// What stands in for a `key` that the URL lacks: its value in the service's section, or else `variable`.
+    pub fn inherited(&self, key: &'static str, variable: &'static str) -> Option<Setting> {
+        match self.environment.service.get(key) {
+            Some(value) if !value.is_empty() => Some(Setting { name: key, value: value.clone() }),
+            Some(_) | None => self.variable(variable),
+        }
+    }
+
     /// The value of `key`, or else of `variable`. An empty `key` turns the variable off.
     pub fn setting(&self, key: &'static str, variable: &'static str) -> Result<Option<Setting>, String> {
         if self.raw(key).is_none() {
-            return Ok(self.variable(variable));
+            return Ok(self.inherited(key, variable));
         }
         Ok(self.text(key)?.map(|value| Setting { name: key, value }))
     }
@@ -166,7 +170,9 @@ impl<'a> Parameters<'a> {
         variable: &'static str,
         accepted: &[&'static str],
     ) -> Result<Option<&'static str>, String> {
-        let Some(setting) = self.setting(key, variable)?.or_else(|| self.variable(variable)) else { return Ok(None) };
+        let Some(setting) = self.setting(key, variable)?.or_else(|| self.inherited(key, variable)) else {
+            return Ok(None);
+        };
         match accepted.iter().find(|it| **it == setting.value) {
             Some(chosen) => Ok(Some(chosen)),
             None => Err(setting.not_accepted(&format!("{}, or nothing", accepted.join(", ")))),

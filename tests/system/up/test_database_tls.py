@@ -298,7 +298,9 @@ SETTINGS = {
             Case("", "PGTARGETSESSIONATTRS=standby"),
             Case("", "PGSSLNEGOTIATION=direct"),
             Case(FULL, "PGSSLSNI=0"),
-            Case("", "PGSERVICE=strict PGSERVICEFILE=services"),
+            *(Case("", f"PGSERVICE={it} PGSERVICEFILE=services") for it in ("strict", "lax", "absent")),
+            Case("sslmode=require", "PGSERVICE=strict PGSERVICEFILE=services"),
+            Case("", "PGSERVICE=lax PGSERVICEFILE=services PGSSLMODE=verify-full"),
             Case(f"{FULL}&host=localhost,127.0.0.1", host=""),
             Case(f"{FULL}&host=127.0.0.1&host=localhost", host=""),
         ),
@@ -311,7 +313,6 @@ SETTINGS = {
     Case(FULL, "PGSSLCRL=absent.pem"): "absent.pem cannot be read",
     Case("sslmode=require&sslcrl=revoked.crl"): "add sslrootcert",
     Case(FULL, "PGHOSTADDR=127.0.0.1"): "PGHOSTADDR",
-    Case("", "PGSERVICE=lax PGSERVICEFILE=services"): "put its parameters into the URL",
     Case("", "PGSSLCERTMODE=require", home="with-client"): "expected allow, disable",
 }
 

@@ -236,7 +236,6 @@ mod tests {
             ("", "PGTARGETSESSIONATTRS=standby", "PGTARGETSESSIONATTRS"),
             ("", "PGSSLNEGOTIATION=direct", "PGSSLNEGOTIATION"),
             ("", "PGSSLMAXPROTOCOLVERSION=TLSv1.1", "must allow TLSv1.2"),
-            ("", "PGSERVICE=shop", "PGSERVICE"),
         ] {
             let why = policy(query, around).unwrap_err();
             assert!(why.contains(part), "{query} with {around}: {why}");
