@@ -2,10 +2,11 @@
 //! one measures it on a clock that does not: each errs on the safe side. The wall clock, which anybody may step, only ever shows.
 
 use leasehold_model::Tick;
+use leasehold_model::poison::abort_or_recover;
 use leasehold_rpc::platform::Platform;
 use rustix::time::{ClockId, clock_gettime};
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 /// Reads steady time. Ticks of two clocks are never compared.
@@ -87,7 +88,7 @@ impl DebuggingClock {
 
 impl Clock for DebuggingClock {
     fn now(&self) -> Tick {
-        let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut last = self.last.lock().unwrap_or_else(abort_or_recover);
         let ((before, shown), real) = (*last, HolderClock.now());
         *last = (real, shown.plus(real.since(before).min(Self::LONGEST_STEP)));
         last.1

@@ -13,4 +13,5 @@ pub mod quotas;
 pub mod shard_log;
 pub mod stopwatch;
 pub mod succession;
+pub mod supervision;
 pub mod throttle;

@@ -4,17 +4,17 @@
 //! outcome back as an event.
 //!
 //! *Limits*: the queue of [`super::agent_core::AgentLimits`]. A call in its mailbox still has its place in the `HostQueue`.
-//! *Stop*: only when told, so that nothing sent to it is lost unseen. *Panic* (in an agent type's code): in the binaries
-//! the process aborts. In a library the actor is dropped: callers are answered `Unknown` because their replies are
-//! dropped, the `AgentHost` hears [`AgentStopped`] from the drop, and a fresh `Agent` starts from the oplog: no half state is left.
+//! *Stop*: only when told, so that nothing sent to it is lost unseen.
+//! *Panic* (in an agent type's code, say): the actor is dropped with its state. The call that was under way is answered `Unknown`,
+//! and calls that had not begun are refused. The `AgentHost` starts a fresh `Agent` from the oplog for the next call.
 
 mod quotas;
 
-use super::agent_core::{AgentCore, Effect, Event, Identity, JobId, Moment, Reply};
+use super::agent_core::{AgentCore, Effect, Event, Identity, JobId, Moment, Reply, Work};
 use super::agent_type::{Admission, Durability, Question, Undecided};
 use super::archiver::Archiver;
-use super::ask::Ask;
-use super::message::{AgentFenced, AgentStopped, Pulse};
+use super::ask::{Ask, never_began};
+use super::message::{AgentFenced, Pulse};
 use super::metrics::ExecutorMetrics;
 use super::oplog_health::{Line, StoreCall};
 use super::quotas::Reserver;
@@ -29,16 +29,19 @@ use leasehold_persistence::OplogStore;
 use leasehold_persistence::oplog::layers::Upto;
 use leasehold_persistence::oplog::{Append, EntryIndex, Error};
 use quotas::CallQuotas;
+use std::cell::Cell;
 use std::collections::HashMap;
 use std::future::Future;
+use std::rc::Rc;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::sync::oneshot;
 
 /// Where an answer goes. Dropped unanswered it means that nobody knows.
 pub type ReplyTo = oneshot::Sender<Result<Reply, CallError>>;
 
-/// `AgentHost` to `Agent`: end. Answered by [`AgentStopped`].
+/// `AgentHost` to `Agent`: end.
 #[derive(Debug, Clone, Copy, Message)]
 #[rtype(result = "()")]
 pub struct Stop {
@@ -46,7 +49,7 @@ pub struct Stop {
     pub grace: Duration,
 }
 
-/// `AgentHost` to an idle `Agent`: mark yourself as not running and end. Answered by [`AgentStopped`].
+/// `AgentHost` to an idle `Agent`: mark yourself as not running and end.
 #[derive(Debug, Clone, Copy, Message)]
 #[rtype(result = "()")]
 pub struct Leave;
@@ -108,20 +111,21 @@ impl Surroundings {
     }
 }
 
-/// Tells the host that an agent ended, however it ended.
-pub struct Obituary {
-    /// Whom to tell.
-    pub host: Recipient<AgentStopped>,
-    /// What to say.
-    pub stopped: AgentStopped,
+/// What an agent tells its `AgentHost`.
+pub struct Parent {
+    /// Where it reports that storage has fenced it.
+    pub fenced: Recipient<AgentFenced>,
+    /// Which of the agent's incarnations in this process it is.
+    pub instance: u64,
+    /// Set once a call has succeeded. It outlasts a panic.
+    pub has_succeeded: Rc<Cell<bool>>,
 }
 
-impl Drop for Obituary {
-    fn drop(&mut self) {
-        self.stopped.panicked = std::thread::panicking();
-        // Ignores the mailbox's capacity on purpose: a lost obituary would leave a sweep waiting.
-        self.host.do_send(self.stopped.clone());
-    }
+/// Who waits for the answer to a job.
+struct Caller {
+    reply: ReplyTo,
+    /// A recovery only opens the agent, which proves nothing about its methods.
+    is_recovery: bool,
 }
 
 /// One running agent.
@@ -131,28 +135,28 @@ pub struct Agent {
     durability: Durability,
     admitted: Admitted,
     around: Surroundings,
-    fenced: Recipient<AgentFenced>,
-    replies: HashMap<JobId, ReplyTo>,
+    parent: Parent,
+    replies: HashMap<JobId, Caller>,
     /// What is being asked outside.
     consultation: Option<SpawnHandle>,
     quotas: CallQuotas,
-    obituary: Obituary,
 }
 
 impl Agent {
     /// An agent that is yet to start.
     #[must_use]
-    pub fn new(
-        core: AgentCore,
-        identity: Identity,
-        around: Surroundings,
-        fenced: Recipient<AgentFenced>,
-        obituary: Obituary,
-    ) -> Self {
-        let admitted = Admitted { shard: identity.shard, epoch: identity.writer.epoch };
-        let (replies, consultation, quotas) = Default::default();
-        let durability = Durability::Durable;
-        Self { core, identity, durability, admitted, around, fenced, replies, consultation, quotas, obituary }
+    pub fn new(core: AgentCore, identity: Identity, around: Surroundings, parent: Parent) -> Self {
+        Self {
+            admitted: Admitted { shard: identity.shard, epoch: identity.writer.epoch },
+            core,
+            identity,
+            durability: Durability::Durable,
+            around,
+            parent,
+            replies: HashMap::new(),
+            consultation: None,
+            quotas: CallQuotas::default(),
+        }
     }
 
     /// Says into which layer its entries go, if not into the primary one.
@@ -251,16 +255,19 @@ impl Agent {
         if !matches!(answer, Err(CallError::Refused(_))) {
             self.quotas.spend(job);
         }
-        if let Some(reply) = self.replies.remove(&job) {
-            // A caller that went away is answered in vain.
-            let _ = reply.send(answer);
+        let Some(caller) = self.replies.remove(&job) else { return };
+
+        if answer.is_ok() && !caller.is_recovery {
+            self.parent.has_succeeded.set(true);
         }
+        // A caller that went away is answered in vain.
+        let _ = caller.reply.send(answer);
     }
 
     fn tell_fenced(&self, recorded: Option<ShardEpoch>) {
         self.around.metrics.fenced.inc();
-        let (agent, instance) = (self.identity.agent.clone(), self.obituary.stopped.instance);
-        self.fenced.do_send(AgentFenced { agent, instance, recorded });
+        let agent = self.identity.agent.clone();
+        self.parent.fenced.do_send(AgentFenced { agent, instance: self.parent.instance, recorded });
     }
 
     fn tell_lost(&self, EntryIndex(known): EntryIndex, EntryIndex(found): EntryIndex) {
@@ -357,12 +364,27 @@ impl Actor for Agent {
     type Context = Context<Self>;
 }
 
+/// Answers the calls that are left after a panic.
+impl Drop for Agent {
+    fn drop(&mut self) {
+        for job in self.core.waiting_jobs() {
+            self.answer(job, Err(never_began(&self.identity.agent).into()));
+        }
+
+        // Any other call may have run. Dropping its reply answers it `Unknown`.
+        for job in self.replies.keys() {
+            self.quotas.spend(*job);
+        }
+    }
+}
+
 impl Handler<Ask> for Agent {
     type Result = ();
 
-    fn handle(&mut self, Ask { job, reply, place, .. }: Ask, ctx: &mut Self::Context) {
+    fn handle(&mut self, Ask { job, reply, place, delivery, .. }: Ask, ctx: &mut Self::Context) {
         drop(place);
-        self.replies.insert(job.id, reply);
+        delivery.is_received.store(true, Ordering::Release);
+        self.replies.insert(job.id, Caller { reply, is_recovery: job.work == Work::Open });
         self.happen(Event::Asked(job), ctx);
     }
 }

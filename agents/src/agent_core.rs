@@ -120,6 +120,12 @@ impl AgentCore {
         self.kind.decider()
     }
 
+    /// The jobs that wait for their turn. Nothing of them is stored, so they can be refused.
+    #[must_use]
+    pub fn waiting_jobs(&self) -> Vec<JobId> {
+        self.queue.iter().map(|job| job.id).collect()
+    }
+
     /// Takes an event in.
     pub fn step(&mut self, moment: Moment, event: Event, out: &mut Vec<Effect>) {
         self.moment = moment;

@@ -5,16 +5,16 @@
 //!
 //! *Limits*: [`HostLimits`]. When all places are taken the agent that was idle longest is suspended; when none is idle the
 //! caller is refused with `OVERLOADED`. Who is idle for [`HostLimits::idle_after`] is suspended, too.
-//! *Agent ends*: only when told, or by a panic. Both are heard as [`AgentStopped`]; what was sent to a panicked agent is answered
-//! `Unknown`, and the next invocation starts a fresh one from the oplog.
+//! *Agent ends*: only when told, or by a panic. The host is its parent: after a panic, the next call starts a fresh one
+//! from the oplog.
 //! *Stop or panic of the host*: agents are useless without it; the `LeaseHolder` notices the closed address and ends the
 //! process part. It is never restarted.
 
-use super::agent::{Agent, Obituary, Stop, Surroundings};
-use super::agent_core::{AgentCore, Identity, Job, JobId, Reply, Work};
-use super::agent_type::{AgentType, AgentTypes, Durability};
+use super::agent::{Agent, Stop, Surroundings};
+use super::agent_core::{Job, JobId, Reply, Work};
+use super::agent_type::AgentTypes;
 use super::ask::{Answered, Ask};
-use super::message::{AgentFenced, AgentStopped};
+use super::message::AgentFenced;
 use super::recovery;
 use actix::{
     Actor, ActorFutureExt, Addr, AsyncContext, Context, Handler, Message, Recipient, ResponseActFuture, ResponseFuture,
@@ -25,7 +25,6 @@ use leasehold_model::error::{CallError, Refusal};
 use leasehold_model::fence::{Admitted, Closed};
 use leasehold_model::message::{Invocation, InvocationAnswer};
 use leasehold_model::{AgentId, ExecutorName, ShardEpoch, ShardId, Tick};
-use leasehold_persistence::oplog::Writer;
 use lifecycle::{Aging, MAX_LEAVING};
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::sync::Arc;
@@ -35,11 +34,13 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 mod lifecycle;
 mod limits;
+mod restarts;
 mod sweeping;
 
 pub use lifecycle::{Delete, ListAgents};
 use limits::MAILBOX;
 pub use limits::{HostLimits, HostQueue};
+use restarts::FailedAgents;
 use sweeping::Sweeping;
 
 /// rpc to `AgentHost`: run this; the fence admitted it. Checked against the fence again when it is handled, so that what was
@@ -116,6 +117,7 @@ pub struct AgentHost {
     held: BTreeMap<ShardId, ShardEpoch>,
     /// Agents that storage refused at this admission: not tried again under it (no hot error loop, case 8).
     latched: BTreeMap<AgentId, (Admitted, ShardEpoch)>,
+    failed: FailedAgents,
     sweeps: Vec<Sweeping>,
     /// Whether [`AgentHost::tell_cleared`] is about to run.
     telling: bool,
@@ -149,6 +151,7 @@ impl AgentHost {
             slots: HashMap::new(),
             held: BTreeMap::new(),
             latched: BTreeMap::new(),
+            failed: FailedAgents::default(),
             sweeps: Vec::new(),
             telling: false,
             gather: sweeping::GATHER,
@@ -208,12 +211,10 @@ impl AgentHost {
                 Work::Delete => {}
             }
         }
-        // A panic left it dead and its obituary is still on the way.
-        if self.slots.get(agent).is_some_and(|slot| !slot.addr.connected()) {
-            self.bury(agent, ctx);
-        }
         match self.slots.get(agent) {
             None => self.start(agent, ask, ctx),
+            // It has ended, and the message that says why is still on the way.
+            Some(slot) if !slot.addr.connected() => self.park(agent, ask),
             Some(slot) if slot.state == SlotState::Live && slot.admitted == ask.admitted => self.give(agent, ask),
             Some(_) => self.park(agent, ask),
         }
@@ -239,6 +240,9 @@ impl AgentHost {
         let Some(kind) = self.parts.types.find(agent.kind()).cloned() else {
             return ask.refuse(Refusal::UnknownMethod { what: format!("agent type {}", agent.kind()) });
         };
+        if let Err(paused) = self.failed.check_pause(agent, &ask.job.work, self.parts.around.clock.now()) {
+            return ask.refuse(paused);
+        }
         if let Err(full) = self.make_room(ask.job.work == Work::Open) {
             return ask.refuse(full);
         }
@@ -247,51 +251,10 @@ impl AgentHost {
         self.give(agent, ask);
     }
 
-    fn spawn(
-        &mut self,
-        agent: &AgentId,
-        kind: Arc<dyn AgentType>,
-        admitted: Admitted,
-        ctx: &mut Context<Self>,
-    ) -> Slot {
-        self.last_instance += 1;
-        let instance = self.last_instance;
-        let executor = self.parts.life.read();
-        let (high, low) = executor.0.as_u64_pair();
-        let identity = Identity {
-            agent: agent.clone(),
-            shard: admitted.shard,
-            writer: Writer { epoch: admitted.epoch, executor },
-            executor: self.parts.name.clone(),
-            life: (high ^ low).wrapping_add(instance),
-        };
-        let durability = self.parts.types.durability(kind.as_ref());
-        let mut limits = self.parts.limits.agent;
-        if durability == Durability::Ephemeral {
-            limits.archive = None;
-        }
-        let core = AgentCore::new(identity.clone(), kind, limits).with_costs(self.parts.types.costs(agent.kind()));
-        let stopped = AgentStopped { agent: agent.clone(), instance, panicked: false };
-        let obituary = Obituary { host: ctx.address().recipient(), stopped };
-        let around = self.parts.around.clone();
-        let agent = Agent::new(core, identity, around, ctx.address().recipient(), obituary);
-        let addr = agent.with_durability(durability).start();
-        Slot {
-            addr,
-            instance,
-            admitted,
-            state: SlotState::Live,
-            outstanding: 0,
-            began: None,
-            idle: None,
-            parked: Vec::new(),
-        }
-    }
-
     /// Hands `ask` to the live agent, which refuses it if its queue is full.
     fn give(&mut self, agent: &AgentId, ask: Ask) {
         let slot = self.slots.get_mut(agent).expect("the caller has just seen or made the slot");
-        ask.given.get_or_init(|| (slot.instance, self.parts.around.clock.now()));
+        ask.delivery.given.get_or_init(|| (slot.instance, self.parts.around.clock.now()));
         // `do_send` ignores the mailbox's capacity. The call's place in the `HostQueue` bounds it.
         slot.addr.do_send(ask);
         slot.outstanding += 1;
@@ -468,22 +431,6 @@ impl Handler<Recover> for AgentHost {
                 host.deleted.clear();
             }
         }))
-    }
-}
-
-impl Handler<AgentStopped> for AgentHost {
-    type Result = ();
-
-    fn handle(&mut self, AgentStopped { agent, instance, panicked }: AgentStopped, ctx: &mut Self::Context) {
-        if panicked {
-            self.parts.around.metrics.agent_panics.inc();
-            tracing::error!(%agent, "the agent's code panicked; its callers were answered unknown");
-        }
-        if self.slots.get(&agent).is_some_and(|slot| slot.instance == instance) {
-            self.bury(&agent, ctx);
-        } else {
-            self.gone(instance, ctx);
-        }
     }
 }
 

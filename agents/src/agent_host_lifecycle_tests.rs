@@ -86,7 +86,7 @@ impl AgentState for AskerState {
 }
 
 impl Rig {
-    async fn delete(&self, key: &str) -> Result<DeletionAnswer, CallError> {
+    pub(super) async fn delete(&self, key: &str) -> Result<DeletionAnswer, CallError> {
         let (admitted, until) = (Admitted { shard: SHARD, epoch: self.epoch }, Tick::NEVER);
         self.host.send(Delete { agent: agent(key), admitted, until, place: place() }).await.unwrap()
     }

@@ -125,7 +125,7 @@ fn recovery_precedes_admission_and_ends_with_a_sweep() {
 
 /// What was logged while `run` ran, a line each. Sure only where each test has a process of its own, as with nextest: elsewhere another
 /// test may have settled that nobody listens.
-async fn logged(run: impl Future<Output = ()>) -> Vec<String> {
+pub(super) async fn logged(run: impl Future<Output = ()>) -> Vec<String> {
     let mut file = tempfile::tempfile().unwrap();
     let log =
         tracing_subscriber::fmt().with_ansi(false).without_time().with_writer(Arc::new(file.try_clone().unwrap()));

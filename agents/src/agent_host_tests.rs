@@ -1,7 +1,7 @@
 //! Mailbox tests in virtual time: the host and its agents against a scriptable store.
 
 use super::super::agent_event::AgentLimits;
-use super::super::agent_type::{AgentState, Decision, Unreadable};
+use super::super::agent_type::{AgentState, AgentType, Decision, Durability, Unreadable};
 use super::super::archiver::Archiver;
 use super::super::front::{Draining, ExecutorFront};
 use super::super::message::Pulse;
@@ -19,7 +19,7 @@ use leasehold_model::routing::shard_of;
 use leasehold_model::{ExecutorId, Revision, ShardCount};
 use leasehold_persistence::OplogStore;
 use leasehold_persistence::oplog::memory::{Call, Fault, MemoryOplogStore};
-use leasehold_persistence::oplog::{EntryIndex, Gate};
+use leasehold_persistence::oplog::{EntryIndex, Gate, Writer};
 use leasehold_rpc::api::ExecutorApi;
 use leasehold_rpc::invoker::Invoker;
 use serde_json::{Value, json};
@@ -36,6 +36,8 @@ mod lifecycle;
 mod quotas;
 #[path = "agent_host_recovery_tests.rs"]
 mod recovery;
+#[path = "agent_host_restart_tests.rs"]
+mod restarts;
 #[path = "agent_host_store_tests.rs"]
 mod store;
 
@@ -47,7 +49,8 @@ impl AgentType for Sum {
     fn name(&self) -> &str {
         "sum"
     }
-    fn start(&self, _: &str) -> Box<dyn AgentState> {
+    fn start(&self, key: &str) -> Box<dyn AgentState> {
+        assert_ne!(key, restarts::PANICS_AT_START, "an agent type's bug");
         Box::new(SumState(0))
     }
 }
@@ -626,22 +629,6 @@ fn an_epoch_that_changed_before_the_sweep_arrived_ends_the_old_agent() {
         let answer = rig.invoke("a", "add", json!(1)).await.unwrap().unwrap();
         assert_eq!((answer.payload.as_slice(), answer.epoch), (&b"3"[..], epoch(2)));
         assert_eq!(rig.store.recorded(&agent("a")).await.unwrap(), Some(writer(2, 1)));
-    });
-}
-
-/// Style 17: no half state is left behind a panic in an agent type's code, and nobody waits for the dead.
-#[test]
-fn a_panicking_agent_answers_unknown_and_a_fresh_one_takes_over() {
-    paused(async {
-        let rig = Rig::new();
-        rig.add("a", 7).await;
-        let (boom, behind) = (rig.invoke("a", "panic", Value::Null), rig.invoke("a", "get", Value::Null));
-        assert_eq!(reason(&boom.await.unwrap()), "unknown");
-        assert_eq!(reason(&behind.await.unwrap()), "unknown");
-        settled().await;
-        assert_eq!(rig.metrics.agent_panics.get(), 1);
-        assert_eq!((rig.condition().agents, rig.condition().running), (0, 0));
-        assert_eq!(rig.get("a").await, json!(7));
     });
 }
 

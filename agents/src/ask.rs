@@ -7,6 +7,7 @@ use actix::{Addr, Message};
 use leasehold_model::error::{CallError, Refusal};
 use leasehold_model::fence::Admitted;
 use leasehold_model::{AgentId, Tick};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 
@@ -31,16 +32,30 @@ pub(super) struct Ask {
     pub(super) reply: ReplyTo,
     /// A caller's place in the `HostQueue`, kept until the call reaches another bounded queue.
     pub(super) place: Option<OwnedSemaphorePermit>,
+    pub(super) delivery: Arc<Delivery>,
+}
+
+/// How far an [`Ask`] has come on its way to an agent.
+#[derive(Default)]
+pub(super) struct Delivery {
     /// The incarnation that it was given to in the end, if any, and when.
-    pub(super) given: Arc<OnceLock<(u64, Tick)>>,
+    pub(super) given: OnceLock<(u64, Tick)>,
+    /// Whether the agent has taken it from its mailbox.
+    pub(super) is_received: AtomicBool,
+}
+
+/// The refusal for a call that had not begun when its agent failed. The call may be repeated.
+pub(super) fn never_began(agent: &AgentId) -> Refusal {
+    let why = format!("agent {agent} failed before this call began");
+    Refusal::AppUnavailable { kind: agent.kind().to_owned(), why }
 }
 
 impl Ask {
     pub(super) fn new(admitted: Admitted, job: Job, place: Option<OwnedSemaphorePermit>) -> (Self, Pending) {
         let (reply, answer) = oneshot::channel();
-        let given = Arc::new(OnceLock::new());
+        let delivery = Arc::new(Delivery::default());
         let deletion = job.work == Work::Delete;
-        (Self { admitted, job, reply, place, given: given.clone() }, Pending { answer, given, deletion })
+        (Self { admitted, job, reply, place, delivery: delivery.clone() }, Pending { answer, delivery, deletion })
     }
 
     /// Answers it as done, without an agent.
@@ -58,16 +73,22 @@ impl Ask {
 /// The other end of an [`Ask`].
 pub(super) struct Pending {
     answer: oneshot::Receiver<Result<Reply, CallError>>,
-    given: Arc<OnceLock<(u64, Tick)>>,
+    delivery: Arc<Delivery>,
     deletion: bool,
 }
 
 impl Pending {
     /// Waits for the answer and tells the host that it came.
     pub(super) async fn answer(self, agent: &AgentId, host: &Addr<AgentHost>) -> Result<Reply, CallError> {
-        let lost = |_| Err(CallError::Unknown(format!("agent {agent} ended while it worked on this")));
-        let answer = self.answer.await.unwrap_or_else(lost);
-        if let Some(&(instance, given)) = self.given.get() {
+        let answer = match self.answer.await {
+            Ok(answer) => answer,
+            Err(_) if self.delivery.is_received.load(Ordering::Acquire) => {
+                Err(CallError::Unknown(format!("agent {agent} ended while it worked on this")))
+            }
+            Err(_) => Err(never_began(agent).into()),
+        };
+
+        if let Some(&(instance, given)) = self.delivery.given.get() {
             // Ignores the mailbox's capacity on purpose: a lost note would count the agent as busy for ever.
             let deleted = self.deletion && answer.is_ok();
             host.do_send(Answered { agent: agent.clone(), instance, given, deleted });

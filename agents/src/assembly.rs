@@ -18,6 +18,7 @@ use leasehold_actors::holder::lease_holder::{ExitWatch, HolderParts, LeaseHolder
 use leasehold_actors::holder::lease_metrics::LeaseMetrics;
 use leasehold_actors::holder::message::CurrentLife;
 use leasehold_actors::quotas::{Quotas, QuotasExt};
+use leasehold_actors::supervision::{self, Kind};
 use leasehold_model::fence::FenceKeeper;
 use leasehold_model::holder::{Exit, Identity, Life, Settings};
 use leasehold_persistence::OplogStore;
@@ -155,7 +156,8 @@ impl ExecutorParts {
         let store_timeout = limits.store_timeout;
         let around = Surroundings { fence, clock, store, archiver, store_timeout, metrics, pulse, quotas: reserver };
         let fenced = holder.clone().recipient();
-        context.run(AgentHost::new(HostParts { name, life, around, types, fenced, limits }));
+        let agent_host = AgentHost::new(HostParts { name, life, around, types, fenced, limits });
+        supervision::spawn_vital(Kind::AgentHost, context, agent_host);
         Ok(Executor { holder, exit, quotas, front })
     }
 }

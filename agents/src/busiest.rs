@@ -1,6 +1,7 @@
 //! The busiest shards and agents of an executor, in bounded memory and with a bounded number of series.
 
 use leasehold_actors::labels::shows_keys;
+use leasehold_model::poison::abort_or_recover;
 use leasehold_model::{AgentId, ShardId};
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::DescriptorEncoder;
@@ -9,7 +10,7 @@ use std::cmp::Reverse;
 use std::collections::HashMap;
 use std::fmt::{self, Display};
 use std::hash::Hash;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -51,7 +52,7 @@ impl Busiest {
 
     /// The windows, moved on to the present.
     fn windows(&self) -> MutexGuard<'_, Windows> {
-        let (mut windows, now) = (self.0.lock().unwrap_or_else(PoisonError::into_inner), Instant::now());
+        let (mut windows, now) = (self.0.lock().unwrap_or_else(abort_or_recover), Instant::now());
         let end = *windows.began.get_or_insert(now) + WINDOW;
         if now >= end + WINDOW {
             *windows = Windows { began: Some(now), ..Windows::default() };

@@ -3,6 +3,7 @@
 use super::oplog_health::OplogHealth;
 use actix::Message;
 use leasehold_actors::holder::meter::LoadMeter;
+use leasehold_actors::supervision::Failure;
 use leasehold_model::message::Condition;
 use leasehold_model::{AgentId, ShardEpoch};
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
@@ -42,7 +43,7 @@ impl Pulse {
     }
 }
 
-/// `Agent` to `AgentHost`: it ended. Sent when the actor is dropped, so after a panic too.
+/// To the `AgentHost`: an agent has ended, and its actor has been dropped.
 #[derive(Debug, Clone, Message)]
 #[rtype(result = "()")]
 pub struct AgentStopped {
@@ -50,8 +51,10 @@ pub struct AgentStopped {
     pub agent: AgentId,
     /// Which of its incarnations in this process.
     pub instance: u64,
-    /// Whether a panic ended it.
-    pub panicked: bool,
+    /// Set if a panic ended it.
+    pub failure: Option<Failure>,
+    /// Whether a call of this incarnation has succeeded.
+    pub has_succeeded: bool,
 }
 
 /// `Agent` to `AgentHost`: storage refused its writer; it latched and begins nothing more (F6).

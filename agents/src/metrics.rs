@@ -3,6 +3,7 @@
 use super::agent_type::{Decision, Undecided};
 use crate::busiest::Busiest;
 pub use leasehold_actors::labels::{Outcome, Reason};
+use leasehold_actors::supervision::{Kind, RestartCounter};
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
@@ -50,6 +51,8 @@ pub struct ExecutorMetrics {
     pub suspensions: Counter,
     /// Agents that ended by a panic in their type's code.
     pub agent_panics: Counter,
+    /// The same, under the name that all restarted actors share.
+    pub restarts: RestartCounter,
     /// Entries moved to the archive layer.
     pub archived_entries: Counter,
     /// Bytes of the chunks that they are in.
@@ -65,6 +68,7 @@ impl ExecutorMetrics {
     #[must_use]
     pub fn register(registry: &mut Registry) -> Self {
         let all = Self::default();
+        all.restarts.register(registry, &[Kind::Agent]);
         let executor = registry.sub_registry_with_prefix("leasehold_executor");
         executor.register("invocations", "Invocations that reached an agent, by outcome", all.invocations.clone());
         executor.register(

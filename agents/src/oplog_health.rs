@@ -2,9 +2,10 @@
 
 use leasehold_actors::throttle::Throttle;
 use leasehold_model::Tick;
+use leasehold_model::poison::abort_or_recover;
 use std::collections::BTreeSet;
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 /// A failure this old, with nothing tried since, says nothing of how the store is now.
@@ -134,7 +135,7 @@ pub struct OplogHealth {
 impl OplogHealth {
     /// `call` failed at `now`. Returns what to log.
     pub fn failed(&self, now: Tick, call: StoreCall) -> Option<Line> {
-        let mut account = self.account.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut account = self.account.lock().unwrap_or_else(abort_or_recover);
         let warn = account.warnings.admit(now);
         if now.since(Tick(self.failed_at.load(Ordering::Relaxed))) > STALE_AFTER {
             account.trouble = None;
@@ -154,7 +155,7 @@ impl OplogHealth {
         if self.began.load(Ordering::Relaxed) == 0 {
             return None;
         }
-        let mut account = self.account.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut account = self.account.lock().unwrap_or_else(abort_or_recover);
         let trouble = account.trouble.as_mut()?;
         trouble.failing.remove(&call.part());
         if !trouble.failing.is_empty() {

@@ -1,7 +1,8 @@
 //! A value that is made from files again for each new connection.
 
+use leasehold_model::poison::abort_or_recover;
 use std::fmt;
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::{Arc, RwLock};
 use std::time::Duration;
 use tokio::sync::Mutex;
 
@@ -36,7 +37,7 @@ impl<T: Clone + Send + Sync + 'static> Reread<T> {
     /// The last valid value, without reading.
     #[must_use]
     pub fn last(&self) -> T {
-        self.last.read().unwrap_or_else(PoisonError::into_inner).clone()
+        self.last.read().unwrap_or_else(abort_or_recover).clone()
     }
 
     /// Reads again. Invalid files are logged once, and the last valid value is returned.
@@ -53,7 +54,7 @@ impl<T: Clone + Send + Sync + 'static> Reread<T> {
     }
 
     fn update(&self, last_error: &mut Option<String>) {
-        let error = (self.read)().map(|value| *self.last.write().unwrap_or_else(PoisonError::into_inner) = value).err();
+        let error = (self.read)().map(|value| *self.last.write().unwrap_or_else(abort_or_recover) = value).err();
         if error.is_some() && error != *last_error {
             tracing::warn!(error, "credentials not reloaded; the last valid ones stay in use");
         }

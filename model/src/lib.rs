@@ -44,6 +44,7 @@
 //! | [`quota`] | limits that many executors share |
 //! | [`routing`] | key to shard, and differences between routing tables |
 //! | [`uses`] | what methods reserve of quotas |
+//! | [`poison`] | whether a poisoned lock ends the process |
 //! | [`compat`] | shapes and formats of earlier releases |
 
 pub mod agents;
@@ -73,6 +74,7 @@ pub mod message;
 pub mod oplog;
 pub mod oplog_store;
 pub mod plan;
+pub mod poison;
 pub mod problem;
 pub mod program;
 pub mod progress;

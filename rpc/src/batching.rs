@@ -14,9 +14,10 @@ use async_trait::async_trait;
 use leasehold_model::agents::DeletionAnswer;
 use leasehold_model::error::{CallError, Refusal};
 use leasehold_model::message::{Invocation, InvocationAnswer};
+use leasehold_model::poison::abort_or_recover;
 use leasehold_model::{AgentId, ExecutorId};
 use std::future::poll_fn;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::task::Poll;
 use std::time::Duration;
 use tokio::sync::oneshot;
@@ -109,7 +110,7 @@ impl BatchingClient {
 impl Shared {
     /// Nothing is left half changed by a panic here.
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock().unwrap_or_else(abort_or_recover)
     }
 
     async fn send_open_batch(self: Arc<Self>) {

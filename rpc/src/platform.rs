@@ -4,6 +4,7 @@ mod process;
 
 pub use process::ProcessId;
 
+use leasehold_model::poison::abort_or_recover;
 use rustix::io::Errno;
 use rustix::process::{Pid, getppid, test_kill_process};
 use rustix::time::{ClockId, clock_gettime};
@@ -12,7 +13,7 @@ use std::fs::File;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::path::PathBuf;
-use std::sync::{LazyLock, Mutex, PoisonError};
+use std::sync::{LazyLock, Mutex};
 use std::time::{Duration, UNIX_EPOCH};
 use tokio::net::TcpListener;
 
@@ -56,7 +57,7 @@ impl Platform {
             #[cfg(target_os = "linux")]
             Self::Linux => read(ClockId::Boottime),
             Self::Portable => {
-                let mut sleeps = SLEEPS.lock().unwrap_or_else(PoisonError::into_inner);
+                let mut sleeps = SLEEPS.lock().unwrap_or_else(abort_or_recover);
                 sleeps.add_to(read(ClockId::Monotonic), UNIX_EPOCH.elapsed().unwrap_or_default())
             }
         }

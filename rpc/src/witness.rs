@@ -8,10 +8,11 @@ use crate::{decode, encode, status};
 use async_trait::async_trait;
 use leasehold_model::Address;
 use leasehold_model::error::CallError;
+use leasehold_model::poison::abort_or_recover;
 use leasehold_model::protocol::Grant;
 use leasehold_model::witness::{ExtensionAnswer, ExtensionRequest, MAX_LEASE, Poll, PollAnswer, Witnessing};
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use tonic::{Code, Status};
 
 /// The most connections that are kept: enough for three lists of five.
@@ -124,5 +125,5 @@ fn from_older_manager(status: Status) -> Status {
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+    mutex.lock().unwrap_or_else(abort_or_recover)
 }

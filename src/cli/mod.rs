@@ -34,7 +34,9 @@ pub use crate::compat::exit_of;
 use output::patiently;
 pub use output::{say, show, table};
 pub(crate) use process::first_umask;
-pub use process::{LogFormat, LogOptions, QUIET, abort_on_panic, init_logging, keep_private};
+pub use process::{
+    LogFormat, LogOptions, QUIET, abort_on_panic, abort_on_unsupervised_panic, init_logging, keep_private,
+};
 pub use signals::{Signal, Signals};
 
 use crate::log_queue;

@@ -2,10 +2,13 @@
 
 use super::{Exit, Failure};
 use crate::log_queue;
+use leasehold_actors::supervision;
 use leasehold_config::{Log, LogLevel};
+use leasehold_model::poison;
 use rustix::fs::{Mode, RawMode};
 use std::fmt;
 use std::io::{self, IsTerminal};
+use std::panic::PanicHookInfo;
 use std::sync::OnceLock;
 use tracing_subscriber::filter::{LevelFilter, ParseError, Targets};
 use tracing_subscriber::layer::SubscriberExt;
@@ -73,16 +76,40 @@ pub fn init_logging(options: &LogOptions, configured: Log) -> Result<(), Failure
         .map_err(|error| Failure::new(Exit::Failed, format!("cannot start logging: {error}")))
 }
 
-/// From now on a panic on any thread says where it was and aborts the process: a process must never go on renewing or
-/// admitting with a dead part inside (fail-stop).
+/// From now on a panic on any thread says where it was and aborts the process, also a panic in an agent.
+///
+/// [`abort_on_unsupervised_panic`] lets the restart policies run instead.
 pub fn abort_on_panic(binary: &'static str) {
+    std::panic::set_hook(Box::new(move |panic| abort(binary, panic)));
+}
+
+/// From now on a panic aborts the process, unless it is in an actor that is restarted: an agent, a leadership or one of its
+/// sessions. A process must never go on renewing or admitting with a dead part inside.
+///
+/// The process also aborts when it uses a lock that such an actor held as it panicked.
+pub fn abort_on_unsupervised_panic(binary: &'static str) {
+    poison::abort_with(abort_at_poisoned_lock);
     std::panic::set_hook(Box::new(move |panic| {
-        let thread = std::thread::current();
-        let name = thread.name().unwrap_or("unnamed");
-        // Not through `tracing`, which may be what panicked.
-        log_queue::write_last(&format!("{binary}: a broken invariant on thread {name}: {panic}; stopping at once"));
-        std::process::abort();
+        if !supervision::spares(panic) {
+            abort(binary, panic);
+        }
     }));
+
+    #[cfg(feature = "planted-panics")]
+    supervision::planted::watch_folder();
+}
+
+fn abort(binary: &str, panic: &PanicHookInfo<'_>) -> ! {
+    let thread = std::thread::current();
+    let name = thread.name().unwrap_or("unnamed");
+    // Not through `tracing`, which may be what panicked.
+    log_queue::write_last(&format!("{binary}: a broken invariant on thread {name}: {panic}; stopping at once"));
+    std::process::abort();
+}
+
+fn abort_at_poisoned_lock() -> ! {
+    log_queue::write_last("an actor panicked while it held a lock that others share; stopping at once");
+    std::process::abort();
 }
 
 /// From now on what this process makes is for its user alone, folders (0700) and files (0600): stores hold what executors prove themselves with,

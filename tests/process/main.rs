@@ -52,6 +52,7 @@ mod stale_tables;
 mod standbys;
 mod status;
 mod stopping;
+mod supervision;
 mod timelines;
 mod tunnels;
 mod upgrades;

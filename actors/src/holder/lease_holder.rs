@@ -27,6 +27,7 @@ use crate::clock::SharedClock;
 use crate::labels::Outcome;
 use crate::lease_key::{key_hash, same_hash};
 use crate::quotas::{QuotaKeeper, Quotas};
+use crate::supervision::{self, Kind};
 use actix::{
     Actor, ActorContext, ActorFutureExt, ActorStreamExt, Addr, AsyncContext, Context, Handler, Message, MessageResult,
     SpawnHandle, WrapFuture, WrapStream,
@@ -171,10 +172,7 @@ impl LeaseHolder {
 
     /// Starts it on the current `LocalSet`. Its mailbox has its capacity from the first message on.
     pub fn launch(self) -> Addr<Self> {
-        Self::create(|ctx| {
-            ctx.set_mailbox_capacity(MAILBOX);
-            self
-        })
+        supervision::spawn_vital(Kind::LeaseHolder, supervision::context_with_capacity(MAILBOX), self)
     }
 
     /// See [`Holder::begin_unfit`].

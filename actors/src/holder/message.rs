@@ -5,9 +5,10 @@ use actix::{Message, Recipient};
 use leasehold_model::error::CallError;
 use leasehold_model::holder::{HostEvent, WorkId};
 use leasehold_model::message::{Inspection, Push, PushAnswer};
+use leasehold_model::poison::abort_or_recover;
 use leasehold_model::{ExecutorId, ShardEpoch, ShardId};
 use leasehold_rpc::tunnel::TunnelLife;
-use std::sync::{Arc, Mutex, PoisonError, RwLock};
+use std::sync::{Arc, Mutex, RwLock};
 use std::time::Duration;
 use tokio::sync::watch;
 
@@ -104,18 +105,18 @@ impl CurrentLife {
     }
 
     pub(super) fn take_tunnel(&self) -> TunnelLives {
-        std::mem::take(&mut self.tunnel.lock().unwrap_or_else(PoisonError::into_inner))
+        std::mem::take(&mut self.tunnel.lock().unwrap_or_else(abort_or_recover))
     }
 
     /// Who this process is now.
     #[must_use]
     pub fn read(&self) -> ExecutorId {
-        *self.id.read().unwrap_or_else(PoisonError::into_inner)
+        *self.id.read().unwrap_or_else(abort_or_recover)
     }
 
     /// This process is `life` from now on.
     pub fn begin(&self, life: ExecutorId) {
-        *self.id.write().unwrap_or_else(PoisonError::into_inner) = life;
+        *self.id.write().unwrap_or_else(abort_or_recover) = life;
     }
 }
 

@@ -3,7 +3,7 @@
 //! Spawned by the process (distributed mode), one per process, on a thread of its own ([`elect_on_own_thread`]): what the leader and the network
 //! side work on delays no keepalive (R45). The actors of a leadership run where [`Stage`] says. Turns answers of the store into events of `leasehold_model::election` and
 //! performs its effects: calls to [`Elections`], and the rise and fall of a leadership, whose actors are fresh each time
-//! ([`super::start`], a new `ManagerId`). It touches no shard state. What it knows it publishes as [`LeaderStatus`]; its end as [`ElectionEnd`].
+//! (with a new `ManagerId`). It resigns when one of them fails. It touches no shard state. What it knows it publishes as [`LeaderStatus`]; its end as [`ElectionEnd`].
 //!
 //! Limits: one call of each kind under way, each bounded by `call_deadline`, but the observation of the leader, which waits. When it
 //! stops for whatever reason, the [`Gate`] of its leadership is closed; if it merely stood still, the gate would close by the clock.
@@ -12,8 +12,11 @@ use super::election_metrics::ElectionMetrics;
 use super::front::{LeaderStatus, Leadership};
 use super::gate::{Gate, GatedLinks};
 use super::handle::ManagerHandle;
-use super::{LeadershipEnd, ManagerContext, Running, Settings, Stage};
+use super::leadership::{self, LeadershipParts};
+use super::stage::{NotStarted, RunningTerm};
+use super::{LeadershipEnd, ManagerContext, Settings, Stage};
 use crate::clock::SharedClock;
+use crate::supervision::{self, FailedLeaderships, Failure, Kind};
 use crate::throttle::Throttle;
 use actix::prelude::*;
 use leasehold_model::contact::Mandate;
@@ -88,6 +91,7 @@ pub struct Election {
     /// Whether the store has ever accepted this process.
     has_joined: bool,
     failed_calls: BTreeMap<Call, Throttle>,
+    failed_leaderships: FailedLeaderships,
     standing: watch::Sender<LeaderStatus>,
     ended: watch::Sender<Option<ElectionEnd>>,
 }
@@ -102,8 +106,25 @@ impl Election {
         let core = election::Election::new(parts.election, parts.clock.now());
         let (standing, standings) = watch::channel(LeaderStatus::Standby(None));
         let (ended, end) = watch::channel(None);
-        let (reign, leader, timer, failure, has_joined, failed_calls) = Default::default();
-        (Self { core, parts, reign, leader, timer, failure, has_joined, failed_calls, standing, ended }, standings, end)
+        let election = Self {
+            core,
+            parts,
+            reign: None,
+            leader: None,
+            timer: None,
+            failure: None,
+            has_joined: false,
+            failed_calls: BTreeMap::new(),
+            failed_leaderships: FailedLeaderships::default(),
+            standing,
+            ended,
+        };
+        (election, standings, end)
+    }
+
+    /// Starts it on the current `LocalSet`.
+    pub fn launch(self) -> Addr<Self> {
+        supervision::spawn_vital(Kind::Election, Context::new(), self)
     }
 
     fn step(&mut self, event: Event, ctx: &mut Context<Self>) {
@@ -227,16 +248,18 @@ impl Election {
         let mut with = self.parts.with.clone();
         with.metrics.leads_while(gate.clone());
         with.links = Arc::new(GatedLinks { links: with.links, gate: gate.clone() });
-        let (settings, ttl) = (self.parts.manager.clone(), self.parts.election.ttl.as_duration());
+        let parts = LeadershipParts::new(self.parts.manager.clone(), store, with);
+        let ttl = self.parts.election.ttl.as_duration();
         let stage = self.parts.stage.clone();
         // Longer than its lease nobody needs to try.
         let started = async move {
-            let late = |_| Err(StoreError::Unavailable(format!("the state was not loaded within {ttl:?}")));
-            timeout(ttl, stage.start(settings, store, with)).await.unwrap_or_else(late)
+            let late = || StoreError::Unavailable(format!("the state was not loaded within {ttl:?}"));
+            timeout(ttl, stage.start(parts)).await.unwrap_or_else(|_| Err(NotStarted::Store(late())))
         };
         let starting = ctx.spawn(started.into_actor(self).map(move |started, actor, ctx| match started {
             Ok(running) => actor.reigns(running, ctx),
-            Err(error) => {
+            Err(NotStarted::Actor(failure)) => actor.leadership_failed(id, &failure, ctx),
+            Err(NotStarted::Store(error)) => {
                 let hopeless = matches!(error, StoreError::Incompatible(_) | StoreError::Corrupt { .. });
                 actor.reign_ended(id, format!("could not take over: {error}"), ctx);
                 if hopeless {
@@ -247,7 +270,7 @@ impl Election {
         self.reign = Some(LeadershipTerm { id, gate, handle: None, starting, ending: false });
     }
 
-    fn reigns(&mut self, Running { handle, mut ended }: Running, ctx: &mut Context<Self>) {
+    fn reigns(&mut self, RunningTerm { handle, outcome }: RunningTerm, ctx: &mut Context<Self>) {
         // A load that nobody waits for was cancelled.
         let Some(reign) = &mut self.reign else { return };
         reign.handle = Some(handle.clone());
@@ -257,22 +280,26 @@ impl Election {
                 actor.step(Event::Yield(id), ctx);
             }
         }));
-        let end = async move {
-            match ended.wait_for(Option::is_some).await {
-                Ok(end) => end.clone().unwrap_or(LeadershipEnd::Stopped),
-                Err(_) => LeadershipEnd::Lost("the leader is gone".to_owned()),
-            }
-        };
-        ctx.spawn(end.into_actor(self).map(move |end, actor, ctx| {
-            let why = match end {
-                LeadershipEnd::Stopped => "it was given up".to_owned(),
-                LeadershipEnd::Lost(why) => why,
-            };
-            actor.reign_ended(id, why, ctx);
+        ctx.spawn(leadership::wait_for(outcome).into_actor(self).map(move |outcome, actor, ctx| match outcome {
+            Ok(LeadershipEnd::Stopped) => actor.reign_ended(id, "it was given up".to_owned(), ctx),
+            Ok(LeadershipEnd::Lost(why)) => actor.reign_ended(id, why, ctx),
+            Err(failure) => actor.leadership_failed(id, &failure, ctx),
         }));
         self.parts.metrics.changed("gained");
         tracing::info!(candidacy = %id, "this process leads");
         self.publish();
+    }
+
+    /// Resigns, so that a standby can lead. This process stands again, unless too many of its leaderships have failed.
+    fn leadership_failed(&mut self, id: CandidacyId, failure: &Failure, ctx: &mut Context<Self>) {
+        let noted =
+            leadership::note_failure(failure, &mut self.failed_leaderships, &self.parts.manager, &self.parts.with);
+        if let Err(why) = noted {
+            // The election is never restarted, so this aborts a binary.
+            panic!("{why}");
+        }
+
+        self.reign_ended(id, failure.to_string(), ctx);
     }
 
     /// A leader that is only starting is bounded by the time that its start may take.
@@ -395,11 +422,18 @@ impl Actor for Election {
             None => self.step(Event::Timer, ctx),
         }
     }
+}
 
-    fn stopped(&mut self, _: &mut Self::Context) {
+/// Closes the gate and tells the process. This is not in `stopped`, which does not run after a panic.
+impl Drop for Election {
+    fn drop(&mut self) {
         if let Some(reign) = &self.reign {
             reign.gate.close();
+            if let Some(handle) = &reign.handle {
+                handle.abandon("the election has ended".to_owned());
+            }
         }
+
         let unexplained =
             || ElectionEnd::Failed(StoreError::Unavailable("the election ended without a reason".to_owned()));
         self.ended.send_if_modified(|known| known.is_none().then(|| *known = Some(unexplained())).is_some());
@@ -429,7 +463,7 @@ pub fn elect_on_own_thread(parts: ElectionParts) -> std::io::Result<Elected> {
             let (election, standing, end) = Election::new(parts);
             let mut ended = end.clone();
             // Nobody waits only if the caller was torn down meanwhile.
-            let _ = started.send((election.start(), standing, end));
+            let _ = started.send((election.launch(), standing, end));
             // An error means that it is gone without a word, which those who watch it are told.
             let _ = ended.wait_for(Option::is_some).await;
         });

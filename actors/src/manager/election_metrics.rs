@@ -39,6 +39,12 @@ impl ElectionMetrics {
     #[must_use]
     pub fn register(registry: &mut Registry, clock: SharedClock) -> Self {
         let all = Self::default();
+
+        // A series that begins with its first failure shows no increase, so an alert would miss that failure.
+        for call in Call::ALL {
+            all.failures.get_or_create(&OfCall { call: call.as_str() }).inc_by(0);
+        }
+
         registry.register("leasehold_campaign_failures", "Calls of the election that failed", all.failures.clone());
         registry.register("leasehold_leadership_changes", "Leaderships won and lost here", all.changes.clone());
         registry.register_collector(Box::new(Age { acknowledged: Arc::clone(&all.acknowledged), clock }));

@@ -2,8 +2,8 @@
 //!
 //! Spawned by the `Leader`, one per registered executor. Only the newest set is ever pending; one push is in flight.
 //! A push that fails or is not applied is repeated with backoff (R27) until it is applied, a newer set replaces it, or the executor's
-//! renewals show that it has the set. Sends [`PushAnswered`] to the `Leader`. It changes no state. When it stops,
-//! nothing is lost: the executor's next renewal carries the same set; a new session begins with the newest set.
+//! renewals show that it has the set. Sends [`PushAnswered`] to the `Leader`. It changes no state. When it fails,
+//! nothing is lost: the executor's next renewal carries the same set, and the `Leader` starts another session with the newest set.
 
 use super::metrics::ManagerMetrics;
 use actix::prelude::*;
@@ -30,11 +30,6 @@ pub struct Hint(pub Push);
 #[derive(Debug, Message)]
 #[rtype(result = "()")]
 pub struct Delivered(pub Revision);
-
-/// The executor is gone.
-#[derive(Debug, Message)]
-#[rtype(result = "()")]
-pub struct Close;
 
 /// To the `Leader`: an executor answered a push with its claim (R22).
 #[derive(Debug, Message)]
@@ -101,12 +96,10 @@ impl ExecutorSession {
         ctx: &mut Context<Self>,
     ) {
         self.in_flight = false;
-        let applied = match answer {
-            Ok(PushAnswer { applied, claim }) => {
-                // The Leader's own mailbox holds at most one of these per executor.
-                self.shared.leader.do_send(PushAnswered { executor, claim });
-                self.shared.metrics.pushed(if applied { "applied" } else { "not_applied" });
-                applied
+        let applied = match &answer {
+            Ok(answer) => {
+                self.shared.metrics.pushed(if answer.applied { "applied" } else { "not_applied" });
+                answer.applied
             }
             Err(error) => {
                 self.shared.metrics.pushed("failed");
@@ -128,6 +121,11 @@ impl ExecutorSession {
                 self.timer = Some(ctx.run_later(pause, |actor, ctx| actor.push(ctx)));
             }
             None => {}
+        }
+
+        // This comes last, because the leader takes it for a success of this session. Its mailbox holds at most one for each executor.
+        if let Ok(PushAnswer { claim, .. }) = answer {
+            self.shared.leader.do_send(PushAnswered { executor, claim });
         }
     }
 
@@ -188,12 +186,5 @@ impl Handler<Delivered> for ExecutorSession {
         if self.newest.is_none() {
             self.disarm(ctx);
         }
-    }
-}
-
-impl Handler<Close> for ExecutorSession {
-    type Result = ();
-    fn handle(&mut self, _: Close, ctx: &mut Self::Context) {
-        ctx.stop();
     }
 }

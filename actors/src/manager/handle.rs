@@ -1,5 +1,6 @@
 //! The network side's way to the `Leader`: bounds what may wait, asks, and answers.
 
+use super::current_leader::{CurrentLeader, LeaderAccess};
 use super::history::{LOADING, Recorded, SharedHistory};
 use super::leader::departures::{DrainLife, Forget};
 use super::leader::membership::{BeatGateway, JoinGateway, LeaveGateway, ReportReachability};
@@ -9,13 +10,11 @@ use super::leader::polling::AwaitYield;
 use super::leader::quotas::{AskQuotas, ChangeQuota, Reserve};
 use super::leader::vouching::Vouch;
 use super::leader::{
-    Abandon, AreYouThere, AskSnapshot, Deregister, Explain, Follow, Leader, Register, SetDraining, SetOplogStore,
-    Snapshot, Stop,
+    Abandon, AreYouThere, AskSnapshot, Deregister, Explain, Follow, Leader, LeadershipEnd, Register, SetDraining,
+    SetOplogStore, Snapshot, Stop,
 };
-use super::members::MembersReader;
 use super::registration_queue::RegistrationQueue;
 use super::renewal_queue::RenewalQueue;
-use super::routing_feed::RoutingFeeds;
 use actix::prelude::*;
 use async_trait::async_trait;
 use leasehold_model::error::{CallError, Refusal};
@@ -25,6 +24,7 @@ use leasehold_model::leader::{ClusterOverview, Published};
 use leasehold_model::membership::{Beat, BeatAnswer, Join, Joined, Member, PresenceReport, Routing};
 use leasehold_model::message::ShardExplanation;
 use leasehold_model::plan::{Preview, Question};
+use leasehold_model::poison::abort_or_recover;
 use leasehold_model::problem::ObjectName;
 use leasehold_model::protocol::{Deregistration, Ending, Grant, Registration, Renewal};
 use leasehold_model::quota::{QuotaChange, ReservationRequest, ReservationState, ResourceName, ResourceStatus};
@@ -39,9 +39,9 @@ use leasehold_rpc::manager::{Manager, Pushes};
 use leasehold_rpc::routing::{LastRouting, Updates};
 use leasehold_rpc::witness::Witnesses;
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
-use tokio::sync::{Semaphore, SemaphorePermit, oneshot, watch};
+use tokio::sync::{Semaphore, SemaphorePermit, oneshot};
 
 /// How executors are reached.
 pub trait ExecutorLinks: Send + Sync + 'static {
@@ -53,14 +53,11 @@ pub trait ExecutorLinks: Send + Sync + 'static {
 pub const MAX_REGISTRATIONS: usize = 4096;
 const MAX_CRASHES: usize = 1024;
 
-/// Talks to the `Leader`. Cheap to clone; works from any thread.
+/// Talks to the `Leader`, and follows it when a failed leadership is replaced. Cheap to clone; works from any thread.
 #[derive(Clone)]
 pub struct ManagerHandle {
-    leader: Addr<Leader>,
-    published: watch::Receiver<Arc<Published>>,
+    current: Arc<CurrentLeader>,
     history: SharedHistory,
-    members: MembersReader,
-    feeds: Arc<RoutingFeeds>,
     registrations: Arc<Semaphore>,
     queue: RegistrationQueue,
     renewals: RenewalQueue,
@@ -69,19 +66,10 @@ pub struct ManagerHandle {
 }
 
 impl ManagerHandle {
-    pub(super) fn new(
-        leader: Addr<Leader>,
-        published: watch::Receiver<Arc<Published>>,
-        history: SharedHistory,
-        members: MembersReader,
-    ) -> Self {
-        let feeds = Arc::new(RoutingFeeds::new(published.clone(), members.clone()));
+    pub(super) fn new(access: LeaderAccess, history: SharedHistory) -> Self {
         Self {
-            leader,
-            published,
+            current: Arc::new(CurrentLeader::new(access)),
             history,
-            members,
-            feeds,
             registrations: Arc::new(Semaphore::new(MAX_REGISTRATIONS)),
             queue: RegistrationQueue::default(),
             renewals: RenewalQueue::default(),
@@ -89,10 +77,15 @@ impl ManagerHandle {
         }
     }
 
+    /// For the parent of the leaderships. It does not keep the leader running.
+    pub(super) fn downgrade(&self) -> Weak<CurrentLeader> {
+        Arc::downgrade(&self.current)
+    }
+
     /// The last committed state, as published.
     #[must_use]
     pub fn published(&self) -> Arc<Published> {
-        Arc::clone(&self.published.borrow())
+        self.current.get().published()
     }
 
     /// What has moved.
@@ -107,7 +100,7 @@ impl ManagerHandle {
     /// `NOT_LEADER` or `OVERLOADED`.
     pub async fn cluster_overview(&self) -> Result<ClusterOverview, CallError> {
         let Snapshot { view, wall_ms } = self.snapshot().await?;
-        let Recorded { history, is_loaded } = self.history.snapshot();
+        let Recorded { history, is_loaded, .. } = self.history.snapshot();
         let mut overview = blocking::if_large(self.executors(), move || view.overview(wall_ms, &history)).await;
         if !is_loaded {
             overview.status.block_restarts(LOADING);
@@ -125,41 +118,41 @@ impl ManagerHandle {
 
     async fn snapshot(&self) -> Result<Snapshot, CallError> {
         let _room = self.room()?;
-        self.leader.send(AskSnapshot).await.map_err(closed)
+        self.current.get().leader.send(AskSnapshot).await.map_err(closed)
     }
 
     /// Waits until the leader has answered, behind what waits for it already, or is over.
     pub(super) async fn is_there(&self) {
         // An error means that it has stopped, which its end tells.
-        let _ = self.leader.send(AreYouThere).await;
+        let _ = self.current.get().leader.send(AreYouThere).await;
     }
 
     /// Waits until the leader wants a standby to take its place. `false` if it ends without that.
     pub(super) async fn yields(&self) -> bool {
         let (election, told) = oneshot::channel();
-        self.leader.send(AwaitYield(election)).await.is_ok() && told.await.is_ok()
+        self.current.get().leader.send(AwaitYield(election)).await.is_ok() && told.await.is_ok()
     }
 
     /// Lets the lease of `executor` run on as if it had renewed, for a process that stands at a breakpoint.
     pub async fn vouch_for(&self, executor: ExecutorId) {
         // An error means that the leader has stopped, and then no lease lapses.
-        let _ = self.leader.send(Vouch(executor)).await;
+        let _ = self.current.get().leader.send(Vouch(executor)).await;
     }
 
     /// Ends the leadership once no write is in flight.
     pub async fn stop(&self) {
         // An error means that it has stopped already.
-        let _ = self.leader.send(Stop).await;
+        let _ = self.current.ask_to_end(LeadershipEnd::Stopped).leader.send(Stop).await;
     }
 
     /// Ends the leadership at once; a write in flight has an outcome that nobody here will know.
     pub fn abandon(&self, why: String) {
         // Dropped silently only when the leader is gone, which is what is asked for.
-        self.leader.do_send(Abandon(why));
+        self.current.ask_to_end(LeadershipEnd::Lost(why.clone())).leader.do_send(Abandon(why));
     }
 
     fn executors(&self) -> usize {
-        self.published.borrow().state.executors().len()
+        self.published().state.executors().len()
     }
 
     fn room(&self) -> Result<SemaphorePermit<'_>, Refusal> {
@@ -177,7 +170,7 @@ impl ManagerHandle {
         Leader: Handler<M>,
     {
         let (reply, answer) = oneshot::channel();
-        self.leader.try_send(message(reply)).map_err(|error| match error {
+        self.current.get().leader.try_send(message(reply)).map_err(|error| match error {
             SendError::Full(_) => mailbox_is_full(),
             SendError::Closed(_) => Refusal::NotLeader { leader: None },
         })?;
@@ -209,7 +202,7 @@ impl Manager for ManagerHandle {
 
     async fn renew(&self, renewal: Renewal) -> Result<Grant, CallError> {
         let (reply, answer) = oneshot::channel();
-        self.renewals.push(&self.leader, renewal, reply)?;
+        self.renewals.push(&self.current.get().leader, renewal, reply)?;
         answer.await.unwrap_or_else(unanswered)
     }
 
@@ -219,7 +212,7 @@ impl Manager for ManagerHandle {
 
     async fn follow_shards(&self, subscription: Subscription) -> Result<Pushes, CallError> {
         let _room = self.room()?;
-        Ok(self.leader.send(Follow(subscription)).await.map_err(closed)??)
+        Ok(self.current.get().leader.send(Follow(subscription)).await.map_err(closed)??)
     }
 
     async fn deregister(&self, deregistration: Deregistration) -> Result<(), CallError> {
@@ -227,7 +220,7 @@ impl Manager for ManagerHandle {
         let (executor, has_crashed) = (deregistration.executor, deregistration.ending != Ending::Stop);
         self.ask(|reply| Deregister(deregistration, reply)).await?;
         if has_crashed {
-            let mut crashes = self.crashes.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut crashes = self.crashes.lock().unwrap_or_else(abort_or_recover);
             crashes.push_front(executor);
             crashes.truncate(MAX_CRASHES);
         }
@@ -235,10 +228,11 @@ impl Manager for ManagerHandle {
     }
 
     async fn routing(&self) -> Result<Routing, CallError> {
-        let published = self.published();
+        let access = self.current.get();
+        let published = access.published();
         match &published.refusal {
             Some(refusal) if published.is_outranked || published.is_withheld => Err(refusal.clone().into()),
-            Some(_) | None => Ok(self.members.routing(&published)),
+            Some(_) | None => Ok(access.members.routing(&published)),
         }
     }
 
@@ -247,7 +241,11 @@ impl Manager for ManagerHandle {
     }
 
     async fn watch_routing(&self, pace: Pace) -> Result<Updates, CallError> {
-        self.published().refusal.clone().map_or_else(|| Ok(self.feeds.watch(pace)), |refusal| Err(refusal.into()))
+        let access = self.current.get();
+        match &access.published().refusal {
+            Some(refusal) => Err(refusal.clone().into()),
+            None => Ok(access.feeds.watch(pace)),
+        }
     }
 
     async fn join_gateway(&self, join: Join) -> Result<Joined, CallError> {
@@ -269,7 +267,8 @@ impl Manager for ManagerHandle {
     }
 
     async fn presence(&self, name: ExecutorName) -> Result<PresenceReport, CallError> {
-        Ok(self.members.presence(&self.published(), name))
+        let access = self.current.get();
+        Ok(access.members.presence(&access.published(), name))
     }
 
     async fn status(&self, detail: Detail) -> Result<ClusterStatus, CallError> {
@@ -294,7 +293,7 @@ impl Manager for ManagerHandle {
 
     async fn preview(&self, question: Question) -> Result<Preview, CallError> {
         let _room = self.room()?;
-        let previewer = self.leader.send(AskPreviewer).await.map_err(closed)?;
+        let previewer = self.current.get().leader.send(AskPreviewer).await.map_err(closed)?;
         Ok(blocking::if_large(self.executors(), move || previewer.answer(&question)).await?)
     }
 
@@ -303,7 +302,7 @@ impl Manager for ManagerHandle {
     }
 
     async fn list_crashes(&self) -> Result<Vec<ExecutorId>, CallError> {
-        Ok(self.crashes.lock().unwrap_or_else(PoisonError::into_inner).clone().into())
+        Ok(self.crashes.lock().unwrap_or_else(abort_or_recover).clone().into())
     }
 
     async fn retry_object(&self, object: ObjectName) -> Result<(), CallError> {
@@ -333,7 +332,7 @@ impl Manager for ManagerHandle {
 
     async fn quotas(&self, name: Option<ResourceName>) -> Result<Vec<ResourceStatus>, CallError> {
         let _room = self.room()?;
-        Ok(self.leader.send(AskQuotas(name)).await.map_err(closed)??)
+        Ok(self.current.get().leader.send(AskQuotas(name)).await.map_err(closed)??)
     }
 
     async fn change_quota(&self, change: QuotaChange) -> Result<(), CallError> {
@@ -347,7 +346,7 @@ impl Manager for ManagerHandle {
 
     async fn explain(&self, shard: ShardId) -> Result<ShardExplanation, CallError> {
         let _room = self.room()?;
-        Ok(self.leader.send(Explain(shard)).await.map_err(closed)??)
+        Ok(self.current.get().leader.send(Explain(shard)).await.map_err(closed)??)
     }
 
     async fn set_draining(&self, name: ExecutorName, draining: bool, by: Option<String>) -> Result<(), CallError> {

@@ -18,9 +18,22 @@ pub(super) struct Recorded {
     pub history: History,
     /// Whether it includes what earlier leaders stored.
     pub is_loaded: bool,
+    /// Added to the version of `history`, which each leadership counts from zero.
+    earlier_versions: u64,
 }
 
-/// The history of one leadership, for any thread. Cheap to clone.
+impl Recorded {
+    fn version(&self) -> u64 {
+        self.earlier_versions + self.history.version()
+    }
+
+    /// Forgets all entries, for a new leadership that reads them from the store.
+    pub fn begin_again(&mut self) {
+        *self = Self { earlier_versions: self.version() + 1, ..Self::default() };
+    }
+}
+
+/// The history of a manager, for any thread. Cheap to clone.
 #[derive(Debug, Clone)]
 pub struct SharedHistory(pub(super) watch::Receiver<Recorded>);
 
@@ -32,13 +45,13 @@ impl SharedHistory {
     /// Rises whenever an entry changes.
     #[must_use]
     pub fn version(&self) -> u64 {
-        self.0.borrow().history.version()
+        self.0.borrow().version()
     }
 
     /// All entries, oldest first; `None` until the stored ones have been read.
     #[must_use]
     pub fn entries(&self) -> Option<Vec<Arc<Entry>>> {
-        let Recorded { history, is_loaded } = self.snapshot();
+        let Recorded { history, is_loaded, .. } = self.snapshot();
         is_loaded.then(|| history.entries().cloned().collect())
     }
 

@@ -1,9 +1,9 @@
 //! `Leader`: owns the rebalance timer, lease deadlines and passes; decides by `leasehold_model::leader`.
 //!
-//! Spawned by [`super::start`], one per leadership. Turns messages into events, calls `step`, performs the effects: commits
+//! Each leadership has one. Turns messages into events, calls `step`, performs the effects: commits
 //! and confirmations go to `Persistence`, sets to one `ExecutorSession` per executor, answers to whoever waits.
-//! It does no I/O of its own. It does not limp on: when its core ends the leadership, or when it stops for another
-//! reason, `ended` says so and the process (local mode) exits. A panic here is fail-stop (docs/internals/decisions/0002).
+//! It does no I/O of its own. When its core ends the leadership, it publishes the reason and stops. When it panics, its
+//! leadership is replaced.
 
 pub(super) mod departures;
 pub(super) mod membership;
@@ -17,6 +17,7 @@ mod unproven;
 pub(super) mod vouching;
 
 use super::Settings;
+use super::current_leader::LeaderAccess;
 use super::executor_session::PushAnswered;
 use super::followers::Followers;
 use super::handle::ExecutorLinks;
@@ -134,6 +135,15 @@ pub enum LeadershipEnd {
     Lost(String),
 }
 
+impl LeadershipEnd {
+    pub(super) fn log(&self) {
+        match self {
+            Self::Stopped => tracing::info!("the leadership was given up"),
+            Self::Lost(why) => tracing::error!(why, "the leadership is over"),
+        }
+    }
+}
+
 enum ReplyTo {
     Register(Place, GrantReply),
     Renew(GrantReply),
@@ -156,7 +166,7 @@ pub struct Leader {
     followers: Followers,
     unproven: Unproven,
     polling: polling::Polling,
-    pub(super) members: MembersReader,
+    members: MembersReader,
     replies: HashMap<RequestId, ReplyTo>,
     next_request: u64,
     published: watch::Sender<Arc<Published>>,
@@ -168,18 +178,22 @@ pub struct Leader {
     failed_passes: Throttle,
 }
 
-/// What a [`Leader`] comes with: itself, what it publishes, and its end.
-pub type NewLeader = (Leader, watch::Receiver<Arc<Published>>, watch::Receiver<Option<LeadershipEnd>>);
+/// A [`Leader`]'s links to the rest of its leadership.
+pub(super) struct Links {
+    pub persistence: Addr<Persistence>,
+    /// Where the leader publishes why it has ended.
+    pub ended: watch::Sender<Option<LeadershipEnd>>,
+}
 
 impl Leader {
     /// Takes over `state` in the name of `manager`; effects are performed once it is started.
-    pub fn new(
+    pub(super) fn new(
         settings: Settings,
         manager: ManagerId,
         state: Arc<ClusterState>,
-        persistence: Addr<Persistence>,
+        links: Links,
         with: super::ManagerContext,
-    ) -> NewLeader {
+    ) -> Self {
         let mut takeover = Vec::new();
         let (now, wall_ms) = (with.clock.now(), with.clock.wall_ms());
         let (calendar, grace) =
@@ -189,12 +203,11 @@ impl Leader {
         core.step(now, Event::Utc(wall_ms), &mut takeover);
         core.step(now, Event::ConfigureQuotas(settings.quotas), &mut takeover);
         let unproven = with.proven.as_ref().map(|proven| Unproven::of(&state, proven)).unwrap_or_default();
-        let (published, publications) = watch::channel(unproven.restrict(core.published(state)));
-        let (ended, end) = watch::channel(None);
-        let leader = Self {
+        let published = watch::Sender::new(unproven.restrict(core.published(state)));
+        Self {
             core,
             takeover,
-            persistence,
+            persistence: links.persistence,
             links: with.links,
             clock: with.clock,
             push_deadline: settings.push_deadline,
@@ -206,13 +219,17 @@ impl Leader {
             replies: HashMap::new(),
             next_request: 0,
             published,
-            ended,
+            ended: links.ended,
             timer: None,
             quota_gauges: None,
             metrics: with.metrics,
             failed_passes: Throttle::default(),
-        };
-        (leader, publications, end)
+        }
+    }
+
+    /// What a handle needs to use this leader, which runs at `address`.
+    pub(super) fn access(&self, address: Addr<Self>) -> LeaderAccess {
+        LeaderAccess::new(address, self.published.subscribe(), self.members.clone())
     }
 
     fn request(&mut self, reply: ReplyTo) -> RequestId {
@@ -222,10 +239,10 @@ impl Leader {
         request
     }
 
-    /// Takes one step. Without `Persistence` nothing can be decided any more: half a manager is worse than none.
+    /// Takes one step. Once `Persistence` has failed it decides nothing, and the leadership is about to stop it.
     fn step(&mut self, event: Event, ctx: &mut Context<Self>) {
         if !self.persistence.connected() {
-            return self.end(LeadershipEnd::Lost("the actor that writes to the store is gone".to_owned()), ctx);
+            return;
         }
         let mut out = Vec::new();
         self.core.step(self.clock.now(), event, &mut out);
@@ -260,7 +277,7 @@ impl Leader {
                     let outcome = if self.stream(push) { "streamed" } else { "no_stream" };
                     self.metrics.pushed(outcome);
                 }
-                Effect::Push(push) => self.deliver(push, ctx),
+                Effect::Push(push) => self.sessions.deliver(push),
                 Effect::Hint(push) => {
                     self.metrics.quotas().hinted();
                     self.prompt(push, ctx);
@@ -345,10 +362,7 @@ impl Leader {
     }
 
     fn end(&mut self, end: LeadershipEnd, ctx: &mut Context<Self>) {
-        match &end {
-            LeadershipEnd::Stopped => tracing::info!("the leadership was given up"),
-            LeadershipEnd::Lost(why) => tracing::error!(why, "the leadership is over"),
-        }
+        end.log();
         self.metrics.leads(false);
         self.ended.send_if_modified(|known| known.is_none().then(|| *known = Some(end)).is_some());
         ctx.stop();
@@ -389,12 +403,6 @@ impl Actor for Leader {
         self.metrics.leads(true);
         let takeover = std::mem::take(&mut self.takeover);
         self.perform(takeover, ctx);
-    }
-
-    fn stopped(&mut self, _: &mut Self::Context) {
-        self.sessions.close_all();
-        let unexplained = || LeadershipEnd::Lost("the leader stopped without a reason".to_owned());
-        self.ended.send_if_modified(|known| known.is_none().then(|| *known = Some(unexplained())).is_some());
     }
 }
 
@@ -504,6 +512,7 @@ impl Handler<Confirmed> for Leader {
 impl Handler<PushAnswered> for Leader {
     type Result = ();
     fn handle(&mut self, PushAnswered { executor, claim }: PushAnswered, ctx: &mut Self::Context) {
+        self.sessions.succeeded(executor);
         self.step(Event::PushAnswered { executor, claim }, ctx);
     }
 }

@@ -1,9 +1,10 @@
 //! `leasehold_is_leader`, judged when it is read: a process that wakes after its leadership's deadline says 0 before any of its actors has run.
 
 use super::gate::Gate;
+use leasehold_model::poison::abort_or_recover;
 use prometheus_client::encoding::{EncodeMetric, MetricEncoder};
 use prometheus_client::metrics::MetricType;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 /// 1 while the `Leader` runs and its gate, if it has one, is open. Clones are the same gauge.
 #[derive(Debug, Clone, Default)]
@@ -18,7 +19,7 @@ struct State {
 
 impl LeaderGauge {
     fn state(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock().unwrap_or_else(abort_or_recover)
     }
 
     pub fn set_running(&self, running: bool) {

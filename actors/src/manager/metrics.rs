@@ -6,6 +6,7 @@ use super::member_metrics::MemberMetrics;
 use super::not_served::NotServed;
 use super::problem_metrics::ProblemMetrics;
 use super::quota_metrics::QuotaMetrics;
+use crate::supervision::{Kind, RestartCounter};
 use leasehold_model::command::{Changes, Move};
 use leasehold_model::problem::ProblemStatus;
 use leasehold_model::state::ClusterState;
@@ -70,6 +71,7 @@ struct Metrics {
     commit_seconds: Histogram,
     confirmations: Counter,
     passes: Family<Outcome, Counter>,
+    restarts: RestartCounter,
 }
 
 impl ManagerMetrics {
@@ -105,6 +107,7 @@ impl ManagerMetrics {
             commit_seconds: Histogram::new(exponential_buckets(0.000_25, 2.0, 16)),
             confirmations: Counter::default(),
             passes: Family::default(),
+            restarts: RestartCounter::default(),
         };
         let m = metrics.clone();
         registry.register("leasehold_is_leader", "1 while this process leads", m.is_leader);
@@ -134,6 +137,7 @@ impl ManagerMetrics {
         registry.register_with_unit("leasehold_commit", "Time of one write", Unit::Seconds, m.commit_seconds);
         registry.register("leasehold_leadership_confirmations", "Checks that this process leads", m.confirmations);
         registry.register("leasehold_passes", "Passes by outcome", m.passes);
+        m.restarts.register(registry, &[Kind::Leader, Kind::Persistence, Kind::ExecutorSession]);
         Self(Arc::new(metrics))
     }
 
@@ -211,6 +215,10 @@ impl ManagerMetrics {
 
     pub(super) fn quotas(&self) -> &QuotaMetrics {
         &self.0.quotas
+    }
+
+    pub(super) fn restarted(&self, kind: Kind) {
+        self.0.restarts.of(kind).inc();
     }
 
     pub(super) fn mismatch(&self) {

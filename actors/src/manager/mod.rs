@@ -6,6 +6,7 @@
 //! [`ManagerFront`] is what the network side talks to.
 
 mod compat;
+mod current_leader;
 mod election;
 mod election_metrics;
 mod executor_session;
@@ -16,6 +17,7 @@ mod handle;
 mod history;
 mod leader;
 mod leader_gauge;
+mod leadership;
 mod live_managers;
 mod member_metrics;
 mod members;
@@ -42,6 +44,7 @@ pub use gate::Gate;
 pub use handle::{ExecutorLinks, ManagerHandle};
 pub use history::SharedHistory;
 pub use leader::{Leader, LeadershipEnd, Stop};
+pub use leadership::start;
 pub use metrics::ManagerMetrics;
 pub use peers::Peers;
 pub use persistence::Persistence;
@@ -53,13 +56,9 @@ pub use witness::Witness;
 pub use LeaderStatus as Standing;
 
 use crate::clock::SharedClock;
-use actix::{Actor, Addr, Context};
 use leasehold_model::leader as core;
 use leasehold_model::quota::Definitions;
-use leasehold_model::timeline::ServerTimeline;
-use leasehold_model::{ClusterName, ManagerId, ShardCount};
-use leasehold_persistence::StateStore;
-use leasehold_persistence::cluster::Error as StoreError;
+use leasehold_model::{ClusterName, ShardCount};
 use leasehold_rpc::witness::Witnesses;
 use std::sync::Arc;
 use std::time::Duration;
@@ -85,11 +84,11 @@ pub struct Settings {
 /// The capacity of the `Leader`'s mailbox, and of its queue of renewals.
 pub const LEADER_MAILBOX: usize = 65_536;
 
-/// Everything of one leadership that others may use.
+/// Everything of a manager that runs alone that others may use.
 pub struct Running {
     /// The network side's way in.
     pub handle: ManagerHandle,
-    /// Becomes `Some` when the leadership has ended, with the reason.
+    /// Becomes `Some` when the manager leads no more, with the reason. A leadership that is replaced does not count.
     pub ended: watch::Receiver<Option<LeadershipEnd>>,
 }
 
@@ -106,43 +105,4 @@ pub struct ManagerContext {
     pub clock: SharedClock,
     /// Counters.
     pub metrics: ManagerMetrics,
-}
-
-/// Reads the state, takes over (R39) and starts the actors on the current `LocalSet`.
-///
-/// # Errors
-/// What the store said: it belongs to somebody else, is corrupt, or was written with another shard count.
-pub async fn start(
-    settings: Settings,
-    store: Arc<dyn StateStore>,
-    with: ManagerContext,
-) -> Result<Running, StoreError> {
-    let state = store.load(&settings.cluster, settings.shard_count).await?;
-    let system = store.system();
-    let timeline = store.timeline().await?.map(|number| ServerTimeline { system, number });
-    let state = Arc::new(state.read_from_server(timeline));
-    let manager = ManagerId(uuid::Uuid::new_v4());
-    tracing::info!(
-        manager = %manager,
-        cluster = %state.cluster,
-        shard_count = state.shard_count.get(),
-        revision = state.revision.0,
-        executors = state.executors().len(),
-        "took over the store"
-    );
-    let persistence = Persistence::new(store, Arc::clone(&state), settings.store_patience, &with);
-    let history = persistence.history();
-    let persistence = roomy(LEADER_MAILBOX, persistence);
-    let (actor, published, ended) = Leader::new(settings, manager, state, persistence, with);
-    let members = actor.members.clone();
-    let handle = ManagerHandle::new(roomy(LEADER_MAILBOX, actor), published, history, members);
-    Ok(Running { handle, ended })
-}
-
-/// Starts an actor whose mailbox has `capacity` from its first message on; set in `started` it would come too late.
-fn roomy<A: Actor<Context = Context<A>>>(capacity: usize, actor: A) -> Addr<A> {
-    A::create(|ctx| {
-        ctx.set_mailbox_capacity(capacity);
-        actor
-    })
 }

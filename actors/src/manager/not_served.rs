@@ -1,10 +1,11 @@
 //! The counter of seconds not served, by the executor that lost the shards.
 
+use leasehold_model::poison::abort_or_recover;
 use leasehold_model::{ExecutorName, Tick};
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 /// The most series. The one that rose longest ago makes room.
@@ -22,7 +23,7 @@ impl NotServed {
     /// Counts a `gap` that ends `now`, except where it overlaps the last one.
     pub(super) fn add(&self, executor: ExecutorName, now: Tick, gap: Duration) {
         let label = [("executor", String::from(executor))];
-        let mut counted_until = self.counted_until.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut counted_until = self.counted_until.lock().unwrap_or_else(abort_or_recover);
         let new = counted_until.insert(label.clone(), now).map_or(gap, |until| gap.min(now.since(until)));
         self.seconds.get_or_create(&label).inc_by(new.as_secs_f64());
         if counted_until.len() > MAX_NAMES

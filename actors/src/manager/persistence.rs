@@ -1,6 +1,6 @@
 //! `Persistence`: owns the committed state and the history; all writes, one compare-and-swap at a time, grouped.
 //!
-//! Spawned by [`super::start`], one per leadership. While one write is in flight, commands collect; the next write carries all of them in arrival
+//! Each leadership has one. While one write is in flight, commands collect; the next write carries all of them in arrival
 //! order. Everyone is answered after their write is known. A write whose outcome is unknown is looked up by its tag, never guessed. Who is written
 //! together and who is told what is decided by [`leasehold_model::commits`]. It does not limp on: when the store turns out to be somebody else's, or
 //! an outcome cannot be learnt within the patience, it answers `Lost` to everybody from then on and the leadership ends. Its queue is bounded by what
@@ -93,10 +93,11 @@ pub struct Persistence {
 impl Persistence {
     /// Writes to `store`, which is at `committed`. `patience` bounds a write with its look-ups, and a confirmation with its retries.
     #[must_use]
-    pub fn new(
+    pub(super) fn new(
         store: Arc<dyn StateStore>,
         committed: Arc<ClusterState>,
         patience: Duration,
+        recorded: tokio::sync::watch::Sender<Recorded>,
         with: &super::ManagerContext,
     ) -> Self {
         let idle = tokio::sync::watch::Sender::new(true);
@@ -112,7 +113,7 @@ impl Persistence {
             compacting: false,
             failed_compactions: Throttle::default(),
             recorder: Recorder::default(),
-            recorded: tokio::sync::watch::Sender::default(),
+            recorded,
         }
     }
 
@@ -262,7 +263,7 @@ async fn answered<F: Future>(until: &mut Instant, patience: Duration, answer: F)
 }
 
 /// Asks until there is an answer; a fatal error or the end of the time is the reason returned.
-async fn retry<T, F>(mut until: Instant, patience: Duration, mut ask: impl FnMut() -> F) -> Result<T, String>
+pub(super) async fn retry<T, F>(mut until: Instant, patience: Duration, mut ask: impl FnMut() -> F) -> Result<T, String>
 where
     F: Future<Output = Result<T, Error>>,
 {

@@ -1,13 +1,14 @@
 //! The problems that `status` lists, as a metric (U9). That list is bounded, and so are the series.
 
 use crate::labels::shows_keys;
+use leasehold_model::poison::abort_or_recover;
 use leasehold_model::problem::ProblemStatus;
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
 /// A problem that concerns no object has an empty kind and key.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, EncodeLabelSet)]
@@ -38,7 +39,7 @@ impl ProblemMetrics {
             let key = if shows_keys() { key } else { String::new() };
             *counts.entry(Labels { sort: problem.what.clone(), kind, key }).or_default() += 1;
         }
-        let mut shown = self.shown.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut shown = self.shown.lock().unwrap_or_else(abort_or_recover);
         counts.iter().for_each(|(labels, count)| _ = self.gauges.get_or_create(labels).set(*count));
         shown.keys().filter(|labels| !counts.contains_key(labels)).for_each(|labels| _ = self.gauges.remove(labels));
         *shown = counts;

@@ -1,11 +1,12 @@
 //! The leader's view of quotas. Names are listed in docs/reference/metrics.md.
 
+use leasehold_model::poison::abort_or_recover;
 use leasehold_model::quota::{ResourceName, ResourceStatus};
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
 type Labels = [(&'static str, String); 2];
 type Reading = fn(&ResourceStatus) -> u64;
@@ -47,7 +48,7 @@ impl QuotaMetrics {
     /// Shows these resources and no others.
     pub fn show(&self, resources: &[ResourceStatus]) {
         let names: Vec<_> = resources.iter().map(|it| it.name.clone()).collect();
-        let mut shown = self.shown.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut shown = self.shown.lock().unwrap_or_else(abort_or_recover);
         for (state, read) in STATES {
             for gone in shown.iter().filter(|name| !names.contains(name)) {
                 self.units.remove(&labels(gone, state));

@@ -4,8 +4,9 @@
 //! callers wait for long, it is not made longer. The last of them would time out, and the work done for them would be wasted.
 
 use leasehold_model::error::Refusal;
+use leasehold_model::poison::abort_or_recover;
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -45,7 +46,7 @@ impl RegistrationQueue {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock().unwrap_or_else(abort_or_recover)
     }
 }
 

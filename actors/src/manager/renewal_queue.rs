@@ -4,8 +4,9 @@ use super::LEADER_MAILBOX;
 use super::leader::{GrantReply, Leader};
 use actix::prelude::*;
 use leasehold_model::error::Refusal;
+use leasehold_model::poison::abort_or_recover;
 use leasehold_model::protocol::Renewal;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 type Queued = Vec<(Renewal, GrantReply)>;
 
@@ -35,7 +36,7 @@ impl RenewalQueue {
     }
 
     fn lock(&self) -> MutexGuard<'_, Queued> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock().unwrap_or_else(abort_or_recover)
     }
 }
 

@@ -7,9 +7,10 @@ use super::members::MembersReader;
 use futures::{StreamExt, stream};
 use leasehold_model::Revision;
 use leasehold_model::leader::Published;
+use leasehold_model::poison::abort_or_recover;
 use leasehold_model::routing::{Pace, Update};
 use leasehold_rpc::routing::{SharedUpdate, Updates};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::time::Duration;
 use tokio::sync::broadcast::{self, error::RecvError};
 use tokio::sync::watch;
@@ -153,5 +154,5 @@ fn failures(pace: Pace, published: &Published, since: Revision) -> Option<Shared
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+    mutex.lock().unwrap_or_else(abort_or_recover)
 }

@@ -1,30 +1,43 @@
 //! Where the actors of a leadership run: beside the election, or on a thread that the election is not to wait for (R45).
 
-use super::{ManagerContext, Running, Settings, start};
-use leasehold_persistence::StateStore;
+use super::handle::ManagerHandle;
+use super::leadership::{LeadershipParts, Outcome};
+use crate::supervision::Failure;
 use leasehold_persistence::cluster::Error as StoreError;
-use std::sync::Arc;
 use tokio::sync::{mpsc, oneshot};
+use tokio::task::JoinHandle;
 
 /// Starts the actors of leaderships. Cheap to clone.
 #[derive(Clone)]
 pub struct Stage(Option<mpsc::Sender<Opening>>);
 
+/// A leadership that an election has won, and whose actors run.
+pub(super) struct RunningTerm {
+    pub handle: ManagerHandle,
+    pub outcome: JoinHandle<Outcome>,
+}
+
+/// Why a leadership did not start.
+pub(super) enum NotStarted {
+    /// The state was not loaded.
+    Store(StoreError),
+    /// An actor panicked as it was built.
+    Actor(Failure),
+}
+
 /// A leadership to be started.
 struct Opening {
-    settings: Settings,
-    store: Arc<dyn StateStore>,
-    with: ManagerContext,
-    reply: oneshot::Sender<Result<Unclaimed, StoreError>>,
+    parts: LeadershipParts,
+    reply: oneshot::Sender<Result<Unclaimed, NotStarted>>,
 }
 
 /// A leadership that was started; it ends if nobody takes it.
-struct Unclaimed(Option<Running>);
+struct Unclaimed(Option<RunningTerm>);
 
 impl Drop for Unclaimed {
     fn drop(&mut self) {
-        if let Some(running) = self.0.take() {
-            running.handle.abandon("nobody waited for it any more when it was ready".to_owned());
+        if let Some(term) = self.0.take() {
+            term.handle.abandon("nobody waited for it any more when it was ready".to_owned());
         }
     }
 }
@@ -49,31 +62,34 @@ impl Stage {
         Self(Some(openings))
     }
 
-    /// As [`start`]. Dropped before it ends, it leaves nothing that runs.
-    pub(super) async fn start(
-        self,
-        settings: Settings,
-        store: Arc<dyn StateStore>,
-        with: ManagerContext,
-    ) -> Result<Running, StoreError> {
-        let Some(openings) = self.0 else { return start(settings, store, with).await };
-        let gone = || StoreError::Unavailable("the thread of the manager's actors is gone".to_owned());
+    /// Loads the state and starts the actors. Dropped before it ends, it leaves nothing that runs.
+    pub(super) async fn start(self, parts: LeadershipParts) -> Result<RunningTerm, NotStarted> {
+        let Some(openings) = self.0 else { return start_here(parts).await };
+
+        let gone =
+            || NotStarted::Store(StoreError::Unavailable("the thread of the manager's actors is gone".to_owned()));
         let (reply, started) = oneshot::channel();
-        openings.send(Opening { settings, store, with, reply }).await.map_err(|_| gone())?;
+        openings.send(Opening { parts, reply }).await.map_err(|_| gone())?;
         let mut unclaimed = started.await.map_err(|_| gone())??;
         unclaimed.0.take().ok_or_else(gone)
     }
 }
 
+async fn start_here(parts: LeadershipParts) -> Result<RunningTerm, NotStarted> {
+    let state = parts.load().await.map_err(NotStarted::Store)?;
+    let started = parts.start_actors(state).map_err(NotStarted::Actor)?;
+    Ok(RunningTerm { handle: parts.handle(started.access), outcome: started.outcome })
+}
+
 impl Opening {
     async fn open(self) {
-        let Self { settings, store, with, mut reply } = self;
+        let Self { parts, mut reply } = self;
         let started = tokio::select! {
-            started = start(settings, store, with) => started,
+            started = start_here(parts) => started,
             // Whoever asked has stopped waiting: the load is not wanted any more.
             () = reply.closed() => return,
         };
         // What nobody takes ends as it is dropped.
-        let _ = reply.send(started.map(|running| Unclaimed(Some(running))));
+        let _ = reply.send(started.map(|term| Unclaimed(Some(term))));
     }
 }

@@ -8,6 +8,7 @@ use futures::{StreamExt, future};
 use leasehold_model::backoff::Backoff;
 use leasehold_model::error::CallError;
 use leasehold_model::membership::Routing;
+use leasehold_model::poison::abort_or_recover;
 use leasehold_model::routing::Pace;
 use leasehold_model::{Address, ClusterName};
 use leasehold_rpc::channel::Dialer;
@@ -15,7 +16,7 @@ use leasehold_rpc::manager::Manager;
 use leasehold_rpc::managers::Managers;
 use leasehold_rpc::routing::{LastRouting, tables};
 use std::convert::Infallible;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
@@ -32,7 +33,7 @@ pub struct KeptTable(Arc<Mutex<Option<(LastRouting, Instant)>>>);
 
 impl KeptTable {
     pub(super) fn get(&self) -> Option<LastRouting> {
-        let (last, since) = self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()?;
+        let (last, since) = self.0.lock().unwrap_or_else(abort_or_recover).clone()?;
         Some(LastRouting { age: last.age.saturating_add(since.elapsed()), ..last })
     }
 }
@@ -130,7 +131,7 @@ impl TableKeeper {
     fn keep(&self, routing: Routing, age: Duration) {
         if routing.table.cluster == self.cluster {
             let kept = (LastRouting { routing, age }, Instant::now());
-            *self.table.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(kept);
+            *self.table.0.lock().unwrap_or_else(abort_or_recover) = Some(kept);
         }
     }
 }

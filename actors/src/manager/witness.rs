@@ -7,6 +7,7 @@ use crate::lease_key::key_hash;
 use async_trait::async_trait;
 use futures::future::join_all;
 use leasehold_model::error::{CallError, Refusal};
+use leasehold_model::poison::abort_or_recover;
 use leasehold_model::witness::{self, ExtensionAnswer, ExtensionRequest, Poll, PollAnswer, RidingThrough};
 use leasehold_model::{Address, Tick};
 use leasehold_rpc::witness::Witnesses;
@@ -17,7 +18,7 @@ use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::ConstGauge;
 use prometheus_client::registry::Registry;
 use std::fmt;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use tokio::sync::watch;
 
 /// See the module. Clones are the same witness.
@@ -74,7 +75,7 @@ impl Witness {
 
     /// Answers nobody any more. Call it before the port is closed: open connections outlast that, and a successor may bind it.
     pub fn stop(&self) {
-        self.core.lock().unwrap_or_else(PoisonError::into_inner).take();
+        self.core.lock().unwrap_or_else(abort_or_recover).take();
     }
 
     /// The executors whose leases it has extended lately.
@@ -88,7 +89,7 @@ impl Witness {
         &self,
         work: impl FnOnce(&mut witness::Witness, Tick) -> Result<T, Refusal>,
     ) -> Result<T, CallError> {
-        let mut core = self.core.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut core = self.core.lock().unwrap_or_else(abort_or_recover);
         let core = core.as_mut().ok_or_else(|| CallError::Unreachable("this manager is stopping".to_owned()))?;
         Ok(work(core, self.clock.now())?)
     }

@@ -4,10 +4,11 @@ use super::lane::{Lane, MAX_LOAN};
 use super::metrics::Counters;
 use crate::clock::SharedClock;
 use leasehold_model::Tick;
+use leasehold_model::poison::abort_or_recover;
 use leasehold_model::quota::ResourceName;
 use leasehold_model::quota::account::{Account, Accounts, Loan, QuotaError, Ticket, WaitId};
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use tokio::sync::{Notify, oneshot};
 
 /// The outcome of a reservation that waited.
@@ -120,7 +121,7 @@ impl Shared {
 
     /// Reads the clock under the lock, so that the accounts never see time go back.
     pub(super) fn lock(&self) -> (MutexGuard<'_, State>, Tick) {
-        (self.state.lock().unwrap_or_else(PoisonError::into_inner), self.clock.now())
+        (self.state.lock().unwrap_or_else(abort_or_recover), self.clock.now())
     }
 
     /// Runs `change` with every loan repaid. Then wakes whom it concerns.

@@ -5,11 +5,12 @@ use super::{QuotaKeeper, Quotas};
 use crate::clock::VirtualClock;
 use futures::StreamExt;
 use leasehold_model::lease::Allowance;
+use leasehold_model::poison::abort_or_recover;
 use leasehold_model::quota::account::Receipt;
 use leasehold_model::quota::{Allotment, Catalog, Definition, Limit, QuotaGrant, ResourceName, Share, Supply, Usage};
 use leasehold_model::{GrantSeq, ManagerId, Tick};
 use std::fmt;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use tokio::task::JoinHandle;
 
 /// Grants every limit in full to one process. It runs on tokio's clock, which may be paused. Capacities do not renew.
@@ -127,7 +128,7 @@ fn whole(limit: Limit, usage: &Usage, is_new: bool) -> Allotment {
 }
 
 fn lock(granter: &Mutex<Granter>) -> MutexGuard<'_, Granter> {
-    granter.lock().unwrap_or_else(PoisonError::into_inner)
+    granter.lock().unwrap_or_else(abort_or_recover)
 }
 
 impl Drop for TestManager {

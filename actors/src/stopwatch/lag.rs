@@ -1,6 +1,7 @@
 //! How long the runtime has been too busy to run a timer.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use leasehold_model::poison::abort_or_recover;
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 use tokio::time::{Instant, sleep_until};
 
@@ -34,7 +35,7 @@ impl Lag {
     }
 
     fn lock(&self) -> MutexGuard<'_, (Duration, Instant)> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock().unwrap_or_else(abort_or_recover)
     }
 }
 

@@ -12,9 +12,10 @@
 mod lag;
 
 use lag::Lag;
+use leasehold_model::poison::abort_or_recover;
 use std::fmt;
 use std::pin::pin;
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 use tokio::sync::Notify;
 
@@ -51,7 +52,7 @@ impl Stopwatches {
     }
 
     fn lag(&self) -> Arc<Lag> {
-        let mut known = self.lag.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = self.lag.lock().unwrap_or_else(abort_or_recover);
         let lag = known.upgrade().unwrap_or_else(Lag::start);
         *known = Arc::downgrade(&lag);
         lag
@@ -91,7 +92,7 @@ impl Stopwatch {
 
     /// Counts the time up to now, and then applies `change`.
     fn update<T>(&self, change: impl FnOnce(&mut State) -> T) -> T {
-        let state = &mut *self.0.state.lock().unwrap_or_else(PoisonError::into_inner);
+        let state = &mut *self.0.state.lock().unwrap_or_else(abort_or_recover);
         let now = (self.0.all.clock.uptime(), state.lag.as_ref().map_or(Duration::ZERO, |it| it.total()));
         let (passed, lag) = (now.0.saturating_sub(state.counted.0), now.1.saturating_sub(state.counted.1));
         if state.is_computing {

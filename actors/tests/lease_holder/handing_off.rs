@@ -8,6 +8,8 @@ use leasehold_actors::holder::lease_metrics::LeaseMetrics;
 use leasehold_actors::holder::message::{Assign, CurrentLife};
 use leasehold_actors::lease_key::key_hash;
 use leasehold_actors::quotas::{Quotas, QuotasExt};
+use leasehold_actors::supervision::planted::plant;
+use leasehold_actors::supervision::{Kind, spawn_vital};
 use leasehold_agents::agent::Surroundings;
 use leasehold_agents::agent_host::{AgentHost, HostLimits, HostParts, HostQueue, Invoke};
 use leasehold_agents::agent_type::{AgentState, AgentType, AgentTypes, Decision, Unreadable};
@@ -102,14 +104,15 @@ impl Executor {
             metrics: ExecutorMetrics::default(),
             pulse,
         };
-        unstarted.run(AgentHost::new(HostParts {
+        let agent_host = AgentHost::new(HostParts {
             name: ExecutorName::new("a").unwrap(),
             life: current,
             around,
             types: AgentTypes::new([Arc::new(Notes) as Arc<dyn AgentType>]),
             fenced: holder.clone().recipient(),
             limits,
-        }));
+        });
+        spawn_vital(Kind::AgentHost, unstarted, agent_host);
         tokio::time::sleep(secs(1)).await;
         Self { holder, host, manager, fence, clock, store }
     }
@@ -196,4 +199,21 @@ async fn a_shard_that_comes_back_while_others_of_its_sweep_drain_is_served_and_c
         assert_eq!(executor.claims(seen), [vec![2], vec![]]);
     })
     .await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn h1_a_failed_lease_holder_or_agent_host_closes_the_fence_and_is_not_restarted() {
+    for kind in [Kind::LeaseHolder, Kind::AgentHost] {
+        local(async {
+            let executor = Executor::holding(&[(0, 1)]).await;
+            executor.invoke(0, "a").await.unwrap().unwrap();
+
+            assert!(plant(kind));
+            tokio::time::sleep(secs(2)).await;
+
+            assert!(executor.fence.admit(executor.clock.now(), ShardId(0)).is_err());
+            assert!(!plant(kind), "no {kind:?} runs");
+        })
+        .await;
+    }
 }

@@ -12,6 +12,7 @@ mod membership;
 mod own_thread;
 mod quotas;
 mod records;
+mod restarts;
 mod routing;
 mod spending;
 mod standing_still;

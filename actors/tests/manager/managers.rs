@@ -1,7 +1,7 @@
 //! Several manager processes on one election in memory, on paused time.
 
 use crate::world::{Network, Scripted, settings};
-use actix::{Actor, Addr};
+use actix::Addr;
 use leasehold_actors::clock::VirtualClock;
 use leasehold_actors::manager::{
     Election, ElectionEnd, ElectionMetrics, ElectionParts, LeaderStatus, ManagerContext, ManagerFront, ManagerMetrics,
@@ -61,7 +61,7 @@ impl Manager {
         };
         let (actor, standing, ended) = Election::new(parts);
         let front = ManagerFront::new(standing.clone());
-        Self { way, front, standing, ended, clock, address, registry, election: actor.start() }
+        Self { way, front, standing, ended, clock, address, registry, election: actor.launch() }
     }
 
     pub fn leads(&self) -> bool {

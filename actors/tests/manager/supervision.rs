@@ -1,9 +1,9 @@
-//! What the death of an actor means where no panic hook aborts the process (a library user's process).
+//! What callers hear of a leadership that fails or stops under them.
 
-use crate::world::{Pushes, Scripted, World, local, refused, settings};
+use crate::world::{Scripted, World, local, refused, settings};
 use async_trait::async_trait;
 use leasehold_actors::clock::VirtualClock;
-use leasehold_actors::manager::{ExecutorLinks, LeadershipEnd, ManagerContext, ManagerMetrics, start};
+use leasehold_actors::manager::{ExecutorLinks, ManagerContext, ManagerMetrics, start};
 use leasehold_model::error::{CallError, Refusal};
 use leasehold_model::state::ClusterState;
 use leasehold_model::status::Detail;
@@ -18,30 +18,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
-
-/// A dead session is replaced when there is something to deliver; until then renewals carry the set.
-#[tokio::test(start_paused = true)]
-async fn a_session_that_died_is_begun_anew_with_the_newest_set() {
-    local(async {
-        let w = World::new(8).await;
-        let (a, b) = (Scripted::new(1), Scripted::new(2));
-        w.join(&[&a]).await;
-        a.pushes(Pushes::Panic);
-        w.place(&b);
-        b.register(&w.manager).await.unwrap();
-        sleep(Duration::from_secs(1)).await;
-        a.pushes(Pushes::Prompt);
-        let pushed = a.received().len();
-        a.renew(&w.manager).await.unwrap();
-        a.renew(&w.manager).await.unwrap();
-        b.deregister(&w.manager).await.unwrap();
-        sleep(Duration::from_secs(1)).await;
-        assert!(a.received().len() > pushed, "pushed to again");
-        assert_eq!(a.claim().unwrap().shards.len(), 8);
-        assert_eq!(w.ended(), None);
-    })
-    .await;
-}
 
 /// A store whose driver panics when told to. It has only the methods that a custom store must have.
 #[derive(Default)]
@@ -78,9 +54,8 @@ impl ExecutorLinks for Nowhere {
     }
 }
 
-/// `Leader` does not limp on without `Persistence`: whoever waits is told, nothing more is granted, the leadership is over.
 #[tokio::test(start_paused = true)]
-async fn a_dead_persistence_ends_the_leadership() {
+async fn a_panic_in_a_stores_driver_answers_the_write_unknown_and_the_next_leadership_serves() {
     local(async {
         let panics = Arc::new(AtomicBool::new(false));
         let store = Arc::new(Panicking { inner: MemoryClusterStore::new(), panics: Arc::clone(&panics) });
@@ -96,17 +71,14 @@ async fn a_dead_persistence_ends_the_leadership() {
         a.register(&running.handle).await.unwrap();
         sleep(Duration::from_secs(1)).await;
         panics.store(true, Ordering::Relaxed);
-        let waiting = b.register(&running.handle);
-        let renewing = async {
-            sleep(Duration::from_secs(1)).await;
-            a.renew(&running.handle).await
-        };
-        let (registered, renewed) = tokio::join!(waiting, renewing);
+        let registered = b.register(&running.handle).await;
         assert!(matches!(registered, Err(CallError::Unknown(_))), "{registered:?}");
-        assert!(renewed.is_err(), "nothing is granted any more");
-        let ended = running.ended.borrow().clone();
-        assert!(matches!(ended, Some(LeadershipEnd::Lost(_))), "{ended:?}");
-        assert!(running.handle.status(Detail::Brief).await.is_err());
+
+        panics.store(false, Ordering::Relaxed);
+        sleep(Duration::from_secs(1)).await;
+        a.renew(&running.handle).await.unwrap();
+        assert_eq!(*running.ended.borrow(), None);
+        assert!(running.handle.status(Detail::Brief).await.is_ok());
     })
     .await;
 }

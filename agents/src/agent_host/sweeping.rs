@@ -53,6 +53,7 @@ impl AgentHost {
         let covers = |admitted: Admitted| lost.get(&admitted.shard).is_some_and(|epoch| admitted.epoch <= *epoch);
         self.held.retain(|shard, epoch| !covers(Admitted { shard: *shard, epoch: *epoch }));
         self.latched.retain(|_, (admitted, _)| !covers(*admitted));
+        self.failed.forget(covers);
         self.aging.retain(|aging| !covers(aging.held));
         let (mut left, mut busy) = (HashMap::new(), BTreeMap::new());
         let (mut refused, mut touched) = (Vec::new(), Vec::new());

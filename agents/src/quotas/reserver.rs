@@ -10,6 +10,7 @@ use futures::future::BoxFuture;
 use leasehold_actors::clock::SharedClock;
 use leasehold_actors::quotas::{QuotaError, Quotas, QuotasExt};
 use leasehold_model::error::Refusal;
+use leasehold_model::poison::abort_or_recover;
 use leasehold_model::quota::account::invalid_field;
 use leasehold_model::quota::{Kind, Limit};
 use leasehold_model::refusal::QuotaExhausted;
@@ -18,7 +19,7 @@ use leasehold_model::{ExecutorName, Tick};
 use std::collections::BTreeMap;
 use std::future::poll_fn;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::task::Poll;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -178,5 +179,5 @@ impl Reserver {
 }
 
 pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+    mutex.lock().unwrap_or_else(abort_or_recover)
 }

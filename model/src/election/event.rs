@@ -119,6 +119,9 @@ pub enum Call {
 }
 
 impl Call {
+    /// Every kind of call.
+    pub const ALL: [Self; 5] = [Self::Join, Self::Enlist, Self::KeepAlive, Self::Observe, Self::Leave];
+
     /// As metrics and logs spell it.
     #[must_use]
     pub const fn as_str(self) -> &'static str {

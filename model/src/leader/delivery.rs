@@ -15,18 +15,28 @@ impl Leader {
         ShardSet { manager: self.manager, revision, shard_count, shards }
     }
 
-    /// Pushes `id` its committed set, which has changed.
-    pub(super) fn push_set(&mut self, id: ExecutorId, now: Tick, out: &mut Vec<Effect>) {
+    /// The committed set of `id`, ready to be pushed. `None` if `id` is not registered, or if no set may be pushed now.
+    #[must_use]
+    pub fn newest_push(&self, id: ExecutorId) -> Option<Push> {
         // After a failover, sets depend on what renewals say, so only grants carry them.
         if self.reconciliation.is_some() || !self.guard.is_open() {
-            return;
+            return None;
         }
-        let (Some(row), Some(record)) = (self.state.executor(id), self.records.get_mut(id)) else { return };
+
+        let row = self.state.executor(id)?;
+        Some(Push { executor: id, key_hash: row.key_hash, set: self.set_of(id) })
+    }
+
+    /// Pushes `id` its committed set, which has changed.
+    pub(super) fn push_set(&mut self, id: ExecutorId, now: Tick, out: &mut Vec<Effect>) {
+        let Some(push) = self.newest_push(id) else { return };
+        let Some(record) = self.records.get_mut(id) else { return };
+
         record.changed = self.state.revision;
         if record.lagging_since.is_none() {
             (record.lagging_since, record.awaited) = (Some(now), record.changed);
         }
-        out.push(Effect::Push(Push { executor: id, key_hash: row.key_hash, set: self.set_of(id) }));
+        out.push(Effect::Push(push));
     }
 
     /// Takes in what an executor says it holds: proof of release (R26), delivery, life. Returns whether a pass has something to do.

@@ -15,10 +15,11 @@ pub use stored::Snapshot;
 use super::{Counters, Error, StateStore, Transaction, check_head};
 use async_trait::async_trait;
 use leasehold_model::history::Entry;
+use leasehold_model::poison::abort_or_recover;
 use leasehold_model::state::ClusterState;
 use leasehold_model::{ClusterName, Revision, ShardCount};
 use script::{Course, Script};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use stored::Stored;
 use tokio::sync::oneshot;
 
@@ -51,7 +52,7 @@ struct Inner {
 impl Shared {
     fn lock(&self) -> MutexGuard<'_, Inner> {
         // A test that panicked half-way must not hide its reason behind a poisoned lock.
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
+        self.inner.lock().unwrap_or_else(abort_or_recover)
     }
 }
 
@@ -147,7 +148,7 @@ impl MemoryClusterStore {
     /// Queues a call behind the calls made before it. The receiver ends when it is its turn; dropping the sender ends its turn.
     fn queue_up(&self) -> (Option<oneshot::Receiver<()>>, oneshot::Sender<()>) {
         let (done, latest) = oneshot::channel();
-        let before = self.latest.lock().unwrap_or_else(PoisonError::into_inner).replace(latest);
+        let before = self.latest.lock().unwrap_or_else(abort_or_recover).replace(latest);
         (before, done)
     }
 

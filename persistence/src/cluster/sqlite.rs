@@ -12,11 +12,12 @@ use super::jobs::{self, Jobs};
 use super::{Counters, Error, StateStore, Transaction};
 use async_trait::async_trait;
 use leasehold_model::history::Entry;
+use leasehold_model::poison::abort_or_recover;
 use leasehold_model::state::ClusterState;
 use leasehold_model::{ClusterName, Revision, ShardCount};
 use owner::Title;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError, mpsc as blocking};
+use std::sync::{Arc, Mutex, mpsc as blocking};
 use std::thread;
 use std::time::Duration;
 use tokio::sync::oneshot;
@@ -116,7 +117,7 @@ impl Drop for SqliteClusterStore {
     fn drop(&mut self) {
         self.jobs = None;
         // Whoever opens the file next, in this process too, finds it free.
-        let ended = self.ended.get_mut().unwrap_or_else(PoisonError::into_inner);
+        let ended = self.ended.get_mut().unwrap_or_else(abort_or_recover);
         let _ = ended.recv_timeout(MAX_CLOSING);
     }
 }

@@ -7,10 +7,11 @@ use crate::cluster::{Error, MemoryClusterStore, StateStore, Transaction};
 use async_trait::async_trait;
 use leasehold_model::election::{Call, CandidacyId, Kept, Leading};
 use leasehold_model::history::Entry;
+use leasehold_model::poison::abort_or_recover;
 use leasehold_model::state::ClusterState;
 use leasehold_model::{Address, ClusterName, Revision, ShardCount, Ttl};
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until};
@@ -91,7 +92,7 @@ impl Queue {
 impl Shared {
     /// The queue as it is now.
     fn queue(&self) -> MutexGuard<'_, Queue> {
-        let mut queue = self.queue.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut queue = self.queue.lock().unwrap_or_else(abort_or_recover);
         queue.expire();
         queue
     }
@@ -123,7 +124,7 @@ impl MemoryElections {
     }
 
     fn link(&self) -> MutexGuard<'_, Link> {
-        self.link.lock().unwrap_or_else(PoisonError::into_inner)
+        self.link.lock().unwrap_or_else(abort_or_recover)
     }
 
     /// From now on this process's packets fare so. Calls that were sent before are not affected.
@@ -323,7 +324,7 @@ struct Led {
 
 impl Led {
     async fn reach(&self) -> Result<(), Error> {
-        let network = self.link.lock().unwrap_or_else(PoisonError::into_inner).network;
+        let network = self.link.lock().unwrap_or_else(abort_or_recover).network;
         match network {
             Network::Fine => {}
             Network::Refused => return Err(Error::Unavailable("connection refused".to_owned())),

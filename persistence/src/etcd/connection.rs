@@ -9,7 +9,8 @@ use crate::cluster::Error;
 use etcd_client::{Client, ConnectOptions, GetOptions};
 use leasehold_credentials::Reread;
 use leasehold_model::ClusterName;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use leasehold_model::poison::abort_or_recover;
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::time::{Instant, timeout};
@@ -186,7 +187,7 @@ impl EtcdConnection {
 
     fn lock(&self) -> MutexGuard<'_, Inner> {
         // Nothing is left half-done in it by a panic.
-        self.shared.inner.lock().unwrap_or_else(PoisonError::into_inner)
+        self.shared.inner.lock().unwrap_or_else(abort_or_recover)
     }
 
     /// The client of the endpoint in use. Long-lived streams and campaigns use it directly and say [`EtcdConnection::failed`] when

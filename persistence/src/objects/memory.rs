@@ -14,9 +14,10 @@ use super::{
     SecretChange, Wanted, Write, Written,
 };
 use async_trait::async_trait;
+use leasehold_model::poison::abort_or_recover;
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Bound;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 /// What goes wrong with a batch of writes. Its caller hears [`Error::Unknown`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -114,7 +115,7 @@ impl MemoryObjectStore {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock().unwrap_or_else(abort_or_recover)
     }
 
     fn within<T>(&self, namespace: &str, work: impl FnOnce(&mut Namespace) -> T) -> Result<T, Error> {

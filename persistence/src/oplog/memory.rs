@@ -13,9 +13,10 @@ use super::fence::{self, Record};
 use super::layers::{Chunk, Found, Page};
 use super::{Append, Claimed, Entry, EntryIndex, EntryKind, Error, OplogStore, Writer, check_writer, key_taken};
 use async_trait::async_trait;
+use leasehold_model::poison::abort_or_recover;
 use leasehold_model::{AgentId, ShardId};
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 /// The calls that a fault can be scripted for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -146,7 +147,7 @@ pub struct MemoryOplogStore {
 
 /// Nothing is left half changed by a panic here: every change is complete before the guard goes.
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+    mutex.lock().unwrap_or_else(abort_or_recover)
 }
 
 impl MemoryOplogStore {

@@ -3,9 +3,10 @@
 use super::error::{Failed, LOCK_NOT_AVAILABLE, NOT_OUR_SESSION, OF_ANOTHER_SESSION, READ_ONLY, state};
 use super::session::fetch_as_login;
 use crate::cause::Cause;
+use leasehold_model::poison::abort_or_recover;
 use sqlx::postgres::PgConnection;
 use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -75,7 +76,7 @@ const fn times(cause: Cause) -> (Duration, Duration) {
 
 impl RecentCauses {
     pub fn note(&self, cause: Cause) {
-        let (mut causes, now) = (self.0.lock().unwrap_or_else(PoisonError::into_inner), Instant::now());
+        let (mut causes, now) = (self.0.lock().unwrap_or_else(abort_or_recover), Instant::now());
         let first =
             causes.get(&cause).filter(|(_, last)| now - *last < times(cause).1).map_or(now, |(first, _)| *first);
         causes.insert(cause, (first, now));
@@ -87,7 +88,7 @@ impl RecentCauses {
             let (shown_after, kept_for) = times(cause);
             (last - first >= shown_after && last.elapsed() < kept_for).then_some(cause)
         };
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).iter().filter_map(lasts).collect()
+        self.0.lock().unwrap_or_else(abort_or_recover).iter().filter_map(lasts).collect()
     }
 }
 

@@ -9,9 +9,10 @@ use super::host::Host;
 use super::within;
 use hashlink::LruCache;
 use leasehold_model::backoff::doubled;
+use leasehold_model::poison::abort_or_recover;
 use ring::digest::{Context, SHA256};
 use sqlx::postgres::PgConnection;
-use std::sync::{Arc, LazyLock, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, LazyLock, Mutex, MutexGuard};
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -69,7 +70,7 @@ impl Gate {
     }
 
     fn refusals(&self) -> MutexGuard<'_, LruCache<Credentials, Refusal>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock().unwrap_or_else(abort_or_recover)
     }
 
     /// T11: runs `login`, unless `credentials` were refused and it is not their turn.

@@ -3,9 +3,10 @@
 use super::backend::Backend;
 use super::primary::Primary;
 use super::{Failed, Session, timeline};
+use leasehold_model::poison::abort_or_recover;
 use leasehold_model::timeline::Timeline;
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicI64, Ordering};
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 use tokio::sync::watch;
 
@@ -19,12 +20,12 @@ pub(crate) struct History {
 
 impl History {
     pub fn follow(&self, grants: watch::Receiver<Option<Timeline>>) {
-        *self.grants.lock().unwrap_or_else(PoisonError::into_inner) = Some((grants, 0));
+        *self.grants.lock().unwrap_or_else(abort_or_recover) = Some((grants, 0));
     }
 
     /// The timeline of the last grant. With a new era, an operator has given up the server that `primary` remembers.
     pub(super) fn granted(&self, primary: &Primary) -> Option<Timeline> {
-        let mut grants = self.grants.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut grants = self.grants.lock().unwrap_or_else(abort_or_recover);
         let (grants, era) = grants.as_mut()?;
         let granted = (*grants.borrow())?;
         if std::mem::replace(era, granted.era) < granted.era {

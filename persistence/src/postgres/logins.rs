@@ -2,9 +2,10 @@
 
 use super::gate;
 use super::host::Host;
+use leasehold_model::poison::abort_or_recover;
 use leasehold_model::unit::{PASSWORD_ADVICE, PASSWORD_REFUSED};
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
 /// For each host, whether it has refused the password. A refusal stays until a login succeeds or the credentials change. An
 /// acceptance stays only until a login fails.
@@ -15,7 +16,7 @@ impl Logins {
     /// Takes in the outcome of a login at `host`.
     pub fn note(&self, host: &Host, has_succeeded: bool) {
         let server = host.endpoint();
-        let mut hosts = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut hosts = self.0.lock().unwrap_or_else(abort_or_recover);
         let was_refused = hosts.get(&server) == Some(&true);
 
         if has_succeeded {
@@ -35,12 +36,12 @@ impl Logins {
 
     /// Whether the last login at some host has succeeded.
     pub fn were_accepted(&self) -> bool {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).values().any(|is_refused| !is_refused)
+        self.0.lock().unwrap_or_else(abort_or_recover).values().any(|is_refused| !is_refused)
     }
 
     /// Whether a host has refused the password, and none has accepted it.
     pub fn were_refused(&self) -> bool {
-        let hosts = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let hosts = self.0.lock().unwrap_or_else(abort_or_recover);
         !hosts.is_empty() && hosts.values().all(|is_refused| *is_refused)
     }
 }

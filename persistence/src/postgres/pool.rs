@@ -10,11 +10,12 @@ use super::{Error, Failed, Server, Session, TableGroup, history, progress};
 use crate::cause::Cause;
 use futures::FutureExt;
 use futures::future::BoxFuture;
+use leasehold_model::poison::abort_or_recover;
 use leasehold_model::timeline::Timeline;
 use sqlx::postgres::{PgArguments, PgConnection, PgRow};
 use sqlx::query::Query;
 use sqlx::{AssertSqlSafe, Postgres, raw_sql};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use tokio::time::{Instant, timeout, timeout_at};
@@ -117,7 +118,7 @@ enum Source {
 }
 
 fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+    mutex.lock().unwrap_or_else(abort_or_recover)
 }
 
 /// A session in use. Unless it is given back it is closed.

@@ -8,10 +8,11 @@ use super::error::{is_full, refused, state, told};
 use super::host::Host;
 use super::{Failed, Server, Session, within};
 use crate::cause::Cause;
+use leasehold_model::poison::abort_or_recover;
 use sqlx::postgres::PgConnection;
 use sqlx::{AssertSqlSafe, Row, raw_sql};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, Weak};
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -42,7 +43,7 @@ struct State {
 
 impl Pooler {
     fn state(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock().unwrap_or_else(abort_or_recover)
     }
 
     pub(super) fn has_passed(&self) -> bool {

@@ -6,9 +6,10 @@
 use super::backend::{Backend, Fate};
 use super::pool::Lost;
 use super::{Error, Pool, Server};
+use leasehold_model::poison::abort_or_recover;
 use std::collections::HashSet;
 use std::hash::Hash;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::time::Duration;
 
 /// How often it is looked whether a lost session has ended.
@@ -28,7 +29,7 @@ impl<K: Eq + Hash + Send + 'static> Unsettled<K> {
 
     /// Nothing is left half changed by a panic here.
     fn lost(&self) -> MutexGuard<'_, Vec<Writes<K>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock().unwrap_or_else(abort_or_recover)
     }
 
     /// Keeps `keys` in mind, and the session's place among the others taken, until it has ended.

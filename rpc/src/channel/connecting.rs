@@ -3,8 +3,9 @@
 //! A channel queues its calls, and would make one attempt for each in turn. At a host that drops packets, the hundredth
 //! call would wait for a hundred timeouts. So a failure is repeated for a moment, which empties the queue.
 
+use leasehold_model::poison::abort_or_recover;
 use std::error::Error;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use std::{fmt, io};
 use tokio::time::Instant;
@@ -19,7 +20,7 @@ pub(super) struct Attempts(Arc<Mutex<Option<(Failure, Instant)>>>);
 impl Attempts {
     /// Runs `connect`, which has its own deadline, unless an attempt has just failed.
     pub(super) async fn run<T>(self, connect: impl Future<Output = io::Result<T>>) -> Result<T, Failure> {
-        let (began, last) = (Instant::now(), || self.0.lock().unwrap_or_else(PoisonError::into_inner));
+        let (began, last) = (Instant::now(), || self.0.lock().unwrap_or_else(abort_or_recover));
         if let Some((failure, _)) = last().clone().filter(|(_, until)| began < *until) {
             return Err(failure);
         }

@@ -9,11 +9,12 @@ mod tests;
 
 pub(crate) use name::Name;
 
+use leasehold_model::poison::abort_or_recover;
 use name::{Answer, SLOW};
 use std::collections::{BTreeMap, VecDeque};
 use std::net::{SocketAddr, ToSocketAddrs};
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, LazyLock, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, LazyLock, Mutex, MutexGuard};
 use std::time::Duration;
 use std::{io, thread};
 use tokio::time::Instant;
@@ -119,7 +120,7 @@ impl Resolver {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.0.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.state.lock().unwrap_or_else(abort_or_recover)
     }
 
     fn spawn(&self, thread: &str, run: fn(&Self)) -> io::Result<()> {

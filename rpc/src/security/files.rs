@@ -2,7 +2,8 @@
 
 use super::Error;
 use leasehold_credentials::{Content, File};
-use std::sync::{Arc, Mutex, PoisonError, RwLock};
+use leasehold_model::poison::abort_or_recover;
+use std::sync::{Arc, Mutex, RwLock};
 
 type Parse<T> = Box<dyn Fn(&[Content]) -> Result<T, Error> + Send + Sync>;
 
@@ -28,12 +29,12 @@ impl<T> Watched<T> {
     }
 
     pub(super) fn current(&self) -> Arc<T> {
-        Arc::clone(&self.current.read().unwrap_or_else(PoisonError::into_inner))
+        Arc::clone(&self.current.read().unwrap_or_else(abort_or_recover))
     }
 
     /// Takes a changed value that passes `check`, and says whether it did. Logs one line for each change.
     pub(super) fn reload(&self, check: impl FnOnce(&T) -> Result<(), Error>) -> bool {
-        let mut last_read = self.last_read.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut last_read = self.last_read.lock().unwrap_or_else(abort_or_recover);
         let read = read(&self.files);
         if read == *last_read {
             return false;
@@ -41,7 +42,7 @@ impl<T> Watched<T> {
         let taken = read.and_then(|contents| {
             let value = (self.parse)(&contents)?;
             check(&value)?;
-            *self.current.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(value);
+            *self.current.write().unwrap_or_else(abort_or_recover) = Arc::new(value);
             Ok(contents)
         });
         match &taken {

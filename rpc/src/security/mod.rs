@@ -27,7 +27,8 @@ pub use tokens::TokenKind;
 use files::Watched;
 use leasehold_credentials::File;
 use leasehold_model::ClusterName;
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use leasehold_model::poison::abort_or_recover;
+use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 use tls::Tls;
 use tokens::Tokens;
@@ -126,7 +127,7 @@ impl Security {
     pub fn reload(&self) {
         if let Some(tls) = &self.0.tls {
             tls.reload(|new| {
-                new.check(self.settings(), &self.0.dialled_by.lock().unwrap_or_else(PoisonError::into_inner))?;
+                new.check(self.settings(), &self.0.dialled_by.lock().unwrap_or_else(abort_or_recover))?;
                 new.check_no_worse_than(&tls.current())
             });
         }
@@ -143,7 +144,7 @@ impl Security {
     /// Why they would refuse it, and the remedy.
     pub fn require(&self, peers: DialledBy) -> Result<(), Error> {
         let Some(tls) = &self.0.tls else { return Ok(()) };
-        let mut all = self.0.dialled_by.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut all = self.0.dialled_by.lock().unwrap_or_else(abort_or_recover);
         tls.current().check(self.settings(), std::slice::from_ref(&peers))?;
         if !all.contains(&peers) {
             all.push(peers);

@@ -5,11 +5,12 @@
 //! does not begin to speak HTTP/2 in time: the transport pings only who has.
 
 use futures::task::AtomicWaker;
+use leasehold_model::poison::abort_or_recover;
 use std::collections::BTreeMap;
 use std::io;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
@@ -45,7 +46,7 @@ impl Connections {
 
     /// Wraps a connection; `None` (and the connection is closed) when there are as many as there may be.
     pub(super) fn admit<T>(self: &Arc<Self>, io: T) -> Option<Connection<T>> {
-        let mut open = self.open.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut open = self.open.lock().unwrap_or_else(abort_or_recover);
         if open.len() >= self.limit as usize {
             tracing::warn!(limit = self.limit, "a connection was closed: as many are open as there may be");
             return None;
@@ -70,7 +71,7 @@ impl Connections {
     }
 
     fn wake_all(&self) {
-        self.open.lock().unwrap_or_else(PoisonError::into_inner).values().for_each(|waker| waker.wake());
+        self.open.lock().unwrap_or_else(abort_or_recover).values().for_each(|waker| waker.wake());
     }
 }
 
@@ -103,7 +104,7 @@ impl<T> Connection<T> {
 
 impl<T> Drop for Connection<T> {
     fn drop(&mut self) {
-        self.all.open.lock().unwrap_or_else(PoisonError::into_inner).remove(&self.id);
+        self.all.open.lock().unwrap_or_else(abort_or_recover).remove(&self.id);
     }
 }
 

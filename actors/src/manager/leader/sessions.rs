@@ -2,15 +2,20 @@
 //!
 //! Sessions that are opened together start a few at a time: a new leader that dialled every executor at once would keep the first
 //! renewals waiting.
+//!
+//! The leader is the parent of its sessions. It replaces one that fails, and gives the new one the newest set.
 
 use super::Leader;
-use crate::manager::executor_session::{Close, Deliver, Delivered, ExecutorSession, Hint, SessionContext};
+use crate::manager::executor_session::{Deliver, Delivered, ExecutorSession, Hint, SessionContext};
+use crate::supervision::{self, Failure, Kind, Streak};
+use crate::throttle::Throttle;
 use actix::prelude::*;
 use leasehold_model::message::Push;
 use leasehold_model::{Address, ExecutorId, Revision};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::task::JoinHandle;
 
 /// Mailbox of an `ExecutorSession`: only the `Leader` sends to it, by `do_send`, and a newer set replaces an older one.
 const SESSION_MAILBOX: usize = 64;
@@ -19,32 +24,64 @@ const GROUP_SPACING: Duration = Duration::from_millis(1);
 /// The most groups that waiting sessions start in.
 const MAX_GROUPS: usize = 250;
 
+/// To the `Leader`: the session with an executor has failed.
+#[derive(Debug, Message)]
+#[rtype(result = "()")]
+struct SessionFailed {
+    executor: ExecutorId,
+    failure: Failure,
+}
+
+/// A session that runs. Dropping this stops it.
+struct Session {
+    address: Addr<ExecutorSession>,
+    task: JoinHandle<()>,
+}
+
+impl Drop for Session {
+    fn drop(&mut self) {
+        self.task.abort();
+    }
+}
+
 #[derive(Default)]
 pub(super) struct Sessions {
-    running: BTreeMap<ExecutorId, Addr<ExecutorSession>>,
+    running: BTreeMap<ExecutorId, Session>,
     /// Each with the newest set that it is to push.
     waiting: BTreeMap<ExecutorId, (Address, Option<Push>)>,
     /// How many start together. 0 if the next one may start at once.
     group: usize,
     context: Option<Arc<SessionContext>>,
+    /// Of the executors whose session has failed since they last answered a push.
+    streaks: BTreeMap<ExecutorId, Streak>,
+    failure_log: Throttle,
 }
 
 impl Sessions {
     pub fn close(&mut self, executor: ExecutorId) {
         self.waiting.remove(&executor);
-        if let Some(session) = self.running.remove(&executor) {
-            session.do_send(Close);
+        self.running.remove(&executor);
+        self.streaks.remove(&executor);
+    }
+
+    /// Hands a set to its executor's session. A session that pauses after a failure gets the newest set when it restarts.
+    pub fn deliver(&mut self, push: Push) {
+        if let Some(session) = self.running.get(&push.executor) {
+            session.address.do_send(Deliver(push));
+        } else if let Some((_, newest)) = self.waiting.get_mut(&push.executor) {
+            *newest = Some(push);
         }
     }
 
-    pub fn close_all(&mut self) {
-        std::mem::take(self).running.into_values().for_each(|session| session.do_send(Close));
+    /// The executor has answered a push, so the next failure of its session has no pause.
+    pub fn succeeded(&mut self, executor: ExecutorId) {
+        self.streaks.remove(&executor);
     }
 
     /// The executor has applied `revision`.
     pub fn delivered(&mut self, executor: ExecutorId, revision: Revision) {
         if let Some(session) = self.running.get(&executor) {
-            session.do_send(Delivered(revision));
+            session.address.do_send(Delivered(revision));
         } else if let Some((_, push)) = self.waiting.get_mut(&executor) {
             push.take_if(|push| push.set.revision <= revision);
         }
@@ -75,38 +112,45 @@ impl Leader {
     /// Does nothing unless the session is waiting.
     fn start_session(&mut self, executor: ExecutorId, ctx: &mut Context<Self>) {
         let Some((address, push)) = self.sessions.waiting.remove(&executor) else { return };
-        let context = self.sessions.context.get_or_insert_with(|| {
-            let (deadline, metrics) = (self.push_deadline, self.metrics.clone());
-            Arc::new(SessionContext { deadline, leader: ctx.address().recipient(), metrics })
+        let shared = self.sessions.context.get_or_insert_with(|| {
+            let leader = ctx.address().recipient();
+            Arc::new(SessionContext { deadline: self.push_deadline, leader, metrics: self.metrics.clone() })
         });
-        let session = ExecutorSession::new(self.links.link(&address), Arc::clone(context));
-        let session = crate::manager::roomy(SESSION_MAILBOX, session);
-        push.into_iter().for_each(|push| session.do_send(Deliver(push)));
-        self.sessions.running.insert(executor, session);
+        let shared = Arc::clone(shared);
+        let links = Arc::clone(&self.links);
+        let build = move || ExecutorSession::new(links.link(&address), shared);
+
+        let context = supervision::context_with_capacity(SESSION_MAILBOX);
+        let address = context.address();
+        let leader = ctx.address();
+        let task = actix::spawn(async move {
+            // A session has no reason to stop by itself.
+            let failure = match supervision::run(Kind::ExecutorSession, context, build).await {
+                Ok(()) => Failure::stopped_without_reason(Kind::ExecutorSession),
+                Err(failure) => failure,
+            };
+            leader.do_send(SessionFailed { executor, failure });
+        });
+
+        if let Some(push) = push {
+            address.do_send(Deliver(push));
+        }
+        self.sessions.running.insert(executor, Session { address, task });
     }
 
-    /// A session that died is replaced by a fresh one, which begins with the newest set.
-    pub(super) fn deliver(&mut self, push: Push, ctx: &mut Context<Self>) {
-        let executor = push.executor;
-        if self.sessions.running.get(&executor).is_some_and(|session| !session.connected()) {
-            tracing::error!(%executor, "the session with this executor died; it is begun anew");
-            self.sessions.close(executor);
-            if let Some(address) = self.core.state().executor(executor).map(|row| row.address.clone()) {
-                self.open_session(executor, address, ctx);
-            }
-        }
-        if let Some(session) = self.sessions.running.get(&executor) {
-            session.do_send(Deliver(push));
-        } else if let Some((_, newest)) = self.sessions.waiting.get_mut(&executor) {
-            *newest = Some(push);
-        }
+    /// Starts a fresh session with the newest set, unless the executor has left during the pause.
+    fn restart_session(&mut self, executor: ExecutorId, ctx: &mut Context<Self>) {
+        let Some(row) = self.core.state().executor(executor) else { return };
+
+        self.sessions.waiting.insert(executor, (row.address.clone(), self.core.newest_push(executor)));
+        self.start_session(executor, ctx);
     }
 
     /// Asks an executor to renew at once. A follower does so after any set on its stream.
     pub(super) fn prompt(&mut self, push: Push, ctx: &mut Context<Self>) {
         self.start_session(push.executor, ctx);
         if let Some(session) = self.sessions.running.get(&push.executor) {
-            session.do_send(Hint(push));
+            session.address.do_send(Hint(push));
         } else {
             self.stream(push);
         }
@@ -120,5 +164,23 @@ impl Leader {
             self.core.note_streamed(executor, revision);
         }
         is_sent
+    }
+}
+
+impl Handler<SessionFailed> for Leader {
+    type Result = ();
+
+    fn handle(&mut self, SessionFailed { executor, failure }: SessionFailed, ctx: &mut Self::Context) {
+        if self.sessions.running.remove(&executor).is_none() {
+            return failure.log_without_restart();
+        }
+
+        let pause = self.sessions.streaks.entry(executor).or_default().count_failure();
+        self.metrics.restarted(Kind::ExecutorSession);
+        if let Some(suppressed) = self.sessions.failure_log.admit(self.clock.now()) {
+            failure.log_restart(&executor, pause, suppressed);
+        }
+
+        ctx.run_later(pause, move |leader, ctx| leader.restart_session(executor, ctx));
     }
 }

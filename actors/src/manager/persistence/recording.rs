@@ -1,7 +1,6 @@
 //! `Persistence` owns the history, because it is stored with the writes. The `Leader` sends what only it knows.
 
 use super::Persistence;
-use crate::manager::history::SharedHistory;
 use actix::prelude::*;
 use leasehold_model::history::LastWord;
 use leasehold_model::{ExecutorId, Revision, ShardId, Tick};
@@ -34,10 +33,6 @@ pub enum Record {
 }
 
 impl Persistence {
-    pub(in crate::manager) fn history(&self) -> SharedHistory {
-        SharedHistory(self.recorded.subscribe())
-    }
-
     pub(super) fn publish_history(&self) {
         self.recorded.send_modify(|recorded| recorded.history = self.recorder.history().clone());
     }

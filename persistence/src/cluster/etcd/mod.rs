@@ -19,13 +19,14 @@ use crate::etcd::{EtcdConnection, Failure, LeaderKey, Limit};
 use async_trait::async_trait;
 use keys::Keys;
 use leasehold_model::history::Entry;
+use leasehold_model::poison::abort_or_recover;
 use leasehold_model::state::ClusterState;
 use leasehold_model::{ClusterName, Revision, ShardCount};
 use load::not_ours;
 use plan::{Limits, Part, Planned, Rows};
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicI64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex as Short, PoisonError};
+use std::sync::{Arc, Mutex as Short};
 use tokio::sync::Mutex;
 use values::HeadValue;
 use wire::{LeaderCheck, Seen, Sent, Wire};
@@ -204,7 +205,7 @@ impl EtcdClusterStore {
     }
 
     fn mark(&self, revision: Revision, at: i64) {
-        let mut marks = self.marks.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut marks = self.marks.lock().unwrap_or_else(abort_or_recover);
         marks.push_back((revision, at));
         if marks.len() > MAX_MARKS {
             marks.pop_front();
@@ -450,7 +451,7 @@ impl StateStore for EtcdClusterStore {
         let retention = self.wire.connection.options().compaction_retention_revisions;
         let Ok(retention @ 1..) = i64::try_from(retention) else { return Ok(()) };
         let mark = {
-            let marks = self.marks.lock().unwrap_or_else(PoisonError::into_inner);
+            let marks = self.marks.lock().unwrap_or_else(abort_or_recover);
             marks.iter().rev().find(|(revision, _)| *revision <= upto).map(|(_, at)| *at)
         };
         let Some(target) = mark.map(|at| at - retention) else { return Ok(()) };

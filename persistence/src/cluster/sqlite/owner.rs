@@ -9,13 +9,14 @@
 //! [`HELD`], which refuses a second opening without touching the file.
 
 use crate::cluster::Error;
+use leasehold_model::poison::abort_or_recover;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::fs::{self, File, Metadata, TryLockError};
 use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
 use std::time::SystemTime;
 
 /// Which file a name leads to: device and inode.
@@ -32,7 +33,7 @@ impl From<&Metadata> for Identity {
 static HELD: Mutex<BTreeSet<Identity>> = Mutex::new(BTreeSet::new());
 
 fn held() -> MutexGuard<'static, BTreeSet<Identity>> {
-    HELD.lock().unwrap_or_else(PoisonError::into_inner)
+    HELD.lock().unwrap_or_else(abort_or_recover)
 }
 
 /// Who holds a store, as written beside it.

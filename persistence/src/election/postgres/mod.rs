@@ -25,13 +25,14 @@ use crate::postgres::{Failed, Session, promotions};
 use async_trait::async_trait;
 use database::{Database, as_outage};
 use leasehold_model::election::{CandidacyId, Kept, Leading};
+use leasehold_model::poison::abort_or_recover;
 use leasehold_model::state::Head;
 use leasehold_model::{Address, ClusterName, Revision, ShardCount, Ttl};
 use link::Link;
 use observation::{LoneLeader, Observation, Vacancy, Watch};
 use presence::LeaderProof;
 use reserve::Reserve;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, Weak};
 use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
@@ -112,7 +113,7 @@ impl Drop for Candidacy {
 
 /// Nothing is left half changed by a panic under these locks.
 fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+    mutex.lock().unwrap_or_else(abort_or_recover)
 }
 
 /// Keeps the reserved session open until `candidacy` wins or ends.

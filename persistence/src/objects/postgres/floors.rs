@@ -7,7 +7,8 @@ use super::template::Binder;
 use crate::objects::messages::Pair;
 use crate::objects::{Write, Written};
 use hashlink::{LinkedHashMap, LruCache};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use leasehold_model::poison::abort_or_recover;
+use std::sync::{Mutex, MutexGuard};
 
 const MAX_PAIRS: usize = 16_384;
 
@@ -43,7 +44,7 @@ impl Default for Floors {
 
 impl Floors {
     fn known(&self) -> MutexGuard<'_, Known> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock().unwrap_or_else(abort_or_recover)
     }
 
     /// A fence was acquired, so somebody else may have written, or the database may have gone back.

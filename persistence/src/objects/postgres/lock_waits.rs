@@ -1,6 +1,7 @@
 //! How long a batch of commits waits for a lock that it cannot skip. All later commits wait behind it.
 
-use std::sync::{Mutex, PoisonError};
+use leasehold_model::poison::abort_or_recover;
+use std::sync::Mutex;
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -19,14 +20,14 @@ pub(super) struct LockWaits {
 impl LockWaits {
     /// The next statement's `lock_timeout`.
     pub fn limit(&self) -> Duration {
-        let short_until = *self.short_until.lock().unwrap_or_else(PoisonError::into_inner);
+        let short_until = *self.short_until.lock().unwrap_or_else(abort_or_recover);
         if short_until.is_some_and(|until| Instant::now() < until) { SHORT } else { USUAL }
     }
 
     /// A short wait prolongs nothing. Otherwise a row that many short transactions lock in turn might never be written.
     pub fn note_timeout(&self, limit: Duration) {
         if limit == USUAL {
-            *self.short_until.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now() + SHORT_FOR);
+            *self.short_until.lock().unwrap_or_else(abort_or_recover) = Some(Instant::now() + SHORT_FOR);
         }
     }
 }

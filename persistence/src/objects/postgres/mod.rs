@@ -32,6 +32,7 @@ use crate::postgres::{
 use async_trait::async_trait;
 use floors::Floors;
 use late::LateTables;
+use leasehold_model::poison::abort_or_recover;
 use leasehold_model::timeline::Timeline;
 use lock_waits::LockWaits;
 use partitions::{Columns, Layout, Route};
@@ -40,7 +41,7 @@ use sqlx::query::QueryAs;
 use sqlx::{FromRow, Postgres, query_as};
 use std::collections::{HashMap, HashSet};
 use std::sync::atomic::{AtomicBool, AtomicI64};
-use std::sync::{Arc, LazyLock, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, LazyLock, Mutex, MutexGuard};
 use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
@@ -201,7 +202,7 @@ impl PostgresObjectStore {
     }
 
     fn acquired_on(&self) -> MutexGuard<'_, HashMap<u32, i64>> {
-        self.acquired_on.lock().unwrap_or_else(PoisonError::into_inner)
+        self.acquired_on.lock().unwrap_or_else(abort_or_recover)
     }
 
     async fn transfer_on<T: Columns>(

@@ -6,10 +6,11 @@
 use super::Statement;
 use crate::objects::Error;
 use crate::postgres::Server;
+use leasehold_model::poison::abort_or_recover;
 use sqlx::postgres::{PgConnection, PgRow, PgTypeInfo};
 use sqlx::{Arguments, AssertSqlSafe, Execute, FromRow, Postgres, Type, query, query_as, query_as_with};
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use xxhash_rust::xxh3::xxh3_64;
 
 /// The schema version of a database with partitions, which earlier builds refuse.
@@ -123,7 +124,7 @@ impl Route {
             Some(marked) => Arc::from(self.locks(&marked) + &self.at_node(&marked, parameters, &types())),
             None => plain.into(),
         };
-        Arc::clone(self.wrapped.lock().unwrap_or_else(PoisonError::into_inner).entry(hash).or_insert_with(wrap))
+        Arc::clone(self.wrapped.lock().unwrap_or_else(abort_or_recover).entry(hash).or_insert_with(wrap))
     }
 
     /// A query that runs `marked` at the partition's node.

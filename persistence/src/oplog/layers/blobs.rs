@@ -6,8 +6,9 @@ use crate::oplog::memory::{Fault, carried_out};
 use async_trait::async_trait;
 use futures::StreamExt;
 use futures::stream::{self, BoxStream};
+use leasehold_model::poison::abort_or_recover;
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 /// A place for objects. Paths are relative to its root, see [`super::names::ObjectPath`].
 #[async_trait]
@@ -61,7 +62,7 @@ pub struct MemoryBlobs {
 
 /// Nothing is left half changed by a panic here: every change is complete before the guard goes.
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+    mutex.lock().unwrap_or_else(abort_or_recover)
 }
 
 fn refused() -> Error {

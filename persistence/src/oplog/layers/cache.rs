@@ -5,8 +5,9 @@
 use crate::oplog::{Entry, EntryIndex};
 use hashlink::LruCache;
 use leasehold_model::AgentId;
+use leasehold_model::poison::abort_or_recover;
 use std::ops::RangeInclusive;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 /// Bytes of entries that are kept.
 const MAX_BYTES: usize = 32 << 20;
@@ -71,7 +72,7 @@ impl Cache {
     }
 
     fn lock(&self) -> MutexGuard<'_, LruCache<Key, Kept>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock().unwrap_or_else(abort_or_recover)
     }
 }
 

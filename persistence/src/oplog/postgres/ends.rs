@@ -7,9 +7,10 @@
 use super::writes::Done;
 use crate::oplog::call::Call;
 use crate::oplog::{Append, EntryIndex, Writer};
+use leasehold_model::poison::abort_or_recover;
 use leasehold_model::{AgentId, ExecutorId};
 use std::collections::HashMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
 
 /// Oplogs that are known; beyond it all are forgotten, which costs each a look.
 const MAX_KNOWN: usize = 1 << 16;
@@ -37,7 +38,7 @@ pub(super) struct Ends(Mutex<HashMap<AgentId, End>>);
 impl Ends {
     /// Nothing is left half changed by a panic here.
     fn known(&self) -> MutexGuard<'_, HashMap<AgentId, End>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock().unwrap_or_else(abort_or_recover)
     }
 
     /// Takes note of what a call came to at `server`.

@@ -6,8 +6,9 @@ use crate::security::client::{REASON, USER};
 use crate::server::LogBudget;
 use leasehold_model::ExecutorName;
 use leasehold_model::error::CallError;
+use leasehold_model::poison::abort_or_recover;
 use std::fmt::Display;
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 use tokio::time::Instant;
 use tonic::Request;
 
@@ -105,7 +106,7 @@ pub(super) struct RefusalLog(Mutex<LogBudget<MAX_REFUSALS>>);
 
 impl RefusalLog {
     pub(super) fn log(&self, peer: &Peer, route: &str, reason: &str) {
-        let Some(skipped) = self.0.lock().unwrap_or_else(PoisonError::into_inner).take(Instant::now()) else { return };
+        let Some(skipped) = self.0.lock().unwrap_or_else(abort_or_recover).take(Instant::now()) else { return };
         let (certificate, skipped) = (peer.certificate(), (skipped > 0).then_some(skipped));
         tracing::warn!(target: TARGET, %peer, certificate, route, reason, skipped, "credentials refused");
     }

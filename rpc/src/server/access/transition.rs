@@ -3,9 +3,10 @@
 use super::stream::{Connection, Peer};
 use crate::security::Denied;
 use crate::wire;
+use leasehold_model::poison::abort_or_recover;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -40,7 +41,7 @@ impl Seen {
 impl InsecureCallers {
     pub(super) fn note(&self, peer: &Peer, route: &str, lack: Denied) {
         let caller = (peer.host(), route.to_owned(), lack);
-        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut all = self.0.lock().unwrap_or_else(abort_or_recover);
         if !all.contains_key(&caller) {
             all.retain(|_, seen| seen.is_listed());
             if all.len() == MAX_CALLERS {
@@ -56,7 +57,7 @@ impl InsecureCallers {
     }
 
     pub(super) fn list(&self) -> Vec<wire::InsecureCaller> {
-        let all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let all = self.0.lock().unwrap_or_else(abort_or_recover);
         let row = |((host, route, lack), seen): (&Caller, &Seen)| wire::InsecureCaller {
             host: host.map_or_else(|| "unknown".to_owned(), |host| host.to_string()),
             route: route.clone(),

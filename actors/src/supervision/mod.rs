@@ -1,0 +1,142 @@
+//! Supervision: a panic in an actor reaches the actor's parent, which applies the restart policy of the actor's kind.
+//!
+//! [`Kind::policy`] is the table of policies. [`run`] runs one actor and returns its [`Failure`]. A failed actor never runs
+//! again, not even its `stopped`, because its state may be half updated. Its parent builds a fresh one from the source of truth.
+//!
+//! actix's own `Supervisor` does not serve here: it catches no panic, and it keeps the old state.
+
+mod catching;
+#[cfg(feature = "planted-panics")]
+pub mod planted;
+mod restarts;
+
+pub use catching::{Failure, catch, spares};
+pub use restarts::{FailedLeaderships, RestartCounter, Streak};
+
+use actix::dev::ContextFut;
+use actix::{Actor, ActorContext, Addr, AsyncContext, Context};
+use std::future::poll_fn;
+use std::pin::Pin;
+use std::task::Poll;
+
+/// A kind of actor.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Kind {
+    /// Pushes sets to one executor. Its parent is the `Leader`.
+    ExecutorSession,
+    /// Runs one agent. Its parent is the `AgentHost`.
+    Agent,
+    /// Decides who owns which shard. Its parent is the leadership.
+    Leader,
+    /// Writes the leader's decisions to the store. Its parent is the leadership.
+    Persistence,
+    /// Stands for leadership. Its parent is the process.
+    Election,
+    /// Renews an executor's lease. Its parent is the process.
+    LeaseHolder,
+    /// Starts and stops an executor's agents. Its parent is the process.
+    AgentHost,
+}
+
+/// What follows when an actor fails.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Policy {
+    /// The parent replaces this actor alone, after the pause that its [`Streak`] asks for.
+    ReplaceActor,
+    /// A new leadership loads the store, unless there were too many [`FailedLeaderships`].
+    ReplaceLeadership,
+    /// There is no restart. The gate or the fence that the actor guards closes, and a binary aborts.
+    EndProcess,
+}
+
+impl Kind {
+    /// The table of restart policies.
+    #[must_use]
+    pub const fn policy(self) -> Policy {
+        match self {
+            Self::ExecutorSession | Self::Agent => Policy::ReplaceActor,
+            Self::Leader | Self::Persistence => Policy::ReplaceLeadership,
+            Self::Election | Self::LeaseHolder | Self::AgentHost => Policy::EndProcess,
+        }
+    }
+
+    /// As metrics and logs spell it.
+    #[must_use]
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            Self::ExecutorSession => "executor_session",
+            Self::Agent => "agent",
+            Self::Leader => "leader",
+            Self::Persistence => "persistence",
+            Self::Election => "election",
+            Self::LeaseHolder => "lease_holder",
+            Self::AgentHost => "agent_host",
+        }
+    }
+}
+
+/// A context whose mailbox has `capacity` from the first message on. Set in `started`, the capacity would come too late.
+#[must_use]
+pub fn context_with_capacity<A: Actor<Context = Context<A>>>(capacity: usize) -> Context<A> {
+    let mut context = Context::new();
+    context.set_mailbox_capacity(capacity);
+    context
+}
+
+/// Builds an actor and runs it in `context` until it stops. Dropping the future stops the actor.
+///
+/// The actor and the messages in its mailbox have been dropped when this returns.
+///
+/// # Errors
+/// The actor panicked: while it was built, in `started`, in a handler, or in a future of its context.
+pub async fn run<A: Actor<Context = Context<A>>>(
+    kind: Kind,
+    context: Context<A>,
+    build: impl FnOnce() -> A,
+) -> Result<(), Failure> {
+    // Boxed, so that the task does not keep room for a second copy of the actor.
+    let mut running = catch(kind, || Box::new(context.into_future(build())))?;
+    let outcome = poll_until_stopped(kind, &mut running).await;
+
+    // Without this, actix would poll a failed actor once more as it is dropped.
+    running.ctx().terminate();
+    let dropped = catch(kind, || drop(running));
+    outcome.and(dropped)
+}
+
+async fn poll_until_stopped<A: Actor<Context = Context<A>>>(
+    kind: Kind,
+    running: &mut ContextFut<A, Context<A>>,
+) -> Result<(), Failure> {
+    #[cfg(feature = "planted-panics")]
+    let target = planted::Target::register(kind);
+
+    poll_fn(|task| {
+        let polled = catch(kind, || {
+            #[cfg(feature = "planted-panics")]
+            target.panic_if_planted(task.waker());
+
+            Pin::new(&mut *running).poll(task)
+        });
+        match polled {
+            Ok(progress) => progress.map(Ok),
+            Err(failure) => Poll::Ready(Err(failure)),
+        }
+    })
+    .await
+}
+
+/// Starts an actor whose parent is the process, on the current `LocalSet`. It is never restarted.
+///
+/// A binary aborts when the actor panics. In a library, dropping the actor closes what it guards.
+pub fn spawn_vital<A: Actor<Context = Context<A>>>(kind: Kind, context: Context<A>, actor: A) -> Addr<A> {
+    debug_assert_eq!(kind.policy(), Policy::EndProcess);
+
+    let address = context.address();
+    actix::spawn(async move {
+        if let Err(failure) = run(kind, context, || actor).await {
+            failure.log_without_restart();
+        }
+    });
+    address
+}
