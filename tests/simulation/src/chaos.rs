@@ -3,6 +3,7 @@
 mod gateways;
 mod witnesses;
 
+use crate::actor_failures::{self, ActorFailures};
 use crate::cluster::{CALLERS, Cluster, EXECUTORS, SPARE};
 use crate::coverage;
 use crate::invariants::Violation;
@@ -63,6 +64,7 @@ pub struct Chaos {
     restores: bool,
     forgets: bool,
     witnessed: bool,
+    actor_failures: Option<ActorFailures>,
 }
 
 impl Chaos {
@@ -73,7 +75,9 @@ impl Chaos {
         let (restores, forgets) = (seed % RESTORES == RESTORES - 1, seed % FORGETS == FORGETS / 2);
         let witnessed = crate::witnesses::in_seed(seed);
         // An executor that a restored store has forgotten may ride through, which would excuse every fault for long.
-        Self { rng, undo: Vec::new(), pause, backup: None, restores: restores && !witnessed, forgets, witnessed }
+        let restores = restores && !witnessed;
+        let actor_failures = actor_failures::in_seed(seed).then(|| ActorFailures::new(seed));
+        Self { rng, undo: Vec::new(), pause, backup: None, restores, forgets, witnessed, actor_failures }
     }
 
     /// Lets things go wrong for a while.
@@ -86,6 +90,9 @@ impl Chaos {
                 next = cluster.now() + self.span(Duration::from_millis(50), self.pause);
             }
             self.undo_due(cluster);
+            if let Some(failures) = &mut self.actor_failures {
+                failures.plant_due(cluster);
+            }
             cluster.step()?;
             cluster.world.reach(if lease_holders(cluster) > 1 { coverage::COMPANY } else { coverage::ALONE });
             self.supervise(cluster);

@@ -15,6 +15,7 @@ use rand::{Rng, SeedableRng};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 
 /// The callers' host.
@@ -154,6 +155,8 @@ impl Cluster<'_> {
         self.sim.host(host, move || {
             let (site, machine) = (site.clone(), Arc::clone(&machine));
             async move {
+                *lock(&machine.runtime) = Some(Handle::current());
+
                 let freezer = machine.freezer.clone();
                 if manages {
                     freezer.run(manager::run(site, machine)).await;

@@ -162,6 +162,7 @@ const REQUIRED: &[(&str, &[&str])] = &[
     ),
     ("Quotas", crate::quotas::REQUIRED),
     ("Witnesses", crate::witnesses::REQUIRED),
+    ("Actors that fail", crate::actor_failures::REQUIRED),
     (
         "The oplogs",
         &[

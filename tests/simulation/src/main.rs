@@ -2,6 +2,7 @@
 //! docs/internals/testing.md says what is simulated and what is not.
 #![allow(missing_docs, clippy::wildcard_enum_match_arm, reason = "a program for tests")]
 
+mod actor_failures;
 mod bugs;
 mod chaos;
 mod clock;
@@ -13,6 +14,7 @@ mod healing;
 mod invariants;
 mod many;
 mod net;
+mod panics;
 mod process;
 mod quotas;
 mod run;
@@ -49,7 +51,9 @@ enum Command {
         #[arg(long)]
         bug: Option<String>,
     },
-    /// Simulates many seeds, and a quarter as many with witnesses. From seed 1000000 on, all have witnesses.
+    /// Simulates many seeds, a quarter as many with witnesses, and a quarter as many of both in which actors fail.
+    ///
+    /// From seed 1000000 on, all have witnesses. Actors fail in the second half of each million.
     Many {
         count: u64,
         #[arg(long, default_value_t = 0)]

@@ -1,6 +1,6 @@
 //! Many seeds, each in a process of its own, as many at a time as there are processors.
 
-use crate::{bugs, coverage, witnesses};
+use crate::{actor_failures, bugs, coverage, witnesses};
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::io::Read;
@@ -106,10 +106,19 @@ pub fn run_all(seeds: &[u64], jobs: usize, bug: Option<&str>, mut each: impl FnM
     });
 }
 
-/// `count` seeds. If they have no witnesses, a quarter as many with witnesses follow.
+/// `count` seeds. If they have no witnesses, a quarter as many with witnesses follow. If no actors fail in them either, a
+/// quarter as many of both sorts follow in which actors do.
 pub fn seeds(from: u64, count: u64) -> Vec<u64> {
-    let more = if witnesses::in_seed(from) { 0 } else { count / 4 };
-    (from..from + count).chain((from..from + more).map(|seed| witnesses::FIRST_SEED + seed)).collect()
+    let mut all = Vec::from_iter(from..from + count);
+    if witnesses::in_seed(from) {
+        return all;
+    }
+
+    all.extend(seeds(from + witnesses::FIRST_SEED, count / 4));
+    if !actor_failures::in_seed(from) {
+        all.extend(seeds(from + actor_failures::FIRST_SEED, count / 4));
+    }
+    all
 }
 
 /// The command that shows a seed.

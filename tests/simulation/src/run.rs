@@ -5,7 +5,7 @@ use crate::cluster::Cluster;
 use crate::invariants::Violation;
 use crate::trace::Trace;
 use crate::world::{World, lock};
-use crate::{entropy, healing, quotas, witnesses};
+use crate::{entropy, healing, panics, quotas, witnesses};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -68,10 +68,7 @@ pub fn simulate(seed: u64) -> Outcome {
     let world = Arc::new(World::default());
     let trace = Trace::new(Arc::clone(&world));
     let panicked: Arc<Mutex<Option<String>>> = Arc::default();
-    let noted = Arc::clone(&panicked);
-    std::panic::set_hook(Box::new(move |panic| {
-        lock(&noted).get_or_insert(panic.to_string());
-    }));
+    panics::set_hook(Arc::clone(&world), Arc::clone(&panicked));
     let simulation = {
         let (world, trace, panicked) = (Arc::clone(&world), trace.clone(), Arc::clone(&panicked));
         // A thread of its own: what is seeded once per thread is seeded now.
@@ -79,8 +76,11 @@ pub fn simulate(seed: u64) -> Outcome {
     };
     let (violation, checks, lasted) =
         simulation.expect("a thread can be made").join().unwrap_or((None, 0, Duration::ZERO));
-    let panic = lock(&panicked).take().map(|what| (lasted, Violation { id: "no panic", what }));
-    Outcome { violation: panic.or(violation), lines: trace.lines(), reached: world.reached(), checks, lasted }
+
+    let lines = trace.lines();
+    let unexpected = lock(&panicked).take().or_else(|| panics::unplanted_failure(&lines));
+    let panic = unexpected.map(|what| (lasted, Violation { id: "no panic", what }));
+    Outcome { violation: panic.or(violation), lines, reached: world.reached(), checks, lasted }
 }
 
 type Ended = (Option<(Duration, Violation)>, u64, Duration);

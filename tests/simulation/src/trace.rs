@@ -18,6 +18,11 @@ thread_local! {
 /// Where the simulator says which host runs.
 const SIMULATOR: &str = "turmoil";
 
+/// The host that runs now. Empty between two steps.
+pub fn current_host() -> String {
+    HOST.with_borrow(String::clone)
+}
+
 /// Collects the trace. Clones are one trace.
 #[derive(Clone)]
 pub struct Trace {
@@ -57,6 +62,8 @@ struct Fields {
     others: String,
     /// What tells kinds of one message apart.
     kind: Option<String>,
+    /// The kind of actor that has failed. It tells more than the cause, which is the same for all planted panics.
+    actor: Option<String>,
 }
 
 impl Fields {
@@ -66,6 +73,9 @@ impl Fields {
             name => {
                 if matches!(name, "cause" | "why") && value.len() < 20 {
                     self.kind = Some(value.to_owned());
+                }
+                if name == "actor" {
+                    self.actor = Some(value.to_owned());
                 }
                 // Writing to a string never fails.
                 let _ = write!(self.others, " {name}={value}");
@@ -120,7 +130,7 @@ impl Subscriber for Trace {
         let mut fields = Fields::default();
         event.record(&mut fields);
         let headline = fields.message.split([';', ':', '(']).next().unwrap_or_default().trim();
-        self.world.reach(match &fields.kind {
+        self.world.reach(match fields.actor.or(fields.kind) {
             Some(kind) => format!("log: {headline} [{kind}]"),
             None => format!("log: {headline}"),
         });

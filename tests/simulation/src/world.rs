@@ -263,9 +263,12 @@ impl World {
         lock(&self.processes).clone()
     }
 
-    /// The process on `host` says that it is done, and why.
+    /// The process on `host` says that it is done, and why. Only its first reason counts.
     pub fn says_ended(&self, host: &str, why: String) {
-        lock(&self.ended).push((host.to_owned(), why));
+        let mut ended = lock(&self.ended);
+        if !ended.iter().any(|(known, _)| known == host) {
+            ended.push((host.to_owned(), why));
+        }
     }
 
     /// Who said so since this was last asked.

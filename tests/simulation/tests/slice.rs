@@ -15,19 +15,21 @@ fn text(output: &Output) -> String {
     String::from_utf8_lossy(&output.stdout).into_owned()
 }
 
-/// S1 to S7 and L1 to L3, in clusters that suffer every kind of fault and then heal. The last four seeds have witnesses.
+/// S1 to S7 and L1 to L3, in clusters that suffer every kind of fault and then heal.
+/// Seeds from 1000000 on have witnesses. Actors fail in the second half of each million.
 fn every_invariant_holds_throughout_chaos_and_every_cluster_heals(part: Part) {
-    for seed in part.of((0..16).chain(1_000_000..1_000_004)) {
+    let seeds = [0..16, 1_000_000..1_000_004, 500_000..500_003, 1_500_000..1_500_001];
+    for seed in part.of(seeds.into_iter().flatten()) {
         let run = simulate(&["many", "1", "--from", &seed.to_string(), "--incomplete"]);
         assert!(run.status.success(), "{}", text(&run));
     }
 }
-in_parts!(every_invariant_holds_throughout_chaos_and_every_cluster_heals: a b c d e f g h i j k l m n o p q r s t);
+in_parts!(every_invariant_holds_throughout_chaos_and_every_cluster_heals: a b c d e f g h i j k l m n o p q r s t u v w x);
 
 /// One seed derives everything: or a failure could not be shown again.
 #[test]
 fn equal_seeds_give_traces_that_are_equal_to_the_byte() {
-    let [first, second] = ["5", "7"].map(|seed| {
+    let [first, second, _] = ["5", "7", "500001"].map(|seed| {
         let other = std::thread::spawn(move || simulate(&["seed", seed]));
         let (one, other) = (simulate(&["seed", seed]), other.join().unwrap());
         assert!(one.stdout.len() > 10_000, "a trace of {} bytes", one.stdout.len());

@@ -6,7 +6,7 @@ use crate::bugs::{self, Around};
 use crate::net::{self, address, dialer};
 use crate::storage::{Connection, SimElections};
 use crate::world::{ALLOWANCE_PPM, ELECTION_TTL, LEASE, SHARDS, lock};
-use actix::{Actor, Addr};
+use actix::Addr;
 use leasehold_actors::manager::{
     Election, ElectionEnd, ElectionMetrics, ElectionParts, ManagerContext, ManagerFront, ManagerMetrics, Peers,
     Settings, Stage, StopElection, Witness,
@@ -105,5 +105,5 @@ fn start(site: &Site, machine: &Machine) -> Started {
     let clock = Arc::new(machine.clock.sleepless());
     let witness = Witness::start(address(&machine.host), clock, standing.clone(), peers, &mut registry);
     tokio::task::spawn_local(witness.clone().recover());
-    (election.start(), ManagerFront::new(standing).with_witness(witness), ended)
+    (election.launch(), ManagerFront::new(standing).with_witness(witness), ended)
 }

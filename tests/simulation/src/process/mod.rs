@@ -18,6 +18,7 @@ use crate::storage::Storage;
 use crate::world::World;
 use leasehold_model::{ClusterName, ShardId};
 use std::sync::{Arc, Mutex};
+use tokio::runtime::Handle;
 use tokio::sync::watch;
 
 /// What a process is told from outside.
@@ -61,6 +62,8 @@ pub struct Machine {
     pub name: Mutex<String>,
     /// What its process is told.
     pub orders: watch::Sender<Orders>,
+    /// The runtime of its newest process.
+    pub runtime: Mutex<Option<Handle>>,
 }
 
 impl Machine {
@@ -68,7 +71,7 @@ impl Machine {
     pub fn new(host: &str, ppm: i64) -> Arc<Self> {
         let (clock, freezer) = (MachineClock::new(ppm), Freezer::default());
         let (host, name) = (host.to_owned(), Mutex::new(host.to_owned()));
-        Arc::new(Self { host, clock, freezer, name, orders: watch::Sender::default() })
+        Arc::new(Self { host, clock, freezer, name, orders: watch::Sender::default(), runtime: Mutex::default() })
     }
 }
 

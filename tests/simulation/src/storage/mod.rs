@@ -20,7 +20,7 @@ use leasehold_persistence::oplog::MemoryOplogStore;
 use primaries::Primaries;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::pin::Pin;
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex};
@@ -139,6 +139,8 @@ pub struct Storage {
     failovers: AtomicU64,
     /// The host whose manager dies in the middle of its next write.
     doomed: Mutex<Option<String>>,
+    /// The hosts that have sent a write since [`Self::take_writers`].
+    writers: Mutex<BTreeSet<String>>,
     /// What was stored before the last write; only kept for a bug that reads it.
     previous: Mutex<Option<ClusterState>>,
 }
@@ -158,6 +160,7 @@ impl Storage {
             replica: Mutex::default(),
             failovers: AtomicU64::default(),
             doomed: Mutex::default(),
+            writers: Mutex::default(),
             previous: Mutex::default(),
         })
     }
@@ -195,6 +198,11 @@ impl Storage {
     /// The manager on `host` dies in the middle of its next write.
     pub fn doom(&self, host: &str) {
         *lock(&self.doomed) = Some(host.to_owned());
+    }
+
+    /// The hosts that have sent a write since this was last asked. A write takes longer than a step.
+    pub fn take_writers(&self) -> BTreeSet<String> {
+        std::mem::take(&mut lock(&self.writers))
     }
 
     /// The beginning of `write` that is stored, if the manager on `host` is to die in the middle of it. A store that takes a large write in
@@ -276,6 +284,10 @@ impl Connection {
         T: Send + 'static,
         E: Send + 'static,
     {
+        if matches!(kind, Kind::Commit | Kind::OplogWrite) {
+            lock(&self.storage.writers).insert(self.host.clone());
+        }
+
         let Fate { before, end, after } = lock(&self.storage.sky).fate(kind);
         let (answer, answered) = oneshot::channel();
         let turn = ordered.then(|| Arc::clone(&self.turn));
