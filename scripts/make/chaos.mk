@@ -87,6 +87,19 @@ target/ai-sdk/client.mjs: $(addprefix tests/chaos/tasks/ai-sdk/,client.mjs packa
 	scripts/node-env.sh npm ci --prefix $(@D) --loglevel=error
 	cp $< $@
 
+# Binaries that can be made to panic have a target folder of their own, in which no script looks for a release.
+PLANTED_TARGET = $(or $(CARGO_TARGET_DIR),target)/planted-panics
+BUILD_PLANTED = $(COMPILE) build --locked --profile $(PROFILE) --features planted-panics --bins --target-dir "$(PLANTED_TARGET)"
+demo-supervision: tools python-env ## a panic in each kind of actor, in optimised processes on SQLite, on etcd and under `up` (root); ROWS="sqlite etcd up" for some, PROFILE=release builds sooner, SHORT=1 takes a minute with debug binaries
+	@scripts/install.sh $(UNIT_TOOLS)
+ifeq ($(BIN)$(SHORT),)
+	$(BUILD_PLANTED)
+	$(PYTHON) tests/chaos/supervision/demo.py --bin "$(PLANTED_TARGET)/$(PROFILE)" $(ROWS)
+else
+	$(call build)
+	$(PYTHON) tests/chaos/supervision/demo.py --bin "$(BINARIES)" $(if $(SHORT),--short) $(ROWS)
+endif
+
 MINUTES ?= 20
 soak: $(COMPILER) python-env node-env ## the faults of demo-up and broken links, two at a time for MINUTES (20), between an upgrade and a rollback (root); SEED="1 2 3" runs three at once
 	@scripts/install.sh $(UNIT_TOOLS)
@@ -131,4 +144,4 @@ zombie: tools ## freeze executors in mid-append, 200 times on each store, and ch
 	target/debug/examples/zombie --rounds $(ROUNDS)
 
 .PHONY: demo demo-ha demo-secure demo-edge demo-outage demo-quota demo-day demo-library library-outside demo-bank
-.PHONY: demo-up demo-links demo-links-intact demo-tasks soak faults faults-some test-split zombie
+.PHONY: demo-up demo-links demo-links-intact demo-tasks demo-supervision soak faults faults-some test-split zombie

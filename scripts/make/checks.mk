@@ -10,8 +10,9 @@ ALL_TESTS = test test-root test-clients test-objects test-up test-partitions tes
   check-shipped check-library doc licenses test-api test-site test-workflows test-alerts test-chart \
   test-upgrade test-upgrade-objects \
   demo demo-ha demo-secure demo-quota demo-edge demo-library demo-day demo-bank demo-outage demo-up demo-links \
-  demo-links-intact demo-tasks test-split faults zombie soak model model-bugs sim-many sim-bugs test-calls calls-bugs \
-  test-crowd test-crates library-outside test-wheel test-npm test-package test-image test-manual release test-release
+  demo-links-intact demo-tasks demo-supervision test-split faults zombie soak model model-bugs sim-many sim-bugs \
+  test-calls calls-bugs test-crowd test-crates library-outside test-wheel test-npm test-package test-image test-manual \
+  release test-release
 
 # Three suites run at once, because each often waits. nextest comes last, so that its summary closes the output.
 verify: lint build-tests ## `make test` without its first step, which installs the servers
@@ -41,7 +42,9 @@ lint-rust: protoc
 	  { echo "model/clippy.toml must repeat the root's: $$missing" >&2; exit 1; }
 	$(COMPILE) clippy --locked --workspace --all-targets -- -D warnings
 
-check-shipped: protoc ## see that the binaries compile without warnings with the features of a release
+check-shipped: protoc ## see that the binaries compile without warnings with the features of a release, and that none of those plants panics
+	@features=$$($(CARGO) tree --locked --edges normal --prefix none --format '{lib} {f}') && \
+	  if echo "$$features" | grep planted-panics; then echo "a release must not have the feature planted-panics" >&2; exit 1; fi
 	$(COMPILE) clippy --locked --bins -- -D warnings
 
 # The workspace's builds switch on every feature, and so hide code that needs one which a user's build lacks.

@@ -23,7 +23,7 @@ from release.artefacts.release_files import (
 from release.support import Check
 from testbed.checks import expect
 from testbed.commands import run
-from testbed.paths import VERSION
+from testbed.paths import ROOT, VERSION
 from testbed.waiting import eventually
 
 
@@ -58,6 +58,15 @@ def test_every_artefact_of_a_platform_has_the_same_binaries(platform, tmp_path):
     for kind in platform.files.keys() - {"archive"}:
         for original, packed in zip(originals, programs(platform, kind, tmp_path / kind), strict=True):
             run("cmp", original, packed)
+
+
+@pytest.mark.parametrize("platform", BUILT, ids=str)
+def test_no_binary_has_a_way_to_plant_a_panic(platform, tmp_path):
+    source = (ROOT / "actors/src/supervision/planted.rs").read_text()
+    for program in programs(platform, "archive", tmp_path):
+        for words in ("PLANTED_PANICS_FOLDER", "a planted panic"):
+            assert f'"{words}"' in source
+            assert program.read_bytes().count(words.encode()) == 0, f"{program.name} contains {words!r}"
 
 
 @pytest.mark.parametrize("platform", BUILT, ids=str)
