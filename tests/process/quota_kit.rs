@@ -1,13 +1,16 @@
 //! A cluster with one quota, `api`, and a bridged application whose requests the test answers by hand.
 
 use crate::processes::{PATIENCE, Place, Process, free_address, wait_for};
+use crate::replicas::{Replica, Replicas, list};
 use chrono::{Datelike, TimeDelta, Utc};
+use leasehold_harness::Etcd;
 use serde_json::Value;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::thread::{JoinHandle, spawn};
 
 pub const RESERVATIONS: &str = "/v1/quotas/api/reservations";
+const MANAGER_CONFIG: &[&str] = &["--config", "manager.toml"];
 
 /// In the last 50 s of a month, waits for the next one. A monthly budget must not renew in the middle of a test.
 pub fn wait_out_the_months_end() {
@@ -58,9 +61,30 @@ impl AppRequest {
     }
 }
 
-pub struct QuotaCluster {
+/// A leader and its standbys.
+pub struct ManagersOnEtcd {
+    replicas: Vec<Replica>,
+    _etcd: Etcd,
+}
+
+impl ManagersOnEtcd {
+    /// Waits until one of them leads, and returns its index.
+    pub fn wait_for_leader(&self) -> usize {
+        wait_for("a leader", || self.replicas.iter().position(Replica::leads))
+    }
+
+    /// Ends the leader with SIGKILL, so that it neither resigns nor stores anything more.
+    pub fn kill_leader(&mut self) {
+        let leader = self.wait_for_leader();
+        self.replicas.remove(leader).process.kill();
+    }
+}
+
+/// `M` is the one manager on SQLite, or [`ManagersOnEtcd`].
+pub struct QuotaCluster<M = Process> {
+    /// The addresses of the managers, as a list.
     pub address: String,
-    pub manager: Process,
+    pub manager: M,
     /// `e0` and `e1`.
     pub executors: [Process; 2],
     _gateway: Process,
@@ -72,27 +96,12 @@ pub struct QuotaCluster {
 impl QuotaCluster {
     /// `quota` is the body of `[quota.api]`. Each call of `job.run` reserves `amount`.
     pub fn start(lease: &str, quota: &str, amount: u64) -> Self {
-        let (place, address, app) = (Place::new(), free_address(), TcpListener::bind("127.0.0.1:0").unwrap());
-        app.set_nonblocking(true).unwrap();
-        let url = format!("http://{}", app.local_addr().unwrap());
-        let executor =
-            format!("[bridge]\napps = ['job={url}']\ntimeout = '60s'\n[agents]\nuses = ['job.run=api:{amount}']");
-        std::fs::write(place.path().join("executor.toml"), executor).unwrap();
-        let manager = format!("[lease]\nduration = '{lease}'\n[quota.api]\n{quota}");
-        std::fs::write(place.path().join("manager.toml"), manager).unwrap();
+        let place = Place::new();
+        write_manager_config(&place, lease, quota);
+
+        let address = free_address();
         let manager = start_manager(&place, &address);
-        let executors = [0, 1].map(|number| start_executor(&place, &address, number));
-        let mut gateway = place.gateway(&address);
-        place.served(&address, 2);
-        Self {
-            address,
-            manager,
-            executors,
-            gateway_http: gateway.logged("routing", "http"),
-            _gateway: gateway,
-            app,
-            place,
-        }
+        Self::start_around(manager, address, place, amount)
     }
 
     /// Ends each process with `end` and starts it again, one by one.
@@ -105,6 +114,45 @@ impl QuotaCluster {
         end(&mut self.manager);
         self.manager = start_manager(&self.place, &self.address);
         self.place.served(&self.address, 2);
+    }
+}
+
+impl QuotaCluster<ManagersOnEtcd> {
+    /// Like [`QuotaCluster::start`], with a leader and two standbys. The executors' leases outlast any takeover.
+    pub fn start_on_etcd(quota: &str, amount: u64) -> Self {
+        let on_etcd = Replicas::new();
+        write_manager_config(&on_etcd.place, "60s", quota);
+
+        let replicas = on_etcd.managers(3, MANAGER_CONFIG);
+        let address = list(&replicas);
+        let managers = ManagersOnEtcd { replicas, _etcd: on_etcd.store };
+        Self::start_around(managers, address, on_etcd.place, amount)
+    }
+}
+
+impl<M> QuotaCluster<M> {
+    /// Adds the application, the executors and the gateway to the running `manager`.
+    fn start_around(manager: M, address: String, place: Place, amount: u64) -> Self {
+        let app = TcpListener::bind("127.0.0.1:0").unwrap();
+        app.set_nonblocking(true).unwrap();
+
+        let url = format!("http://{}", app.local_addr().unwrap());
+        let executor =
+            format!("[bridge]\napps = ['job={url}']\ntimeout = '60s'\n[agents]\nuses = ['job.run=api:{amount}']");
+        std::fs::write(place.path().join("executor.toml"), executor).unwrap();
+
+        let executors = [0, 1].map(|number| start_executor(&place, &address, number));
+        let mut gateway = place.gateway(&address);
+        place.served(&address, 2);
+        Self {
+            address,
+            manager,
+            executors,
+            gateway_http: gateway.logged("routing", "http"),
+            _gateway: gateway,
+            app,
+            place,
+        }
     }
 
     /// Sends a request to the gateway. The thread ends with the answer's status and body.
@@ -166,8 +214,13 @@ impl QuotaCluster {
     }
 }
 
+fn write_manager_config(place: &Place, lease: &str, quota: &str) {
+    let config = format!("[lease]\nduration = '{lease}'\n[quota.api]\n{quota}");
+    std::fs::write(place.path().join("manager.toml"), config).unwrap();
+}
+
 fn start_manager(place: &Place, address: &str) -> Process {
-    let mut manager = place.manager_at(address, &["--config", "manager.toml"]);
+    let mut manager = place.manager_at(address, MANAGER_CONFIG);
     manager.address();
     manager
 }

@@ -6,6 +6,8 @@ use rustix::process::Signal;
 use serde_json::json;
 
 const BUDGET: &str = "capacity = 100\nwhen_exhausted = 'reject'";
+/// So slow that no token is added during a test.
+const BURST_OF_TEN: &str = "rate = '10/h'\nburst = 10\nwhen_exhausted = 'reject'";
 
 /// The free slots, and those that executors and callers hold.
 fn slots(cluster: &QuotaCluster) -> (u64, u64) {
@@ -78,18 +80,19 @@ fn concurrent_calls_cannot_overdraw_a_budget_and_its_rest_stays_available() {
     assert_eq!(cluster.send("POST", RESERVATIONS, "").0, 429);
 }
 
+/// Makes `calls` calls at once, and returns how many reached the application. The quota must have refused the others.
+fn calls_served<M>(cluster: &QuotaCluster<M>, calls: usize) -> usize {
+    let (requests, answers) = cluster.serve((0..calls).map(|number| cluster.run(&format!("job/{number}"))).collect());
+    assert!(answers.iter().all(|(status, _)| [200, 429].contains(status)), "{answers:?}");
+    requests
+}
+
 /// Of a burst of 10, uses 4, restarts everything, and returns how many of 20 more calls run.
 fn calls_served_after_restarts(end: fn(&mut Process)) -> usize {
-    let mut cluster = QuotaCluster::start("3s", "rate = '10/h'\nburst = 10\nwhen_exhausted = 'reject'", 1);
-    let serve = |cluster: &QuotaCluster, calls| {
-        let (requests, answers) =
-            cluster.serve((0..calls).map(|number| cluster.run(&format!("job/{number}"))).collect());
-        assert!(answers.iter().all(|(status, _)| [200, 429].contains(status)), "{answers:?}");
-        requests
-    };
-    assert_eq!(serve(&cluster, 4), 4);
+    let mut cluster = QuotaCluster::start("3s", BURST_OF_TEN, 1);
+    assert_eq!(calls_served(&cluster, 4), 4);
     cluster.restart_all(end);
-    serve(&cluster, 20)
+    calls_served(&cluster, 20)
 }
 
 /// Case 52
@@ -102,6 +105,67 @@ fn restarting_every_process_gives_no_fresh_burst() {
     });
     let killed = killed.join().unwrap();
     assert!((1..=6).contains(&stopped) && killed <= 6, "{stopped} after SIGTERM, {killed} after SIGKILL");
+}
+
+/// Uses 4 of the 10 calls that the quota allows, and kills the leader. Waits until `at_least` more calls have run, and returns
+/// how many the quota allowed after the kill.
+fn calls_served_after_the_leader_is_killed(quota: &str, amount: u64, at_least: usize) -> usize {
+    let mut cluster = QuotaCluster::start_on_etcd(quota, amount);
+    assert_eq!(calls_served(&cluster, 4), 4);
+
+    // These calls begin while nobody leads.
+    cluster.manager.kill_leader();
+    let mut served = calls_served(&cluster, 3);
+
+    // A call can be refused while the other executor still holds the rest.
+    cluster.manager.wait_for_leader();
+    wait_for("the rest of the quota to be served", || {
+        served += calls_served(&cluster, 20);
+        (served >= at_least).then_some(())
+    });
+
+    served + calls_served(&cluster, 20)
+}
+
+#[test]
+fn killing_the_leader_on_etcd_neither_refills_nor_loses_a_budget() {
+    assert_eq!(calls_served_after_the_leader_is_killed(BUDGET, 10, 6), 6);
+}
+
+#[test]
+fn killing_the_leader_on_etcd_gives_no_fresh_burst() {
+    // A crash loses about a tenth of the burst, so fewer than 6 calls may be left.
+    let served = calls_served_after_the_leader_is_killed(BURST_OF_TEN, 1, 4);
+    assert!(served <= 6, "{served} calls ran after the first 4, with a burst of 10");
+}
+
+#[test]
+fn killing_the_leader_on_etcd_frees_no_slot_that_is_in_use() {
+    let mut cluster = QuotaCluster::start_on_etcd("concurrency = 2\nwhen_exhausted = 'reject'", 1);
+    let first = cluster.agent_on("e0");
+    let second = cluster.agent_on("e1");
+
+    // A reservation holds one slot, and a running call holds the other.
+    let (status, reservation) = cluster.send("POST", RESERVATIONS, r#"{"ttl": "10m"}"#);
+    assert_eq!(status, 201, "{reservation}");
+    let running = cluster.run(&first);
+    let request = cluster.request();
+
+    cluster.manager.kill_leader();
+    let (requests, answers) = cluster.serve(vec![cluster.run(&second), cluster.begin("POST", RESERVATIONS, "")]);
+    assert_eq!(requests, 0, "a call began while both slots were taken");
+    assert!(answers.iter().all(|(status, _)| *status == 429), "{answers:?}");
+
+    // The new leader gives the slot of the call to the other executor, and knows the reservation.
+    request.answer(r#"{"answer": 1}"#);
+    assert_eq!(running.join().unwrap().0, 200);
+    wait_for("a call on the other executor to be served", || {
+        let (_, answers) = cluster.serve(vec![cluster.run(&second)]);
+        (answers[0].0 == 200).then_some(())
+    });
+
+    let path = format!("{RESERVATIONS}/{}", reservation["id"].as_str().unwrap());
+    assert_eq!(cluster.send("PATCH", &path, r#"{"ttl": "1h"}"#).0, 200);
 }
 
 #[test]
