@@ -138,7 +138,7 @@ choose_rust() {
   has_target || fail 69 "Rust lacks the target $target: run 'rustup target add $target', set CROSS_RUST, or pass ARCH=$native"
 }
 
-# build PLATFORM: makes an optimised build and sets $built to its folder. LEASEHOLD_PROFILE=shipped makes it small, and slowly.
+# build PLATFORM: makes an optimised build and sets $built to its folder. LEASEHOLD_PROFILE chooses the profile.
 build() {
   profile=${LEASEHOLD_PROFILE:-release}
   built=${CARGO_TARGET_DIR:-target}/$target/$profile
@@ -170,8 +170,6 @@ run_cargo_with_tools() {
 
 # run_cargo [VARIABLE=VALUE...]. Another Rust may be slightly older than rust-version: distributions lag behind.
 run_cargo() {
-  # Optimising the whole program at once, and for size, keeps the image within its limit. The last crate sets that level.
   env PATH="${rust:+$rust/bin:}$PATH" "$@" "${CARGO:-cargo}" build --locked --profile "$profile" --bins --target "$target" \
-    --config 'profile.shipped.lto="fat"' --config 'profile.shipped.package.leasehold.opt-level="s"' \
     ${rust:+--ignore-rust-version}
 }

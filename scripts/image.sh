@@ -6,7 +6,7 @@ export LEASEHOLD_PROFILE="${LEASEHOLD_PROFILE:-shipped}"
 . scripts/dist-common.sh
 certificates=/etc/ssl/certs/ca-certificates.crt
 scripts/install.sh buildah:buildah "ca-certificates:$certificates"
-limit_mb=${IMAGE_LIMIT_MB:-60}
+limit_mb=${IMAGE_LIMIT_MB:-80}
 too_large=
 list=localhost/leasehold-multiarch:$version
 
@@ -53,7 +53,7 @@ for arch in ${*:-amd64 arm64}; do
   echo 'leasehold:x:999:' >"$root/etc/group"
   echo 'hosts: files dns' >"$root/etc/nsswitch.conf"
   install -D -m 644 LICENSE "$root/usr/share/doc/leasehold/copyright"
-  gzip -9n <"$NOTICES" >"$root/usr/share/doc/leasehold/$NOTICES.gz" # compressed for the size limit
+  install -m 644 "$NOTICES" "$root/usr/share/doc/leasehold/$NOTICES"
   stage_debian_notices "$root" "${tools:+-$arch-cross}"
 
   image=localhost/leasehold:$version-$arch

@@ -1,6 +1,5 @@
 """Checks that an unpacked artefact has the licence notices, where its ecosystem expects them."""
 
-import gzip
 from email.parser import BytesParser
 
 from testbed.checks import expect
@@ -13,8 +12,7 @@ BOTH = ("LICENSE", NOTICES)
 def expect_text(file, name):
     """The file has the whole text of the checkout's file `name`."""
     expect(file.is_file(), f"there is no {file}")
-    content = gzip.decompress(file.read_bytes()) if file.suffix == ".gz" else file.read_bytes()
-    expect((ROOT / name).read_bytes() in content, f"{file} lacks the text of {name}")
+    expect((ROOT / name).read_bytes() in file.read_bytes(), f"{file} lacks the text of {name}")
 
 
 def in_folder(folder):
@@ -37,7 +35,7 @@ def in_debian_package(root):
 def in_image(root):
     share = root / "usr/share"
     expect_text(share / "doc/leasehold/copyright", "LICENSE")
-    expect_text(share / f"doc/leasehold/{NOTICES}.gz", NOTICES)
+    expect_text(share / "doc/leasehold" / NOTICES, NOTICES)
     sources = (share / "doc/leasehold/debian-sources.txt").read_text()
     for package in ("libc6", "libgcc-s1", "ca-certificates"):
         expect((share / f"doc/{package}/copyright").is_file(), f"the image lacks the copyright file of {package}")
