@@ -50,6 +50,36 @@ tests:
         eval_time: 80m
         exp_samples: [{labels: '{job="leasehold-bad"}', value: 1}]
 
+  # "good" fails for two minutes. "bad" keeps failing, first in one call and then in another.
+  - interval: 1m
+    input_series:
+      - {series: 'leasehold_campaign_failures_total{job="leasehold-good",call="join"}', values: 0x77 30 60x11}
+      - {series: 'leasehold_campaign_failures_total{job="leasehold-good",call="observe"}', values: 0x90}
+      - {series: 'leasehold_campaign_failures_total{job="leasehold-bad",call="keep_alive"}', values: 0x72 10+10x3 40x13}
+      - {series: 'leasehold_campaign_failures_total{job="leasehold-bad",call="join"}', values: 0x76 10+10x13}
+    promql_expr_test:
+      - expr: count by (job) (ALERTS{alertname="LeaseholdCampaignFailing",alertstate="firing"})
+        eval_time: 80m
+        exp_samples: [{labels: '{job="leasehold-bad"}', value: 1}]
+
+  # One restart of any kind is enough. That of "good" was long ago.
+  - interval: 1m
+    input_series:
+      - {series: 'leasehold_actor_restarts_total{job="leasehold-good",actor="agent"}', values: 0x9 1x80}
+      - {series: 'leasehold_actor_restarts_total{job="leasehold-good",actor="leader"}', values: 0x90}
+      - {series: 'leasehold_actor_restarts_total{job="leasehold-bad",actor="executor_session"}', values: 0x77 1x12}
+      - {series: 'leasehold_actor_restarts_total{job="leasehold-bad",actor="agent"}', values: 0x77 1x12}
+      - {series: 'leasehold_actor_restarts_total{job="leasehold-bad",actor="leader"}', values: 0x77 1x12}
+      - {series: 'leasehold_actor_restarts_total{job="leasehold-bad",actor="persistence"}', values: 0x77 1x12}
+    promql_expr_test:
+      - expr: count by (job, actor) (ALERTS{alertname="LeaseholdActorRestarted",alertstate="firing"})
+        eval_time: 80m
+        exp_samples:
+          - {labels: '{job="leasehold-bad",actor="executor_session"}', value: 1}
+          - {labels: '{job="leasehold-bad",actor="agent"}', value: 1}
+          - {labels: '{job="leasehold-bad",actor="leader"}', value: 1}
+          - {labels: '{job="leasehold-bad",actor="persistence"}', value: 1}
+
   - interval: 1m
     input_series:
       - {series: 'leasehold_claim_mismatches_total{job="leasehold-good"}', values: 0x77 1x12}

@@ -155,6 +155,22 @@ groups:
           summary: A manager keeps pausing for more than half a lease.
           runbook: Give it CPU and memory. Look for swapping and VM pauses.
 
+      # A stuck manager fails a call every few seconds. A standby that only waits for its turn fails none.
+      - alert: LeaseholdCampaignFailing
+        expr: sum without (call) (increase(leasehold_campaign_failures_total[2m])) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: A manager keeps failing in the election, and may be unable to take over.
+          runbook: Its log quotes the error. Check its network path to etcd or PostgreSQL, and its credentials.
+
+      - alert: LeaseholdActorRestarted
+        expr: increase(leasehold_actor_restarts_total[10m]) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: An actor failed and was restarted. The label actor names its kind.
+          runbook: Search the process's log for "an actor failed". Fix the panic if it is in your agent type, and otherwise report it.
+
       - alert: LeaseholdPushesLost
         expr: increase(leasehold_claim_mismatches_total[5m]) > 0
         for: 10m
