@@ -1,6 +1,7 @@
 #!/bin/sh
 # Breaks the deciding code one expression at a time and runs the tests that judge it: `scripts/mutants.sh [PACKAGE]`, one of model,
 # actors, agents and persistence, or all of them. What survives stands in docs/internals/testing.md, or is a missing test.
+# `scripts/mutants.sh model SAMPLE SEED` runs only SAMPLE of the model's mutants.
 set -euf
 cargo=${CARGO:-cargo}
 
@@ -56,6 +57,34 @@ persistence() {
   features=conformance,sqlite,postgres,redis
   mutate persistence 'lib oplog_audit oplog_audit_layers' oplog/audit/check.rs oplog/audit/walk.rs
 }
+
+# Runs the model's first COUNT mutants, in the order of a hash of the seed and the mutant's name.
+sample() { # COUNT SEED
+  output=target/mutants/model-sample
+  rm -rf "$output"
+  mkdir -p "$output/mutants.out"
+  "$cargo" mutants --package leasehold-model --list --colors never >"$output/all.txt"
+
+  # `--iterate` skips the mutants in this file. `--re` cannot choose a sample: it lets every "delete field" mutant through.
+  python3 -c '
+import hashlib, sys
+count = int(sys.argv[1])
+seed = sys.argv[2]
+names = sorted(sys.stdin, key=lambda name: hashlib.sha256(f"{seed} {name}".encode()).digest())
+sys.stdout.writelines(names[count:])
+' "$1" "$2" <"$output/all.txt" >"$output/mutants.out/previously_caught.txt"
+
+  # An incremental build in many units compiles little more than the mutated function.
+  profile=profile.dev.package.leasehold-model
+  NEXTEST_PROFILE=mutants "$cargo" mutants --package leasehold-model --iterate --test-tool nextest --timeout 400 --build-timeout 1200 \
+    --cargo-arg="--config=$profile.incremental=true" --cargo-arg="--config=$profile.codegen-units=256" --output "$output"
+}
+
+if [ $# -gt 1 ]; then
+  [ "$1" = model ] || { echo "a sample needs PACKAGE=model" >&2 && exit 64; }
+  sample "$2" "${3:-0}"
+  exit
+fi
 
 case ${1:-all} in
   all) model && actors && agents && persistence ;;

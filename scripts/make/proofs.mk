@@ -42,8 +42,8 @@ fuzz: protoc ## feed every decoder, the configuration and the agent types with b
 	    -max_total_time=$(SECONDS) -max_len=4096 -timeout=10 -print_final_stats=1 -verbosity=0 || exit 1; \
 	done
 
-mutants: tools ## break the deciding code one expression at a time; every survivor is a missing test; PACKAGE=model, actors, agents or persistence for one
+mutants: tools ## break the deciding code one expression at a time; every survivor is a missing test; PACKAGE=model, actors, agents or persistence for one; PACKAGE=model SAMPLE=100 SEED=0 for a sample
 	@$(CARGO) mutants --version >/dev/null 2>&1 || $(CARGO) install cargo-mutants --locked
-	scripts/mutants.sh $(PACKAGE)
+	scripts/mutants.sh $(PACKAGE) $(if $(SAMPLE),$(SAMPLE) $(SEED))
 
 .PHONY: model model-deep model-bugs sim sim-many sim-witnesses sim-bugs test-calls calls-bugs fuzz mutants
