@@ -26,15 +26,26 @@ fn every_invariant_holds_throughout_chaos_and_every_cluster_heals(part: Part) {
 }
 in_parts!(every_invariant_holds_throughout_chaos_and_every_cluster_heals: a b c d e f g h i j k l m n o p q r s t u v w x);
 
+/// Simulates `seed` twice, and returns its one trace.
+fn only_trace_of(seed: &'static str) -> Vec<u8> {
+    let other = std::thread::spawn(move || simulate(&["seed", seed]));
+    let one = simulate(&["seed", seed]);
+    let other = other.join().unwrap();
+
+    assert!(one.stdout.len() > 10_000, "a trace of {} bytes", one.stdout.len());
+    assert!(one.stdout == other.stdout, "seed {seed} gave two traces");
+    one.stdout
+}
+
 /// One seed derives everything: or a failure could not be shown again.
 #[test]
 fn equal_seeds_give_traces_that_are_equal_to_the_byte() {
-    let [first, second, _] = ["5", "7", "500001"].map(|seed| {
-        let other = std::thread::spawn(move || simulate(&["seed", seed]));
-        let (one, other) = (simulate(&["seed", seed]), other.join().unwrap());
-        assert!(one.stdout.len() > 10_000, "a trace of {} bytes", one.stdout.len());
-        assert!(one.stdout == other.stdout, "seed {seed} gave two traces");
-        one.stdout
-    });
-    assert!(first != second, "two seeds gave one trace");
+    assert!(only_trace_of("5") != only_trace_of("7"), "two seeds gave one trace");
+}
+
+#[test]
+fn equal_seeds_give_traces_that_are_equal_when_actors_fail() {
+    let trace = String::from_utf8(only_trace_of("500001")).unwrap();
+
+    assert!(trace.contains("an actor failed"), "no actor failed");
 }
