@@ -1,7 +1,7 @@
 //! Mailbox tests in virtual time: the host and its agents against a scriptable store.
 
 use super::super::agent_event::AgentLimits;
-use super::super::agent_type::{AgentState, AgentType, Decision, Durability, Unreadable};
+use super::super::agent_type::{AgentState, AgentType, Decision, Unreadable};
 use super::super::archiver::Archiver;
 use super::super::front::{Draining, ExecutorFront};
 use super::super::message::Pulse;
