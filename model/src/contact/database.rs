@@ -1,72 +1,103 @@
-//! Tells a unit's own broken link to the database from an outage, which is a fault of all.
+//! Decides whether this unit alone has lost the database, or every unit has.
+//!
+//! A unit that alone has lost it must step aside. In an outage no unit may, because none would be left to serve. A
+//! failed query looks the same in both cases. So each greeting says when a serving group last used the database, by the
+//! database's own clock. If that is well after this unit's last reading, the fault is in this unit's link.
 
 use super::{BROKEN_AFTER, LIVE_FOR};
 use crate::time::Tick;
 use std::time::Duration;
 
-/// After the database's return, each unit has so long to find it.
+/// How long each unit has to reconnect after an outage or a failover, before it can count as cut off.
 const TIME_TO_FIND: Duration = Duration::from_secs(30);
 
-/// What the database says of itself with the rows.
+/// What the database reports about itself each time that a unit reads the rows.
 #[derive(Debug, Clone, Copy)]
 pub struct Reading {
-    /// Tells one session from another.
+    /// Identifies the database session that has read the rows.
     pub session: i32,
-    /// Its clock. Only that can compare what two units have seen, however late their reports come.
+    /// The time on the database's clock. Units compare their readings by this clock, so a greeting that arrives late
+    /// cannot mislead them.
     pub time_ms: i64,
 }
 
+/// What one unit knows about the database.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Database {
-    /// When it last answered this unit.
+    /// When the database last answered this unit.
     answered_at: Option<Tick>,
+    /// When this unit last read the rows, on the database's clock.
     read_ms: i64,
-    /// The session on which it has answered without a failure, and since when. A quick failover shows only as a new one.
+    /// The session that has read the rows without a failure, and since when. A quick failover may cause no failure, and
+    /// then a new session is the only sign of it.
     session: Option<(i32, Tick)>,
+    /// Whether a reading has ever failed, or the session has ever been interrupted.
     was_away: bool,
-    /// When a serving group last had it, as far as this unit has heard. That counts from [`TIME_TO_FIND`] after its return.
+    /// When a serving group last used the database, on the database's clock, as far as this unit knows. The first
+    /// [`TIME_TO_FIND`] of a session does not count as use, so that the other units have time to reconnect.
     pub used_ms: Option<i64>,
 }
 
 impl Database {
+    /// Whether the last attempt to read the rows has succeeded, and was recent.
     pub fn is_current(&self, now: Tick) -> bool {
         self.session.is_some() && self.answered_at.is_some_and(|at| now.since(at) < LIVE_FOR)
     }
 
-    /// `has_group` says whether the rows show a serving group.
-    pub fn read(&mut self, now: Tick, Reading { session, time_ms }: Reading, has_group: bool) {
-        let since = self.session.filter(|(last, _)| *last == session && self.is_current(now)).map(|(_, since)| since);
-        self.was_away |= since.is_none() && self.answered_at.is_some();
-        (self.session, self.answered_at) = (Some((session, since.unwrap_or(now))), Some(now));
-        let is_in_use = has_group && since.is_some_and(|since| now.since(since) >= TIME_TO_FIND);
-        (self.read_ms, self.used_ms) = (time_ms, is_in_use.then_some(time_ms));
+    /// Records a successful reading. `has_group` says whether the rows show a serving group.
+    pub fn read(&mut self, now: Tick, reading: Reading, has_group: bool) {
+        let unbroken_since = match self.session {
+            Some((session, since)) if session == reading.session && self.is_current(now) => Some(since),
+            Some(_) | None => None,
+        };
+        if unbroken_since.is_none() && self.answered_at.is_some() {
+            self.was_away = true;
+        }
+
+        self.session = Some((reading.session, unbroken_since.unwrap_or(now)));
+        self.answered_at = Some(now);
+        self.read_ms = reading.time_ms;
+
+        let is_in_use = has_group && unbroken_since.is_some_and(|since| now.since(since) >= TIME_TO_FIND);
+        self.used_ms = if is_in_use { Some(reading.time_ms) } else { None };
     }
 
+    /// Records a failed reading. `has_answered` says that the database works, and only the table of units does not.
     pub fn failed(&mut self, now: Tick, has_answered: bool) {
-        (self.session, self.was_away) = (None, true);
-        self.answered_at = has_answered.then_some(now).or(self.answered_at);
+        self.session = None;
+        self.was_away = true;
+        if has_answered {
+            self.answered_at = Some(now);
+        }
     }
 
+    /// Whether the last attempt to read the rows has failed.
     pub const fn is_failing(&self) -> bool {
         self.was_away && self.session.is_none()
     }
 
-    /// Whether other units may not have found it yet.
+    /// Whether the database came back so recently that other units may not have reconnected yet.
     pub fn has_just_returned(&self, now: Tick) -> bool {
         self.was_away && self.session.is_some_and(|(_, since)| now.since(since) < TIME_TO_FIND)
     }
 
-    /// A unit that has the database passes on only what it has seen, so the clock of a former server is forgotten.
-    pub fn hear(&mut self, now: Tick, used_ms: Option<i64>) {
+    /// Records the time of last use from a greeting.
+    ///
+    /// A unit that has the database ignores it, and passes on only its own readings. So after a failover, times from
+    /// the former server's clock die out.
+    pub fn hear_of_use(&mut self, now: Tick, used_ms: Option<i64>) {
         if !self.is_current(now) {
             self.used_ms = self.used_ms.max(used_ms);
         }
     }
 
+    /// Whether the database has answered before, but not for [`BROKEN_AFTER`].
     pub fn is_lost(&self, now: Tick) -> bool {
         self.answered_at.is_some_and(|at| now.since(at) >= BROKEN_AFTER)
     }
 
+    /// Whether the database is lost, and a serving group has used it [`BROKEN_AFTER`] or more after this unit's last
+    /// reading.
     pub fn is_lost_while_others_have_it(&self, now: Tick) -> bool {
         let missed_ms = self.used_ms.and_then(|used_ms| u64::try_from(used_ms.saturating_sub(self.read_ms)).ok());
         self.is_lost(now) && missed_ms.is_some_and(|it| Duration::from_millis(it) >= BROKEN_AFTER)

@@ -1,4 +1,11 @@
-//! What one unit has found out by probes, and what it probes next.
+//! Finds out which ports of the other units this unit can reach.
+//!
+//! The rows in the database say which units exist, and which of their ports are open. [`Links`] schedules probes of
+//! those ports, and keeps a [`Link`] for each. One answer proves a link. Only [`BROKEN_AFTER`] of failures break it,
+//! and only while its unit says that the port is open. So a crashed application is not mistaken for a broken link.
+//!
+//! A unit whose row has expired is still probed for a while. It may only have lost the database, and greetings are
+//! then its one way to learn that the others have not.
 
 use super::note::{Link, LiveUnit, MANAGER, Note, UnitId};
 use super::{BROKEN_AFTER, ROUND};
@@ -10,7 +17,7 @@ use std::time::Duration;
 
 /// In a large cluster, links that work are probed less often, so that a round has about this many probes.
 const PROBES_PER_ROUND: usize = 64;
-/// A unit without a row is forgotten after so long a silence.
+/// A unit that has had no row and sent no greeting for this long is forgotten, unless it is a witness.
 const FORGOTTEN_AFTER: Duration = Duration::from_secs(60);
 
 /// One attempt to reach a port, on a new connection.
@@ -22,7 +29,7 @@ pub struct Probe {
     pub port: usize,
     /// What to dial.
     pub address: Address,
-    /// Whether that unit is of 0.1.4, and so takes no greeting.
+    /// Whether that unit runs 0.1.4, which does not understand greetings.
     pub is_older: bool,
 }
 
@@ -31,7 +38,7 @@ pub struct Probe {
 pub enum Outcome {
     /// The manager has answered, or the copy has accepted the connection.
     Reached,
-    /// There was a connection, but no answer. That neither proves a link nor breaks it.
+    /// The connection was made, but no answer came. This keeps a working link working, but proves no other link.
     Slow,
     /// Another unit has answered, such as a successor at the same address.
     OtherUnit,
@@ -39,6 +46,7 @@ pub enum Outcome {
     Failed,
 }
 
+/// What the probes of one port have shown.
 #[derive(Debug, Clone, Default)]
 struct Port {
     link: Link,
@@ -48,26 +56,46 @@ struct Port {
     probed_at: Option<Tick>,
 }
 
+/// A unit that this one knows from a row.
 #[derive(Debug, Clone)]
 struct Peer {
+    /// The last row that was read of the unit.
     note: Arc<Note>,
-    /// Whether it had a row at the last reading.
+    /// Whether the unit had a row at the last reading.
     is_live: bool,
+    /// When the unit last greeted, or was first found without a row.
     heard_at: Tick,
-    /// Since when nothing has connected to its manager, or without one, to any copy.
+    /// Since when no probe has connected to its manager. For a unit without a manager, probes of its copies count.
     silent_since: Option<Tick>,
-    /// What it said in its last greeting.
+    /// The problem that its last greeting reported.
     problem: Option<String>,
+    /// By port number: its manager, and then its copies.
     ports: Vec<Port>,
 }
 
 impl Peer {
+    fn new(now: Tick, note: &Arc<Note>) -> Self {
+        Self {
+            note: Arc::clone(note),
+            is_live: true,
+            heard_at: now,
+            silent_since: None,
+            problem: None,
+            ports: vec![Port::default(); 1 + note.copies.len()],
+        }
+    }
+
+    fn is_witness(&self, witnesses: &[Address]) -> bool {
+        self.note.manager.as_ref().is_some_and(|address| witnesses.contains(address))
+    }
+
+    /// Whether no probe has connected to the unit for [`BROKEN_AFTER`].
     fn is_lost(&self, now: Tick) -> bool {
         self.silent_since.is_some_and(|since| now.since(since) >= BROKEN_AFTER)
     }
 }
 
-/// The units that this one knows, itself included: it probes its own copies as the others do.
+/// The units that this one knows. It is among them, because it probes its own copies too.
 #[derive(Debug, Clone)]
 pub(super) struct Links {
     own: UnitId,
@@ -93,53 +121,79 @@ impl Links {
         self.others().filter(|(_, it)| it.is_live).map(|(_, it)| &*it.note)
     }
 
+    /// Updates the known units from the rows of all live ones.
     pub fn read(&mut self, now: Tick, units: &[LiveUnit]) {
-        let announced = self.row(&self.own).map(Note::open_copies);
+        let open_copies_before = self.row(&self.own).map(Note::open_copies);
+
         for peer in self.peers.values_mut().filter(|it| it.is_live) {
-            (peer.is_live, peer.heard_at) = (false, now);
+            peer.is_live = false;
+            peer.heard_at = now;
         }
         for LiveUnit { id, note } in units {
-            let peer = self.peers.entry(Arc::clone(id)).or_insert_with(|| Peer {
-                note: Arc::clone(note),
-                is_live: true,
-                heard_at: now,
-                silent_since: None,
-                problem: None,
-                ports: vec![Port::default(); 1 + note.copies.len()],
-            });
-            (peer.note, peer.is_live) = (Arc::clone(note), true);
-            let closed = peer.ports.iter_mut().enumerate().filter(|(number, _)| !note.is_open(*number));
-            closed.for_each(|(_, port)| port.failing_since = None);
+            let peer = self.peers.entry(Arc::clone(id)).or_insert_with(|| Peer::new(now, note));
+            peer.note = Arc::clone(note);
+            peer.is_live = true;
+            for (number, port) in peer.ports.iter_mut().enumerate() {
+                if !note.is_open(number) {
+                    port.failing_since = None;
+                }
+            }
         }
-        let is_replaced = |it: &Peer| it.note.name.is_some() && units.iter().any(|unit| unit.note.name == it.note.name);
-        let is_witness = |it: &Peer| it.note.manager.as_ref().is_some_and(|address| self.witnesses.contains(address));
-        let may_return =
-            |it: &Peer| now.since(it.heard_at) < FORGOTTEN_AFTER || (is_witness(it) && !it.note.is_older());
-        self.peers.retain(|_, it| it.is_live || (may_return(it) && !is_replaced(it)));
-        // A greeting makes the others probe a new copy at once.
-        if announced != self.row(&self.own).map(Note::open_copies) {
-            self.peers.values_mut().for_each(|peer| peer.ports[MANAGER].probed_at = None);
+        self.forget_departed(now, units);
+
+        // If this unit's open copies have changed, greet every manager at once. The greeting makes the other units
+        // read the rows again, and probe a new copy without delay.
+        if open_copies_before != self.row(&self.own).map(Note::open_copies) {
+            for peer in self.peers.values_mut() {
+                peer.ports[MANAGER].probed_at = None;
+            }
         }
     }
 
-    /// `listening` says which of this unit's copies run.
+    /// Forgets the units without a row that a live unit of the same name has replaced, or that are long silent.
+    fn forget_departed(&mut self, now: Tick, units: &[LiveUnit]) {
+        self.peers.retain(|_, peer| {
+            if peer.is_live {
+                return true;
+            }
+            let is_replaced = peer.note.name.is_some() && units.iter().any(|unit| unit.note.name == peer.note.name);
+            let is_recent = now.since(peer.heard_at) < FORGOTTEN_AFTER;
+            // A silent witness is kept, so that it goes on counting as lost.
+            let is_witness = peer.is_witness(&self.witnesses) && !peer.note.is_older();
+            !is_replaced && (is_recent || is_witness)
+        });
+    }
+
+    /// Returns the probes that are due, and records them as sent. `listening` says which of this unit's copies run.
     pub fn due(&mut self, now: Tick, own: &Note, listening: &[bool]) -> Vec<Probe> {
-        let rounds = self.peers.values().map(|it| it.ports.len()).sum::<usize>().div_ceil(PROBES_PER_ROUND);
-        let seldom = ROUND.saturating_mul(u32::try_from(rounds).unwrap_or(u32::MAX));
+        let port_count: usize = self.peers.values().map(|it| it.ports.len()).sum();
+        let rounds = port_count.div_ceil(PROBES_PER_ROUND);
+        let long_interval = ROUND.saturating_mul(u32::try_from(rounds).unwrap_or(u32::MAX));
+
         let mut probes = Vec::new();
         for (id, Peer { note, is_live, ports, .. }) in &mut self.peers {
+            let is_own = *id == self.own;
             for (number, port) in ports.iter_mut().enumerate() {
-                let is_wanted = match (*id == self.own, number) {
-                    // Two networks may have the same address. Here it leads to this unit.
-                    (_, MANAGER) if note.is_older() => *is_live && note.manager != own.manager,
-                    (is_own, MANAGER) => !is_own,
-                    (true, _) => listening.get(number - 1) == Some(&true),
-                    (false, _) => *is_live && !own.is_worker && note.is_open(number),
+                let Some(address) = note.address(number) else { continue };
+                let is_wanted = if number == MANAGER && note.is_older() {
+                    // An older unit does not say who answers. If it has this unit's address in another network, this
+                    // unit would answer the probe itself, and prove a link that does not exist.
+                    *is_live && note.manager != own.manager
+                } else if number == MANAGER {
+                    !is_own
+                } else if is_own {
+                    listening.get(number - 1) == Some(&true)
+                } else {
+                    *is_live && !own.is_worker && note.is_open(number)
                 };
-                let is_calm = port.last == Some(Outcome::Reached) && *id != self.own && !note.leads;
-                let is_due = port.probed_at.is_none_or(|at| now.since(at) >= if is_calm { seldom } else { ROUND });
-                if let Some(address) = note.address(number).filter(|_| is_wanted && is_due).cloned() {
+
+                let may_wait = port.last == Some(Outcome::Reached) && !is_own && !note.leads;
+                let interval = if may_wait { long_interval } else { ROUND };
+                let is_due = port.probed_at.is_none_or(|at| now.since(at) >= interval);
+
+                if is_wanted && is_due {
                     port.probed_at = Some(now);
+                    let address = address.clone();
                     probes.push(Probe { unit: Arc::clone(id), port: number, address, is_older: note.is_older() });
                 }
             }
@@ -147,66 +201,97 @@ impl Links {
         probes
     }
 
-    /// Only current rows show that a port is open, so only they can break a link.
+    /// Records how a probe has ended.
     pub fn probed(&mut self, now: Tick, probe: &Probe, outcome: Outcome, are_rows_current: bool) {
         let Some(peer) = self.peers.get_mut(&probe.unit) else { return };
         let Some(port) = peer.ports.get_mut(probe.port) else { return };
+        port.last = Some(outcome);
+
         if probe.port == MANAGER || peer.note.manager.is_none() {
-            peer.silent_since = (outcome == Outcome::Failed).then(|| peer.silent_since.unwrap_or(now));
+            if outcome == Outcome::Failed {
+                peer.silent_since.get_or_insert(now);
+            } else {
+                peer.silent_since = None;
+            }
         }
-        let passes = outcome == Outcome::Reached || (outcome == Outcome::Slow && port.link == Link::Works);
-        let counts = !passes && are_rows_current && peer.is_live && peer.note.is_open(probe.port);
-        (port.last, port.failing_since) = (Some(outcome), counts.then(|| port.failing_since.unwrap_or(now)));
-        if passes {
+
+        let works = outcome == Outcome::Reached || (outcome == Outcome::Slow && port.link == Link::Works);
+        if works {
             port.link = Link::Works;
-        } else if port.failing_since.is_some_and(|since| now.since(since) >= BROKEN_AFTER) {
+            port.failing_since = None;
+            return;
+        }
+
+        // A failure counts against the link only if a current row says that the port is open.
+        let is_known_open = are_rows_current && peer.is_live && peer.note.is_open(probe.port);
+        if !is_known_open {
+            port.failing_since = None;
+            return;
+        }
+        let failing_since = *port.failing_since.get_or_insert(now);
+        if now.since(failing_since) >= BROKEN_AFTER {
             port.link = Link::Broken;
         }
     }
 
     pub fn greeted(&mut self, now: Tick, from: &UnitId, problem: Option<String>) {
         if let Some(peer) = self.peers.get_mut(from) {
-            (peer.heard_at, peer.problem) = (now, problem);
+            peer.heard_at = now;
+            peer.problem = problem;
         }
     }
 
+    /// Whether this unit's last probe of its own `port` has failed to connect.
     pub fn fails_own_probe(&self, port: usize) -> bool {
         self.peers.get(&self.own).and_then(|it| it.ports.get(port)).is_some_and(|it| it.last == Some(Outcome::Failed))
     }
 
-    /// One of the other members, if there are two or more and all are lost.
-    pub fn all_lost(&self, now: Tick) -> Option<&Address> {
-        let members =
-            || self.others().map(|(_, it)| it).filter(|it| it.is_live && it.note.had_contact && !it.note.is_worker);
-        let second = members().nth(1).filter(|_| members().all(|it| it.is_lost(now)))?;
+    /// If there are at least two other members, not counting workers, and all are lost: the address of one of them.
+    pub fn example_if_all_lost(&self, now: Tick) -> Option<&Address> {
+        let is_member = |peer: &&Peer| peer.is_live && peer.note.had_contact && !peer.note.is_worker;
+        let members = || self.others().map(|(_, peer)| peer).filter(is_member);
+        if !members().all(|it| it.is_lost(now)) {
+            return None;
+        }
+        let second = members().nth(1)?;
         second.note.address(MANAGER).or_else(|| second.note.address(1))
     }
 
-    /// Whether a unit that served has no row.
+    /// Whether a unit that served according to its last row has no row now.
     pub fn misses_serving_unit(&self) -> bool {
         self.peers.values().any(|it| !it.is_live && it.note.is_serving())
     }
 
-    /// Adds what the probes have shown to `note`.
+    /// Adds what probes and greetings have shown to this unit's `note`.
     pub fn describe(&self, now: Tick, note: &mut Note) {
-        let mut lost_witnesses = 0;
         for (id, peer) in self.others() {
-            let is_witness = || peer.note.manager.as_ref().is_some_and(|it| self.witnesses.contains(it));
-            lost_witnesses += usize::from(peer.is_lost(now) && is_witness());
+            // A unit without a row cannot report its own problem, so those that it has greeted lately do that for it.
             if !peer.is_live {
-                note.problems.extend(peer.problem.clone().filter(|_| now.since(peer.heard_at) < BROKEN_AFTER));
+                if now.since(peer.heard_at) < BROKEN_AFTER {
+                    note.problems.extend(peer.problem.clone());
+                }
                 continue;
             }
+
             match peer.ports[MANAGER].last {
-                Some(Outcome::Reached) => note.reaches.extend(peer.note.is_older().then(|| Arc::clone(id))),
-                Some(Outcome::Slow | Outcome::OtherUnit | Outcome::Failed) => note.misses.extend([Arc::clone(id)]),
-                None => {}
+                Some(Outcome::Reached) if peer.note.is_older() => {
+                    note.reaches.insert(Arc::clone(id));
+                }
+                Some(Outcome::Slow | Outcome::OtherUnit | Outcome::Failed) => {
+                    note.misses.insert(Arc::clone(id));
+                }
+                Some(Outcome::Reached) | None => {}
             }
+
+            // Working links between established units are left out, which keeps the rows of a healthy cluster small.
             let has_fault = peer.ports.iter().any(|it| it.last.is_some() && it.link != Link::Works);
-            if has_fault || !(note.is_established() && peer.note.is_established()) {
+            let are_established = note.is_established() && peer.note.is_established();
+            if has_fault || !are_established {
                 note.links.insert(Arc::clone(id), peer.ports.iter().map(|it| it.link).collect());
             }
         }
+
+        let lost_witnesses = self.others().filter(|(_, it)| it.is_lost(now) && it.is_witness(&self.witnesses)).count();
         note.lacks_witnesses = 2 * lost_witnesses > self.witnesses.len();
     }
 }

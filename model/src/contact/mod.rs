@@ -1,12 +1,40 @@
-//! Decides whether a unit of `up` serves or steps aside. Nothing here does I/O, reads a clock, logs or awaits.
+//! Decides whether a unit of `up` serves or steps aside.
 //!
-//! ```text
-//! probes ─▶ links ─▶ own note ─▶ database ─▶ all notes ─▶ view ─▶ service ─▶ Verdict
-//!              greetings: who has the database? ────────────────────┘
-//! ```
+//! # The problem
 //!
-//! `admission` says which units may serve, and `group` chooses among them. Each unit decides only for itself. A wrong
-//! verdict costs time and never correctness, because leases and epochs decide who owns a shard.
+//! A *unit* is one `shard-manager up`: a manager, a gateway, and the *copies* (processes) of the application. If the
+//! network splits, a unit may still reach the database while other units cannot reach it. Requests for its shards would
+//! then fail for as long as the split lasts. The same holds for a laptop that is started with production's database.
+//!
+//! # The approach
+//!
+//! The units agree on one *serving group*: the best set of units that all reach each other and the database. Every
+//! other unit *steps aside*: it is not ready, gives up its shards and stays out of the election. It returns by itself
+//! once its links work again. No unit coordinates this. Each has its own [`Contact`], and repeats these steps:
+//!
+//! 1. It probes the ports of the other units, and so learns which *links* work (`links`).
+//! 2. It writes the results, as a [`Note`], into its row in the database, and reads the rows of all live units.
+//! 3. It works out the serving group from those rows (`view`). `admission` says which units are eligible, and `group`
+//!    chooses among them. Units that read the same rows find the same group.
+//! 4. It changes its state, as a rule only after the result has stayed the same for a while (`service`).
+//! 5. It tells its manager and its copies what they may do, as a [`Verdict`].
+//!
+//! A unit that has lost the database cannot read rows, so it keeps its state. It steps aside only if the [`Greeting`]s
+//! that come with probes show that the others still have the database (`database`).
+//!
+//! A wrong verdict costs time and never correctness, because leases and epochs decide who owns a shard. Nothing here
+//! does I/O, reads a clock, logs or awaits.
+//!
+//! # Words
+//!
+//! - A *link* is the way from one unit to one port of another: its manager's, or a copy's.
+//! - A unit is *live* while it keeps renewing its row.
+//! - Two units have *contact* if each reaches the other's manager.
+//! - A *member* is a unit that was admitted by contact with another unit. It stays a member while it is aside.
+//! - A *stranger* is a unit that had to step aside without ever having been a member.
+//! - A *worker* is a unit whose application only calls objects, and holds no shards.
+//! - A *witness* is a manager that `--peers` lists. A leader needs a majority of them to end a silent executor's lease.
+//! - An *older* unit runs version 0.1.4, whose notes lack most fields.
 
 mod admission;
 mod database;
@@ -32,38 +60,41 @@ use view::{Finding, View};
 
 /// How often a unit renews its row, and probes.
 pub const ROUND: Duration = Duration::from_secs(2);
-/// How long a row counts that is not renewed.
+/// How long a unit counts as live after it has renewed its row.
 pub const LIVE_FOR: Duration = Duration::from_secs(5);
-/// How long a link must fail to be broken.
+/// How long a link must keep failing before it counts as broken.
 const BROKEN_AFTER: Duration = Duration::from_secs(15);
-/// How long a finding must last. That is longer than a vanished unit counts as live.
+/// How long a finding must last before a unit acts on it. This is longer than [`LIVE_FOR`], so the row of a unit that
+/// has vanished expires before it can make another unit step aside.
 const CONFIRMED_AFTER: Duration = Duration::from_secs(6);
-/// A leader that is cut off must yield before it takes the others' shards for their lapsed leases.
+/// How long another manager must be easier to reach before the leader yields. This is short, because a leader that is
+/// cut off must yield before the leases of the other units lapse and it takes their shards.
 const YIELDS_AFTER: Duration = Duration::from_secs(3);
-/// How long strangers that have taken over yield to any other unit.
+/// How long a stranger that has begun to serve remains a stranger. Until then it yields to any new unit that has no
+/// contact with it, because that may be production coming back.
 const PROBATION: Duration = Duration::from_secs(600);
 
 /// What a unit lets its manager do in the election.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Mandate {
-    /// It stands, and leads if it wins.
+    /// The manager is a candidate, and leads if it wins.
     Stand,
-    /// It gives its leadership up, and stands again after a pause.
+    /// The manager gives up its leadership, and is a candidate again after a pause.
     Yield,
-    /// It only observes who leads.
+    /// The manager only observes who leads.
     StayOut,
 }
 
-/// All that follows for one unit.
+/// What a unit, its manager and its copies may do at present.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Verdict {
-    /// For its manager.
+    /// What the manager may do in the election.
     pub mandate: Mandate,
-    /// Why that is [`Mandate::Yield`].
+    /// The reason for [`Mandate::Yield`].
     pub why_yield: Option<String>,
-    /// Why the unit is not ready, if that is for a link.
+    /// Why the unit is not ready, if a broken link is the cause.
     pub not_ready: Option<String>,
-    /// For each copy, why it may hold no shard.
+    /// For each copy, why it may hold no shard. `None` for a copy that may.
     pub unfit: Vec<Option<String>>,
 }
 
@@ -78,141 +109,207 @@ pub struct Parts {
     pub listening: Vec<bool>,
 }
 
-/// One unit's place among the others. Its clock must leave out the time in which the unit stood still.
+/// What one unit knows of its links and of the other units, and whether it serves.
+///
+/// The `now` that callers pass must not advance while the process is paused, or a pause would look like broken links.
 #[derive(Debug, Clone)]
 pub struct Contact {
     id: UnitId,
-    /// Without what [`Self::note`] adds.
+    /// This unit's settings and history. [`Self::note`] adds its state and the results of its probes.
     own: Note,
     links: Links,
     database: Database,
+    /// Whether the unit as a whole serves.
     unit: Service,
+    /// Whether each of its copies serves.
     copies: Vec<Service>,
+    /// False while this unit lacks the witnesses, and leaves the election to a unit that reaches them.
     may_stand: bool,
     /// Since when another manager would be a better leader, and why.
     outvoted: Option<(Tick, String)>,
-    /// Whether another unit's row has changed since the last reading.
+    /// Whether a greeting has shown that another unit's row has changed since the last reading.
     has_news: bool,
 }
 
 impl Contact {
-    /// `own` has what the unit's settings say. It allows nothing before the first reading.
+    /// `own` has the unit's settings. The unit neither leads nor takes shards before it has read the rows.
     #[must_use]
     pub fn new(id: UnitId, own: Note, witnesses: Vec<Address>) -> Self {
-        let (links, copies) = (Links::new(Arc::clone(&id), witnesses), vec![Service::default(); own.copies.len()]);
-        let (database, unit) = Default::default();
-        Self { id, own, links, database, unit, copies, may_stand: true, outvoted: None, has_news: false }
+        let links = Links::new(Arc::clone(&id), witnesses);
+        let copies = vec![Service::default(); own.copies.len()];
+        Self {
+            id,
+            own,
+            links,
+            database: Database::default(),
+            unit: Service::default(),
+            copies,
+            may_stand: true,
+            outvoted: None,
+            has_news: false,
+        }
     }
 
-    /// Takes in how the unit's parts are doing, and returns the probes that are due.
+    /// Records how the unit's parts are doing, and returns the probes that are due.
     pub fn tick(&mut self, now: Tick, parts: &Parts) -> Vec<Probe> {
         let own = &mut self.own;
         own.leads = parts.leads;
-        own.was_ready |=
-            !own.is_worker && if own.copies.is_empty() { own.leads || own.had_contact } else { parts.is_ready };
+
+        // A unit without an application counts as ready once it leads or is a member.
+        let is_ready = if own.copies.is_empty() { own.leads || own.had_contact } else { parts.is_ready };
+        if is_ready && !own.is_worker {
+            own.was_ready = true;
+        }
+
         for ((copy, listens), port) in own.copies.iter_mut().zip(&parts.listening).zip(1..) {
             copy.is_open = *listens && !self.links.fails_own_probe(port);
         }
         self.links.due(now, own, &parts.listening)
     }
 
-    /// Takes in how a probe has ended.
+    /// Records how a probe has ended.
     pub fn probed(&mut self, now: Tick, probe: &Probe, outcome: Outcome) {
         self.links.probed(now, probe, outcome, self.database.is_current(now));
     }
 
-    /// What to say to the unit `to`.
+    /// The greeting to send to the unit `to`, as a probe or as the answer to one.
     #[must_use]
     pub fn greeting(&self, now: Tick, to: UnitId) -> Greeting {
-        let (open_copies, from) = (self.links.row(&self.id).map_or(0, Note::open_copies), Arc::clone(&self.id));
+        let from = Arc::clone(&self.id);
+        let open_copies = self.links.row(&self.id).map_or(0, Note::open_copies);
+        // A unit that has the database reports its problem in its row.
         let problem = if self.database.is_current(now) { None } else { self.unit_problem() };
         Greeting { from, to, open_copies, database_used_ms: self.database.used_ms, problem }
     }
 
-    /// Takes in what another unit has said.
+    /// Records another unit's greeting. Steps aside if it shows that others have the database and this unit has not.
     pub fn greeted(&mut self, now: Tick, greeting: Greeting) {
         let Greeting { from, to, open_copies, database_used_ms, problem } = greeting;
         if to != self.id {
             return;
         }
-        self.has_news |= problem.is_none() && self.links.row(&from).is_none_or(|it| it.open_copies() != open_copies);
+
+        // A sender that greets with a problem has lost the database, so there is no new row of it to read.
+        let is_row_outdated = self.links.row(&from).is_none_or(|row| row.open_copies() != open_copies);
+        if is_row_outdated && problem.is_none() {
+            self.has_news = true;
+        }
         self.links.greeted(now, &from, problem);
-        self.database.hear(now, database_used_ms);
+
+        self.database.hear_of_use(now, database_used_ms);
         if self.database.is_lost_while_others_have_it(now) && !self.own.ignores_links {
-            self.unit.step_aside(now, self.database_link());
+            self.unit.step_aside(now, self.broken_database_link());
         }
     }
 
-    fn database_link(&self) -> String {
+    fn broken_database_link(&self) -> String {
         format!("unit {} cannot reach the database", self.own.label())
     }
 
     /// What to write into the unit's row.
     #[must_use]
     pub fn note(&self, now: Tick) -> Note {
-        let (serves, has_contact) = (self.unit.is_serving(), self.own.had_contact);
-        let problems =
-            (0..self.copies.len()).filter_map(|at| self.copy_problem(at)).chain(self.unit_problem()).collect();
-        let mut note = Note { serves, has_contact, problems, ..self.own.clone() };
+        let copy_problems = (0..self.copies.len()).filter_map(|index| self.copy_problem(index));
+        let mut note = Note {
+            serves: self.unit.is_serving(),
+            has_contact: self.own.had_contact,
+            problems: copy_problems.chain(self.unit_problem()).collect(),
+            ..self.own.clone()
+        };
         self.links.describe(now, &mut note);
         note
     }
 
-    /// Whether the next round should not wait: some row has changed, or a start waits for one to change.
+    /// Whether to write and read the rows again without waiting for the next [`ROUND`]. That is so if a row is out of
+    /// date, or while the unit or one of its copies waits to be admitted.
     #[must_use]
     pub fn is_round_urgent(&self, now: Tick) -> bool {
-        let waits = |(it, copy): (&Service, &CopyPort)| it.state == State::Starting && copy.is_open;
-        let a_copy_waits = self.unit.is_serving() && self.copies.iter().zip(&self.own.copies).any(waits);
-        self.has_news
-            || a_copy_waits
-            || self.unit.state == State::Starting
-            || self.links.row(&self.id) != Some(&self.note(now))
+        let mut copies = self.copies.iter().zip(&self.own.copies);
+        let a_copy_waits =
+            self.unit.is_serving() && copies.any(|(copy, port)| copy.state == State::Starting && port.is_open);
+        self.has_news || a_copy_waits || self.is_starting() || self.links.row(&self.id) != Some(&self.note(now))
     }
 
-    /// Takes in the live rows, which include the unit's own.
+    /// Decides anew from the rows of all live units. A reading without this unit's own row counts as a failure.
     pub fn read(&mut self, now: Tick, reading: Reading, units: &[LiveUnit]) {
-        let Some(at) = units.iter().position(|it| it.id == self.id) else { return self.failed(now) };
+        let Some(own_index) = units.iter().position(|it| it.id == self.id) else { return self.failed(now) };
         let view = View::of(units);
+
+        // A finding must last without a break, so the time without the database does not count towards it.
         if !self.database.is_current(now) {
             self.outvoted = None;
-            self.services().for_each(|it| it.follow(now, Finding::Undecided, false));
+            for service in self.services() {
+                service.follow(now, Finding::Undecided, false);
+            }
         }
         self.database.read(now, reading, view.has_group());
         self.links.read(now, units);
-        // A unit that is aside must not take the place of one that is still looking for the database.
+
+        self.update_services(now, &view, own_index);
+        self.update_rank(now, &view, own_index);
+
+        let outvoted_since = self.outvoted.take().map_or(now, |(since, _)| since);
+        self.outvoted = view.why_leader_should_yield(own_index).map(|why| (outvoted_since, why));
+        self.may_stand = view.may_stand(&units[own_index].note);
+        self.has_news = false;
+    }
+
+    /// Passes the findings of `view` to the unit and to each of its copies.
+    fn update_services(&mut self, now: Tick, view: &View<'_>, own_index: usize) {
+        // After an outage, a serving unit may lack a row only because it has not reconnected yet. A unit that is aside
+        // must not take its place.
         let is_aside = self.unit.broken_link().is_some();
-        if !(is_aside && self.database.has_just_returned(now) && self.links.misses_serving_unit()) {
-            self.unit.follow(now, view.unit(at), view.is_served());
+        let waits_for_others = is_aside && self.database.has_just_returned(now) && self.links.misses_serving_unit();
+        if !waits_for_others {
+            self.unit.follow(now, view.unit_finding(own_index), view.is_served());
         }
-        let a_copy_serves = self.copies.iter().zip(&self.own.copies).any(|(it, copy)| it.is_serving() && copy.is_open);
+
+        let a_copy_serves =
+            self.copies.iter().zip(&self.own.copies).any(|(copy, port)| copy.is_serving() && port.is_open);
         for (copy, port) in self.copies.iter_mut().zip(1..) {
-            copy.follow(now, view.copy(at, port, copy.state == State::Starting), a_copy_serves);
+            let is_new = copy.state == State::Starting;
+            copy.follow(now, view.copy_finding(own_index, port, is_new), a_copy_serves);
         }
-        self.own.had_contact |= view.is_member(at);
+    }
+
+    /// Updates the fields of this unit's note that say whether it is a member or a stranger.
+    fn update_rank(&mut self, now: Tick, view: &View<'_>, own_index: usize) {
+        if view.is_member(own_index) {
+            self.own.had_contact = true;
+        }
+        if self.own.had_contact {
+            self.own.is_stranger = false;
+            return;
+        }
+
         self.own.is_stranger = match self.unit.state {
-            _ if self.own.had_contact => false,
             State::Starting => false,
             State::Serving { since } => self.own.is_stranger && now.since(since) < PROBATION,
             State::Aside(_) => true,
         };
-        self.own.was_barred_by_members |= self.own.is_stranger && view.has_members();
-        let since = self.outvoted.take().map_or(now, |(since, _)| since);
-        self.outvoted = view.better_leader(at).map(|why| (since, why));
-        (self.may_stand, self.has_news) = (view.may_stand(&units[at].note), false);
+        if self.own.is_stranger && view.has_members() {
+            self.own.was_barred_by_members = true;
+        }
     }
 
-    /// The database has not answered. The last verdict stands, until the unit hears that others have the database.
+    /// Records that the database has not answered. The unit keeps its state until it hears that others have the
+    /// database.
     pub fn failed(&mut self, now: Tick) {
         self.database.failed(now, false);
     }
 
-    /// The database answers, but the rows cannot be used. That must not keep a unit from starting.
+    /// Records that the database answers, but that the table of units cannot be used. That must not keep a unit from
+    /// starting, so a starting unit and its copies begin to serve unchecked.
     pub fn do_without_rows(&mut self, now: Tick) {
         self.database.failed(now, true);
-        self.services().filter(|it| it.state == State::Starting).for_each(|it| it.follow(now, Finding::In, false));
+        for service in self.services() {
+            if service.state == State::Starting {
+                service.follow(now, Finding::In, false);
+            }
+        }
     }
 
-    /// Whether nothing has been decided yet.
+    /// Whether the unit has neither served nor stepped aside yet.
     #[must_use]
     pub fn is_starting(&self) -> bool {
         self.unit.state == State::Starting
@@ -222,36 +319,61 @@ impl Contact {
         self.copies.iter_mut().chain([&mut self.unit])
     }
 
-    /// What the unit may do.
+    /// What the unit, its manager and its copies may do.
     #[must_use]
     pub fn verdict(&self, now: Tick) -> Verdict {
-        let is_confirmed = |since: Tick| self.database.is_current(now) && now.since(since) >= YIELDS_AFTER;
-        let why_yield = self.outvoted.as_ref().filter(|(since, _)| is_confirmed(*since)).map(|(_, why)| why.clone());
-        let mandate = match why_yield {
-            _ if !(self.unit.is_serving() && self.may_stand) => Mandate::StayOut,
-            Some(_) => Mandate::Yield,
-            None => Mandate::Stand,
+        let why_yield = self.why_yield(now);
+        let mandate = if !self.unit.is_serving() || !self.may_stand {
+            Mandate::StayOut
+        } else if why_yield.is_some() {
+            Mandate::Yield
+        } else {
+            Mandate::Stand
         };
-        let unfit = |(at, copy): (usize, &Service)| {
-            self.unit_problem().or_else(|| self.copy_problem(at)).or_else(|| match self.database.is_failing() {
-                _ if self.unit.is_serving() && copy.is_serving() => None,
-                true => Some(self.database_link()),
-                false => Some("this unit is making contact with the other units".to_owned()),
-            })
+
+        let not_ready = match self.unit.broken_link() {
+            Some(link) => Some(self.explain("this unit", link)),
+            None => self.why_isolated(now),
         };
-        let not_ready =
-            self.unit.broken_link().map(|link| self.explain("this unit", link)).or_else(|| self.isolation(now));
-        Verdict { mandate, why_yield, not_ready, unfit: self.copies.iter().enumerate().map(unfit).collect() }
+        let unfit = (0..self.copies.len()).map(|index| self.why_unfit(index)).collect();
+        Verdict { mandate, why_yield, not_ready, unfit }
     }
 
-    /// A unit that reaches nothing at all only turns unready. Its leases lapse anyway, and the fault may be one of all.
-    fn isolation(&self, now: Tick) -> Option<String> {
-        let other = self.links.all_lost(now).filter(|_| self.database.is_lost(now) && !self.own.ignores_links)?;
-        Some(
-            self.explain("this unit", &format!("{}, and cannot reach {other} or any other unit", self.database_link())),
-        )
+    /// Why this unit's manager should give up its leadership, once current rows have said so for [`YIELDS_AFTER`].
+    fn why_yield(&self, now: Tick) -> Option<String> {
+        let (since, why) = self.outvoted.as_ref()?;
+        if self.database.is_current(now) && now.since(*since) >= YIELDS_AFTER { Some(why.clone()) } else { None }
     }
 
+    /// Why the copy at `index` may hold no shard, or `None` if it may.
+    fn why_unfit(&self, index: usize) -> Option<String> {
+        if let Some(problem) = self.unit_problem().or_else(|| self.copy_problem(index)) {
+            return Some(problem);
+        }
+
+        if self.unit.is_serving() && self.copies[index].is_serving() {
+            None
+        } else if self.database.is_failing() {
+            Some(self.broken_database_link())
+        } else {
+            Some("this unit is making contact with the other units".to_owned())
+        }
+    }
+
+    /// Why the unit is not ready, if it has lost both the database and all other members.
+    ///
+    /// Such a unit reports that it is not ready, but keeps its state, because the same fault may have hit every unit.
+    /// If it alone is cut off, its leases lapse anyway.
+    fn why_isolated(&self, now: Tick) -> Option<String> {
+        if !self.database.is_lost(now) || self.own.ignores_links {
+            return None;
+        }
+        let other = self.links.example_if_all_lost(now)?;
+        let links = format!("{}, and cannot reach {other} or any other unit", self.broken_database_link());
+        Some(self.explain("this unit", &links))
+    }
+
+    /// Tells the operator that `subject` does not serve because of the broken `link`, and what to do about it.
     fn explain(&self, subject: &str, link: &str) -> String {
         if self.own.had_contact {
             return format!("{subject} steps aside, because {link}; it returns once that link is repaired");
@@ -262,20 +384,25 @@ impl Contact {
         )
     }
 
-    /// A worker can do its work from a place that nobody reaches.
+    /// Why this unit is aside. That is no problem for a worker, which can do its work even if no unit reaches it.
     fn unit_problem(&self) -> Option<String> {
-        self.unit
-            .broken_link()
-            .filter(|_| !self.own.is_worker)
-            .map(|link| self.explain(&format!("unit {}", self.own.label()), link))
+        if self.own.is_worker {
+            return None;
+        }
+        let link = self.unit.broken_link()?;
+        Some(self.explain(&format!("unit {}", self.own.label()), link))
     }
 
-    fn copy_problem(&self, at: usize) -> Option<String> {
-        let link = self.copies[at].broken_link().filter(|_| self.unit.is_serving())?;
-        Some(self.explain(&format!("the copy at {}", self.own.copies[at].address), link))
+    /// Why the copy at `index` is aside although its unit serves.
+    fn copy_problem(&self, index: usize) -> Option<String> {
+        if !self.unit.is_serving() {
+            return None;
+        }
+        let link = self.copies[index].broken_link()?;
+        Some(self.explain(&format!("the copy at {}", self.own.copies[index].address), link))
     }
 
-    /// What `status` should say of all units.
+    /// The problems of all units, for `status`.
     #[must_use]
     pub fn problems(&self, now: Tick) -> BTreeSet<String> {
         let of_others = self.links.rows_of_others().flat_map(|it| it.problems.iter().cloned());

@@ -1,26 +1,30 @@
-//! What units tell each other: a [`Note`] in the database, and a [`Greeting`] with each probe of a manager.
+//! What units tell each other.
+//!
+//! Units that cannot reach each other must still agree on who serves, so each keeps a [`Note`] in its row in the
+//! database. A unit that has lost the database can read no notes, so each probe of a manager also carries a
+//! [`Greeting`]. The parent module explains the words *member*, *stranger*, *contact* and *older*.
 
 use crate::ids::Address;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// One run of a unit.
+/// Identifies one run of a unit. A restart gives the unit a new id.
 pub type UnitId = Arc<str>;
 
-/// The number of a unit's manager among its ports. Its copies count from 1.
+/// A unit's ports are numbered: its manager's has this number, and those of its copies count from 1.
 pub const MANAGER: usize = 0;
 
-/// The way from one unit to one port of another.
+/// Whether one unit can reach one port of another.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Link {
-    /// It has never worked, and has not failed for long.
+    /// No probe has succeeded yet, and probes have not failed for long enough to break the link.
     #[default]
     Unproven,
-    /// It has worked, and has not failed for long since.
+    /// A probe has succeeded, and the link has not broken since.
     Works,
-    /// It has failed for long, and has not worked since.
+    /// Probes have kept failing for 15 s, and none has succeeded since.
     Broken,
 }
 
@@ -29,7 +33,7 @@ pub enum Link {
 pub struct CopyPort {
     /// Where others dial it.
     pub address: Address,
-    /// Whether its own unit reaches it.
+    /// Whether the copy listens, and its own unit can connect to it.
     pub is_open: bool,
 }
 
@@ -43,53 +47,53 @@ pub struct Note {
     pub leads: bool,
     /// Whether the unit has ever been ready.
     pub was_ready: bool,
-    /// The units that have answered its last probe. Since 0.1.5, it lists only older ones.
+    /// The older units whose manager has answered this unit's last probe. An older unit lists units of any version.
     pub reaches: BTreeSet<UnitId>,
-    /// The units that have not.
+    /// The units whose manager has not answered this unit's last probe.
     pub misses: BTreeSet<UnitId>,
-    /// The same as `had_contact`, for older units.
+    /// A copy of `had_contact`, under the name that older units read.
     pub has_contact: bool,
-    /// Whether it has become a member by contact with another unit.
+    /// Whether the unit is a member: it was admitted by contact with another unit.
     pub had_contact: bool,
-    /// Whether it was kept out before that.
+    /// Whether the unit was kept out, and has not become a member since. This also ends after ten minutes of serving.
     pub is_stranger: bool,
     /// Its address and first port, for messages. `None` for an older unit.
     pub name: Option<Address>,
-    /// Whether members have kept it out, and not only a unit that was alone.
+    /// Whether members have ever kept the unit out. Being kept out by a unit that was alone does not count.
     pub was_barred_by_members: bool,
-    /// `--worker`.
+    /// Whether the unit runs with `--worker`, and so holds no shards.
     pub is_worker: bool,
-    /// `--ignore-broken-links`.
+    /// Whether the unit runs with `--ignore-broken-links`, and so never steps aside once it is a member.
     pub ignores_links: bool,
-    /// Whether it acts as a part of the serving group.
+    /// Whether the unit serves at present: it is neither starting nor aside.
     pub serves: bool,
-    /// Whether it has lost half of the witnesses. As a leader, it could not remove a silent executor.
+    /// Whether the unit has lost more than half of the witnesses. As the leader, it could not remove a silent executor.
     pub lacks_witnesses: bool,
-    /// Its executors.
+    /// The ports of its copies of the application.
     pub copies: Vec<CopyPort>,
-    /// Its links to each unit, by port. Between two established units, they are left out while they work.
+    /// Its links to each other unit, by port number. Between two established units, links are left out while they work.
     pub links: BTreeMap<UnitId, Vec<Link>>,
-    /// What `status` should say of it, and of the units without a row that it hears.
+    /// For `status`: the unit's own problems, and those that units without a row have told it in greetings.
     pub problems: BTreeSet<String>,
 }
 
 impl Note {
-    /// Whether it is of 0.1.4.
+    /// Whether the unit runs 0.1.4.
     pub(super) const fn is_older(&self) -> bool {
         self.name.is_none()
     }
 
-    /// Whether it never steps aside. Then it belongs to no group.
+    /// Whether the unit never steps aside for a broken link. Such a unit is left out when the serving group is chosen.
     pub(super) const fn is_exempt(&self) -> bool {
         self.is_older() || (self.ignores_links && self.had_contact)
     }
 
-    /// As `serves`, for a unit of any version.
+    /// Whether the unit serves. An older unit does not write `serves`, so its other fields decide.
     pub(super) const fn is_serving(&self) -> bool {
         self.serves || (self.is_older() && !self.is_stranger && (self.had_contact || self.was_ready))
     }
 
-    /// Whether it has had all the proofs that a start needs.
+    /// Whether the unit has completed its start: it is a member, and has been ready unless it is a worker.
     pub(super) const fn is_established(&self) -> bool {
         !self.is_older() && self.had_contact && (self.was_ready || self.is_worker)
     }
@@ -98,7 +102,8 @@ impl Note {
         if port == MANAGER { self.manager.as_ref() } else { self.copies.get(port - 1).map(|it| &it.address) }
     }
 
-    /// A unit that renews its row has shown that its manager runs.
+    /// Whether the unit says that `port` accepts connections. A manager's port always does, since the manager runs in
+    /// the process that renews the row.
     pub(super) fn is_open(&self, port: usize) -> bool {
         if port == MANAGER { self.manager.is_some() } else { self.copies.get(port - 1).is_some_and(|it| it.is_open) }
     }
@@ -107,6 +112,7 @@ impl Note {
         self.copies.iter().map(|it| u32::from(it.is_open)).sum()
     }
 
+    /// How messages name the unit, after the word "unit".
     pub(super) fn label(&self) -> &str {
         self.name.as_ref().or(self.manager.as_ref()).map_or("of 0.1.4", Address::as_str)
     }
@@ -122,9 +128,11 @@ pub struct LiveUnit {
 }
 
 impl LiveUnit {
+    /// This unit's link to `port` of the unit `to`, according to the rows.
     pub(super) fn link(&self, to: &Self, port: usize) -> Link {
         match self.note.links.get(&to.id).and_then(|links| links.get(port)) {
             Some(link) => *link,
+            // An older unit writes no `links`, only `reaches`.
             None if port == MANAGER && self.note.reaches.contains(&to.id) => Link::Works,
             None if self.note.is_established() && to.note.is_established() => Link::Works,
             None => Link::Unproven,
@@ -132,7 +140,8 @@ impl LiveUnit {
     }
 }
 
-/// Both the probe of a manager and its answer. It is all that a unit without the database hears or says.
+/// What a probe of a manager carries, and also its answer. A unit that has lost the database has no other news of the
+/// other units.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Greeting {
     /// Who sends it.
@@ -141,8 +150,8 @@ pub struct Greeting {
     pub to: UnitId,
     /// How many open copies the sender's row has. A receiver that has read another number reads the rows again.
     pub open_copies: u32,
-    /// When a serving group last had the database, on that one's clock, as far as the sender has heard.
+    /// When a serving group last used the database, on the database's clock, as far as the sender knows.
     pub database_used_ms: Option<i64>,
-    /// What `status` should say of the sender.
+    /// Why the sender is aside, if it cannot write that into its own row.
     pub problem: Option<String>,
 }

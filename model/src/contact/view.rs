@@ -1,4 +1,8 @@
-//! What follows from one reading of the rows. Every unit that reads the same rows finds the same serving group.
+//! Works out, from one reading of the rows, which units and copies should serve and whether the leader should yield.
+//!
+//! A [`View`] depends on nothing but the rows, so every unit that reads the same rows finds the same serving group. It
+//! first leaves out the units whose rank is too low (`admission`), and then chooses the best group among the others
+//! (`group`). The result for one unit or copy is a [`Finding`]. `service` decides when to act on it.
 
 use super::admission::{self, Rank};
 use super::group;
@@ -8,14 +12,15 @@ use crate::ids::Address;
 /// Whether a unit or a copy should serve.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Finding {
+    /// It should serve.
     In,
-    /// It depends on a link that is neither proven nor broken.
+    /// The rows do not tell yet, for example because a link is neither proven nor broken.
     Undecided,
-    /// Not while this link is broken.
+    /// It should step aside. The text names the link that does not work.
     Out(String),
 }
 
-/// A link that does not work.
+/// A link that may keep two units apart: from the unit `from` to `port` of the unit `to`.
 struct Gap<'a> {
     from: &'a LiveUnit,
     to: &'a LiveUnit,
@@ -23,6 +28,7 @@ struct Gap<'a> {
 }
 
 impl Gap<'_> {
+    /// The finding for a unit or copy that this link keeps out.
     fn out(&self) -> Finding {
         let target = self.to.note.address(self.port).map_or(self.to.note.label(), Address::as_str);
         Finding::Out(format!("unit {} cannot reach {target}", self.from.note.label()))
@@ -33,14 +39,16 @@ impl Gap<'_> {
     }
 }
 
-/// Units are named by their index.
+/// The serving group according to one reading. A unit is identified by its index in `units`.
 pub(super) struct View<'a> {
     units: &'a [LiveUnit],
     ranks: Vec<Rank>,
+    /// The rank that a unit needs to serve.
     required: Rank,
-    /// For each unit, the copy that the fewest others miss. Its group must reach that one, and any other counts by itself.
+    /// For each unit, the port of the copy to which the fewest links are broken, or `MANAGER` if it has no copy. The
+    /// unit can be in a group that reaches this copy. Its other copies step aside one by one if they are not reached.
     best_copies: Vec<usize>,
-    /// `None` if no group can serve. That is a fault of all, for which no member steps aside.
+    /// The serving group, or `None` if no set of units can serve. Then no unit of the required rank steps aside.
     group: Option<Vec<usize>>,
 }
 
@@ -50,101 +58,153 @@ impl<'a> View<'a> {
         let required = admission::required(units, &ranks);
         let candidates =
             Vec::from_iter((0..units.len()).filter(|at| ranks[*at] >= required && !units[*at].note.is_exempt()));
-        let misses = |to, port| candidates.iter().filter(|from| units[**from].link(to, port) == Link::Broken).count();
-        let best_copy = |to: &'a LiveUnit| (1..=to.note.copies.len()).min_by_key(|port| misses(to, *port));
-        let best_copies = units.iter().map(|to| best_copy(to).unwrap_or(MANAGER)).collect();
+
+        let broken_links_to = |to: &LiveUnit, port: usize| {
+            candidates.iter().filter(|from| units[**from].link(to, port) == Link::Broken).count()
+        };
+        let mut best_copies = Vec::with_capacity(units.len());
+        for unit in units {
+            let copy_ports = 1..=unit.note.copies.len();
+            best_copies.push(copy_ports.min_by_key(|port| broken_links_to(unit, *port)).unwrap_or(MANAGER));
+        }
+
         let mut view = Self { units, ranks, required, best_copies, group: None };
         view.group = group::choose(units, &candidates, |one, other| view.gaps(one, other).next().is_none());
         view
     }
 
-    /// Two units that serve stay together until a link is broken. Any other two must prove their links.
-    fn gaps(&self, one: usize, other: usize) -> impl Iterator<Item = Gap<'a>> {
-        let (a, b, best) = (&self.units[one], &self.units[other], &self.best_copies);
-        let needs_proof = !(a.note.serves && b.note.serves);
-        let links = [(a, b, MANAGER), (b, a, MANAGER), (a, b, best[other]), (b, a, best[one])].into_iter();
-        links.map(|(from, to, port)| Gap { from, to, port }).filter(move |Gap { from, to, port }| {
-            match from.link(to, *port) {
-                Link::Works => false,
-                Link::Unproven => needs_proof && to.note.is_open(*port) && (*port == MANAGER || !from.note.is_worker),
-                Link::Broken => true,
+    /// The links that keep two units from being in one group. Each must reach the other's manager and best copy.
+    ///
+    /// Two units that both serve stay together until a link is broken. Any other two must first prove their links.
+    fn gaps(&self, one_index: usize, other_index: usize) -> impl Iterator<Item = Gap<'a>> {
+        let one = &self.units[one_index];
+        let other = &self.units[other_index];
+        let links = [
+            Gap { from: one, to: other, port: MANAGER },
+            Gap { from: other, to: one, port: MANAGER },
+            Gap { from: one, to: other, port: self.best_copies[other_index] },
+            Gap { from: other, to: one, port: self.best_copies[one_index] },
+        ];
+
+        let needs_proof = !(one.note.serves && other.note.serves);
+        links.into_iter().filter(move |Gap { from, to, port }| match from.link(to, *port) {
+            Link::Works => false,
+            Link::Broken => true,
+            Link::Unproven => {
+                // No proof can come for a link that is not probed: a closed port is not, and workers probe no copies.
+                let is_probed = to.note.is_open(*port) && (*port == MANAGER || !from.note.is_worker);
+                needs_proof && is_probed
             }
         })
     }
 
-    fn members(&self) -> impl Iterator<Item = &Note> {
-        self.group.iter().flatten().map(|at| &*self.units[*at].note)
+    fn notes_of_group(&self) -> impl Iterator<Item = &Note> {
+        self.group.iter().flatten().map(|index| &*self.units[*index].note)
     }
 
+    /// Whether a live member keeps out all units that are not members.
     pub fn has_members(&self) -> bool {
         self.required == Rank::Member
     }
 
-    pub fn is_member(&self, at: usize) -> bool {
-        self.ranks[at] == Rank::Member
+    pub fn is_member(&self, index: usize) -> bool {
+        self.ranks[index] == Rank::Member
     }
 
     pub const fn has_group(&self) -> bool {
         self.group.is_some()
     }
 
-    /// Whether callers are served without those that wait to return.
+    /// Whether the units of the group that serve already have both a manager and an open copy. If so, requests are
+    /// served while another unit waits to return.
     pub fn is_served(&self) -> bool {
-        let serving = || self.members().filter(|it| it.serves);
+        let serving = || self.notes_of_group().filter(|it| it.serves);
         serving().any(|it| it.manager.is_some()) && serving().any(|it| it.open_copies() > 0)
     }
 
-    /// U15: a unit serves if it is in the group.
-    pub fn unit(&self, at: usize) -> Finding {
-        let own = &self.units[at];
-        if self.ranks[at] < self.required {
-            let barring = self
-                .units
-                .iter()
-                .zip(&self.ranks)
-                .filter(|(it, rank)| **rank == self.required && admission::can_bar(it));
-            let mut gaps = barring.filter_map(|(other, _)| admission::lack_of_contact(own, other));
-            return gaps.next().map_or(Finding::Undecided, |(from, to)| Gap { from, to, port: MANAGER }.out());
+    /// Whether the unit at `index` should serve (U15). It should if it has the required rank and is in the group.
+    pub fn unit_finding(&self, index: usize) -> Finding {
+        let unit = &self.units[index];
+        if self.ranks[index] < self.required {
+            return self.finding_below_rank(unit);
         }
-        let Some(group) = self.group.as_ref().filter(|it| !it.contains(&at) && !own.note.is_exempt()) else {
+
+        let Some(group) = &self.group else { return Finding::In };
+        if group.contains(&index) || unit.note.is_exempt() {
             return Finding::In;
-        };
-        group
-            .iter()
-            .flat_map(|other| self.gaps(at, *other))
-            .find(Gap::is_broken)
-            .map_or(Finding::Undecided, |it| it.out())
+        }
+
+        match group.iter().flat_map(|other| self.gaps(index, *other)).find(Gap::is_broken) {
+            Some(gap) => gap.out(),
+            None => Finding::Undecided,
+        }
     }
 
-    /// A copy serves if the group reaches it. A new one waits until every unit that serves has done so.
-    pub fn copy(&self, at: usize, port: usize, is_new: bool) -> Finding {
-        let to = &self.units[at];
-        let Some(group) = self.group.as_ref().filter(|_| !to.note.is_exempt()) else { return Finding::In };
-        if !group.contains(&at) {
+    /// A unit below the required rank is out if it lacks contact with one of the units that set that rank.
+    fn finding_below_rank(&self, unit: &LiveUnit) -> Finding {
+        for (other, rank) in self.units.iter().zip(&self.ranks) {
+            if *rank == self.required
+                && admission::can_bar(other)
+                && let Some((from, to)) = admission::lack_of_contact(unit, other)
+            {
+                return Gap { from, to, port: MANAGER }.out();
+            }
+        }
+        Finding::Undecided
+    }
+
+    /// Whether the copy at `port` of the unit at `index` should serve. It should unless the group has a broken link to
+    /// it. A new copy also waits until its port is open, and every serving unit but the workers has probed it.
+    pub fn copy_finding(&self, index: usize, port: usize, is_new: bool) -> Finding {
+        let to = &self.units[index];
+        let Some(group) = &self.group else { return Finding::In };
+        if to.note.is_exempt() {
+            return Finding::In;
+        }
+        if !group.contains(&index) {
             return Finding::Undecided;
         }
+
         if let Some(gap) = group.iter().map(|from| Gap { from: &self.units[*from], to, port }).find(Gap::is_broken) {
             return gap.out();
         }
+
         let mut callers = self.units.iter().filter(|it| it.id != to.id && it.note.serves && !it.note.is_worker);
         let is_proven = to.note.is_open(port) && callers.all(|from| from.link(to, port) != Link::Unproven);
         if is_proven || !is_new { Finding::In } else { Finding::Undecided }
     }
 
-    /// A manager that lacks the witnesses leaves the election to one that has them.
+    /// Whether the manager of the unit with `note` may be a candidate. One that has lost the witnesses may not, as long
+    /// as a serving manager of the group reaches them.
     pub fn may_stand(&self, note: &Note) -> bool {
         let is_better = |it: &Note| it.serves && it.manager.is_some() && !it.lacks_witnesses;
-        !note.lacks_witnesses || note.is_exempt() || !self.members().any(is_better)
+        !note.lacks_witnesses || note.is_exempt() || !self.notes_of_group().any(is_better)
     }
 
-    /// U11: why the leader at `at` should yield. That moves no shard, so it need not wait until a link counts as broken.
-    pub fn better_leader(&self, at: usize) -> Option<String> {
-        let own = Some(&self.units[at]).filter(|it| it.note.leads)?;
+    /// Why the unit at `index` should give up its leadership, if it leads (U11). It should if fewer than half of the
+    /// serving units reach it, and more of them reach another candidate.
+    ///
+    /// A change of leader moves no shard, so this goes by the last probes and does not wait for links to break.
+    pub fn why_leader_should_yield(&self, index: usize) -> Option<String> {
+        let leader = &self.units[index];
+        if !leader.note.leads {
+            return None;
+        }
+
         let serving = || self.units.iter().filter(|it| it.note.is_serving() && !it.note.is_worker);
-        let reach = |to: &LiveUnit| serving().filter(|it| !it.note.misses.contains(&to.id)).count();
-        let (count, reached) = (serving().count(), reach(own));
-        let standing = serving().filter(|it| 2 * reached < count && self.may_stand(&it.note));
-        let (best, address) = standing.filter_map(|it| Some((reach(it), it.note.manager.as_ref()?))).max()?;
-        (best > reached).then(|| format!("of {count} live units, {reached} reach this one and {best} reach {address}"))
+        let count_reaching = |to: &LiveUnit| serving().filter(|it| !it.note.misses.contains(&to.id)).count();
+        let count = serving().count();
+        let reached = count_reaching(leader);
+        if 2 * reached >= count {
+            return None;
+        }
+
+        let candidates = serving().filter(|it| self.may_stand(&it.note));
+        let (best, address) =
+            candidates.filter_map(|it| Some((count_reaching(it), it.note.manager.as_ref()?))).max()?;
+        if best <= reached {
+            return None;
+        }
+        Some(format!("of {count} live units, {reached} reach this one and {best} reach {address}"))
     }
 }
