@@ -1,8 +1,8 @@
-//! What is asked about agents besides calling them: deleting one, and which there are.
+//! Requests about agents other than calls, and their answers: deleting an agent, and listing agents page by page.
 
 use crate::ids::{AgentId, ExecutorName, ShardEpoch, ShardId};
 
-/// What became of a deletion (`Delete`): the agent is gone, now or since an earlier one.
+/// The answer to `Delete`: the agent is gone, by this request or by an earlier one.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DeletionAnswer {
     /// The agent's shard.
@@ -19,11 +19,11 @@ pub const MAX_PAGE: u32 = 1000;
 /// Which agents are asked for (`ListAgents`).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AgentQuery {
-    /// Those of this shard.
+    /// The shard whose agents are listed.
     pub shard: ShardId,
-    /// Those whose ids come after this one.
+    /// Lists only the ids after this one.
     pub after: Option<AgentId>,
-    /// So many: 1 to [`MAX_PAGE`].
+    /// How many agents at most: 1 to [`MAX_PAGE`].
     pub limit: u32,
 }
 
@@ -69,7 +69,7 @@ impl ShardsPage {
         Self { agents: page.agents.into_iter().map(|agent| (shard, agent)).collect(), finished: u32::from(!page.more) }
     }
 
-    /// Without the shards' numbers. `more` tells of the query's first shard.
+    /// Converts to a page without the shards' numbers. Its `more` refers to the query's first shard.
     #[must_use]
     pub fn into_plain(self) -> AgentPage {
         AgentPage { agents: self.agents.into_iter().map(|(_, agent)| agent).collect(), more: self.finished == 0 }
@@ -79,13 +79,13 @@ impl ShardsPage {
 /// One agent of a list.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ListedAgent {
-    /// Which.
+    /// The agent's id.
     pub agent: AgentId,
-    /// Where it stands.
+    /// The agent's status.
     pub standing: AgentStanding,
 }
 
-/// Where an agent stands at its shard's owner.
+/// An agent's status at the owner of its shard.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum AgentStanding {
     /// In memory, at work.
@@ -99,7 +99,7 @@ pub enum AgentStanding {
 }
 
 impl AgentStanding {
-    /// In one lower-case word.
+    /// The status as one lower-case word.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {

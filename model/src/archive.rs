@@ -1,4 +1,4 @@
-//! Where the archive of oplogs is, as an operator writes it.
+//! Parses the settings that say where oplogs are archived: the URL of a folder or an S3 bucket, and the S3 endpoint.
 
 use crate::ids::{Address, InvalidValue};
 use std::fmt;
@@ -14,7 +14,7 @@ pub enum ArchiveUrl {
     S3 {
         /// 3 to 63 lower-case letters, digits, `.` and `-`.
         bucket: String,
-        /// What all keys begin with, without a slash at either end; empty: nothing. At most 256 bytes.
+        /// The prefix of all keys, without a slash at either end. It may be empty, and has at most 256 bytes.
         prefix: String,
     },
 }
@@ -29,7 +29,7 @@ pub const ACCEPTED_ENDPOINT: &str = "https://HOST or https://HOST:PORT (or http:
 const MAX_PREFIX: usize = 256;
 
 impl ArchiveUrl {
-    /// Reads it. A slash at its end makes no difference.
+    /// Parses a URL. A slash at its end makes no difference.
     ///
     /// # Errors
     /// Names `url` and what is accepted.
@@ -39,32 +39,58 @@ impl ArchiveUrl {
     }
 
     fn read(text: &str) -> Option<Self> {
-        if let Some(path) = text.strip_prefix("file://") {
-            let sound = path.starts_with('/') && !path.contains(|c: char| c.is_control() || "%?#".contains(c));
-            let parts = path.split('/').filter(|part| !part.is_empty());
-            // `..` would name another folder than it seems to.
-            let mut parts = parts.peekable();
-            let some = parts.peek().is_some();
-            return (sound && some && parts.all(|part| part != ".." && part != "."))
-                .then(|| Self::Files(PathBuf::from(path)));
+        match text.strip_prefix("file://") {
+            Some(path) => Self::read_folder(path),
+            None => Self::read_bucket(text.strip_prefix("s3://")?),
         }
-        let rest = text.strip_prefix("s3://")?;
-        let (bucket, prefix) = rest.split_once('/').unwrap_or((rest, ""));
-        // A part without a name would not be seen at the end.
-        let prefix = if prefix == "/" { return None } else { prefix.strip_suffix('/').unwrap_or(prefix) };
-        let end = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit();
-        let named = (3..=63).contains(&bucket.len())
-            && bucket.chars().all(|c| end(c) || c == '.' || c == '-')
-            && bucket.starts_with(end)
-            && bucket.ends_with(end)
-            && !bucket.contains("..");
-        let plain = |part: &str| {
-            let sound = part.chars().all(|c| c.is_ascii_alphanumeric() || "._-=".contains(c));
-            sound && !part.is_empty() && part != "." && part != ".."
-        };
-        let placed = prefix.is_empty() || (prefix.len() <= MAX_PREFIX && prefix.split('/').all(plain));
-        (named && placed).then(|| Self::S3 { bucket: bucket.to_owned(), prefix: prefix.to_owned() })
     }
+
+    fn read_folder(path: &str) -> Option<Self> {
+        if !path.starts_with('/') || path.contains(|c: char| c.is_control() || "%?#".contains(c)) {
+            return None;
+        }
+
+        let is_root = path.split('/').all(str::is_empty);
+        // With `..`, the path would name another folder than it seems to.
+        let has_dot_segment = path.split('/').any(|segment| segment == ".." || segment == ".");
+        if is_root || has_dot_segment {
+            return None;
+        }
+        Some(Self::Files(PathBuf::from(path)))
+    }
+
+    /// Reads `BUCKET` or `BUCKET/PREFIX`.
+    fn read_bucket(location: &str) -> Option<Self> {
+        let (bucket, prefix) = location.split_once('/').unwrap_or((location, ""));
+
+        // `BUCKET//` has an empty segment, which removing the last slash would hide.
+        if prefix == "/" {
+            return None;
+        }
+        let prefix = prefix.strip_suffix('/').unwrap_or(prefix);
+
+        if !is_bucket_name(bucket) || !is_key_prefix(prefix) {
+            return None;
+        }
+        Some(Self::S3 { bucket: bucket.to_owned(), prefix: prefix.to_owned() })
+    }
+}
+
+fn is_bucket_name(bucket: &str) -> bool {
+    let is_letter_or_digit = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit();
+    (3..=63).contains(&bucket.len())
+        && bucket.chars().all(|c| is_letter_or_digit(c) || c == '.' || c == '-')
+        && bucket.starts_with(is_letter_or_digit)
+        && bucket.ends_with(is_letter_or_digit)
+        && !bucket.contains("..")
+}
+
+fn is_key_prefix(prefix: &str) -> bool {
+    let is_valid_segment = |segment: &str| {
+        let has_valid_characters = segment.chars().all(|c| c.is_ascii_alphanumeric() || "._-=".contains(c));
+        has_valid_characters && !segment.is_empty() && segment != "." && segment != ".."
+    };
+    prefix.is_empty() || (prefix.len() <= MAX_PREFIX && prefix.split('/').all(is_valid_segment))
 }
 
 impl fmt::Display for ArchiveUrl {
@@ -96,15 +122,16 @@ impl Endpoint {
 
     fn read(text: &str) -> Option<Self> {
         let text = text.strip_suffix('/').unwrap_or(text);
-        let place = text.strip_prefix("https://").or_else(|| text.strip_prefix("http://"))?;
-        // A port is optional here; an address without one gets one, to be looked at.
-        let address = Address::new(place).or_else(|_| Address::new(format!("{place}:1"))).ok()?;
+        let authority = text.strip_prefix("https://").or_else(|| text.strip_prefix("http://"))?;
+
+        // An endpoint may omit its port. `Address` requires one, so a dummy port is added to validate the host.
+        let address = Address::new(authority).or_else(|_| Address::new(format!("{authority}:1"))).ok()?;
         let (host, _) = address.as_str().rsplit_once(':')?;
         let host = host.trim_start_matches('[').trim_end_matches(']').to_owned();
         Some(Self { text: text.to_owned(), host })
     }
 
-    /// As it was written.
+    /// The endpoint as it was written, without a slash at its end.
     #[must_use]
     pub fn as_str(&self) -> &str {
         &self.text
@@ -116,13 +143,13 @@ impl Endpoint {
         &self.host
     }
 
-    /// Whether it is spoken to over TLS.
+    /// Whether connections to the endpoint use TLS.
     #[must_use]
     pub fn is_encrypted(&self) -> bool {
         self.text.starts_with("https://")
     }
 
-    /// Whether it is on this machine, so that nobody reads along.
+    /// Whether the endpoint is on this machine, so that unencrypted traffic crosses no network.
     #[must_use]
     pub fn is_local(&self) -> bool {
         self.host == "localhost" || self.host.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback())

@@ -1,4 +1,4 @@
-//! Exponential back-off. Randomness arrives as an argument.
+//! Exponential back-off for retry loops. The caller passes in the random numbers, so these functions are deterministic.
 
 use std::time::Duration;
 

@@ -1,4 +1,11 @@
-//! The only ways to change a [`ClusterState`]. A command yields its outcome, or a refusal that leaves no trace.
+//! The only ways to change a [`ClusterState`].
+//!
+//! A [`Draft`] is a copy of the committed state, to which the [`Command`]s of one write are applied in order. Each
+//! command
+//! returns its outcome, or a refusal that leaves the draft as it was. The draft also collects the [`Changes`] to store.
+//!
+//! A *life* is one registration of an executor, with its own [`ExecutorId`]. An executor's name stays the same across
+//! lives.
 
 use crate::departures::LifeDrain;
 use crate::error::Refusal;
@@ -18,49 +25,50 @@ use crate::witness::WitnessedLease;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// A change somebody wants.
+/// A requested change of the cluster state.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub enum Command {
-    /// Adds an executor life; the same life again changes nothing (R34).
+    /// Adds a life of an executor. Registering the same life again changes nothing.
     Register {
-        /// The life.
+        /// The id of the new life.
         id: ExecutorId,
         /// Its row.
         executor: Executor,
-        /// The life from which it takes the name. At the same address that one is known to be gone, and its shards are freed at once;
-        /// elsewhere it is superseded, as any other life under the name (R35).
+        /// The earlier life from which it takes the name. If that life had the same address, its process must be gone,
+        /// so
+        /// its shards are freed at once. Otherwise it is only marked as superseded, like any earlier life of the name.
         replaces: Option<ExecutorId>,
     },
     /// Applies a registration unless the cluster remembers another oplog store, and remembers this one.
     WithOplogStore(OplogStoreRef, Box<Self>),
     /// Moves the cluster to the oplog store with this mark. Refused while an executor is registered.
     SetOplogStore(StoreMark),
-    /// Removes a life that gave everything back.
+    /// Removes a life that has released all its shards.
     Deregister(ExecutorId),
-    /// Removes lives whose lease has ended; unknown ones are left out.
+    /// Removes lives whose lease has ended. Unknown ids are ignored.
     Reap(Vec<ExecutorId>),
-    /// Carries out what of a plan still fits the state.
+    /// Carries out the steps of a plan that still fit the state.
     Plan(Plan),
-    /// `executor` has provably let go of everything it was releasing since `applied` or earlier (R26).
+    /// Frees shards that `executor` was told to release, now that its claim proves that it has released them.
     ConfirmRelease {
-        /// Who let go.
+        /// The executor that released the shards.
         executor: ExecutorId,
-        /// The revision its claim named.
+        /// The revision of the last shard set that the executor had applied when it made the claim.
         applied: Revision,
-        /// What its claim lacks.
+        /// The shards that the claim no longer lists.
         shards: Vec<ShardId>,
     },
     /// Changes gateways or tunnel records.
     Members(Change),
     /// Changes the quota ledger.
     Quota(QuotaCommand),
-    /// Records the longest lease that may be outstanding (R6).
+    /// Records the longest lease that an executor may still hold, so that a new leader waits long enough.
     SetLeaseLength(ExecutorId, Ttl),
-    /// Records which witnesses may extend a lease, or that none may (W1).
+    /// Records which witnesses may extend a lease, or that none may.
     SetWitnessedLease(ExecutorId, Option<WitnessedLease>),
-    /// Records that the state is complete on this timeline of PostgreSQL, and raises the base of new epochs (W9).
+    /// Records that the state is complete on this timeline of PostgreSQL, and raises the base of new epochs.
     SetTimeline(Timeline),
-    /// Records that an operator has gone back to an earlier timeline (W11).
+    /// Records that an operator has gone back to an earlier timeline.
     SetEra(Era),
     /// Starts or ends a drain of whoever has this name.
     SetDraining(ExecutorName, bool),
@@ -74,7 +82,7 @@ pub enum Command {
     Steer(Request),
     /// Records in the history that shards were not served, although they did not move.
     RecordLapse(Lapse),
-    /// Storage has recorded `above` for a shard: its next epoch must exceed that (R40).
+    /// Raises a shard's epoch above one that the executors' storage has recorded, which would refuse lower ones.
     RaiseEpoch {
         /// Which shard.
         shard: ShardId,
@@ -89,7 +97,7 @@ pub enum Command {
 pub enum Outcome {
     /// The state changed.
     Changed,
-    /// The state was so already.
+    /// The state was already as the command wants it.
     Unchanged,
 }
 
@@ -99,20 +107,20 @@ impl Outcome {
     }
 }
 
-/// Why a shard changed hands; stands in the log line of every ownership change.
+/// Why a shard's row changed. The log line of every ownership change names it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Cause {
     /// It had no owner.
     Assign,
     /// Balance or a drain asks for it.
     Rebalance,
-    /// Its holder proved that it let go.
+    /// Its owner proved that it has released the shard.
     Released,
-    /// Its holder left.
+    /// Its owner left.
     Deregistered,
-    /// Its holder's lease ended.
+    /// Its owner's lease ended.
     Reaped,
-    /// Its holder's process was replaced at the same address.
+    /// Its owner's process was replaced at the same address.
     Replaced,
     /// Storage had recorded a higher epoch.
     EpochFloor,
@@ -158,14 +166,14 @@ pub struct Changes {
     pub executors: BTreeMap<ExecutorId, Arc<Executor>>,
     /// Removed executors.
     pub removed: BTreeSet<ExecutorId>,
-    /// Each step of ownership, in order.
+    /// Each change of a shard, in order.
     pub moves: Vec<Move>,
-    /// Executors whose set is another than before.
+    /// Executors that are new, or whose set of shards has changed.
     pub touched: BTreeSet<ExecutorId>,
 }
 
 impl Changes {
-    /// Whether nothing is to be written (R32).
+    /// Whether the write changes no row.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.first.is_none() && self.shards.is_empty() && self.executors.is_empty() && self.removed.is_empty()
@@ -176,11 +184,13 @@ impl Changes {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Draft {
     state: ClusterState,
+    /// The revision that this write will have.
     next: Revision,
     changes: Changes,
     oplog_store_changed: bool,
     committed_records: Records,
     remarks: Vec<Remark>,
+    /// `false` for a custom store that drops [records](crate::records).
     pub(crate) store_keeps_records: bool,
 }
 
@@ -194,6 +204,7 @@ impl Draft {
             changes.first =
                 Some(Head { cluster: committed.cluster.clone(), shard_count: committed.shard_count, revision: next });
         }
+
         Self {
             state: committed.clone(),
             next,
@@ -205,7 +216,7 @@ impl Draft {
         }
     }
 
-    /// For a command whose records must outlive this leadership.
+    /// Checks that the store keeps records. Commands whose records must outlive this leadership call it first.
     ///
     /// # Errors
     /// When the cluster store would drop them.
@@ -230,7 +241,7 @@ impl Draft {
         &self.changes
     }
 
-    /// What the history is to say besides the moves.
+    /// What this write adds to the history, besides the moves of shards.
     #[must_use]
     pub fn remarks(&self) -> &[Remark] {
         &self.remarks
@@ -246,7 +257,8 @@ impl Draft {
         if changed || self.state.records != self.committed_records {
             self.state.revision = self.next;
         }
-        // Debug builds look at everything, in case the reasoning about what a change can break is wrong.
+
+        // Debug builds check the whole state, in case `check_changes` overlooks something that a change can break.
         let checked = if cfg!(debug_assertions) { self.state.check() } else { self.state.check_changes(&self.changes) };
         if let Err(broken) = checked {
             panic!("a command broke an invariant: {broken}");
@@ -264,7 +276,7 @@ impl Draft {
             Command::WithOplogStore(store, registration) => {
                 store.check(self.state.oplog_store())?;
                 let outcome = self.apply(registration)?;
-                self.remember(store);
+                self.remember_oplog_store(store);
                 Ok(outcome)
             }
             Command::SetOplogStore(mark) => self.set_oplog_store(*mark),
@@ -286,18 +298,8 @@ impl Draft {
             Command::SetWitnessedLease(id, lease) => self.set_witnessed_lease(*id, lease.as_ref()),
             Command::SetTimeline(timeline) => Ok(Outcome::changed_if(self.state.store_timeline(*timeline))),
             Command::SetEra(era) => Ok(Outcome::changed_if(self.state.store_era(*era))),
-            Command::SetDraining(name, draining) => {
-                let (id, _) = self.state.named(name).ok_or(Refusal::UnknownExecutor)?;
-                let outcome = self.amend(id, |row| row.draining = *draining)?;
-                Ok(self.state.records.life_drains.remove(&id).map_or(outcome, |_| Outcome::Changed))
-            }
-            Command::DrainLife(id) => {
-                let outcome = self.amend(*id, |row| row.draining = true)?;
-                if outcome == Outcome::Changed {
-                    self.state.records.life_drains.insert(*id, LifeDrain {});
-                }
-                Ok(outcome)
-            }
+            Command::SetDraining(name, draining) => self.set_draining(name, *draining),
+            Command::DrainLife(id) => self.drain_life(*id),
             Command::Forget(name) => self.state.forget(name, self.next),
             Command::SetProbing(probing) => Ok(self.state.set_probing(*probing)),
             Command::Steer(request) => self.steer(request),
@@ -316,8 +318,11 @@ impl Draft {
             }
             return if known.superseded { Err(Refusal::Superseded) } else { Ok(Outcome::Unchanged) };
         }
-        // What an operator asked of the name holds for whoever takes it.
+
+        // A drain that an operator started for the name also applies to the new life.
         let draining = row.draining || self.state.inherits_drain(&row.name);
+
+        // If the replaced life had this address, its process must be gone, so its shards need not wait for its lease.
         let is_gone = |earlier: &Arc<Executor>| earlier.name == row.name && earlier.address == row.address;
         if let Some(gone) = replaces.filter(|earlier| self.state.executor(*earlier).is_some_and(is_gone)) {
             let _: Outcome = self.remove(&[gone], Cause::Replaced);
@@ -325,9 +330,29 @@ impl Draft {
         if let Some((earlier, _)) = self.state.named(&row.name) {
             let _: Outcome = self.amend(earlier, |row| row.superseded = true)?;
         }
+
         self.put(id, Arc::new(Executor { draining, ..row.clone() }));
         self.changes.touched.insert(id);
         Ok(Outcome::Changed)
+    }
+
+    fn set_draining(&mut self, name: &ExecutorName, draining: bool) -> Result<Outcome, Refusal> {
+        let (id, _) = self.state.named(name).ok_or(Refusal::UnknownExecutor)?;
+        let outcome = self.amend(id, |row| row.draining = draining)?;
+
+        // The operator's request for the name replaces a drain that would end with this life.
+        if self.state.records.life_drains.remove(&id).is_some() {
+            return Ok(Outcome::Changed);
+        }
+        Ok(outcome)
+    }
+
+    fn drain_life(&mut self, id: ExecutorId) -> Result<Outcome, Refusal> {
+        let outcome = self.amend(id, |row| row.draining = true)?;
+        if outcome == Outcome::Changed {
+            self.state.records.life_drains.insert(id, LifeDrain {});
+        }
+        Ok(outcome)
     }
 
     fn set_witnessed_lease(&mut self, id: ExecutorId, lease: Option<&WitnessedLease>) -> Result<Outcome, Refusal> {
@@ -341,7 +366,7 @@ impl Draft {
         }
     }
 
-    /// A registered executor would go on writing to the former store.
+    /// Changes the oplog store. Refused while an executor is registered, which would go on writing to the former store.
     fn set_oplog_store(&mut self, mark: StoreMark) -> Result<Outcome, Refusal> {
         if self.state.oplog_store().is_some_and(|store| store.mark() == mark) {
             return Ok(Outcome::Unchanged);
@@ -354,7 +379,7 @@ impl Draft {
             );
             return Err(Refusal::InvalidField(crate::ids::InvalidValue::new("mark", mark, accepted)));
         }
-        self.remember(&OplogStoreRef::new(mark, ""));
+        self.remember_oplog_store(&OplogStoreRef::new(mark, ""));
         Ok(Outcome::Changed)
     }
 
@@ -370,11 +395,13 @@ impl Draft {
             self.require_records()?;
         }
         let outcome = self.state.steer(request)?;
-        self.remarks.extend((outcome == Outcome::Changed).then(|| Remark::Request(request.clone())));
+        if outcome == Outcome::Changed {
+            self.remarks.push(Remark::Request(request.clone()));
+        }
         Ok(outcome)
     }
 
-    fn remember(&mut self, store: &OplogStoreRef) {
+    fn remember_oplog_store(&mut self, store: &OplogStoreRef) {
         if self.state.oplog_store() != Some(store) {
             self.state.oplog_store = Some(Arc::new(store.clone()));
             self.oplog_store_changed = true;
@@ -383,27 +410,33 @@ impl Draft {
 
     /// Removes executors and frees what they held.
     fn remove(&mut self, ids: &[ExecutorId], cause: Cause) -> Outcome {
-        let (mut outcome, mut freed) = (Outcome::Unchanged, BTreeSet::new());
+        let mut outcome = Outcome::Unchanged;
+        let mut freed = BTreeSet::new();
         for &id in ids {
             let Some(row) = self.state.executors.remove(id) else { continue };
             self.state.records.quotas.remove_executor(id, &row, self.next);
             self.state.records.witnessed_leases.remove(&id);
+
             self.changes.executors.remove(&id);
             self.changes.touched.remove(&id);
             self.changes.removed.insert(id);
+
             let held = self.state.held_by(id);
             freed.extend(held.owned.iter().chain(held.releasing.iter()));
             outcome = Outcome::Changed;
         }
+
         if outcome == Outcome::Changed {
             self.state.prune_life_drains();
         }
+
         for shard in freed {
             self.set(shard, |row| row.state = ShardState::Unassigned, cause);
         }
         outcome
     }
 
+    /// Applies `change` to an executor's row.
     fn amend(&mut self, id: ExecutorId, change: impl FnOnce(&mut Executor)) -> Result<Outcome, Refusal> {
         let before = self.state.executor(id).ok_or(Refusal::UnknownExecutor)?;
         let mut after = Executor::clone(before);
@@ -415,7 +448,11 @@ impl Draft {
         Ok(Outcome::Changed)
     }
 
-    /// R24, R25, R28: epochs are minted here, in the write that grants them. Of a plan made on an older state, what no longer fits is left out.
+    /// Starts the plan's releases and makes its grants (R24, R25, R28).
+    ///
+    /// New epochs are created here, in the write that grants them. The plan may have been made on an older state, so
+    /// steps
+    /// that no longer fit are skipped.
     fn carry_out(&mut self, plan: &Plan) -> Result<Outcome, Refusal> {
         let mut changed = false;
         for (shard, from) in &plan.releases {
@@ -425,10 +462,11 @@ impl Draft {
                 changed = true;
             }
         }
+
         for (shard, to) in &plan.grants {
-            let takes = self.state.executor(*to).is_some_and(|row| row.takes_shards());
+            let takes_shards = self.state.executor(*to).is_some_and(|row| row.takes_shards());
             let Some(row) = self.state.shard(*shard) else { continue };
-            if takes
+            if takes_shards
                 && row.state == ShardState::Unassigned
                 && let Some(epoch) = row.epoch.max(self.state.epoch_base()).next()
             {
@@ -440,13 +478,17 @@ impl Draft {
         Ok(Outcome::changed_if(changed))
     }
 
-    /// R26 (a): only releases that the claim can have known of, and only from the executor that makes it. A claim that
-    /// names this write's revision or a later one is of no state that was ever told, and proves nothing.
+    /// Frees those of `shards` that `executor` has provably released (R26).
+    ///
+    /// A claim proves a release only if it comes from the releasing executor, and if the revision that it has `applied`
+    /// includes that release.
     fn confirm(&mut self, executor: ExecutorId, applied: Revision, shards: &[ShardId]) -> Outcome {
         let mut outcome = Outcome::Unchanged;
+        // No executor has been told of this write's revision or a later one, so a claim that names one proves nothing.
         if applied >= self.next {
             return outcome;
         }
+
         for shard in shards {
             let proven = self.state.shard(*shard).is_some_and(|row| match row.state {
                 ShardState::Releasing { from, since } => from == executor && since <= applied,
@@ -460,7 +502,7 @@ impl Draft {
         outcome
     }
 
-    /// R40: a floor that would exhaust the epochs is refused.
+    /// Raises the epoch of `shard` past `above` (R40). Refuses a value so high that the shard could run out of epochs.
     fn raise_epoch(&mut self, shard: ShardId, above: ShardEpoch) -> Result<Outcome, Refusal> {
         let invalid = |field: &str, value: u64, accepted: String| {
             Refusal::InvalidField(crate::ids::InvalidValue::new(field, value, accepted))
@@ -468,37 +510,45 @@ impl Draft {
         if above > ShardEpoch::GREATEST_FLOOR {
             return Err(invalid("epoch_floors.epoch", above.get(), format!("0 to {}", ShardEpoch::GREATEST_FLOOR)));
         }
+
         let count = self.state.shard_count;
         let row =
             self.state.shard(shard).ok_or_else(|| invalid("epoch_floors.shard", shard.0.into(), count.numbers()))?;
+
         if row.epoch > above || above == ShardEpoch::NEVER_OWNED {
             return Ok(Outcome::Unchanged);
         }
+
         let epoch = above.max(self.state.epoch_base()).next().expect("a floor is far below the greatest epoch");
         self.set(shard, |row| row.epoch = epoch, Cause::EpochFloor);
         Ok(Outcome::Changed)
     }
 
+    /// Stores an executor's row, and notes the change.
     fn put(&mut self, id: ExecutorId, row: Arc<Executor>) {
         self.changes.removed.remove(&id);
         self.state.executors.insert(id, Arc::clone(&row));
         self.changes.executors.insert(id, row);
     }
 
+    /// Applies `change` to a shard's row, checks the invariants of epochs, and notes the move.
     fn set(&mut self, shard: ShardId, change: impl FnOnce(&mut Shard), cause: Cause) {
         let from = *self.state.shard(shard).expect("the shard was found by the caller");
         let mut to = from;
         change(&mut to);
         assert!(to.epoch >= from.epoch, "S3: shard {shard} went from epoch {} to {}", from.epoch, to.epoch);
+
         self.state.shards.replace(shard, to);
         if let ShardState::Owned(owner) = to.state {
+            // A new owner must get a higher epoch, or storage could not tell its writes from the former owner's.
             let separate = from.state == to.state || to.epoch > from.epoch;
             assert!(separate, "S2: shard {shard} to {owner} at {}", to.epoch);
         }
+
         self.changes.shards.insert(shard, to);
         self.changes.moves.push(Move { shard, from, to, cause });
-        for end in [from, to] {
-            if let ShardState::Owned(owner) = end.state
+        for row in [from, to] {
+            if let ShardState::Owned(owner) = row.state
                 && !self.changes.removed.contains(&owner)
             {
                 self.changes.touched.insert(owner);

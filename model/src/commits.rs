@@ -1,9 +1,14 @@
-//! Group commit: which commands a write carries, and what everybody is told once its outcome is known.
+//! Group commit: which commands a write carries, and what their senders are told once its outcome is known.
 //!
-//! While one write is in flight, commands collect; the next write carries all of them in the order in which they came. Nobody is
-//! answered before the outcome of its write is *known*: one that is in doubt is looked up, and is taken neither for done nor for
-//! failed meanwhile. Nor does a write wait for company: while the disk has one part of the callers, the network has the other. When the store
-//! turns out to be somebody else's, or an outcome cannot be learnt, everything is lost from then on.
+//! A *batch* is the commands of one sender. While one write is in flight, batches queue up. The next write starts
+//! without
+//! delay and carries all of them, in their order of arrival.
+//!
+//! No batch is answered before the outcome of its write is known. If the store's answer leaves that open, the outcome
+//! is
+//! looked up first. If the lookup fails, or another process turns out to own the store, the leadership is *lost*: this
+//! batch
+//! and all later ones fail.
 
 use crate::command::{Changes, Command, Draft, Outcome};
 use crate::error::Refusal;
@@ -14,7 +19,7 @@ use crate::records::RecordChanges;
 use crate::state::ClusterState;
 use std::sync::Arc;
 
-/// What the store said of a write.
+/// The store's answer to a write.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub enum Said {
     /// It is stored.
@@ -34,15 +39,15 @@ pub enum WriteEnd {
     Applied,
     /// Nothing is stored.
     Refused(String),
-    /// Nothing more can be written, or known, by this process.
+    /// This process can make no more writes, and may not know whether this one is stored.
     Lost(String),
 }
 
 impl Said {
-    /// The end of the write.
+    /// How the write ended.
     ///
     /// # Errors
-    /// With what was said, if that is not known: then it is to be looked up, and [`looked_up`] says what that means.
+    /// The store's message, if the outcome is unknown. Look the write up then, and pass the result to [`looked_up`].
     pub fn end(self) -> Result<WriteEnd, String> {
         match self {
             Self::Stored => Ok(WriteEnd::Applied),
@@ -53,7 +58,10 @@ impl Said {
     }
 }
 
-/// The end of a write of which the store had said `unknown`: whether it was found to be stored, or why that could not be learnt.
+/// How a write ended whose outcome had to be looked up.
+///
+/// `unknown` is the store's message about the write. `found` says whether the write is stored, or why the lookup
+/// failed.
 #[must_use]
 pub fn looked_up(unknown: &str, found: Result<bool, String>) -> WriteEnd {
     match found {
@@ -76,27 +84,27 @@ pub struct Due {
     pub oplog_store: Option<OplogStoreRef>,
     /// The records that it changes.
     pub records: RecordChanges,
-    /// What the history is to say besides the moves.
+    /// What the write adds to the history, besides the moves of shards.
     pub remarks: Vec<crate::history::Remark>,
 }
 
-/// A batch's end, for whoever waits for it.
+/// The answer to a batch.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct Ended<W> {
-    /// Who waits.
+    /// Who waits for the answer.
     pub to: W,
     /// Which batch.
     pub batch: BatchId,
-    /// How.
+    /// The committed state, or why the batch failed.
     pub result: Result<Committed, CommitFailure>,
 }
 
-/// What [`Commits::begin`] came to.
+/// The result of [`Commits::begin`].
 #[derive(Debug)]
 pub enum Begun<W> {
     /// Nothing waits, or a write is in flight.
     Nothing,
-    /// What waited changes nothing (R32): it has ended.
+    /// The waiting batches change nothing, so they need no write. These are their answers.
     Unchanged(Vec<Ended<W>>),
     /// Write this, then call [`Commits::end`].
     Write(Due),
@@ -109,7 +117,7 @@ struct Batch<W> {
     to: W,
 }
 
-/// A batch in a write, with what each of its commands came to.
+/// A batch in a write, with the result of each of its commands.
 #[derive(Debug, Clone, Hash)]
 struct Applied<W> {
     id: BatchId,
@@ -178,7 +186,7 @@ impl<W> Commits<W> {
         self.lost.as_deref()
     }
 
-    /// Takes a batch for the next write. Answers it at once if there will be none.
+    /// Queues a batch for the next write. If the leadership is lost, returns the batch's failure instead.
     #[must_use]
     pub fn add(&mut self, id: BatchId, commands: Vec<Command>, to: W) -> Vec<Ended<W>> {
         self.waiting.push(Batch { id, commands, to });
@@ -190,6 +198,7 @@ impl<W> Commits<W> {
         if self.flight.is_some() || self.waiting.is_empty() {
             return Begun::Nothing;
         }
+
         let mut draft = Draft::on(&self.committed);
         draft.store_keeps_records = self.store_keeps_records;
         let mut batches = Vec::new();
@@ -197,19 +206,26 @@ impl<W> Commits<W> {
             let results = commands.iter().map(|command| draft.apply(command)).collect();
             batches.push(Applied { id, results, to });
         }
+
         let remarks = draft.remarks().to_vec();
         let (state, changes) = draft.finish();
-        let (expected, next) = (self.committed.revision, state.revision);
-        let (state, changes) = (Arc::new(state), Arc::new(changes));
-        let unchanged = next == expected;
-        let oplog_store = state.oplog_store().filter(|store| Some(*store) != self.committed.oplog_store()).cloned();
-        let records = state.record_changes_since(&self.committed);
-        let due = Due { expected, next, changes: Arc::clone(&changes), oplog_store, records, remarks };
+        let state = Arc::new(state);
+        let changes = Arc::new(changes);
+
+        let due = Due {
+            expected: self.committed.revision,
+            next: state.revision,
+            changes: Arc::clone(&changes),
+            oplog_store: state.oplog_store().filter(|store| Some(*store) != self.committed.oplog_store()).cloned(),
+            records: state.record_changes_since(&self.committed),
+            remarks,
+        };
         self.flight = Some(Flight { batches, state, changes });
-        if unchanged { Begun::Unchanged(self.end(&WriteEnd::Applied)) } else { Begun::Write(due) }
+
+        if due.next == due.expected { Begun::Unchanged(self.end(&WriteEnd::Applied)) } else { Begun::Write(due) }
     }
 
-    /// The outcome of the write in flight is known: who is told what.
+    /// Takes the outcome of the write in flight, and returns the answers to its batches.
     #[must_use]
     pub fn end(&mut self, end: &WriteEnd) -> Vec<Ended<W>> {
         let Some(Flight { batches, state, changes }) = self.flight.take() else { return Vec::new() };
@@ -218,7 +234,8 @@ impl<W> Commits<W> {
             WriteEnd::Refused(_) => {}
             WriteEnd::Lost(why) => self.lost = Some(why.clone()),
         }
-        let ended = batches.into_iter().map(|Applied { id, results, to }| {
+
+        let answers = batches.into_iter().map(|Applied { id, results, to }| {
             let result = match end {
                 WriteEnd::Applied => {
                     Ok(Committed { state: Arc::clone(&state), changes: Arc::clone(&changes), results })
@@ -228,9 +245,10 @@ impl<W> Commits<W> {
             };
             Ended { to, batch: id, result }
         });
-        let mut ended: Vec<Ended<W>> = ended.collect();
-        ended.extend(self.refuse_if_lost());
-        ended
+        let mut answers: Vec<Ended<W>> = answers.collect();
+
+        answers.extend(self.refuse_if_lost());
+        answers
     }
 
     fn refuse_if_lost(&mut self) -> Vec<Ended<W>> {

@@ -1,4 +1,4 @@
-//! A deadline for each key, in the order in which they pass.
+//! A deadline for each key, indexed both by key and by time, so that finding what is due needs no scan.
 
 use crate::time::Tick;
 use std::collections::{BTreeMap, BTreeSet};
@@ -51,7 +51,7 @@ impl<K: Ord + Clone> Deadlines<K> {
         }
     }
 
-    /// The earliest first.
+    /// All deadlines with their keys, the earliest first.
     pub fn iter(&self) -> impl Iterator<Item = (Tick, &K)> {
         self.by_time.iter().map(|(at, key)| (*at, key))
     }
@@ -61,7 +61,7 @@ impl<K: Ord + Clone> Deadlines<K> {
         self.iter().take_while(move |(at, _)| *at <= now).map(|(_, key)| key)
     }
 
-    /// [`Tick::NEVER`] if there is none.
+    /// The earliest deadline, or [`Tick::NEVER`] if there is none.
     pub fn earliest(&self) -> Tick {
         self.by_time.first().map_or(Tick::NEVER, |(at, _)| *at)
     }

@@ -1,6 +1,10 @@
 //! Planned departures of executors: drains that end with a process, and names that left on purpose.
 //!
-//! Both are records, so they survive a change of leader. An older manager ignores them.
+//! A *life* is one registration of an executor. An operator's drain applies to a name, and passes on to its next life.
+//! A
+//! [`LifeDrain`] marks a drain that does not. A name is [`Forgotten`] so that it is not reported as missing.
+//!
+//! Both are stored as records, so they survive a change of leader. An older manager ignores them.
 
 use crate::command::Outcome;
 use crate::error::Refusal;
@@ -9,7 +13,7 @@ use crate::records::{Record, RecordKey};
 use crate::state::ClusterState;
 use serde::{Deserialize, Serialize};
 
-/// The most forgotten names that are kept. The oldest makes room.
+/// The most forgotten names that are kept. Beyond that, the oldest is dropped.
 const MAX_FORGOTTEN: usize = 1024;
 
 /// Marks a life whose drain the next life of its name does not inherit.
@@ -50,7 +54,7 @@ impl ClusterState {
         self.named(name).is_some_and(|(id, row)| row.draining && !self.records.life_drains.contains_key(&id))
     }
 
-    /// Drops the marks of lives that are gone, also of those that an older manager removed.
+    /// Drops the [`LifeDrain`] of each life that is no longer registered. An older manager leaves those behind.
     pub(crate) fn prune_life_drains(&mut self) {
         for (id, _) in self.records.life_drains.clone().iter().filter(|(id, _)| !self.executors.contains(**id)) {
             self.records.life_drains.remove(id);
@@ -62,12 +66,17 @@ impl ClusterState {
         self.records.forgotten.get(name).is_some_and(|forgotten| left <= forgotten.revision)
     }
 
-    /// Never ends a lease: an executor that seems to be gone may still serve its shards.
+    /// Records that `name` left on purpose.
+    ///
+    /// Refused while the name is registered. Forgetting must not end a lease, because an executor that seems to be gone
+    /// may
+    /// still serve its shards.
     pub(crate) fn forget(&mut self, name: &ExecutorName, revision: Revision) -> Result<Outcome, Refusal> {
         if self.named(name).is_some() {
             let accepted = "an executor that has left; this one is registered: stop it, or wait until its lease ends";
             return Err(Refusal::InvalidField(InvalidValue::new("name", name, accepted)));
         }
+
         let names = &mut self.records.forgotten;
         names.insert(name.clone(), Forgotten { revision });
         if names.len() > MAX_FORGOTTEN

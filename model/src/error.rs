@@ -1,4 +1,7 @@
-//! The error contract: every refusal with the evidence for it. `rpc` maps each to a gRPC status; `docs/errors.md` has a section for each.
+//! The errors of calls between processes. Each refusal carries the evidence for it, and tells the caller whether to
+//! retry.
+//!
+//! `rpc` maps each refusal to a gRPC status, and `docs/errors.md` has a section for each.
 
 use crate::ids::{Address, InvalidValue, Revision, ShardEpoch, ShardId};
 use crate::message::Owner;
@@ -24,7 +27,7 @@ pub enum Refusal {
         shard: ShardId,
         /// The owner, where known.
         owner: Option<Owner>,
-        /// The revision of the refuser's knowledge.
+        /// The revision of the last state that the refusing process knows.
         revision: Revision,
     },
     /// `HANDOFF_IN_PROGRESS`: the shard is between two owners.
@@ -43,8 +46,9 @@ pub enum Refusal {
         /// What it waits for.
         why: String,
     },
-    /// `SHARD_UNASSIGNED` with the detail `parked`: nobody may load the shard, so waiting does not help. Older clients
-    /// would take a reason of its own for an unknown outcome.
+    /// `SHARD_UNASSIGNED` with the detail `parked`: nobody may load the shard, so waiting does not help. It has no
+    /// reason
+    /// code of its own, because older clients would treat a new code as an unknown outcome.
     #[error("shard {shard} has no owner: {PARKED}")]
     ShardParked {
         /// The shard.
@@ -62,7 +66,7 @@ pub enum Refusal {
         /// Who does, where known.
         leader: Option<Address>,
     },
-    /// `LEADERSHIP_UNCONFIRMED`: whether this manager still leads could not be confirmed in time (R7).
+    /// `LEADERSHIP_UNCONFIRMED`: whether this manager still leads could not be confirmed in time.
     #[error("leadership could not be confirmed: {why}")]
     LeadershipUnconfirmed {
         /// What the store said.
@@ -79,7 +83,7 @@ pub enum Refusal {
     EpochFenced {
         /// The epoch held here.
         held: ShardEpoch,
-        /// The epoch recorded there.
+        /// The epoch that storage has recorded.
         recorded: ShardEpoch,
     },
     /// `UNKNOWN_EXECUTOR`: lapsed, deregistered or never seen.
@@ -90,7 +94,8 @@ pub enum Refusal {
         "a newer process registered under the same name: if both are to run, give each its own (executor.name, or the option `name` of a library)"
     )]
     Superseded,
-    /// `NAME_TAKEN`: another process has this executor's name, and the manager did not find this one where it says that it is (R35).
+    /// `NAME_TAKEN`: another process has this executor's name, and the manager could not find this executor at the
+    /// address that it gave.
     #[error("the name {name} is taken, and {why}")]
     NameTaken {
         /// The name.
@@ -98,7 +103,7 @@ pub enum Refusal {
         /// What the manager found at the address.
         why: String,
     },
-    /// `UNHEARD`: grants to this executor went unheard for a whole lease (R46).
+    /// `UNHEARD`: this executor's renewals arrive, but it has received none of the answers for a whole lease.
     #[error("grants to this executor went unheard for a whole lease")]
     Unheard,
     /// `PLAN_STALE`: the state moved since the plan was made.
@@ -112,11 +117,11 @@ pub enum Refusal {
     /// `SHARD_COUNT_MISMATCH`, `CLUSTER_ID_MISMATCH`, `HASH_SCHEME_MISMATCH`: two clusters or builds were about to mix.
     #[error("{what} differs: this cluster has {expected}, the caller {actual}")]
     Mismatch {
-        /// Which of them.
+        /// Which setting differs.
         what: Mismatch,
-        /// The cluster's.
+        /// The cluster's value.
         expected: String,
-        /// The caller's.
+        /// The caller's value.
         actual: String,
     },
     /// `OVERLOADED`: a bound was reached.
@@ -144,16 +149,17 @@ pub enum Refusal {
     /// `INVOCATION_REJECTED`: the agent itself said no; its state is unchanged.
     #[error("the agent refused: {why}")]
     InvocationRejected {
-        /// Its words.
+        /// The agent's explanation.
         why: String,
     },
-    /// `OPLOG_DAMAGED`: what storage has of the agent cannot be what was written. Nothing was done.
+    /// `OPLOG_DAMAGED`: the agent's stored oplog is corrupt. Nothing was done.
     #[error("the agent's oplog is damaged: {why}")]
     OplogDamaged {
         /// Where, and what was found.
         why: String,
     },
-    /// `APP_UNAVAILABLE`: the application behind a bridged agent type could not be asked, or answered that it cannot now.
+    /// `APP_UNAVAILABLE`: the application behind a bridged agent type was not reached, or is temporarily unable to
+    /// answer.
     /// Nothing was stored; the application may have been asked.
     #[error("the application of agent type {kind} did not answer usably: {why}")]
     AppUnavailable {
@@ -162,8 +168,9 @@ pub enum Refusal {
         /// How asking it ended.
         why: String,
     },
-    /// `APP_FAULT`: the application behind a bridged agent type answered what cannot be used, or failed in every attempt
-    /// that a budget pays for. Nothing was stored.
+    /// `APP_FAULT`: the application behind a bridged agent type gave an invalid answer, or failed in all the attempts
+    /// that
+    /// one call may charge to a budget. Nothing was stored.
     #[error("the application of agent type {kind} gave no usable answer: {why}")]
     AppFault {
         /// The agent type.
@@ -284,7 +291,7 @@ impl From<QuotaExhausted> for Refusal {
     }
 }
 
-/// Why a call did not end well: three outcomes, never two.
+/// Why a call failed. The variants tell a call that certainly did nothing from one that may have taken effect.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, thiserror::Error)]
 pub enum CallError {
     /// The other side answered: nothing was done.
@@ -293,7 +300,7 @@ pub enum CallError {
     /// The call never left this process: nothing was done.
     #[error("not reached: {0}")]
     Unreachable(String),
-    /// It may or may not have been done. To be looked up, never assumed.
+    /// The call may or may not have taken effect. The caller must find out, and not assume either.
     #[error("outcome unknown: {0}")]
     Unknown(String),
 }

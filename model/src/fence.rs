@@ -1,14 +1,19 @@
 //! Admission on the executor: a lock-free table of held shards and one deadline.
 //!
-//! One thread writes, any number admit. An admission reads two words and writes none, so threads that admit do not slow
-//! each other down. What an admission promises is that the lease was live at the instant passed in and that the
-//! shard was held when it was asked for. It does not promise that this is still so a moment later:
+//! An executor may start work on a shard only while its lease is live and it holds the shard. Every request checks
+//! this, so
+//! the check must be cheap. One thread writes the table through the [`FenceKeeper`], and any number read it through a
+//! [`Fence`]. A check reads two atomic words and writes none, so threads do not slow each other down.
 //!
-//! - whoever starts work asks [`Fence::still_admits`] again where the order with a sweep is known (the mailbox that the
-//!   sweep goes through as well), so that nothing starts behind a sweep's back;
-//! - whoever was stopped between asking and writing is refused by storage (S6).
+//! An *admission* promises that the lease was live at the instant passed in, and that the shard was held during the
+//! check.
+//! Either may have changed a moment later. Two more guards cover that:
 //!
-//! The instant must come from a clock that counts the machine's sleep, read right before the call (R10).
+//! - A *sweep* stops the work on shards that are no longer held. Work that waits in the same mailbox as the sweep calls
+//!   [`Fence::still_admits`] when its turn comes, so that no work starts after the sweep has passed.
+//! - If a process is paused between the check and its write, storage refuses the write because of its old epoch.
+//!
+//! The instant must be read right before the call, from a clock that keeps counting while the machine sleeps.
 
 use crate::ids::{Revision, ShardCount, ShardEpoch, ShardId};
 use crate::set::Holdings;
@@ -16,15 +21,20 @@ use crate::time::Tick;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
-/// Aligned, so that cloning a [`Fence`] (which counts beside the table) never takes the deadline's cache line from those who admit.
+/// The state that the keeper and the readers share.
+///
+/// The alignment keeps the `Arc`'s reference count out of the deadline's cache line, so that cloning a [`Fence`] does
+/// not
+/// slow down admissions.
 #[derive(Debug, Default)]
 #[repr(align(128))]
 struct Table {
-    /// Nanoseconds of the holder's clock from which on nothing is admitted; 0 closes everything.
+    /// When the lease ends, in nanoseconds of the executor's clock. With 0, nothing is admitted.
     deadline: AtomicU64,
-    /// Epoch at which each shard is admitted, 0 when it is not. Made when the shard count is first heard.
+    /// The epoch at which each shard is admitted, or 0 if it is not. Allocated once the shard count is known.
     epochs: OnceLock<Box<[AtomicU64]>>,
-    /// Of the last set applied; 0 before the first. Evidence for a refusal: no admission reads it.
+    /// The revision of the last shard set applied, or 0 before the first. Only refusals report it; no admission reads
+    /// it.
     revision: AtomicU64,
 }
 
@@ -59,11 +69,13 @@ impl Fence {
         ShardCount::new(len).ok()
     }
 
-    /// Whether work for `shard` may start at `now`: only while the lease is live and the shard is held. Nothing that
-    /// asks after [`FenceKeeper::close`], [`FenceKeeper::close_all`] or the keeper's drop returned is admitted.
+    /// Admits work for `shard` at `now`, if the lease is live and the shard is held.
+    ///
+    /// A call that begins after [`FenceKeeper::close`], [`FenceKeeper::close_all`] or the keeper's drop has returned is
+    /// refused.
     ///
     /// # Errors
-    /// Says which of the two is missing.
+    /// Says whether the lease or the shard is missing.
     pub fn admit(&self, now: Tick, shard: ShardId) -> Result<Admitted, Closed> {
         if now.0 >= self.0.deadline.load(Ordering::Acquire) {
             return Err(Closed::NotReady);
@@ -91,20 +103,21 @@ impl Fence {
         Holdings::new((0..).zip(epochs).filter_map(held).collect()).expect("the table has each shard once")
     }
 
-    /// When the lease ends, on the holder's clock; [`Tick::ZERO`] without one.
+    /// When the lease ends, on the executor's clock; [`Tick::ZERO`] without one.
     #[must_use]
     pub fn deadline(&self) -> Tick {
         Tick(self.0.deadline.load(Ordering::Acquire))
     }
 
-    /// Revision of the last set applied. Read after [`Closed::NotHeld`], it is that of the set that closed the shard, or newer.
+    /// The revision of the last shard set applied. After [`Closed::NotHeld`], it is at least that of the set that
+    /// closed the shard.
     #[must_use]
     pub fn revision(&self) -> Revision {
         Revision(self.0.revision.load(Ordering::Acquire))
     }
 }
 
-/// Writes the fence. There is one; when it goes away, for whatever reason, the fence is closed for good.
+/// The only writer of a fence. When it is dropped, even by a panic, the fence closes for good.
 #[derive(Debug, Default)]
 pub struct FenceKeeper {
     fence: Fence,
@@ -123,7 +136,7 @@ impl FenceKeeper {
         self.fence.clone()
     }
 
-    /// Makes the table when the shard count is first heard. `false` if it was made with another count (R23).
+    /// Allocates the table for `count` shards. Returns `false` if it was already allocated with another count.
     #[must_use]
     pub fn size(&self, count: ShardCount) -> bool {
         let make = || (0..count.get()).map(|_| AtomicU64::new(0)).collect();
@@ -141,13 +154,16 @@ impl FenceKeeper {
         self.store(shard, 0);
     }
 
-    /// The lease ends at `deadline`, which may be earlier than before. To be called after the closings that came with it:
-    /// whoever sees the new deadline sees those as well.
+    /// Sets the end of the lease, which may be earlier than before.
+    ///
+    /// Close the shards that a grant takes away before this call, so that a thread that sees the new deadline also sees
+    /// them closed.
     pub fn arm(&self, deadline: Tick) {
         self.fence.0.deadline.store(deadline.0, Ordering::Release);
     }
 
-    /// The set of `revision` is being applied. To be called before the closings that come with it.
+    /// Notes the revision of the shard set that is being applied. Call it before closing the shards that the set takes
+    /// away.
     pub fn know(&self, revision: Revision) {
         self.fence.0.revision.store(revision.0, Ordering::Release);
     }

@@ -1,4 +1,4 @@
-//! How a gateway forwards HTTP requests to services.
+//! The settings that say how a gateway finds the key of an HTTP request, and how it forwards the request to a service.
 
 use crate::ids::InvalidValue;
 use ipnet::IpNet;
@@ -19,7 +19,8 @@ pub struct Settings {
     pub scheme: Option<Scheme>,
     /// Where a request has its key. The first that is present counts.
     pub keys: Vec<KeySource>,
-    /// Whether a caller's `Leasehold-Key` counts only where [`Self::keys`] lists it. By default it comes before them.
+    /// Whether a caller's `Leasehold-Key` is ignored unless [`Self::keys`] lists it. By default, that header takes
+    /// precedence.
     pub distrusts_key_header: bool,
     /// Peers whose `X-Forwarded-*` headers are kept.
     pub trusted_proxies: Vec<IpNet>,
@@ -35,11 +36,12 @@ pub struct Settings {
     pub cors_origins: Vec<String>,
     /// Whether each forwarded request is logged.
     pub access_log: bool,
-    /// The MiB of temporary files in which long bodies wait for their lengths. `None`: they are streamed without one.
+    /// How many MiB of temporary files may buffer long bodies until their length is known. `None`: such bodies are
+    /// streamed without a length.
     pub buffer_space_mib: Option<u32>,
-    /// How long a stopping gateway waits for requests, if the operator has said.
+    /// How long a stopping gateway waits for requests, if the operator has set that.
     pub stop_grace: Option<Duration>,
-    /// How long a caller's HTTP/1 connection is kept without a request, if the operator has said.
+    /// How long a caller's HTTP/1 connection is kept without a request, if the operator has set that.
     pub idle_timeout: Option<Duration>,
     /// Whether the operator has set `route.call_deadline`. If not, a unit waits longer for an answer.
     pub is_deadline_set: bool,
@@ -94,7 +96,14 @@ impl FromStr for KeySource {
             !name.is_empty() && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"!$*+-._~".contains(&byte))
         };
         let segments = |prefix: &str| -> Option<Vec<String>> {
-            prefix.split('/').skip(1).map(|it| is_name(it).then(|| it.to_owned())).collect()
+            let mut segments = Vec::new();
+            for segment in prefix.split('/').skip(1) {
+                if !is_name(segment) {
+                    return None;
+                }
+                segments.push(segment.to_owned());
+            }
+            Some(segments)
         };
 
         let source = match text.trim().split_once(':') {

@@ -1,4 +1,5 @@
-//! What a host cannot do: serve any shard (it is *unfit*), or serve one shard (it *refuses* it).
+//! How an executor (a *host*) tells the leader that it can serve no shard (it is *unfit*), or not a certain one (it
+//! *refuses* it).
 //!
 //! Reports steer placement only. A shard is still freed by a claim or by the end of a lease, never by a report.
 
@@ -19,7 +20,7 @@ pub struct ShardRefusal {
     pub reason: String,
 }
 
-/// Everything that a host cannot do (E4). Each registration and renewal carries it in full.
+/// Everything that a host cannot serve. Each registration and renewal carries it in full.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Default)]
 pub struct HostReport {
     /// Rises with each change. The leader ignores a report that is older than the one it has.
@@ -50,7 +51,8 @@ impl HostReport {
     }
 }
 
-/// Makes a valid reason of any text. An invalid one would fail every renewal that carries it.
+/// Turns any text into a valid reason: short enough, not empty, and without control characters. An invalid reason would
+/// fail every renewal that carries it.
 pub(crate) fn valid_reason(text: &str) -> String {
     let fitting = text.char_indices().take_while(|(at, letter)| at + letter.len_utf8() <= MAX_REASON);
     let reason: String = fitting.map(|(_, letter)| if letter.is_control() { ' ' } else { letter }).collect();

@@ -26,7 +26,7 @@ impl InvalidValue {
         Self { field: field.into(), value, accepted: accepted.into() }
     }
 
-    /// The same complaint with `prefix.` before the field's name.
+    /// The same error with `prefix.` before the field's name.
     #[must_use]
     pub fn within(mut self, prefix: &str) -> Self {
         self.field = format!("{prefix}.{}", self.field);
@@ -41,7 +41,7 @@ macro_rules! uuid_id {
         #[serde(transparent)]
         pub struct $name(pub Uuid);
 
-        /// The order of the bytes, without a call of `memcmp`.
+/// Orders by the bytes. Comparing them as one integer avoids a call of `memcmp`.
         impl Ord for $name {
             #[inline]
             fn cmp(&self, other: &Self) -> Ordering {
@@ -57,7 +57,7 @@ macro_rules! uuid_id {
         }
 
         impl $name {
-            /// The id made of these 128 bits; for tests and for shells that mint ids.
+/// The id made of these 128 bits, for tests and for callers that generate ids.
             #[must_use]
             pub const fn from_u128(bits: u128) -> Self {
                 Self(Uuid::from_u128(bits))
@@ -108,7 +108,7 @@ uuid_id! {
 }
 
 uuid_id! {
-    /// One life of an executor process; a restarted process has another.
+/// One registration of an executor, also called a *life*. A process gets a new id each time it joins the cluster.
     ExecutorId
 }
 uuid_id! {
@@ -147,7 +147,7 @@ impl ShardCount {
         self.0
     }
 
-    /// What numbers shards have, for messages: `0 to 63`.
+    /// The range of shard numbers, for messages: `0 to 63`.
     #[must_use]
     pub fn numbers(self) -> String {
         format!("0 to {}", self.0 - 1)
@@ -215,7 +215,8 @@ impl ShardEpoch {
     pub const NEVER_OWNED: Self = Self(0);
     /// The greatest epoch.
     pub const MAX: Self = Self(i64::MAX as u64);
-    /// The greatest that storage may be said to have recorded (R40): enough are left above it for ever.
+    /// The greatest recorded epoch that an executor may report. The 2^32 epochs above it are left for later
+    /// assignments.
     pub const GREATEST_FLOOR: Self = Self(Self::MAX.0 - (1 << 32));
 
     /// An epoch in `0..=i64::MAX`.
@@ -250,7 +251,7 @@ impl ShardEpoch {
     /// The next epoch, or `None` past the greatest: it never wraps.
     #[must_use]
     pub fn next(self) -> Option<Self> {
-        (self < Self::MAX).then_some(Self(self.0 + 1))
+        if self < Self::MAX { Some(Self(self.0 + 1)) } else { None }
     }
 }
 

@@ -1,13 +1,17 @@
-//! Lease arithmetic of both sides. Every function is total: sums stop at the ends of the clock, nothing panics (case 19).
+//! Lease arithmetic for the executor and the manager.
 //!
-//! Both sides err on the safe side (S5). The executor counts from *before* it asked, and shortens what it was
-//! granted by its [`Allowance`]; the manager counts from when it grants, and never takes time back. So whatever
-//! the network and the store delay, the executor's copy ends first:
+//! Each side has its own deadline for a lease, on its own clock, and the executor's must come first. So the executor
+//! counts
+//! from *before* it asked, and shortens the granted time by an [`Allowance`] for clock drift. The manager counts from
+//! when it
+//! grants, and never moves its deadline back. Then no delay in the network or the store can reverse the order:
 //!
 //! ```text
 //! executor   noted ─────────────── ttl × (1 − allowance) ──────────────▶ deadline
 //! manager          ╲ request   granting ─────────────────── ttl ────────────────────────▶ deadline
 //! ```
+//!
+//! No function here panics on large values: sums stop at the ends of the clock.
 
 use crate::backoff;
 use crate::ids::InvalidValue;
@@ -19,12 +23,13 @@ use std::time::Duration;
 
 const MILLION: u32 = 1_000_000;
 
-/// How much slower than the manager's clock an executor's may run (R9), in parts per million: `0..=100_000`, default
-/// 1,000 (0.1 %).
+/// How much slower than the manager's clock an executor's may run, in parts per million: `0..=100_000`, default 1,000
+/// (0.1 %).
 ///
 /// It covers the rate errors that ntp and chrony leave while they discipline a clock (500 ppm at the most), on both
-/// machines together. It does not cover a large slew under way (chrony's `makestep` aside, `maxslewrate` allows
-/// 8 %), nor a virtual machine whose clock is not disciplined at all.
+/// machines together. It does not cover a large correction in progress (chrony's `maxslewrate` allows 8 %), nor a
+/// virtual
+/// machine whose clock is not disciplined at all.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "u32", into = "u32")]
 pub struct Allowance(u32);
@@ -77,7 +82,7 @@ impl From<Allowance> for u32 {
     }
 }
 
-/// A fraction in `0..1` that spreads what would otherwise happen at once. Drawn by the shell, passed into the core.
+/// A random fraction in `0..1`, which spreads out events that would otherwise coincide. The caller draws it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct Jitter(u16);
 
@@ -106,15 +111,17 @@ fn scaled(span: Duration, numerator: u32, denominator: u32) -> Duration {
     Duration::from_nanos(u64::try_from(nanos).unwrap_or(u64::MAX))
 }
 
-/// R2: when the executor's copy of a lease ends, on its own clock. `noted` is the instant before the attempt that
-/// was answered with `ttl` was first polled.
+/// When a lease ends on the executor's clock (R2).
+///
+/// `noted` is the instant that the executor read before it sent the request, and `ttl` is the answer to that request.
 #[must_use]
 pub fn holder_deadline(noted: Tick, ttl: Ttl, allowance: Allowance) -> Tick {
     noted.plus(allowance.shorten(ttl.as_duration()))
 }
 
-/// R5: the manager's deadline for an executor after a grant, on the manager's clock. It never goes back, so a lost answer
-/// and a shorter configured duration are both harmless.
+/// When a lease ends on the manager's clock, after a grant at `granting` (R5).
+///
+/// The result is never before the `present` deadline, so a lost answer and a shortened lease length are both harmless.
 #[must_use]
 pub fn granter_deadline(present: Tick, granting: Tick, ttl: Ttl) -> Tick {
     present.max(granting.plus(ttl.as_duration()))
@@ -125,13 +132,14 @@ pub fn granter_deadline(present: Tick, granting: Tick, ttl: Ttl) -> Tick {
 pub enum HolderLease {
     /// A lease that ends.
     Until {
-        /// The instant noted before the attempt that was granted.
+        /// The instant that the executor read before it sent the request that was granted.
         noted: Tick,
         /// From this instant on there is no lease.
         deadline: Tick,
     },
-    /// A lease without an end (R8). Exists only where manager and executor are one process, is asked for by
-    /// [`HolderLease::without_expiry`] and never comes out of a grant; it is never renewed.
+    /// A lease without an end, for a manager and an executor in one process. Only [`HolderLease::without_expiry`] makes
+    /// one,
+    /// never a grant. It is never renewed.
     WithoutExpiry,
 }
 
@@ -148,19 +156,24 @@ impl HolderLease {
         Self::WithoutExpiry
     }
 
-    /// R3: takes a grant of `ttl` that answers the attempt noted at `noted`. Returns whether it counted: of two grants the one
-    /// noted later does, however late its answer came. One that counts sets the deadline, also to an earlier one. Of two noted at one
-    /// instant, which of them is the newer manager's cannot be told: the sooner end holds.
+    /// Applies a grant of `ttl`, which answers the request sent at `noted` (R3). Returns `false` if the grant is
+    /// outdated.
+    ///
+    /// The grant for the latest request wins, in whatever order the answers arrive, and even if it shortens the lease.
     pub fn grant(&mut self, noted: Tick, ttl: Ttl, allowance: Allowance) -> bool {
-        match *self {
-            Self::Until { noted: present, deadline: until } if noted >= present => {
-                let granted = holder_deadline(noted, ttl, allowance);
-                let had_one = noted == present && until > noted;
-                *self = Self::Until { noted, deadline: if had_one { granted.min(until) } else { granted } };
-                true
-            }
-            Self::Until { .. } | Self::WithoutExpiry => false,
+        let Self::Until { noted: last_noted, deadline: last_deadline } = *self else { return false };
+        if noted < last_noted {
+            return false;
         }
+
+        let mut deadline = holder_deadline(noted, ttl, allowance);
+        // Of two grants for the same instant, either could be from the newer manager. The earlier deadline is the safe
+        // one.
+        if noted == last_noted && last_deadline > noted {
+            deadline = deadline.min(last_deadline);
+        }
+        *self = Self::Until { noted, deadline };
+        true
     }
 
     /// Moves the deadline to `until`, if that is later. Returns whether it is.
@@ -190,23 +203,25 @@ impl HolderLease {
     }
 }
 
-/// R11: when to renew a lease that ends at `deadline`: once a third of the time left has passed, or up to a tenth of that
-/// earlier. Never later, because a lost push is repaired by the next renewal within a third of a lease (L1).
+/// When to renew a lease that ends at `deadline` (R11): after a third of the time left, less up to a tenth for jitter.
+///
+/// Jitter never delays a renewal, because the next renewal must repair a lost push within a third of a lease.
 #[must_use]
 pub fn renew_at(now: Tick, deadline: Tick, jitter: Jitter) -> Tick {
     let third = deadline.since(now) / 3;
     now.plus(third - jitter.of(third / 10))
 }
 
-/// When to renew after a call that was out of turn: at any time up to [`renew_at`]. What caused that call may have hit a
-/// whole fleet at once, which would otherwise renew in bursts from then on.
+/// When to renew after an unscheduled call: at any time up to [`renew_at`].
+///
+/// The cause of that call may have hit all executors at once, which would otherwise renew in bursts from then on.
 #[must_use]
 pub fn spread_renewal(now: Tick, deadline: Tick, jitter: Jitter) -> Tick {
     let third = deadline.since(now) / 3;
     now.plus(third - jitter.of(third))
 }
 
-/// R13: how long one attempt to renew may take: a sixth of the lease, and at least `floor`.
+/// How long one attempt to renew may take: a sixth of the lease, and at least `floor`.
 #[must_use]
 pub fn attempt_deadline(ttl: Ttl, floor: Duration) -> Duration {
     (ttl.as_duration() / 6).max(floor)
@@ -216,13 +231,14 @@ pub fn attempt_deadline(ttl: Ttl, floor: Duration) -> Duration {
 pub const FIRST_PAUSE: Duration = Duration::from_millis(50);
 /// The longest pause between attempts.
 pub const LONGEST_PAUSE: Duration = Duration::from_secs(5);
-/// While the lease lasts, no pause takes more than one part in this many of what is left of it.
+/// While the lease lasts, a pause takes at most the time left divided by this.
 const PAUSES_THAT_FIT: u32 = 8;
 
-/// R13: how long to wait after `failures` failed attempts in a row (at least one) with `left` of the lease left.
+/// How long to wait after `failures` failed attempts in a row (at least one), when the lease has `left` to run (R13).
 ///
 /// Doubles from [`FIRST_PAUSE`] to [`LONGEST_PAUSE`]; while the lease lasts a pause takes at most an eighth of what is left, so
-/// that several attempts fit. Jitter takes away up to half. Never below half of [`FIRST_PAUSE`]: nobody spins.
+/// that several attempts fit. Jitter takes away up to half. The result is at least half of [`FIRST_PAUSE`], so retries
+/// never become a busy loop.
 #[must_use]
 pub fn retry_pause(failures: u32, left: Duration, jitter: Jitter) -> Duration {
     let doubled = backoff::doubled(FIRST_PAUSE, failures.saturating_sub(1), LONGEST_PAUSE);
@@ -230,7 +246,7 @@ pub fn retry_pause(failures: u32, left: Duration, jitter: Jitter) -> Duration {
     pause - jitter.of(pause / 2)
 }
 
-/// Lease length and call deadline floor that fit a kind of network (R14).
+/// A preset for a kind of network: the length of a lease, and the least time that one call is given (the *floor*).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Profile {
@@ -264,7 +280,7 @@ impl Profile {
         }
     }
 
-    /// As it stands in a configuration.
+    /// The profile's name in a configuration.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
@@ -291,7 +307,8 @@ impl FromStr for Profile {
     }
 }
 
-/// A lease length and a call deadline floor that fit each other (R14).
+/// A lease length, and the least time that one call is given (the *floor*). At least three such calls fit into the
+/// lease.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LeaseTimes {
     ttl: Ttl,
@@ -314,18 +331,19 @@ impl LeaseTimes {
         Ok(Self { ttl, floor })
     }
 
-    /// What to warn of at start: fewer than six calls fit into a lease.
+    /// A warning to log at start, if fewer than six calls fit into a lease.
     #[must_use]
     pub fn warning(&self) -> Option<String> {
         let wanted = self.floor.saturating_mul(6);
         let duration = self.ttl.as_duration();
-        (duration < wanted).then(|| {
-            format!(
-                "lease.duration of {duration:?} is below {wanted:?} (6 × lease.call_deadline_floor of {:?}): \
-                 few attempts to renew fit into a lease",
-                self.floor
-            )
-        })
+        if duration >= wanted {
+            return None;
+        }
+        Some(format!(
+            "lease.duration of {duration:?} is below {wanted:?} (6 × lease.call_deadline_floor of {:?}): \
+             few attempts to renew fit into a lease",
+            self.floor
+        ))
     }
 
     /// How long a lease lasts.
@@ -340,13 +358,13 @@ impl LeaseTimes {
         self.floor
     }
 
-    /// How long after a grant the executor renews, at the latest (R11).
+    /// How long after a grant the executor renews, at the latest.
     #[must_use]
     pub fn renew_after(&self, allowance: Allowance) -> Duration {
         renew_at(Tick::ZERO, holder_deadline(Tick::ZERO, self.ttl, allowance), Jitter::NONE).since(Tick::ZERO)
     }
 
-    /// How long one attempt to renew may take (R13).
+    /// How long one attempt to renew may take.
     #[must_use]
     pub fn attempt_deadline(&self) -> Duration {
         attempt_deadline(self.ttl, self.floor)

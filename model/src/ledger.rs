@@ -1,7 +1,15 @@
-//! What `shard-executor hold` has promised its application of each shard, and when the shard may be released.
+//! What the holder (`shard-executor hold`) has promised its application, and when a shard may be released.
 //!
-//! A shard is released when its entry is dropped. That takes the application's word, its end, or the end of the last
-//! promise (E1). A shard that nobody asks back stays, however long the application is silent.
+//! The holder keeps the lease, but the application does the work, in another process. So the holder must not release a
+//! shard while the application may still act on it. The application sends *claims*, which list the shards that it has.
+//! Each
+//! *answer* lists the shards that it may use, and for how long. That time is a *promise*.
+//!
+//! A shard is *going* once it is being handed over or is lost. It is released, by dropping its entry, when a claim no
+//! longer
+//! lists it, when the application ends, or when its last promise ends. A shard that is not going stays, however long
+//! the
+//! application is silent.
 
 use crate::time::Tick;
 use std::collections::BTreeMap;
@@ -11,42 +19,44 @@ use std::time::Duration;
 pub trait Delegated {
     /// Its epoch.
     fn epoch(&self) -> u64;
-    /// Where it stands now. It never returns to [`Stage::Held`]. A lapse ends it before the next lease begins.
+    /// Its present stage, which never returns to [`Stage::Held`]. If the lease lapses, the assignment ends before the
+    /// next
+    /// lease begins.
     fn stage(&self) -> Stage;
 }
 
 /// Where an assignment stands at the holder.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Stage {
-    /// It goes on.
+    /// The assignment continues.
     Held,
-    /// It is asked back, and may be flushed.
+    /// The shard is being handed over. The application may still flush its state.
     Leaving,
-    /// It is lost, for this cause of the protocol's `why`.
+    /// The shard is lost. The text is the cause, for [`Sets::why`].
     Lost(&'static str),
 }
 
-/// What one answer says of the shards. Its times count from when its claim was read.
+/// What one answer says about the shards. Its durations count from when the holder read the claim that it answers.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
 pub struct Sets {
-    /// How long all of this holds.
+    /// How long the application may rely on this answer.
     pub valid: Duration,
-    /// Shard to epoch.
+    /// The epoch of each shard that the application owns.
     pub own: BTreeMap<u32, u64>,
-    /// Shard to the time that its hand-over may take.
+    /// For each shard that is being handed over, how long that may take.
     pub leaving: BTreeMap<u32, Duration>,
-    /// Shard to the cause of its loss.
+    /// For each lost shard, the cause.
     pub why: BTreeMap<u32, &'static str>,
     /// If the claim asked: the shards whose assignments go on after a stall.
     pub resumed: Option<Vec<u32>>,
 }
 
-/// An assignment that was released without the application's word.
+/// An assignment that was released because its last promise ended, before the application gave it up.
 #[derive(Debug)]
 pub struct Expired<D> {
-    /// Which.
+    /// The released assignment.
     pub assignment: D,
-    /// Whether an answer had taken it out of `own`.
+    /// Whether an answer had told the application that it no longer owns the shard.
     pub was_told: bool,
     /// Whether the time for its hand-over was used up.
     pub is_grace_over: bool,
@@ -65,7 +75,7 @@ struct Going<D> {
     entry: Entry<D>,
     /// When the grace ends.
     until: Tick,
-    /// The first answer in which it was not in `own`.
+    /// The number of the first answer that no longer listed the shard as owned.
     told: Option<u64>,
 }
 
@@ -76,9 +86,9 @@ pub struct Ledger<D> {
     stall_timeout: Duration,
     own: BTreeMap<u32, Entry<D>>,
     going: BTreeMap<u32, Going<D>>,
-    /// No promise for a going shard ends before this. It saves looking at all of them after each line.
+    /// No promise for a going shard ends before this. It saves `expire` from scanning all of them on every call.
     next_expiry: Option<Tick>,
-    /// What the latest claim has, if it asks whether that goes on.
+    /// The shards and epochs of the latest claim, if that claim asks which assignments have survived a stall.
     asked: Option<BTreeMap<u32, u64>>,
 }
 
@@ -87,6 +97,7 @@ impl<D: Delegated> Entry<D> {
         self.promised = self.promised.max(Some(until));
     }
 
+    /// Whether a claim, which lists the shards and epochs in `have`, includes this assignment of `shard`.
     fn is_in(&self, shard: u32, have: &BTreeMap<u32, u64>) -> bool {
         have.get(&shard) == Some(&self.assignment.epoch())
     }
@@ -139,14 +150,18 @@ impl<D: Delegated> Ledger<D> {
         self.check(now, shard);
     }
 
-    /// Takes `shard` out of `own` if its assignment is ending. One that the application never heard of is released.
+    /// Marks `shard` as going if its assignment is ending. If the application was never told of it, releases it at
+    /// once.
     pub fn check(&mut self, now: Tick, shard: u32) {
-        if self.own.get(&shard).is_some_and(|entry| entry.assignment.stage() != Stage::Held)
-            && let Some(entry) = self.own.remove(&shard).filter(|entry| entry.promised.is_some())
-        {
-            self.next_expiry = self.next_expiry.into_iter().chain(entry.promised).min();
-            self.going.insert(shard, Going { entry, until: now.plus(self.grace), told: None });
+        let is_ending = self.own.get(&shard).is_some_and(|entry| entry.assignment.stage() != Stage::Held);
+        if !is_ending {
+            return;
         }
+
+        let Some(entry) = self.own.remove(&shard) else { return };
+        let Some(promised) = entry.promised else { return };
+        self.next_expiry = Some(self.next_expiry.map_or(promised, |expiry| expiry.min(promised)));
+        self.going.insert(shard, Going { entry, until: now.plus(self.grace), told: None });
     }
 
     /// Shows each promised assignment in `own` to `is_refused`, and releases those for which it returns `true`.
@@ -154,10 +169,16 @@ impl<D: Delegated> Ledger<D> {
         self.own.retain(|_, entry| entry.promised.is_none() || !is_refused(&mut entry.assignment));
     }
 
-    /// Takes a claim. It releases the going shards that it lacks, if it has `seen` the answer that took them away.
-    /// With `resumes`, the application woke past its deadline, and the next answer says which of its shards go on.
+    /// Applies a claim, which lists the shards and epochs in `have`. `seen` is the number of the last answer that the
+    /// application has read.
+    ///
+    /// A going shard is released if the claim lacks it and the application has seen the answer that took it away. With
+    /// `resumes`, the application has woken past its deadline, and the next answer says which of its assignments
+    /// continue.
     pub fn hear(&mut self, seen: u64, have: &BTreeMap<u32, u64>, resumes: bool) {
-        self.going.retain(|shard, going| going.entry.is_in(*shard, have) || going.told.is_none_or(|told| seen < told));
+        self.going.retain(|shard, going| {
+            going.entry.is_in(*shard, have) || going.told.is_none_or(|first_answer| seen < first_answer)
+        });
         self.asked = resumes.then(|| have.clone());
     }
 
@@ -166,35 +187,49 @@ impl<D: Delegated> Ledger<D> {
         if self.next_expiry.is_none_or(|expiry| now < expiry) {
             return Vec::new();
         }
+
         let ended = self.going.extract_if(.., |_, going| going.entry.promised <= Some(now));
         let expired = Vec::from_iter(ended.map(|(_, Going { entry, until, told })| Expired {
             assignment: entry.assignment,
             was_told: told.is_some(),
             is_grace_over: now >= until,
         }));
+
         self.next_expiry = self.going.values().filter_map(|going| going.entry.promised).min();
         expired
     }
 
-    /// Makes the answer of this `number` to the claim that was `read` last, and notes what it promises.
+    /// Makes the answer with this `number`, and notes what it promises. `read` is when the holder read the latest
+    /// claim.
     ///
-    /// `lease_left` is of the holder's own lease. Read it before this call: a later lease begins only after the
-    /// assignments of the earlier one have ended.
+    /// `lease_left` is the time left on the holder's own lease. Read it before this call, which checks the assignments.
+    /// In the
+    /// other order, a new lease could begin in between, and its time would be promised for assignments that have ended.
     pub fn tell(&mut self, now: Tick, read: Tick, lease_left: Duration, number: u64) -> Sets {
         let valid =
             if lease_left.is_zero() { lease_left } else { self.stall_timeout.min(now.since(read) + lease_left) };
-        let (mut sets, valid_until) = (Sets { valid, ..Sets::default() }, read.plus(valid));
-        Vec::from_iter(self.own.keys().copied()).into_iter().for_each(|shard| self.check(now, shard));
+        let valid_until = read.plus(valid);
+        let mut sets = Sets { valid, ..Sets::default() };
+
+        for shard in Vec::from_iter(self.own.keys().copied()) {
+            self.check(now, shard);
+        }
         sets.resumed = self.asked.take().map(|have| self.resumed(&have, valid));
+
         for (shard, entry) in &mut self.own {
             entry.promise(valid_until);
             sets.own.insert(*shard, entry.assignment.epoch());
         }
+
         for (shard, going) in &mut self.going {
             going.told.get_or_insert(number);
             match going.entry.assignment.stage() {
-                Stage::Lost(why) => drop(sets.why.insert(*shard, why)),
-                Stage::Held | Stage::Leaving if now >= going.until => drop(sets.why.insert(*shard, "GRACE_OVER")),
+                Stage::Lost(why) => {
+                    sets.why.insert(*shard, why);
+                }
+                Stage::Held | Stage::Leaving if now >= going.until => {
+                    sets.why.insert(*shard, "GRACE_OVER");
+                }
                 Stage::Held | Stage::Leaving => {
                     going.entry.promise(valid_until.min(going.until));
                     sets.leaving.insert(*shard, going.until.since(read));
@@ -204,16 +239,22 @@ impl<D: Delegated> Ledger<D> {
         sets
     }
 
-    /// W13: an assignment goes on after a stall only if nobody else can have had its shard meanwhile.
-    ///
-    /// A lapse or a release takes an entry out of `own`, and the shard comes back only under another epoch (E8). So an entry
-    /// with the application's epoch was there all along. A lease without time left may have lapsed unnoticed.
+    /// The shards of `have` whose assignments continue after a stall: those that nobody else can have owned meanwhile
+    /// (W13).
     fn resumed(&self, have: &BTreeMap<u32, u64>, valid: Duration) -> Vec<u32> {
+        // A lease without time left may have lapsed unnoticed.
+        if valid.is_zero() {
+            return Vec::new();
+        }
+
+        // A lapse or a release takes an entry out of `own`, and the shard returns only under another epoch. So an entry
+        // that
+        // still has the application's epoch was there all along.
         let kept = self.own.iter().filter(|(shard, entry)| entry.is_in(**shard, have));
-        kept.filter(|_| !valid.is_zero()).map(|(shard, _)| *shard).collect()
+        kept.map(|(shard, _)| *shard).collect()
     }
 
-    /// Releases everything. The application has ended, or every promise has.
+    /// Releases all shards. Call it only once the application has ended, or all promises have.
     pub fn clear(&mut self) {
         self.own.clear();
         self.going.clear();

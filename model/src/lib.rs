@@ -5,6 +5,13 @@
 //! come out. That is why every rule of the protocol can be tested as a table and explored by a
 //! checker.
 //!
+//! Some words recur in this crate:
+//!
+//! - A *life* is one registration of an executor, with its own [`ExecutorId`]. The executor's name outlasts it.
+//! - A *host* is an executor, seen as the process that loads and serves shards.
+//! - A *set* is the full list of shards that the leader assigns to one executor. A *grant* is a set with a lease.
+//! - A *claim* is the executor's own list of the shards that it holds. It sends one with each renewal.
+//!
 //! | module | what it decides |
 //! | --- | --- |
 //! | [`ids`], [`time`] | newtypes for identities, epochs, revisions, instants |
@@ -33,7 +40,7 @@
 //! | [`leader`] | the manager's decisions |
 //! | [`history`] | what moved, why, and how long it was not served |
 //! | [`holder`] | the executor's decisions |
-//! | [`ledger`] | what a holder has promised the application beside it |
+//! | [`ledger`] | what the helper process `shard-executor hold` has promised its application |
 //! | [`election`] | one manager process standing for leadership |
 //! | [`archive`] | where archived entries are, as an operator writes it |
 //! | [`secret`] | what of a URL may be shown |

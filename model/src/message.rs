@@ -1,4 +1,4 @@
-//! What the parties say to each other, as plain values. `rpc` carries them, `actors` exchange them.
+//! Values that managers, executors and callers send each other. `rpc` encodes them, and `actors` exchange them.
 
 pub use crate::compat::protocol::{Deregistration, Registration, Renewal};
 pub use crate::compat::status::{ClusterStatus, ExecutorStatus};
@@ -12,7 +12,7 @@ use crate::set::{Claim, Holdings, ShardSet};
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
-/// The secret of one executor life: 32 random bytes (R36). Never logged, never stored.
+/// The secret that authenticates the calls of one registration of an executor: 32 random bytes. Never logged or stored.
 #[derive(Clone, PartialEq, Eq, Hash)]
 pub struct LeaseKey(pub [u8; 32]);
 
@@ -82,33 +82,34 @@ impl From<Weight> for u32 {
     }
 }
 
-/// How an executor is doing, as it says with each renewal; for people and for placement, never for safety.
+/// How an executor is doing, as it reports with each renewal. It informs people and placement; safety never depends on
+/// it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default, Serialize, Deserialize)]
 pub struct Condition {
     /// Agents in memory.
     pub agents: u32,
     /// Invocations running.
     pub running: u32,
-    /// Age of the oldest running invocation in milliseconds, 0 if none: a wedged executor shows here (case 35).
+    /// Age of the oldest running invocation in milliseconds, 0 if none: a stuck executor shows here.
     pub oldest_running_ms: u64,
     /// For how long its oplog store has been failing, in milliseconds, 0 if it works: a full disk shows here.
     pub oplog_failing_ms: u64,
-    /// Which oplog store it uses, below 2^48: equal for all who use the same one, 0 if nobody can tell.
+    /// Identifies its oplog store, below 2^48. Executors that share a store report the same value; 0 means unknown.
     pub oplog_store: u64,
 }
 
-/// `AssignShards`: the leader pushes a full set. It has no field that could move a deadline (R4).
+/// `AssignShards`: the leader pushes an executor's full set of shards. A push never extends a lease.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct Push {
-    /// The life it is meant for.
+    /// The executor that it is meant for.
     pub executor: ExecutorId,
-    /// Proves that a manager sends it (R36).
+    /// The hash of the executor's lease key, which proves that a manager sends the push.
     pub key_hash: LeaseKeyHash,
     /// The set.
     pub set: ShardSet,
 }
 
-/// The answer to a push: the claim as it stands (R22), whether or not the set was applied.
+/// The answer to a push: the executor's present claim, whether or not the set was applied.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct PushAnswer {
     /// Whether the set was applied now or had been already.
@@ -148,7 +149,7 @@ pub struct InvocationAnswer {
 /// What an executor says of itself (`Inspect`). Never refused, never fenced.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Inspection {
-    /// This life.
+    /// The id of its present registration.
     pub executor: ExecutorId,
     /// Its name.
     pub name: ExecutorName,
@@ -169,7 +170,7 @@ pub struct Inspection {
 /// Who owns a shard, for routing.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Owner {
-    /// The life that owns it.
+    /// The owner's id.
     pub executor: ExecutorId,
     /// Its name.
     pub name: ExecutorName,
@@ -182,18 +183,18 @@ pub struct Owner {
 pub enum Route {
     /// Nobody owns it now.
     Unassigned,
-    /// An owner may admit work for it. Index into [`RoutingTable::owners`].
+    /// The shard has an owner, at this index of [`RoutingTable::owners`], and with this epoch.
     Owned(u32, ShardEpoch),
-    /// It is being handed off. Index into [`RoutingTable::owners`].
+    /// The shard is being handed over by the executor at this index of [`RoutingTable::owners`].
     Releasing(u32),
 }
 
 /// The committed owners of all shards. Advisory: the executor decides admission.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RoutingTable {
-    /// Whose shards these are.
+    /// The cluster's name.
     pub cluster: ClusterName,
-    /// Who says so.
+    /// The manager process that made the table.
     pub manager: ManagerId,
     /// The committed state it was read from.
     pub revision: Revision,
@@ -214,7 +215,7 @@ impl RoutingTable {
     }
 }
 
-/// Shards by state, in all.
+/// How many shards are in each state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct ShardTotals {
     /// Owned.
@@ -228,7 +229,7 @@ pub struct ShardTotals {
 /// One shard's row and why it is as it is.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ShardExplanation {
-    /// Which.
+    /// The shard's number.
     pub shard: ShardId,
     /// Its epoch.
     pub epoch: ShardEpoch,

@@ -1,4 +1,7 @@
-//! Who may write an oplog: the rule that every store applies in one step with the write itself (F1 to F4).
+//! Who may write an agent's oplog.
+//!
+//! A former owner must not append after a new one has taken over. So a store records one [`Writer`] for each oplog, and
+//! checks it atomically with each write. Every store uses the rules here.
 
 use crate::ids::{ExecutorId, ShardEpoch};
 
@@ -7,19 +10,22 @@ use crate::ids::{ExecutorId, ShardEpoch};
 pub struct Writer {
     /// The fencing token.
     pub epoch: ShardEpoch,
-    /// The executor life; an equal epoch from another life is refused.
+    /// The executor's id. Another executor with an equal epoch is refused.
     pub executor: ExecutorId,
 }
 
 impl Writer {
-    /// F1: whether this writer may take the record over from `recorded`: it is absent, lower, or its own. An equal epoch of
-    /// another life means that the manager's state was lost, and is refused.
+    /// Whether this writer may take an oplog over from the `recorded` writer (F1).
+    ///
+    /// It may if there is none, if that is itself, or if that has a lower epoch. Another executor can have an equal
+    /// epoch only
+    /// if the manager's state was lost, and then the takeover is refused.
     #[must_use]
     pub fn may_claim(self, recorded: Option<Self>) -> bool {
         recorded.is_none_or(|recorded| recorded == self || recorded.epoch < self.epoch)
     }
 
-    /// F2, F3: whether this writer may append to, read or delete an oplog whose record is `recorded`.
+    /// Whether this writer may append to, read or delete an oplog whose writer is `recorded` (F2, F3).
     #[must_use]
     pub fn may_write(self, recorded: Option<Self>) -> bool {
         recorded == Some(self)

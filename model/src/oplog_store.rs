@@ -1,14 +1,19 @@
 //! Which oplog store a cluster uses.
 //!
-//! In another store every agent reads as new, and what it acknowledges there is lost when its shard moves. So a cluster remembers the
-//! store of the first executor that names one, and refuses executors that name another.
+//! All executors must use the same store. An executor with another one would find every agent empty, and the writes
+//! that it
+//! acknowledges would be lost when the shard moves. So a cluster remembers the store of the first executor that names
+//! one,
+//! and refuses executors that name another.
 
 use crate::error::Refusal;
 use crate::ids::{InvalidValue, StoreMark};
 use serde::Serialize;
 use std::fmt;
 
-/// Names an oplog store. Only the mark is compared: one store has many URLs, and one path is another disk on each machine.
+/// Identifies an oplog store by its *mark*, a random id that is kept inside it.
+///
+/// Locations are never compared: one store can have many URLs, and one path can be a different disk on each machine.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize)]
 pub struct OplogStoreRef {
     mark: StoreMark,
@@ -40,7 +45,11 @@ impl OplogStoreRef {
 
     /// Checks this store against the one that the cluster has `remembered`.
     pub(crate) fn check(&self, remembered: Option<&Self>) -> Result<(), Refusal> {
-        let Some(remembered) = remembered.filter(|remembered| remembered.mark != self.mark) else { return Ok(()) };
+        let Some(remembered) = remembered else { return Ok(()) };
+        if remembered.mark == self.mark {
+            return Ok(());
+        }
+
         let accepted = format!(
             "the oplog store of this cluster, {remembered}. Give all executors an oplog.url that leads to that store. To move the \
              cluster to this executor's store on purpose, stop all executors and run `shard-manager set-oplog-store {}`",

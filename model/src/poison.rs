@@ -1,13 +1,16 @@
 //! What happens when a lock is used after a panic has poisoned it.
 //!
-//! A restart replaces a failed actor's own state, but not what the actor shares with others behind a lock. That may be half
-//! updated. So a binary ends at the next use of such a lock. A library leaves the decision to its program, and goes on.
+//! A restart replaces a failed actor's own state, but not the data that it shares with others behind a lock. The panic
+//! may
+//! have left that data half updated. So our binaries abort at the next use of such a lock. As a library, Leasehold must
+//! not
+//! end its user's process, and continues with the data.
 
 use std::sync::{OnceLock, PoisonError};
 
 static ABORT: OnceLock<fn() -> !> = OnceLock::new();
 
-/// From now on, the use of a poisoned lock calls `abort`. The first call in a process counts.
+/// Makes every later use of a poisoned lock call `abort`. Only the first call in a process has an effect.
 pub fn abort_with(abort: fn() -> !) {
     ABORT.get_or_init(|| abort);
 }

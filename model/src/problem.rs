@@ -1,6 +1,8 @@
-//! What a host needs an operator for, such as a stopped alarm. It is shown by `status`, and steers nothing.
+//! Problems of an executor (a *host*) that need an operator, such as a stopped alarm.
 //!
-//! Each renewal carries the host's problems in full, so the leader stores none of them.
+//! `status` shows them, and they affect no decision. Each renewal carries the host's problems in full, so the leader
+//! stores
+//! none of them. A problem's *sort* is its short description, [`Problem::what`].
 
 use crate::host_report::valid_reason;
 use crate::ids::ExecutorName;
@@ -35,7 +37,8 @@ impl fmt::Display for ObjectName {
     }
 }
 
-/// Callers choose keys, and an operator pastes the result into a shell.
+/// Quotes `text` as one word for a shell. Any caller can choose a key, so it must be harmless when an operator pastes
+/// it.
 fn shell_word(text: &str) -> String {
     let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"._-/:@".contains(&byte);
     if text.bytes().all(is_plain) {
@@ -44,6 +47,8 @@ fn shell_word(text: &str) -> String {
     if !text.contains(|letter: char| letter.is_control() || "'`\\".contains(letter)) {
         return format!("'{text}'");
     }
+
+    // Inside `$'…'`, a shell reads `\xNN` as that byte.
     let mut word = "$'".to_owned();
     for byte in text.bytes() {
         if is_plain(byte) {
@@ -55,7 +60,7 @@ fn shell_word(text: &str) -> String {
     word + "'"
 }
 
-/// One problem. A leader shows it without knowing its sort, so hosts can add sorts.
+/// One problem. The leader treats its sort as plain text, so hosts can add sorts without a new leader.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize)]
 #[non_exhaustive]
 pub struct Problem {
@@ -88,7 +93,7 @@ pub struct Problems {
 }
 
 impl Problems {
-    /// Lists the first of each sort in `all`, and counts the others.
+    /// Lists at most [`MAX_LISTED`] of `all`, spread over the sorts, and counts the others.
     #[must_use]
     pub fn new(all: impl ExactSizeIterator<Item = (u64, Problem)>) -> Self {
         let unlisted = u32::try_from(all.len().saturating_sub(MAX_LISTED)).unwrap_or(u32::MAX);
@@ -96,18 +101,28 @@ impl Problems {
     }
 }
 
-/// Keeps [`MAX_LISTED`] of `all`, in their order. The sorts take turns, so that many of one sort hide no other. Those without a
-/// sort go before all.
+/// Keeps [`MAX_LISTED`] items of `all`, in their order.
+///
+/// Items without a sort are chosen first, then the first item of each sort, then the second, and so on. So many items
+/// of
+/// one sort cannot hide another sort.
 pub(crate) fn first_of_each_sort<T>(all: Vec<T>, sort: impl Fn(&T) -> Option<&String>) -> Vec<T> {
     let mut counts = BTreeMap::<&String, usize>::new();
-    let nth = |it| sort(it).map_or(0, |sort| *counts.entry(sort).and_modify(|count| *count += 1).or_insert(1));
-    let mut ranks = Vec::from_iter(all.iter().map(nth).zip(0_usize..));
+    let mut ranks = Vec::with_capacity(all.len());
+    for (index, item) in all.iter().enumerate() {
+        let rank_in_sort = match sort(item) {
+            Some(sort) => *counts.entry(sort).and_modify(|count| *count += 1).or_insert(1),
+            None => 0,
+        };
+        ranks.push((rank_in_sort, index));
+    }
     ranks.sort_unstable();
-    let kept = BTreeSet::from_iter(ranks.into_iter().take(MAX_LISTED).map(|(_, at)| at));
-    all.into_iter().enumerate().filter(|(at, _)| kept.contains(at)).map(|(_, it)| it).collect()
+
+    let kept = BTreeSet::from_iter(ranks.into_iter().take(MAX_LISTED).map(|(_, index)| index));
+    all.into_iter().enumerate().filter(|(index, _)| kept.contains(index)).map(|(_, item)| item).collect()
 }
 
-/// A problem as `status` has it.
+/// A problem as `status` shows it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct ProblemStatus {
@@ -121,7 +136,7 @@ pub struct ProblemStatus {
 }
 
 impl ProblemStatus {
-    /// Puts the three together.
+    /// The status of a `problem` that `executor` reports.
     #[must_use]
     pub const fn new(executor: ExecutorName, problem: Problem, retrying: bool) -> Self {
         Self { executor, problem, retrying }

@@ -1,7 +1,10 @@
 //! Which service and version a process runs.
 //!
-//! Any host can be given any shard, so two services in one cluster would each see only a part of their keys. Hosts name their
-//! service in every registration and renewal. Nothing is stored: a new leader hears it with the next renewals.
+//! Any executor (a *host*) can be given any shard, so two services in one cluster would each see only a part of their
+//! keys.
+//! To detect that, hosts name their service in every registration and renewal. Nothing is stored: a new leader learns
+//! it from
+//! the next renewals.
 
 use crate::error::Refusal;
 use crate::ids::{InvalidValue, ServiceName, Version};
@@ -33,7 +36,7 @@ impl Program {
         Self { service, version, partitions: None }
     }
 
-    /// E11: a manager with a service refuses a `host` that names another.
+    /// Checks a `host` against this manager's program. It is refused if both name a service, and the two differ (E11).
     pub(crate) fn accept(&self, host: &Self) -> Result<(), Refusal> {
         match (&self.service, &host.service) {
             (Some(ours), Some(theirs)) if ours != theirs => {

@@ -1,6 +1,10 @@
-//! What a host and its leader tell each other about moves, beside the lease.
+//! What an executor (a *host*) and the leader tell each other about moves of shards.
 //!
-//! All of it is advice. It grants nothing and is not stored, so it may be lost, doubled or late.
+//! Owning a shard is not yet serving it: the host must load it first. To shorten that gap, a host may *prepare* a
+//! shard, which
+//! is to load it read-only while the former owner still serves. These reports let the leader pace its moves.
+//!
+//! All of it is advice. It grants nothing and is not stored, so it may be lost, duplicated or late.
 
 use crate::ids::ShardId;
 use std::collections::{BTreeMap, BTreeSet};
@@ -10,7 +14,8 @@ use std::collections::{BTreeMap, BTreeSet};
 pub struct Progress {
     /// Rises with each call. The leader ignores a lower one.
     pub number: u64,
-    /// The shards that it claims, or has lost by a lapse, and does not admit, each with the milliseconds for which that has been so (P1).
+    /// For each shard that the host claims or has lost by a lapse, but does not serve: how many milliseconds that has
+    /// lasted.
     pub loading: BTreeMap<ShardId, u64>,
     /// Whether its lease has lapsed by its own clock.
     pub lapsed: bool,
@@ -20,13 +25,14 @@ pub struct Progress {
     pub interrupted: Option<BTreeSet<ShardId>>,
     /// With `failed`: for how long the application has not worked. 0 if that is unknown.
     pub failed_ms: u64,
-    /// Whether it is stopping, and asks to be drained first (P5).
+    /// Whether it is stopping, and asks to be drained first.
     pub stopping: bool,
     /// Whether it waits for [`Advice::settled`].
     pub awaits_settling: bool,
-    /// The shards that it loads ahead of a move (P4).
+    /// The shards that it loads ahead of a move.
     pub preparations: Preparations,
-    /// The running total of calls and costs for each claimed shard, ascending by shard. Empty if it does not count (P7).
+    /// The running total of calls and costs for each claimed shard, ascending by shard. Empty if the host measures no
+    /// load.
     pub totals: Vec<u64>,
 }
 

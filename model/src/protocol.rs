@@ -1,4 +1,10 @@
-//! An executor's calls to its manager, and their answer.
+//! The messages of the lease protocol.
+//!
+//! An executor joins with a [`Registration`], keeps its lease with [`Renewal`]s, and leaves with a [`Deregistration`].
+//! The
+//! leader answers the first two with a [`Grant`]. A *life* is one registration, with its own id. The *host* is the part
+//! of an
+//! executor that loads and serves shards.
 
 use crate::follow::ExecutorKind;
 use crate::holder::Life;
@@ -18,7 +24,7 @@ use crate::timeline::Timeline;
 use crate::witness::Witnessing;
 use std::collections::BTreeSet;
 
-/// `Register`: an executor life introduces itself. Idempotent by `executor` (R34).
+/// `Register`: an executor joins the cluster. Repeating it with the same `executor` changes nothing.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct Registration {
     /// The cluster it means to join.
@@ -27,9 +33,9 @@ pub struct Registration {
     pub shard_count: Option<ShardCount>,
     /// How it maps keys to shards; must be [`crate::routing::HASH_SCHEME`].
     pub hash_scheme: String,
-    /// This life.
+    /// The id of this life.
     pub executor: ExecutorId,
-    /// Stable across restarts.
+    /// Its name, which is stable across restarts.
     pub name: ExecutorName,
     /// Where managers and routers dial it.
     pub address: Address,
@@ -43,7 +49,8 @@ pub struct Registration {
     pub kind: ExecutorKind,
     /// The oplog store that it uses. An executor that names none is not checked.
     pub oplog_store: Option<OplogStoreRef>,
-    /// The id that this process had before it lost its registration. Such a process takes the name from no other process.
+    /// The id that this process had before it lost its registration. If set, it may not take the name from another
+    /// process.
     pub previous_life: Option<ExecutorId>,
     /// What its host cannot serve.
     pub report: HostReport,
@@ -51,16 +58,16 @@ pub struct Registration {
     pub program: Program,
     /// Hash of its tunnel secret, if callers reach it through a tunnel. Only a follower may have one.
     pub tunnel_hash: Option<SecretHash>,
-    /// What it can do for moves. `None` from a host of an earlier release.
+    /// What it is loading and can prepare. `None` from a host of an earlier release.
     pub progress: Option<Progress>,
     /// Whether it can call each witness at its own address.
     pub asks_witnesses: bool,
-    /// The timeline of the last grant to this process, in any life (W11).
+    /// The PostgreSQL timeline of the last grant to this process, in any life.
     pub timeline: Option<Timeline>,
 }
 
 impl Registration {
-    /// An executor of the default weight that says only what it must.
+    /// A registration with only the required fields, and defaults for the others.
     #[must_use]
     pub fn new(cluster: ClusterName, life: Life, name: ExecutorName, address: Address) -> Self {
         Self {
@@ -86,18 +93,18 @@ impl Registration {
     }
 }
 
-/// `RenewShardLease`: an executor claims what it holds. Repeated, lost or doubled it is harmless (R12).
+/// `RenewShardLease`: an executor lists what it holds, and asks for more time. Losing or duplicating one is harmless.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct Renewal {
-    /// Who.
+    /// The executor's id.
     pub executor: ExecutorId,
     /// Its secret.
     pub lease_key: LeaseKey,
     /// What it holds.
     pub claim: Claim,
-    /// The last grant that it heard from the manager named in the claim; 0 if none (R46).
+    /// The last grant that it received from the manager named in the claim, or 0. It shows whether answers arrive.
     pub heard: GrantSeq,
-    /// Epochs that storage has recorded above the ones this executor was told (R40).
+    /// Shards for which storage has recorded a higher epoch than this executor was given, with that epoch.
     pub epoch_floors: Vec<(ShardId, ShardEpoch)>,
     /// How it is doing.
     pub condition: Condition,
@@ -113,7 +120,7 @@ pub struct Renewal {
     pub progress: Option<Progress>,
     /// Whether it can call each witness at its own address.
     pub asks_witnesses: bool,
-    /// The timeline of its last grant (W11).
+    /// The PostgreSQL timeline of its last grant.
     pub timeline: Option<Timeline>,
 }
 
@@ -121,17 +128,16 @@ impl Renewal {
     /// A renewal that reports nothing but its claim.
     #[must_use]
     pub fn new(executor: ExecutorId, lease_key: LeaseKey, claim: Claim, heard: GrantSeq) -> Self {
-        let (epoch_floors, condition, report, problems, program) = Default::default();
         Self {
             executor,
             lease_key,
             claim,
             heard,
-            epoch_floors,
-            condition,
-            report,
-            problems,
-            program,
+            epoch_floors: Vec::new(),
+            condition: Condition::default(),
+            report: HostReport::default(),
+            problems: Problems::default(),
+            program: Program::default(),
             quotas: None,
             timeline: None,
             asks_witnesses: false,
@@ -143,7 +149,7 @@ impl Renewal {
 /// `Deregister`: an executor gives everything back.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct Deregistration {
-    /// Who.
+    /// The executor's id.
     pub executor: ExecutorId,
     /// Its secret.
     pub lease_key: LeaseKey,
@@ -156,7 +162,7 @@ pub struct Deregistration {
 /// How a process came to leave.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub enum Ending {
-    /// It stopped in order.
+    /// It stopped cleanly.
     Stop,
     /// Its holder or its successor says that it has crashed.
     Crash {
@@ -170,11 +176,12 @@ pub enum Ending {
 pub struct Grant {
     /// The full set.
     pub set: ShardSet,
-    /// The time to live of the lease, counted by the executor from before it asked (R2).
+    /// The time to live of the lease, counted by the executor from before it asked.
     pub ttl: Ttl,
-    /// Numbers this manager's grants to this executor, from 1; the next renewal names it (R46).
+    /// Numbers this manager's grants to this executor, from 1. The next renewal repeats it in [`Renewal::heard`].
     pub seq: GrantSeq,
-    /// `None` if no quota is defined, the manager has no quotas, or the renewal had no report. Every name is unknown then.
+    /// `None` if no quota is defined, the manager has no quotas, or the renewal had no report. The executor then treats
+    /// every quota as unknown.
     pub quotas: Option<QuotaGrant>,
     /// `None` if the host reports no progress, or the manager is of an earlier release.
     pub advice: Option<Advice>,
@@ -182,14 +189,15 @@ pub struct Grant {
     pub retries: Vec<u64>,
     /// Who may extend the lease.
     pub witnessing: Witnessing,
-    /// The executor may keep the shards of the set that are open, and must open none until another grant allows it (W9).
+    /// If set, the executor may go on serving shards of the set, but must start serving none. A leader sets it after a
+    /// database failover.
     pub keep_only: bool,
     /// The timeline of the leader's PostgreSQL server. `None` with another store, or from an older manager.
     pub timeline: Option<Timeline>,
 }
 
 impl Grant {
-    /// A grant that says only what the first release said.
+    /// A grant of only a set and a lease, with none of the optional parts.
     #[must_use]
     pub const fn new(set: ShardSet, ttl: Ttl, seq: GrantSeq) -> Self {
         Self {

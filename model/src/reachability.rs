@@ -1,6 +1,7 @@
-//! What gateways tell the leader about the hosts that they reach.
+//! What gateways tell the leader about the executors (*hosts*) that they can and cannot reach.
 //!
-//! Reports steer placement only. They end no lease, so they may be lost, doubled or late.
+//! A host may renew its lease although no request gets through to it. So gateways probe hosts, and report the results.
+//! Reports steer placement only. They end no lease, so they may be lost, duplicated or late.
 
 use crate::command::Outcome;
 use crate::ids::{ClusterName, ExecutorId, GatewayId};
@@ -21,7 +22,7 @@ pub const MAX_HOSTS: usize = 1024;
 pub struct Report {
     /// The cluster of its routing table.
     pub cluster: ClusterName,
-    /// Tells it from other gateways. It need not be a member.
+    /// The gateway's id. The gateway need not be registered as a member.
     pub gateway: GatewayId,
     /// Where the report came from, for people. The manager's server fills it in.
     pub from: Option<IpAddr>,
@@ -33,14 +34,14 @@ pub struct Report {
     pub findings: BTreeMap<ExecutorId, Finding>,
 }
 
-/// Why a gateway holds a host to be unreachable.
+/// Why a gateway considers a host unreachable.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Fault {
     /// The last error, for people.
     pub why: String,
     /// Whether callers' requests have failed.
     pub fails_calls: bool,
-    /// Whether it has failed several probes, while other hosts passed theirs.
+    /// Whether the host has failed several probes, while other hosts passed theirs.
     pub fails_probes: bool,
 }
 
@@ -70,7 +71,8 @@ pub struct ReportAnswer {
     pub is_first: bool,
     /// The hosts to probe now: newcomers, and those that other gateways cannot reach.
     pub wanted: Vec<ExecutorId>,
-    /// Hosts that the report calls [`Finding::Answered`], but that are known to answer with their ids. A stranger answered.
+    /// Hosts that the report calls [`Finding::Answered`], but that are known to answer with their ids. So another
+    /// process answered at their address.
     pub mistaken: Vec<ExecutorId>,
 }
 

@@ -3,9 +3,14 @@
 //! A command changes a typed [`Table`] of its draft. The difference from the committed state becomes [`RecordChanges`], which
 //! a store writes in the same compare-and-swap as the rest. Stores see only keys and JSON text.
 //!
-//! The records of one write are stored all or none, however many they are. Once a store holds a record that
-//! [excludes older managers](Record::EXCLUDES_OLDER_MANAGERS), that goes for the whole of a write with records: its executors
-//! and shards too. Until then executors may come and go without their records, because an older manager ignores records.
+//! The records of one write are stored all or none, however many they are.
+//!
+//! A store may write executors and shards separately from the records. An older manager, which ignores records, also
+//! adds and
+//! removes executors without them. Once a store holds a record that
+//! [excludes older managers](Record::EXCLUDES_OLDER_MANAGERS), a write with records is atomic as a whole, with its
+//! executors
+//! and shards.
 
 mod table;
 
@@ -38,7 +43,7 @@ pub trait Record: Clone + Debug + Eq + Hash + Serialize + DeserializeOwned {
 
 /// The key of a record, and its stored form.
 pub trait RecordKey: Clone + Debug + Ord + Hash {
-    /// The stored form. It has no NUL, and in the first half of a pair no `/`.
+    /// The stored form. It must contain no NUL. A key that is the first half of a pair must also contain no `/`.
     fn to_text(&self) -> String;
     /// Reads the stored form.
     fn from_text(text: &str) -> Option<Self>;
@@ -118,7 +123,7 @@ fn stored_key<R: Record>(key: &R::Key) -> String {
     format!("{}/{}", R::TABLE, key.to_text())
 }
 
-/// A stored record that cannot be right.
+/// A stored record that cannot be read, or that is inconsistent.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("record {key}: {what}")]
 pub struct DamagedRecord {
@@ -142,14 +147,20 @@ impl<R: Record> Table<R> {
     /// The first record whose key or value cannot be read.
     pub fn load(stored: &mut BTreeMap<String, String>) -> Result<Self, DamagedRecord> {
         let mut table = Self::default();
-        // `0` is the character after `/`.
-        for (key, value) in stored.extract_if(format!("{}/", R::TABLE)..format!("{}0", R::TABLE), |_, _| true) {
+
+        // `0` is the character after `/`, so this range has exactly the keys that begin with `TABLE/`.
+        let keys = format!("{}/", R::TABLE)..format!("{}0", R::TABLE);
+        for (key, value) in stored.extract_if(keys, |_, _| true) {
             let damaged = |what: String| DamagedRecord { key: key.clone(), what };
+
+            // Writes use the spelling of `to_text`, so a record that is stored under another could never be changed or
+            // deleted.
             let text = &key[R::TABLE.len() + 1..];
-            // A key in another spelling could never be changed or deleted.
-            let typed = R::Key::from_text(text).filter(|typed| typed.to_text() == text);
-            let typed = typed.ok_or_else(|| damaged("the key is not valid".into()))?;
-            table.insert(typed, serde_json::from_str(&value).map_err(|error| damaged(error.to_string()))?);
+            let typed_key = R::Key::from_text(text).filter(|typed_key| typed_key.to_text() == text);
+            let typed_key = typed_key.ok_or_else(|| damaged("the key is not valid".into()))?;
+
+            let record = serde_json::from_str(&value).map_err(|error| damaged(error.to_string()))?;
+            table.insert(typed_key, record);
         }
         Ok(table)
     }
@@ -170,7 +181,6 @@ pub(crate) struct Records {
     pub(crate) parked: Table<Parked>,
     /// Records of tables that only a newer manager knows. They stay as they are.
     unknown: Arc<BTreeMap<String, String>>,
-    // Membership.
     pub(crate) members: crate::membership::Members,
 }
 
@@ -191,10 +201,9 @@ impl ClusterState {
         self.records.pins = Table::load(stored)?;
         self.records.pauses = Table::load(stored)?;
         self.records.parked = Table::load(stored)?;
-
-        // Membership.
         self.records.members = crate::membership::Members::load(stored)?;
 
+        // Each table has taken its records out of `stored`. The rest belong to tables of a newer manager.
         self.records.unknown = Arc::new(std::mem::take(stored));
         Ok(self)
     }
@@ -207,7 +216,7 @@ impl ClusterState {
         stored
     }
 
-    /// What takes the records of `before` to those of this state.
+    /// The changes that turn the records of `before` into those of this state.
     #[must_use]
     pub fn record_changes_since(&self, before: &Self) -> RecordChanges {
         self.records.changes_since(&before.records)
@@ -227,8 +236,6 @@ impl Records {
         changes.add(&before.pins, &self.pins);
         changes.add(&before.pauses, &self.pauses);
         changes.add(&before.parked, &self.parked);
-
-        // Membership.
         changes.add(&before.members.gateways, &self.members.gateways);
         changes.add(&before.members.tunnels, &self.members.tunnels);
 

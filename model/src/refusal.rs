@@ -7,10 +7,10 @@ use std::time::Duration;
 
 /// The reason of an unknown outcome: it may or may not have been done.
 pub const OUTCOME_UNKNOWN: &str = "OUTCOME_UNKNOWN";
-/// The reason of a call that never left: who had to do it was not reached, nothing was done.
+/// The reason of a call that never left this process, so that nothing was done.
 pub const UNREACHABLE: &str = "UNREACHABLE";
 
-/// A quota has too little left (Q12). Nothing was done.
+/// A quota has too little left. Nothing was done.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, thiserror::Error)]
 #[error("quota {resource} is exhausted: {}; {}", usage(*used, *limit), advice(*limit, *retry_after_ms))]
 pub struct QuotaExhausted {
@@ -91,7 +91,7 @@ impl std::fmt::Display for Credential {
     }
 }
 
-/// What a caller should do with an error. Decided by matches without wildcards.
+/// What a caller should do with an error.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Class {
     /// Waiting or asking elsewhere helps.

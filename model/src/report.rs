@@ -33,7 +33,7 @@ impl Summary {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Level {
-    /// Its owner is well.
+    /// Its owner is healthy and serves it.
     Served,
     /// It is being handed over, or its new owner is loading it.
     Moving,
@@ -43,7 +43,7 @@ pub enum Level {
     NotServed,
 }
 
-/// Milliseconds, for people.
+/// Formats milliseconds for people: `250 ms`, `1.5 s` or `3 min`.
 #[must_use]
 pub fn span(ms: u64) -> String {
     match ms {

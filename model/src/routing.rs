@@ -1,4 +1,8 @@
-//! Key to shard, which of two routing tables to use, and what changed between two.
+//! How a request finds its owner: the key is hashed to a shard, and a routing table names the shard's owner.
+//!
+//! Tables can arrive from several managers, and out of order. [`judge`] decides whether a table replaces the one in
+//! use. A
+//! [`Difference`] carries only what changed between two tables.
 
 mod update;
 
@@ -24,30 +28,34 @@ pub fn shard_of_key(key: &str, shard_count: ShardCount) -> ShardId {
     ShardId(u32::try_from(shard).expect("below shard_count, which is at most 65536"))
 }
 
-/// What a table that was heard is to the one in use.
+/// How a received table compares with the one in use.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Heard {
     /// It replaces the one in use.
     News,
-    /// The manager process in use said nothing new.
+    /// It comes from the same manager process as the one in use, and is not newer.
     Nothing,
-    /// Another manager process says what was so before.
+    /// It comes from another manager process, and seems to be older.
     Older,
-    /// It is another cluster's: the address of a manager has gone to somebody else.
+    /// It belongs to another cluster, whose manager now has the address that was dialled.
     Foreign,
 }
 
 impl Heard {
-    /// Whether another manager had better be asked.
+    /// Whether the receiver should ask another manager.
     #[must_use]
     pub fn is_of_no_use(self) -> bool {
         matches!(self, Self::Older | Self::Foreign)
     }
 }
 
-/// Judges `heard`. Within one manager process the revision decides. Another process's table replaces the one in use, unless it
-/// is of an earlier revision and gives no shard a later epoch: then either a leader that was replaced goes on answering, or
-/// the store was restored. Only time tells which; until then the one in use is the better guess.
+/// Compares the received table `heard` with the one in use, `known`.
+///
+/// Within one manager process, the revision decides. Another process's table replaces the one in use, unless it has an
+/// earlier
+/// revision and gives no shard a later epoch. Such a table comes either from a replaced leader that still answers, or
+/// from a
+/// restored store. The two cannot be told apart yet, so the table in use is the better guess.
 #[must_use]
 pub fn judge(known: Option<&RoutingTable>, heard: &RoutingTable) -> Heard {
     let Some(known) = known else { return Heard::News };
@@ -57,10 +65,17 @@ pub fn judge(known: Option<&RoutingTable>, heard: &RoutingTable) -> Heard {
     if known.manager == heard.manager {
         return if known.revision < heard.revision { Heard::News } else { Heard::Nothing };
     }
-    let comparable = known.routes.len() == heard.routes.len() && heard.revision < known.revision;
-    let later =
-        |(known, heard): (&Route, &Route)| epoch(known).zip(epoch(heard)).is_some_and(|(known, heard)| known < heard);
-    if comparable && !known.routes.iter().zip(&heard.routes).any(later) { Heard::Older } else { Heard::News }
+
+    let has_earlier_revision = known.routes.len() == heard.routes.len() && heard.revision < known.revision;
+    if has_earlier_revision && !has_later_epoch(known, heard) { Heard::Older } else { Heard::News }
+}
+
+/// Whether some shard has an owner in both tables, and a later epoch in `heard`.
+fn has_later_epoch(known: &RoutingTable, heard: &RoutingTable) -> bool {
+    known.routes.iter().zip(&heard.routes).any(|(known, heard)| match (epoch(known), epoch(heard)) {
+        (Some(known), Some(heard)) => known < heard,
+        _ => false,
+    })
 }
 
 const fn epoch(route: &Route) -> Option<ShardEpoch> {

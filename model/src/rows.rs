@@ -1,13 +1,16 @@
-//! What a write changes, row by row, for stores that cannot take a large one whole.
+//! Splits a write into rows, for stores that cannot take a large write in one transaction.
 //!
-//! The order is such that what is stored after *each* row is a sound state that a successor can lead from, with nothing half-owned and no
-//! epoch lost:
-//! 1. new and changed executors, superseded ones first (one life per name);
-//! 2. shards, each in its final form: whoever owns one is stored by now, and whoever leaves still is;
-//! 3. removed executors: nothing refers to them any more.
+//! The writer may die after any row. So the rows are ordered such that the stored state is valid after *each* of them,
+//! and
+//! a successor can lead from it:
+//! 1. New and changed executors. Superseded ones come first, because a name may have only one executor that is not
+//! superseded.
+//! 2. Shards, each in its final form. Their new owners are stored by now, and their former owners still are.
+//! 3. Removed executors, to which no shard refers any more.
 //!
-//! A name that passes from a removed executor to a new one would need 3 before 1. Its old life is stored as superseded first, which
-//! is what it is: it gets nothing any more, and is removed at the end.
+//! If a name passes from a removed executor to a new one, both would have it between steps 1 and 3. So the removed
+//! executor is
+//! first stored as superseded.
 
 use crate::command::Changes;
 use crate::ids::{ExecutorId, ExecutorName, ShardId};
@@ -27,14 +30,16 @@ pub enum RowChange {
 }
 
 impl Changes {
-    /// Every changed row, in the order above; shards ascending. `stored` has the executors' rows before the write.
+    /// Every changed row, in the order that the module describes. Shards are ascending.
+    ///
+    /// `stored` looks up an executor's row as it was before the write.
     pub fn rows<'a>(
         &'a self,
         stored: impl Fn(ExecutorId) -> Option<&'a Arc<Executor>> + 'a,
     ) -> impl Iterator<Item = RowChange> + 'a {
         let new_names: HashSet<&ExecutorName> =
             self.executors.values().filter(|row| !row.superseded).map(|row| &row.name).collect();
-        let leaves_its_name = move |id: &ExecutorId| {
+        let supersede_if_name_is_reused = move |id: &ExecutorId| {
             let row = stored(*id).filter(|row| !row.superseded && new_names.contains(&row.name))?;
             Some(RowChange::Executor(*id, Arc::new(Executor { superseded: true, ..Executor::clone(row) })))
         };
@@ -42,7 +47,10 @@ impl Changes {
             let executors = self.executors.iter().filter(move |(_, row)| row.superseded == superseded);
             executors.map(|(id, row)| RowChange::Executor(*id, Arc::clone(row)))
         };
-        (self.removed.iter().filter_map(leaves_its_name))
+
+        self.removed
+            .iter()
+            .filter_map(supersede_if_name_is_reused)
             .chain(executors(true))
             .chain(executors(false))
             .chain(self.shards.iter().map(|(shard, row)| RowChange::Shard(*shard, *row)))

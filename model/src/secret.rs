@@ -1,10 +1,14 @@
-//! Secrets never reach a log.
+//! Hides passwords and keys in settings, so that they can be logged or shown in errors.
+//!
+//! The text is often malformed, since that is why it is shown. So these functions do not parse it as a URL. They look
+//! for
+//! anything that could be a secret, and hide too much if in doubt.
 
 use std::net::IpAddr;
 
-/// What ends the part of a URL that names its server.
-const ENDS: [char; 3] = ['/', '?', '#'];
-/// What the parameters of a database's URL begin with.
+/// The characters that end the part of a URL that names its server.
+const AUTHORITY_ENDS: [char; 3] = ['/', '?', '#'];
+/// How the known parameters of a database's URL begin.
 const PARAMETERS: [&str; 8] = ["user=", "password=", "host=", "port=", "dbname=", "options=", "passfile=", "ssl"];
 
 /// What is shown for a file name that names no file and does not [look like a path](looks_like_path).
@@ -15,7 +19,7 @@ pub const NOT_A_FILE: &str = "*** (hidden: expected a file's path, not its conte
 pub fn looks_like_path(text: &str) -> bool {
     const ENDINGS: [&str; 7] = [".pem", ".crt", ".cer", ".key", ".token", ".txt", "pgpass"];
     let plain = text.chars().all(|c| c.is_alphanumeric() || " /._-~%".contains(c)) && !text.contains("-----");
-    // Base64 has slashes too, but also capitals, and no dots.
+    // A secret in Base64 can have slashes too. Unlike most paths, it also has capitals, and it never has a dot.
     let in_folder = text.contains('/') && (!text.contains(char::is_uppercase) || text.contains("/."));
     plain && (in_folder || ENDINGS.iter().any(|ending| text.ends_with(ending)))
 }
@@ -24,26 +28,37 @@ pub fn looks_like_path(text: &str) -> bool {
 #[must_use]
 pub fn keyword_password(text: &str) -> Option<usize> {
     let text = text.to_ascii_lowercase();
-    text.match_indices('=').map(|(at, _)| at + 1).find(|value| {
-        let key = text[..value - 1].trim_end();
-        let before = ["sslpassword", "password", "pwd"].iter().find_map(|word| key.strip_suffix(word));
-        before.is_some_and(|before| match before.chars().next_back() {
-            Some('&') => !before.contains('?'),
-            Some(':') => !before.contains("://"),
-            Some(last) => last.is_whitespace() || ";,='\"".contains(last),
-            None => true,
-        })
-    })
+    text.match_indices('=')
+        .map(|(at, _)| at + 1)
+        .find(|value_start| ends_with_password_keyword(&text[..value_start - 1]))
 }
 
-/// A text with URLs as it may be shown: a password, whether it stands before the host or among the parameters, is `***`.
+/// Whether `text`, which an `=` follows, ends with a keyword for a password.
+fn ends_with_password_keyword(text: &str) -> bool {
+    let text = text.trim_end();
+    let Some(before) = ["sslpassword", "password", "pwd"].iter().find_map(|word| text.strip_suffix(word)) else {
+        return false;
+    };
+
+    match before.chars().next_back() {
+        // Within a URL, the word belongs to a parameter or to the password itself. `without_url_password` hides those.
+        Some('&') => !before.contains('?'),
+        Some(':') => !before.contains("://"),
+        Some(last) => last.is_whitespace() || ";,='\"".contains(last),
+        None => true,
+    }
+}
+
+/// Replaces each password in `text` by `***`, whether it stands before a URL's host or among its parameters.
 ///
-/// The text may be wrong, and a password may hold what should have been escaped: whatever the last `@` may end is hidden. So is
-/// everything from a keyword's password or from PEM on.
+/// A password may contain characters that should have been escaped, so everything up to the last `@` may be part of it.
+/// The
+/// text after a password keyword, or from the start of a PEM block, is hidden too.
 #[must_use]
 pub fn without_password(text: &str) -> String {
-    match keyword_password(text).into_iter().chain(text.find("-----BEGIN")).min() {
-        // The `@` may end a URL's password that began earlier.
+    let secret_start = keyword_password(text).into_iter().chain(text.find("-----BEGIN")).min();
+    match secret_start {
+        // A later `@` may end a URL's password that began before `at`, so no part of the text is safe to show.
         Some(at) if text[at..].contains('@') => "***".to_owned(),
         Some(at) => format!("{}***", without_url_password(&text[..at]).trim_end_matches('*')),
         None => without_url_password(text),
@@ -55,31 +70,41 @@ fn without_url_password(text: &str) -> String {
     if text.starts_with("sqlite:") || text.starts_with("file:///") {
         return text;
     }
-    let known = |item: &str| PARAMETERS.iter().any(|known| item.starts_with(known)) && !item.contains("://");
-    let query = text.split_once('?').filter(|(_, query)| query.split('&').all(known));
-    let (before, place) = match query.map_or(text.as_str(), |(url, _)| url).rfind('@') {
-        Some(at) => text.split_at(at),
-        None => return text,
+
+    // The user and password end at the last `@`. A query is left out of that search if it has only known parameters.
+    let is_known = |item: &str| PARAMETERS.iter().any(|known| item.starts_with(known)) && !item.contains("://");
+    let searched = match text.split_once('?') {
+        Some((url, query)) if query.split('&').all(is_known) => url,
+        Some(_) | None => text.as_str(),
     };
-    let Some((scheme, user)) = before.split_once("://").filter(|(scheme, _)| !scheme.contains(['@', '/'])) else {
-        return format!("***{place}");
+    let Some(at) = searched.rfind('@') else { return text };
+    let (before, rest) = text.split_at(at);
+
+    let Some((scheme, user_info)) = before.split_once("://").filter(|(scheme, _)| !scheme.contains(['@', '/'])) else {
+        return format!("***{rest}");
     };
-    match user.split_once(':') {
-        _ if is_in_path(user) => text,
-        Some((name, _)) if !name.contains(ENDS) => format!("{scheme}://{name}:***{place}"),
-        None if !user.contains(ENDS) => text,
-        Some(_) | None => format!("{scheme}://***{place}"),
+    if is_in_path(user_info) {
+        return text;
+    }
+    match user_info.split_once(':') {
+        Some((name, _)) if !name.contains(AUTHORITY_ENDS) => format!("{scheme}://{name}:***{rest}"),
+        None if !user_info.contains(AUTHORITY_ENDS) => text,
+        Some(_) | None => format!("{scheme}://***{rest}"),
     }
 }
 
+/// Hides the secrets among a URL's parameters: passwords, and a file's content that was given in place of its path.
 fn without_parameter(text: &str) -> String {
     let Some((url, parameters)) = text.split_once('?') else { return text.to_owned() };
-    let (mut shown, mut in_password) = (Vec::new(), false);
+
+    let mut shown = Vec::new();
+    let mut in_password = false;
     for item in parameters.split('&') {
         // What follows a password's unescaped `&` is still the password.
         if in_password && !PARAMETERS.iter().any(|known| item.starts_with(known)) {
             continue;
         }
+
         let (key, value) = item.split_once('=').unwrap_or_default();
         in_password = key.to_ascii_lowercase().contains("password");
         let misplaced = ["passfile", "sslkey"].contains(&key) && !looks_like_path(value);
@@ -88,13 +113,21 @@ fn without_parameter(text: &str) -> String {
     format!("{url}?{}", shown.join("&"))
 }
 
-/// Whether `before`, which an `@` follows, surely has the server in it already. `db:5432/` may begin a password, an IP address does not.
+/// Whether an `@` surely stands after the server's name, and so ends no password. `before` is the text between `://`
+/// and it.
+///
+/// Only `localhost` and IP addresses count as a server here: `db:5432/` could also be a user and the start of a
+/// password.
 fn is_in_path(before: &str) -> bool {
-    let Some((server, path)) = before.split_once(ENDS) else { return false };
-    let (name, place) = server.rsplit_once('@').unwrap_or(("", server));
-    let port = place.rsplit_once(':').filter(|(_, port)| port.parse::<u16>().is_ok());
-    let host = port.map_or(place, |(host, _)| host).trim_matches(['[', ']']);
-    !name.contains(':') && !path.contains(':') && (host == "localhost" || host.parse::<IpAddr>().is_ok())
+    let Some((authority, path)) = before.split_once(AUTHORITY_ENDS) else { return false };
+    let (user, server) = authority.rsplit_once('@').unwrap_or(("", authority));
+    let host = match server.rsplit_once(':') {
+        Some((host, port)) if port.parse::<u16>().is_ok() => host,
+        Some(_) | None => server,
+    };
+    let host = host.trim_matches(['[', ']']);
+
+    !user.contains(':') && !path.contains(':') && (host == "localhost" || host.parse::<IpAddr>().is_ok())
 }
 
 #[cfg(test)]

@@ -1,4 +1,8 @@
-//! Shard sets and claims: what owner and manager tell each other about ownership.
+//! What a manager and an executor tell each other about ownership.
+//!
+//! The manager sends a [`ShardSet`]: the shards that the executor should hold. The executor answers with a [`Claim`]:
+//! the
+//! shards that it does hold. Both are always complete lists, so the next message makes up for a lost one.
 
 pub use crate::compat::protocol::Grant;
 
@@ -15,12 +19,13 @@ impl Holdings {
     /// Sorts `shards` and checks them.
     ///
     /// # Errors
-    /// Names `shards` when a shard stands twice or an epoch is `0`.
+    /// Names `shards` when a shard appears twice or an epoch is `0`.
     pub fn new(mut shards: Vec<(ShardId, ShardEpoch)>) -> Result<Self, InvalidValue> {
         if shards.is_empty() {
             // Shares one allocation with every other empty set.
             return Ok(Self::default());
         }
+
         shards.sort_unstable();
         if let Some(pair) = shards.windows(2).find(|pair| pair[0].0 == pair[1].0) {
             return Err(InvalidValue::new("shards", format!("shard {} twice", pair[0].0), "each shard once"));
@@ -74,10 +79,10 @@ impl From<Holdings> for Vec<(ShardId, ShardEpoch)> {
     }
 }
 
-/// Everything one executor holds, as committed at `revision`. Always the full set.
+/// All shards that one executor owns in the state committed at `revision`.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct ShardSet {
-    /// The manager process that says so.
+    /// The manager process that sends the set.
     pub manager: ManagerId,
     /// The committed state that the set was read from.
     pub revision: Revision,

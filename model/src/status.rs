@@ -26,7 +26,7 @@ pub enum Detail {
 /// One executor as the leader sees it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct ExecutorStatus {
-    /// The life.
+    /// The id of its present registration.
     pub id: ExecutorId,
     /// Its name.
     pub name: ExecutorName,
@@ -50,7 +50,7 @@ pub struct ExecutorStatus {
     pub lease_remaining_ms: u64,
     /// Whether it was asked to leave, or is stopping.
     pub draining: bool,
-    /// Whether a newer life has its name.
+    /// Whether a newer registration has taken its name.
     pub superseded: bool,
     /// How long the newest push has gone unanswered, in milliseconds; `None` when it has not.
     pub lagging_ms: Option<u64>,
@@ -58,7 +58,7 @@ pub struct ExecutorStatus {
     pub condition: Condition,
     /// When it registered, Unix milliseconds; for showing only.
     pub registered_at_ms: i64,
-    /// Why no shard moves to it now. The text follows its name.
+    /// Why no shard moves to it now, worded to follow its name in a sentence.
     pub objection: Option<String>,
     /// How it gets its sets.
     #[serde(skip)]
@@ -68,7 +68,7 @@ pub struct ExecutorStatus {
 /// How shards are placed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct PlacementStatus {
-    /// What is evened out.
+    /// Whether balancing evens out the count of shards or their load.
     pub by: By,
     /// Whether an operator has paused balancing.
     pub paused: bool,
@@ -76,25 +76,25 @@ pub struct PlacementStatus {
     pub planned_moves: u32,
     /// Ascending by shard.
     pub pins: Vec<PinStatus>,
-    /// The hottest first.
+    /// The shards with the most load, in descending order.
     pub hottest: Vec<HotShard>,
 }
 
 /// A pinned shard.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct PinStatus {
-    /// Which.
+    /// The shard's number.
     pub shard: ShardId,
-    /// Where it belongs.
+    /// The executor that it is pinned to.
     pub to: ExecutorName,
-    /// `None`: until it is unpinned.
+    /// Milliseconds until the pin expires. `None` if it lasts until the shard is unpinned.
     pub left_ms: Option<u64>,
 }
 
 /// One of the shards with most load.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct HotShard {
-    /// Which.
+    /// The shard's number.
     pub shard: ShardId,
     /// Who has it.
     pub owner: Option<ExecutorName>,
@@ -102,8 +102,11 @@ pub struct HotShard {
     pub load_per_min: u64,
 }
 
-/// The cluster, for people. The fields from `summary` on are empty unless [`Detail::Full`] was asked for. Whatever is wrong
-/// in them is also among the troubles.
+/// The status of the cluster, for people.
+///
+/// The fields from `summary` on are empty unless [`Detail::Full`] was asked for. Any fault that they show is also
+/// listed in
+/// `troubles`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct ClusterStatus {
     /// The cluster's name.
@@ -116,7 +119,8 @@ pub struct ClusterStatus {
     pub shard_count: ShardCount,
     /// Shards by state.
     pub totals: ShardTotals,
-    /// How many of the unassigned and loading shards are parked or bad. Nothing waits for those.
+    /// How many of the unassigned and loading shards are parked, or known to fail wherever they load. Nothing waits for
+    /// those.
     pub set_aside: u32,
     /// Why shards have no owner, if any has none: never empty while `totals.unassigned > 0`.
     pub unassigned_because: Option<String>,
@@ -150,13 +154,14 @@ pub struct ClusterStatus {
     pub notes: Vec<String>,
     /// Pins, the pause and the hottest shards. An older manager sends none.
     pub placement: Option<PlacementStatus>,
-    /// The only executor that takes shards, while nothing else blocks restarts. Known in the leader's process only.
+    /// The only executor that takes shards, if that is the only reason against restarts. Set in the leader's process
+    /// only.
     #[serde(skip)]
     pub only_taker: Option<ExecutorName>,
 }
 
 impl ClusterStatus {
-    /// A cluster without executors, and nothing else to say.
+    /// The status of a cluster without executors.
     #[must_use]
     pub fn new(cluster: ClusterName, manager: ManagerId, revision: Revision, shard_count: ShardCount) -> Self {
         Self {
@@ -186,7 +191,7 @@ impl ClusterStatus {
         }
     }
 
-    /// Whether there are executors, and none of them would be given a shard, because all leave.
+    /// Whether there are executors, but none can be given a shard, because each is draining or superseded.
     #[must_use]
     pub fn nobody_takes(&self) -> bool {
         !self.executors.is_empty() && self.executors.iter().all(|executor| executor.draining || executor.superseded)
@@ -198,9 +203,10 @@ impl ClusterStatus {
         self.executors.iter().map(|executor| executor.loading).sum()
     }
 
-    /// Says no to all restarts, unless there is a reason for that already.
+    /// Advises against restarting any process. An earlier reason that applies to all processes is kept.
     pub fn block_restarts(&mut self, why: &str) {
         if let Some(summary) = &mut self.summary {
+            // The reason that protects the only taker applies to that executor alone, so the new reason replaces it.
             if self.only_taker.take().is_some() {
                 summary.restart_blocker = None;
             }
@@ -239,7 +245,9 @@ impl ClusterStatus {
 
     /// Adds the members of the store, and a trouble for each that does not serve.
     pub fn add_store_members(&mut self, members: Vec<StoreMember>) {
-        members.iter().filter_map(StoreMember::trouble).for_each(|trouble| self.add_trouble(trouble));
+        for trouble in members.iter().filter_map(StoreMember::trouble) {
+            self.add_trouble(trouble);
+        }
         self.store_members = members;
     }
 }

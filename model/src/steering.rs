@@ -1,4 +1,9 @@
-//! The operator's say in placement (P9): moves, pins, parking and the pause. All but moves are stored.
+//! How an operator overrides placement.
+//!
+//! A *move* sends a shard to an executor once, and a *pin* keeps it there. A *parked* shard gets no owner. The *pause*
+//! stops
+//! balancing. Pins, parked shards and the pause are stored as records, so they survive a change of leader. Moves are
+//! not.
 
 use crate::command::Outcome;
 use crate::error::Refusal;
@@ -21,7 +26,7 @@ pub const MAX_PARKED: usize = 1024;
 pub enum Steer {
     /// Move a shard once.
     Move(ShardId, ExecutorName),
-    /// Keep a shard at a name, for this long or until it is unpinned.
+    /// Keep a shard at the executor with this name, for this long or until it is unpinned.
     Pin(ShardId, ExecutorName, Option<Duration>),
     /// End a pin.
     Unpin(ShardId),
@@ -33,7 +38,7 @@ pub enum Steer {
     Park(ShardId),
     /// Let a parked shard be loaded again.
     Unpark(ShardId),
-    /// Grant on this timeline of PostgreSQL, and give up the later ones (W11).
+    /// Grant on this timeline of PostgreSQL, and give up the later ones.
     AcceptTimeline(u32),
 }
 
@@ -85,22 +90,22 @@ impl fmt::Display for Steer {
     }
 }
 
-/// A [`Steer`] as it is written.
+/// A [`Steer`] with who asked for it, and when.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct Request {
-    /// What.
+    /// What is asked for.
     pub steer: Steer,
     /// Who asks, with the reason given.
     pub by: Option<String>,
-    /// Unix milliseconds.
+    /// When it was asked for, in Unix milliseconds.
     pub at_ms: i64,
 }
 
-/// A shard that belongs at a name.
+/// Keeps a shard at the executor named `to`.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub(crate) struct Pin {
     pub to: ExecutorName,
-    /// Unix milliseconds.
+    /// When the pin expires, in Unix milliseconds.
     pub until_ms: Option<i64>,
     pub by: Option<String>,
 }
@@ -120,7 +125,8 @@ pub(crate) struct Parked {
 impl Record for Parked {
     type Key = ShardId;
     const TABLE: &'static str = "parked";
-    /// An older manager keeps the record and assigns the shard. To lock it out would let one shard forbid a rollback.
+    /// An older manager ignores the record and assigns the shard. That is accepted, so that a parked shard cannot
+    /// prevent a downgrade.
     const EXCLUDES_OLDER_MANAGERS: bool = false;
 }
 
@@ -178,47 +184,32 @@ impl ClusterState {
         self.records.pins.iter().filter_map(move |(shard, _)| Some((*shard, self.pin(*shard, now_ms)?)))
     }
 
-    /// Changes the pins, the parked shards or the pause. A move is only checked, and an era has a command of its own.
-    pub(crate) fn steer(&mut self, Request { steer, by, at_ms }: &Request) -> Result<Outcome, Refusal> {
-        let invalid = |field, value: String, accepted: String| {
-            Err(Refusal::InvalidField(InvalidValue::new(field, value, accepted)))
-        };
+    /// Applies a request to the pins, the parked shards or the pause.
+    ///
+    /// A move is only checked here, since it is not stored. An accepted timeline is stored by
+    /// [`Command::SetEra`](crate::command::Command::SetEra).
+    pub(crate) fn steer(&mut self, request: &Request) -> Result<Outcome, Refusal> {
+        let Request { steer, by, at_ms } = request;
         if let Some(shard) = steer.shard() {
             self.shard_count.shard(shard.0).map_err(Refusal::InvalidField)?;
         }
         if let Steer::Move(_, to) | Steer::Pin(_, to, _) = steer
             && self.named(to).is_none()
         {
-            return invalid("to", to.to_string(), "a registered executor; see `shard-manager executors`".to_owned());
+            let accepted = "a registered executor; see `shard-manager executors`";
+            return Err(Refusal::InvalidField(InvalidValue::new("to", to, accepted)));
         }
+
         let changed = match steer {
-            Steer::Move(shard, _) if self.records.parked.contains_key(shard) => {
-                return invalid("shard", shard.to_string(), "a shard that is not parked; unpark it first".to_owned());
+            Steer::Move(shard, to) => {
+                self.check_operator_move(*shard, to, *at_ms)?;
+                true
             }
-            Steer::Move(shard, to) => match self.pin(*shard, *at_ms).filter(|pin| pin.to != *to) {
-                Some(pin) => {
-                    let accepted = format!("a shard without a pin; this one is pinned to {}: unpin it first", pin.to);
-                    return invalid("shard", shard.to_string(), accepted);
-                }
-                None => true,
-            },
             Steer::Pin(shard, to, span) => {
-                if self.pins(*at_ms).filter(|(other, _)| other != shard).count() >= MAX_PINS {
-                    return invalid("shard", shard.to_string(), format!("at most {MAX_PINS} pins; unpin one first"));
-                }
-                self.drop_expired_pins(*at_ms);
                 let until_ms = span.map(|span| at_ms.saturating_add_unsigned(crate::leader::millis(span)));
-                self.records.pins.insert(*shard, Pin { to: to.clone(), until_ms, by: by.clone() })
+                self.add_pin(*shard, Pin { to: to.clone(), until_ms, by: by.clone() }, *at_ms)?
             }
-            Steer::Park(shard) if self.records.parked.contains_key(shard) => false,
-            Steer::Park(shard) if self.records.parked.len() >= MAX_PARKED => {
-                return invalid(
-                    "shard",
-                    shard.to_string(),
-                    format!("at most {MAX_PARKED} parked shards; unpark one first"),
-                );
-            }
-            Steer::Park(shard) => self.records.parked.insert(*shard, Parked { by: by.clone() }),
+            Steer::Park(shard) => self.add_parked(*shard, Parked { by: by.clone() })?,
             Steer::Unpark(shard) => self.records.parked.remove(shard).is_some(),
             Steer::Unpin(shard) => self.records.pins.remove(shard).is_some(),
             Steer::Pause => self.pause().is_none() && self.records.pauses.insert((), Pause { by: by.clone() }),
@@ -226,6 +217,40 @@ impl ClusterState {
             Steer::AcceptTimeline(_) => true,
         };
         Ok(if changed { Outcome::Changed } else { Outcome::Unchanged })
+    }
+
+    /// Refuses to move a shard that is parked, or pinned to another executor.
+    fn check_operator_move(&self, shard: ShardId, to: &ExecutorName, now_ms: i64) -> Result<(), Refusal> {
+        if self.records.parked.contains_key(&shard) {
+            return Err(invalid_shard(shard, "a shard that is not parked; unpark it first"));
+        }
+        if let Some(pin) = self.pin(shard, now_ms)
+            && pin.to != *to
+        {
+            let accepted = format!("a shard without a pin; this one is pinned to {}: unpin it first", pin.to);
+            return Err(invalid_shard(shard, accepted));
+        }
+        Ok(())
+    }
+
+    /// Pins `shard`, and returns whether that changed its record.
+    fn add_pin(&mut self, shard: ShardId, pin: Pin, now_ms: i64) -> Result<bool, Refusal> {
+        if self.pins(now_ms).filter(|(other, _)| *other != shard).count() >= MAX_PINS {
+            return Err(invalid_shard(shard, format!("at most {MAX_PINS} pins; unpin one first")));
+        }
+        self.drop_expired_pins(now_ms);
+        Ok(self.records.pins.insert(shard, pin))
+    }
+
+    /// Parks `shard`. Returns `false` if it was parked already.
+    fn add_parked(&mut self, shard: ShardId, parked: Parked) -> Result<bool, Refusal> {
+        if self.records.parked.contains_key(&shard) {
+            return Ok(false);
+        }
+        if self.records.parked.len() >= MAX_PARKED {
+            return Err(invalid_shard(shard, format!("at most {MAX_PARKED} parked shards; unpark one first")));
+        }
+        Ok(self.records.parked.insert(shard, parked))
     }
 
     fn drop_expired_pins(&mut self, now_ms: i64) {
@@ -237,8 +262,12 @@ impl ClusterState {
     }
 }
 
+fn invalid_shard(shard: ShardId, accepted: impl Into<String>) -> Refusal {
+    Refusal::InvalidField(InvalidValue::new("shard", shard, accepted))
+}
+
 impl Request {
-    /// Its line in the history: a transfer of no shard.
+    /// The request's entry in the history. It has the form of a [`Transfer`] without a former or a new owner.
     pub(crate) fn remark(&self, state: &ClusterState) -> Transfer {
         let run = |shard: ShardId| Some(Run(shard.0, shard.0, state.shard(shard)?.epoch.get()));
         let shards = Vec::from_iter(self.steer.shard().and_then(run));

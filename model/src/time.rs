@@ -1,4 +1,4 @@
-//! Steady instants and lease lengths. Wall-clock time does not exist in this crate.
+//! Instants on a steady clock, and lease lengths. Leases never depend on wall-clock time, which can jump.
 
 use crate::ids::InvalidValue;
 use serde::{Deserialize, Serialize};
@@ -36,7 +36,8 @@ impl Tick {
     }
 }
 
-/// Time to live of a lease as it travels: `1 ms ..= 24 h`, in whole milliseconds. It never travels as a time of day (R1).
+/// The time to live of a lease: `1 ms ..= 24 h`, in whole milliseconds. Messages carry this duration, never a time of
+/// day.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "u64", into = "u64")]
 pub struct Ttl(u64);
@@ -45,10 +46,10 @@ impl Ttl {
     /// The longest ttl, 24 h, in milliseconds.
     pub const MAX_MS: u64 = 24 * 60 * 60 * 1000;
 
-    /// Rule R8: decoding is total. Anything but `1..=86_400_000` milliseconds is an error.
+    /// A ttl of `1..=86_400_000` milliseconds.
     ///
     /// # Errors
-    /// Names `ttl_ms`.
+    /// Names `ttl_ms` when outside that range.
     pub fn from_ms(ms: u64) -> Result<Self, InvalidValue> {
         if (1..=Self::MAX_MS).contains(&ms) {
             Ok(Self(ms))

@@ -1,5 +1,14 @@
-//! PostgreSQL's timeline. A later one than the stored shows that the database has failed over, and may have lost commits.
-//! An earlier one than leases were granted on shows that it has gone back.
+//! Detects a failover of the managers' PostgreSQL database, and keeps epochs unique across it.
+//!
+//! PostgreSQL begins a new *timeline* each time a replica is promoted. If the server's timeline is later than the
+//! stored one,
+//! the database has failed over and may have lost commits, with the epochs that they granted. So new epochs start above
+//! an
+//! *epoch base*, which each failover raises by more than a shard can use on one timeline.
+//!
+//! If the server's timeline is earlier than one on which leases were granted, the database has gone back. An operator
+//! can
+//! accept that. This begins a new *era*, which outranks all timelines of earlier eras.
 
 use crate::ids::ShardEpoch;
 use crate::records::{Record, RecordKey};
@@ -7,7 +16,7 @@ use crate::state::ClusterState;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
-/// The epochs that a shard can use on one timeline.
+/// How many epochs a shard can use on one timeline.
 const EPOCHS_PER_TIMELINE: u64 = 1 << 32;
 
 /// What a server that takes writes says of itself.
@@ -28,7 +37,7 @@ pub struct Timeline {
     pub era: u32,
     /// New epochs on this timeline are above this one.
     pub epoch_base: ShardEpoch,
-    /// Whether it forbids grants on earlier timelines. It does if the leader has a demotion time.
+    /// Whether it forbids grants on earlier timelines. It does if `leadership.demotion_time` is set.
     pub is_binding: bool,
 }
 
@@ -59,6 +68,7 @@ impl fmt::Display for Timeline {
     }
 }
 
+/// Raises an epoch base above all epochs that this many `timelines` can have used.
 fn raise(base: ShardEpoch, timelines: u32) -> ShardEpoch {
     let base = base.get().saturating_add(u64::from(timelines) * EPOCHS_PER_TIMELINE);
     ShardEpoch::new(base).unwrap_or(ShardEpoch::MAX).min(ShardEpoch::GREATEST_FLOOR)
@@ -68,7 +78,7 @@ fn raise(base: ShardEpoch, timelines: u32) -> ShardEpoch {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub(crate) struct StoredTimeline {
     number: u32,
-    /// New epochs are above this one, and so above all that lost commits may have minted.
+    /// New epochs are above this one, and so above all that lost commits may have granted.
     epoch_base: ShardEpoch,
     #[serde(default, skip_serializing_if = "is_zero")]
     era: u32,
@@ -78,7 +88,9 @@ const fn is_zero(era: &u32) -> bool {
     *era == 0
 }
 
-/// What an operator stores by going back to an earlier timeline. It has a record of its own, which an older manager keeps.
+/// Stored when an operator goes back to an earlier timeline.
+///
+/// It is a record of its own, so that an older manager, which does not know eras, leaves it untouched.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default, Serialize, Deserialize)]
 pub struct Era {
     number: u32,
@@ -137,16 +149,18 @@ impl ClusterState {
         self.stored_timeline().map_or(ShardEpoch::NEVER_OWNED, |stored| stored.epoch_base).max(self.era().epoch_base)
     }
 
-    /// The timeline that this state was read on, with the base that it has or is going to have.
+    /// The timeline that this state was read on. Its epoch base allows for failovers that are not stored yet.
     pub(crate) fn timeline(&self, is_binding: bool) -> Option<Timeline> {
         let server = self.server_timeline?;
-        // The base rises by the difference, because `pg_upgrade` starts the numbers again.
+        // `pg_upgrade` starts the numbers again, so the base cannot follow from the number. It rises by the number of
+        // failovers.
         let failovers = self.stored_timeline().map_or(0, |stored| server.number.saturating_sub(stored.number));
         Some(Timeline { server, era: self.era().number, epoch_base: raise(self.epoch_base(), failovers), is_binding })
     }
 
     pub(crate) fn has_stored(&self, timeline: &Timeline) -> bool {
-        self.stored_timeline().is_some_and(|it| (it.era, it.number) == (timeline.era, timeline.server.number))
+        self.stored_timeline()
+            .is_some_and(|stored| stored.era == timeline.era && stored.number == timeline.server.number)
     }
 
     /// Whether executors may hold shards by commits that this state lacks.

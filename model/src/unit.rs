@@ -4,8 +4,9 @@
 //! [`Report`] whenever that changes, one JSON object on each line. The unit answers with [`ADMITTED`], and then sends
 //! an [`Order`] whenever that changes.
 //!
-//! Before a process waits for anything, its [`Announcement`] goes to a second socket. A unit of 0.1.3 lacks that one, and
-//! would take any connection to the first for its executor.
+//! A process that begins to join first sends an [`Announcement`], before it waits for anything. That goes to a second
+//! socket,
+//! because a unit of version 0.1.3 would mistake any connection to the first one for its executor.
 
 use crate::message::Owner;
 use crate::security::SecuritySettings;
@@ -15,20 +16,20 @@ use std::path::{Path, PathBuf};
 
 /// The environment variable that has [`JoinOptions`] as JSON.
 pub const VARIABLE: &str = "LEASEHOLD_JOIN";
-/// The line after which an executor takes shards.
+/// The line by which a unit allows its executor to take shards.
 pub const ADMITTED: &str = "{\"admitted\":true}\n";
-/// Why it is unfit until then.
+/// The reason that an executor gives for being unfit, until its unit has admitted it.
 pub const NOT_ADMITTED: &str = "it is starting, and its unit has not reached its port yet";
-/// What to do about a call that keeps its process from listening.
+/// The advice for an application that awaits a call before it listens on its port.
 pub const LISTEN_FIRST: &str = "listen on PORT before you await a call, or make the call in the background. A process \
     gets shards only once it listens, so in a cold start nobody can answer";
-/// The most kinds in a report.
+/// The most kinds of object in a report.
 pub const MAX_KINDS: usize = 1024;
-/// The sort of problem of an executor that can load and store no object.
+/// The problem that an executor reports when it can neither load nor store objects.
 pub const STORE_FAILING: &str = "objects database failing";
 /// What the log, errors and `status` call a password that the database refuses.
 pub const PASSWORD_REFUSED: &str = "password refused";
-/// What to do about that.
+/// The advice that goes with [`PASSWORD_REFUSED`].
 pub const PASSWORD_ADVICE: &str =
     "the database gives no new session; put the right password into the passfile, or restart with it";
 
@@ -70,7 +71,8 @@ pub struct ServiceTls {
 }
 
 impl ServiceTls {
-    /// The settings of such a connection, for a process that has `own` towards the cluster.
+    /// The TLS settings for connecting to an executor's server. `own` are the process's settings for connecting to the
+    /// cluster.
     #[must_use]
     pub fn settings(&self, own: &SecuritySettings) -> SecuritySettings {
         SecuritySettings {
@@ -109,7 +111,7 @@ pub struct Report {
     pub ready: bool,
     /// As `Shards::settled`.
     pub settled: bool,
-    /// `None` from 0.1.3.
+    /// `None` from an executor of version 0.1.3.
     #[serde(default)]
     pub heartbeat: Option<Heartbeat>,
     /// Whether it has the problem [`STORE_FAILING`].
@@ -118,10 +120,11 @@ pub struct Report {
     /// Whether it has the problem [`PASSWORD_REFUSED`].
     #[serde(default)]
     pub password_refused: bool,
-    /// Whether a call seems to have kept it from listening. The unit logs that, since a Rust service may have no logger.
+    /// Whether the application seems to await a call before it listens. The unit logs that, since a Rust service may
+    /// have no logger.
     #[serde(default)]
     pub calls_early: bool,
-    /// Whether it follows an [`Order`], which 0.1.4 does not.
+    /// Whether it follows an [`Order`]. An executor of version 0.1.4 does not.
     #[serde(default)]
     pub takes_orders: bool,
 }
@@ -134,23 +137,25 @@ pub struct Order {
     pub step_aside: Option<String>,
 }
 
-/// The application's last sign of life. The unit measures the silence, because the executor may stand still too.
+/// The application's last sign of life. The unit measures the time between two, because the executor may be stalled
+/// too.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Heartbeat {
     /// Changes about once a second, or more often.
     pub number: u64,
     /// After so long a silence the application counts as stalled.
     pub stall_timeout_ms: u64,
-    /// While it keeps shards that no leader could move: what is left of its lease. Otherwise 0.
+    /// The time left on the lease, while the executor keeps its shards because no leader could move them. Otherwise 0.
     pub keeps_shards_ms: u64,
 }
 
-/// A process begins to join. The connection stays open until it has failed to, or has left.
+/// Says that a process begins to join. Its connection stays open until joining fails, or the process leaves the
+/// cluster.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 pub struct Announcement {
-    /// Its process id.
+    /// The application's process id.
     pub application: u32,
-    /// The id of the process that has connected, which may be its holder.
+    /// The id of the process that has connected: the application, or its holder.
     pub sender: u32,
 }
 
@@ -160,7 +165,7 @@ pub fn announcement_socket(unit: &Path) -> PathBuf {
     unit.with_extension("join")
 }
 
-/// What tells one service from another (U7).
+/// The facts by which a unit tells one service from another.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Service {
     /// The option `service`, if it is set.

@@ -21,7 +21,7 @@ pub struct Cost {
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct QuotaUse {
-    /// `TYPE.METHOD`. Both may contain dots, so splitting it takes the list of types.
+    /// `TYPE.METHOD`. Both may contain dots, so it can be split only by someone who knows the agent types.
     pub target: String,
     /// What each call reserves. `None` says that the method is free.
     pub cost: Option<Cost>,
@@ -38,12 +38,21 @@ impl FromStr for QuotaUse {
 fn parse(text: &str) -> Option<QuotaUse> {
     let (target, cost) = text.split_once('=')?;
     let (kind, method) = target.rsplit_once('.')?;
-    let cost = match cost.split_once(':') {
-        Some((resource, amount)) if is_name(resource) => {
-            Some(Cost { resource: resource.to_owned(), amount: amount.parse().ok().filter(|amount| *amount > 0)? })
-        }
-        None if cost == "none" => None,
-        _ => return None,
-    };
-    (is_name(kind) && (is_name(method) || method == "*")).then(|| QuotaUse { target: target.to_owned(), cost })
+    let is_method = is_name(method) || method == "*";
+    if !is_name(kind) || !is_method {
+        return None;
+    }
+
+    let cost = if cost == "none" { None } else { Some(parse_cost(cost)?) };
+    Some(QuotaUse { target: target.to_owned(), cost })
+}
+
+/// Parses `QUOTA:AMOUNT`.
+fn parse_cost(text: &str) -> Option<Cost> {
+    let (resource, amount) = text.split_once(':')?;
+    let amount: u64 = amount.parse().ok()?;
+    if !is_name(resource) || amount == 0 {
+        return None;
+    }
+    Some(Cost { resource: resource.to_owned(), amount })
 }

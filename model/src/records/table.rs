@@ -5,7 +5,8 @@ use imbl::OrdMap;
 use imbl::ordmap::DiffItem;
 use std::sync::Arc;
 
-/// Records in the order of their keys. A clone is one reference count, and shares what does not change.
+/// Records in the order of their keys. Cloning only increments a reference count, and clones share what does not
+/// change.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct Table<R: Record>(OrdMap<R::Key, Arc<R>>);
 
@@ -34,7 +35,7 @@ impl<R: Record> Table<R> {
         self.0.contains_key(key)
     }
 
-    /// The record at `key`, to change it. One that stays equal is not written.
+    /// The record at `key`, for changing it. A record that ends up unchanged is not written to the store.
     pub fn get_mut(&mut self, key: &R::Key) -> Option<&mut R> {
         self.0.get_mut(key).map(Arc::make_mut)
     }
@@ -63,7 +64,9 @@ impl<R: Record> Table<R> {
         self.0.range(key.clone()..).map(|(key, record)| (key, record.as_ref()))
     }
 
-    /// Each key whose record differs, ascending, with the record in `before` and the record here. What the two share is skipped.
+    /// The keys whose records differ from those in `before`, ascending, each with its old and its new record.
+    ///
+    /// Parts that the two tables share are not visited.
     pub fn changes_since<'a>(
         &'a self,
         before: &'a Self,

@@ -1,4 +1,8 @@
-//! What a watcher of the routing table receives: the table once, then differences.
+//! What a watcher of the routing table receives.
+//!
+//! A table has a row for each shard, and most commits change few of them. So a watcher gets the whole table once, and
+//! then
+//! only [`Difference`]s.
 
 use crate::ids::{ExecutorId, GatewayId, InvalidValue, Revision, ShardEpoch, ShardId};
 use crate::membership::{Gateway, Members, Routing, TunnelRecord};
@@ -14,7 +18,8 @@ use std::time::Duration;
 pub enum Pace {
     /// After each commit. For gateways, which route every call by the table.
     AtOnce,
-    /// At most every 100 ms, and only if more than the revision changed. For hosts, which use the table for redirects.
+    /// At most every 100 ms, and only if more than the revision changed. For executors, which use the table for
+    /// redirects.
     Coalesced,
 }
 
@@ -25,11 +30,13 @@ pub enum Update {
     Table(Routing),
     /// Changes what the watcher has.
     Difference(Difference),
-    /// Follows the difference that has these failures, and each table. Only for [`Pace::AtOnce`].
+    /// Executors that have failed. It is sent after the difference that takes their shards, and after each whole table,
+    /// but only with [`Pace::AtOnce`].
     Failures(Vec<Failure>),
 }
 
-/// An executor has lapsed or crashed. What was sent to it by a table before `revision` will get no useful answer.
+/// An executor has lapsed or crashed. Requests that were routed to it by a table older than `revision` will get no
+/// useful answer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Failure {
     /// Which executor. It may still be registered, and may serve again later.
@@ -95,6 +102,7 @@ impl Difference {
             let route = ShardRoute::of(after, shard)?;
             (ShardRoute::of(before, shard) != Some(route)).then_some((shard, route))
         });
+
         Self {
             base: before.revision,
             revision: after.revision,
@@ -118,32 +126,36 @@ impl Difference {
             && self.parked.is_none()
     }
 
-    /// Adds the difference that follows this one. Applying the sum builds one table instead of two.
+    /// Merges in the difference that follows this one. Applying the merged difference builds one table instead of two.
     ///
     /// # Errors
     /// `next` builds on another revision. Then nothing is changed.
     pub fn append(&mut self, next: &Self) -> Result<(), InvalidValue> {
         next.check_base(self.revision)?;
+
         self.owners.extend(next.owners.clone());
         self.routes.extend(&next.routes);
         self.parked = next.parked.clone().or(self.parked.take());
         self.gateways.extend(next.gateways.clone());
         self.tunnels.extend(next.tunnels.clone());
-        (self.revision, self.reconnect_grace, self.sent_at_ms) = (next.revision, next.reconnect_grace, next.sent_at_ms);
+
+        self.revision = next.revision;
+        self.reconnect_grace = next.reconnect_grace;
+        self.sent_at_ms = next.sent_at_ms;
         Ok(())
     }
 
-    /// The routing that this difference makes of `before`. Its owners ascend by id, as in a manager's own table.
+    /// Applies this difference to `before`. The result's owners ascend by id, as in a manager's own table.
     ///
     /// # Errors
     /// It builds on another revision, names a shard that does not exist, or leaves a shard with an unknown executor.
     pub fn apply(&self, before: &Routing) -> Result<Routing, InvalidValue> {
         self.check_base(before.table.revision)?;
         let mut members = Members::clone(&before.members);
-        change(&mut members.gateways, &self.gateways);
-        change(&mut members.tunnels, &self.tunnels);
+        apply_changes(&mut members.gateways, &self.gateways);
+        apply_changes(&mut members.tunnels, &self.tunnels);
         Ok(Routing {
-            table: Arc::new(self.table(&before.table)?),
+            table: Arc::new(self.apply_to_table(&before.table)?),
             members: Arc::new(members),
             parked: Arc::clone(self.parked.as_ref().unwrap_or(&before.parked)),
             reconnect_grace: self.reconnect_grace,
@@ -158,18 +170,34 @@ impl Difference {
         Err(InvalidValue::new("base_revision", self.base.0, format!("{}, the revision received last", known.0)))
     }
 
-    fn table(&self, before: &RoutingTable) -> Result<RoutingTable, InvalidValue> {
+    fn apply_to_table(&self, before: &RoutingTable) -> Result<RoutingTable, InvalidValue> {
         let count = before.routes.len();
         if let Some((shard, _)) = self.routes.last_key_value().filter(|(shard, _)| shard.index() >= count) {
             return Err(InvalidValue::new("shards", shard, format!("a shard below {count}")));
         }
+
         let kept = before.owners.iter().filter(|owner| !self.owners.contains_key(&owner.executor));
         let mut owners: Vec<Owner> = kept.chain(self.owners.values().flatten()).cloned().collect();
         owners.sort_by_key(|owner| owner.executor);
 
+        let routes = self.new_routes(before, &owners)?;
+        Ok(RoutingTable {
+            cluster: before.cluster.clone(),
+            manager: before.manager,
+            revision: self.revision,
+            owners,
+            routes,
+        })
+    }
+
+    /// The route of every shard after this difference. A route names its executor by an index into `owners`, the new
+    /// list, so
+    /// unchanged routes need new indexes too.
+    fn new_routes(&self, before: &RoutingTable, owners: &[Owner]) -> Result<Vec<Route>, InvalidValue> {
         let index = |id: ExecutorId| u32::try_from(owners.binary_search_by_key(&id, |it| it.executor).ok()?).ok();
         let new_indexes: Vec<_> = before.owners.iter().map(|owner| index(owner.executor)).collect();
         let reindex = |at: u32| *new_indexes.get(at as usize)?;
+
         let mut changed = self.routes.iter().peekable();
         let routes = before.routes.iter().enumerate().map(|(at, old)| {
             let new = changed.next_if(|(shard, _)| shard.index() == at).map(|(_, route)| *route);
@@ -182,9 +210,7 @@ impl Difference {
             };
             route.ok_or_else(|| InvalidValue::new("routes", format!("shard {at}"), "a holder that is among the owners"))
         });
-        let routes = routes.collect::<Result<_, _>>()?;
-        let (cluster, manager) = (before.cluster.clone(), before.manager);
-        Ok(RoutingTable { cluster, manager, revision: self.revision, owners, routes })
+        routes.collect()
     }
 }
 
@@ -192,11 +218,15 @@ fn changes<R: Record>(before: &Table<R>, after: &Table<R>) -> BTreeMap<R::Key, O
     after.changes_since(before).map(|(key, _, record)| (key.clone(), record.cloned())).collect()
 }
 
-fn change<R: Record>(table: &mut Table<R>, changes: &BTreeMap<R::Key, Option<R>>) {
+fn apply_changes<R: Record>(table: &mut Table<R>, changes: &BTreeMap<R::Key, Option<R>>) {
     for (key, record) in changes {
         match record {
-            Some(record) => drop(table.insert(key.clone(), record.clone())),
-            None => drop(table.remove(key)),
+            Some(record) => {
+                table.insert(key.clone(), record.clone());
+            }
+            None => {
+                table.remove(key);
+            }
         }
     }
 }

@@ -7,15 +7,15 @@ use imbl::{OrdMap, OrdSet};
 use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 
-/// A copy shares what did not change.
+/// The executors' rows, in persistent maps: a clone shares all that does not change.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Executors {
     rows: OrdMap<ExecutorId, Arc<Executor>>,
-    /// Those that are not superseded. A sound state has each name once.
+    /// The executors that are not superseded. A valid state has each name once.
     by_name: OrdSet<(ExecutorName, ExecutorId)>,
 }
 
-/// The index follows from the rows.
+/// Compares only the rows, since the index follows from them.
 impl PartialEq for Executors {
     fn eq(&self, other: &Self) -> bool {
         self.rows == other.rows
@@ -40,23 +40,26 @@ impl Executors {
         self.rows.contains_key(&id)
     }
 
-    /// Ascending by id.
+    /// All executors, ascending by id.
     pub fn iter(&self) -> impl ExactSizeIterator<Item = (ExecutorId, &Arc<Executor>)> {
         self.rows.iter().map(|(id, row)| (*id, row))
     }
 
-    /// Those that have `name` and are not superseded.
+    /// The executors that have `name` and are not superseded.
     pub fn named(&self, name: &ExecutorName) -> impl Iterator<Item = ExecutorId> + use<'_> {
-        let [first, last] = [0, u128::MAX].map(|id| (name.clone(), ExecutorId::from_u128(id)));
+        let first = (name.clone(), ExecutorId::from_u128(0));
+        let last = (name.clone(), ExecutorId::from_u128(u128::MAX));
         self.by_name.range(first..=last).map(|(_, id)| *id)
     }
 
     pub fn insert(&mut self, id: ExecutorId, row: Arc<Executor>) {
-        let name = (!row.superseded).then(|| row.name.clone());
+        let indexed_name = if row.superseded { None } else { Some(row.name.clone()) };
         if let Some(before) = self.rows.insert(id, row) {
             self.by_name.remove(&(before.name.clone(), id));
         }
-        self.by_name.extend(name.map(|name| (name, id)));
+        if let Some(name) = indexed_name {
+            self.by_name.insert((name, id));
+        }
     }
 
     pub fn remove(&mut self, id: ExecutorId) -> Option<Arc<Executor>> {
@@ -65,7 +68,8 @@ impl Executors {
         Some(row)
     }
 
-    /// Those that were added, changed or removed since `before`, ascending. What the two share is skipped.
+    /// The executors that were added, changed or removed since `before`, ascending. Parts that the two maps share are
+    /// not visited.
     pub fn changed_since(&self, before: &Self) -> impl Iterator<Item = ExecutorId> {
         before.rows.diff(&self.rows).map(|item| match item {
             DiffItem::Add(id, _) | DiffItem::Update { new: (id, _), .. } | DiffItem::Remove(id, _) => *id,

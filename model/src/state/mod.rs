@@ -1,4 +1,11 @@
-//! The stored state of a cluster. Changed only by [`crate::command`]; checked after every change.
+//! The stored state of a cluster: who owns each shard, and which executors are registered.
+//!
+//! Only [`crate::command`] changes it, and its invariants are checked after every write. The leader hands out many
+//! snapshots,
+//! so the state is kept in structures whose clones share all that does not change.
+//!
+//! A *life* is one registration of an executor, with its own id. It is *superseded* once a newer life has taken its
+//! name.
 
 mod executors;
 mod shard_list;
@@ -29,11 +36,11 @@ pub enum ShardState {
     Unassigned,
     /// This executor may admit work for it.
     Owned(ExecutorId),
-    /// This executor was told to let go and may still be admitting work for it.
+    /// This executor was told to release the shard, and may still be admitting work for it.
     Releasing {
-        /// Who lets go.
+        /// The executor that releases it.
         from: ExecutorId,
-        /// The revision of the commit that took it out of its set (R26).
+        /// The revision of the commit that took the shard out of that executor's set.
         since: Revision,
     },
 }
@@ -61,7 +68,7 @@ impl ShardState {
 /// One shard's row.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Shard {
-    /// The greatest epoch ever minted for it.
+    /// The greatest epoch that the shard has ever had.
     pub epoch: ShardEpoch,
     /// Who has it.
     pub state: ShardState,
@@ -82,15 +89,15 @@ pub struct Executor {
     pub zone: Option<String>,
     /// Its share relative to others.
     pub weight: Weight,
-    /// The longest lease that may still be outstanding to it, with all extensions (R6).
+    /// The longest lease that it may still hold, with all extensions.
     pub lease_length: Ttl,
     /// Hash of its secret.
     pub key_hash: LeaseKeyHash,
-    /// Asked to leave: it is given nothing.
+    /// Whether it was asked to leave, and so is given no shards.
     pub draining: bool,
-    /// A newer life has its name: it is granted no more (R35).
+    /// Whether a newer life has its name. Its lease is then no longer renewed.
     pub superseded: bool,
-    /// Unix milliseconds, for showing only.
+    /// When it registered, in Unix milliseconds. Only for display.
     pub registered_at_ms: i64,
 }
 
@@ -105,7 +112,7 @@ impl Executor {
 /// How many shards share one copy-on-write chunk (and one key, in stores that keep chunks).
 pub const CHUNK: usize = 1024;
 
-/// The committed state of one cluster. A copy costs next to nothing, and a change costs what it changes.
+/// The committed state of one cluster. A clone is cheap, and a change copies only the parts that it touches.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct ClusterState {
     /// The cluster's name.
@@ -213,7 +220,7 @@ impl ClusterState {
         self.shards.held_by(id)
     }
 
-    /// What each of `of` owns (R25: a shard being released is in nobody's set).
+    /// The shards that each executor in `of` owns. A shard that is being released counts for nobody.
     #[must_use]
     pub fn holdings(&self, of: impl IntoIterator<Item = ExecutorId>) -> BTreeMap<ExecutorId, Holdings> {
         of.into_iter().map(|id| (id, self.set_of(id))).collect()
@@ -247,12 +254,12 @@ impl ClusterState {
         Some(Owner { executor: id, name: executor.name.clone(), address: self.address_of(id, executor).clone() })
     }
 
-    /// G10: where callers reach the executor with this row. For one with a tunnel, that is its gateway.
+    /// Where callers reach the executor with this row. For one with a tunnel, that is its gateway's address.
     pub(crate) fn address_of<'a>(&'a self, id: ExecutorId, row: &'a Executor) -> &'a Address {
         self.members().tunnels.get(&id).and_then(|record| record.address.as_ref()).unwrap_or(&row.address)
     }
 
-    /// Checks what must hold of every state by itself.
+    /// Checks the invariants of the whole state.
     ///
     /// # Errors
     /// The first broken invariant, with ids and numbers.
@@ -261,13 +268,15 @@ impl ClusterState {
         self.executors().try_for_each(|(_, row)| self.check_name(&row.name))
     }
 
-    /// The same after a write, for the price of what it changed: what it did not touch held before.
+    /// Like [`check`](Self::check), but looks only at what a write has changed. The rest was valid before the write.
     pub(crate) fn check_changes(&self, changes: &Changes) -> Result<(), Broken> {
+        // A removed executor must have left no shard behind.
         let left_behind = changes.removed.iter().map(|id| self.held_by(*id));
         let left_behind = left_behind.flat_map(|held| held.owned.iter().chain(held.releasing.iter()));
         for shard in changes.shards.keys().copied().chain(left_behind) {
             self.check_shard(shard, self.shard(shard).expect("a changed shard exists"))?;
         }
+
         changes.executors.values().try_for_each(|row| self.check_name(&row.name))
     }
 
@@ -281,6 +290,7 @@ impl ClusterState {
                 return broken("an owned shard has an epoch", format!("shard {shard}: {executor}"));
             }
         }
+
         if let ShardState::Releasing { since, .. } = row.state
             && since > self.revision
         {
@@ -303,7 +313,7 @@ impl ClusterState {
     }
 }
 
-/// A state being put together row by row, for whoever reads rows one at a time: there is never a second copy of them.
+/// Builds a state row by row, so that a store that streams its rows needs no second copy of them.
 #[derive(Debug)]
 pub struct StateRows(ClusterState);
 
@@ -316,7 +326,7 @@ impl StateRows {
         Self(state)
     }
 
-    /// Takes the row of a shard.
+    /// Adds the row of a shard.
     ///
     /// # Errors
     /// When there is no such shard.
@@ -328,18 +338,18 @@ impl StateRows {
         })
     }
 
-    /// Takes the row of an executor.
+    /// Adds the row of an executor.
     pub fn executor(&mut self, id: ExecutorId, row: Executor) {
         self.0.executors.insert(id, Arc::new(row));
     }
 
-    /// Whether an executor with this id was taken.
+    /// Whether an executor with this id was added.
     #[must_use]
     pub fn has_executor(&self, id: ExecutorId) -> bool {
         self.0.executors.contains(id)
     }
 
-    /// The state.
+    /// Checks the state and returns it.
     ///
     /// # Errors
     /// Says which row breaks which invariant.

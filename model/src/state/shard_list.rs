@@ -3,7 +3,7 @@
 use crate::ids::ShardId;
 use std::collections::VecDeque;
 
-/// Two bytes for each shard. Shards mostly come and go in ascending order, which costs a deque no shifting.
+/// A sorted deque with two bytes for each shard. Shards mostly come and go in ascending order, which needs no shifting.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct ShardList(VecDeque<u16>);
 
@@ -26,25 +26,29 @@ impl ShardList {
         u16::try_from(shard.0).is_ok_and(|shard| self.0.binary_search(&shard).is_ok())
     }
 
-    /// Ascending.
+    /// All shards, ascending.
     pub fn iter(&self) -> impl Iterator<Item = ShardId> {
         self.above(None)
     }
 
-    /// Those above `after`, ascending.
+    /// The shards above `after`, ascending. With `None`, all shards.
     pub fn above(&self, after: Option<ShardId>) -> impl Iterator<Item = ShardId> {
         let first = after.map_or(0, |after| self.0.partition_point(|shard| u32::from(*shard) <= after.0));
         self.0.range(first..).map(|shard| ShardId((*shard).into()))
     }
 
-    /// Returns whether it was absent.
+    /// Adds `shard`, and returns whether it was absent.
     pub fn insert(&mut self, shard: ShardId) -> bool {
-        self.0.binary_search(&packed(shard)).map_err(|at| self.0.insert(at, packed(shard))).is_err()
+        let Err(index) = self.0.binary_search(&packed(shard)) else { return false };
+        self.0.insert(index, packed(shard));
+        true
     }
 
-    /// Returns whether it was present.
+    /// Removes `shard`, and returns whether it was present.
     pub fn remove(&mut self, shard: ShardId) -> bool {
-        self.0.binary_search(&packed(shard)).is_ok_and(|at| self.0.remove(at).is_some())
+        let Ok(index) = self.0.binary_search(&packed(shard)) else { return false };
+        self.0.remove(index);
+        true
     }
 }
 

@@ -1,4 +1,4 @@
-//! The rows of all shards, indexed by who holds them.
+//! The rows of all shards, with an index by executor, so that finding one executor's shards needs no scan.
 
 use super::shard_list::ShardList;
 use super::{CHUNK, Shard, ShardState};
@@ -27,12 +27,12 @@ impl Held {
 #[derive(Debug, Clone)]
 pub struct Shards {
     chunks: Vec<Arc<Vec<Shard>>>,
-    /// Only executors that hold something.
+    /// The index by executor. An executor that holds nothing has no entry.
     by_holder: OrdMap<ExecutorId, Arc<Held>>,
     totals: ShardTotals,
 }
 
-/// The index and the totals follow from the rows.
+/// Compares only the rows, since the index and the totals follow from them.
 impl PartialEq for Shards {
     fn eq(&self, other: &Self) -> bool {
         self.chunks == other.chunks
@@ -51,6 +51,8 @@ impl Shards {
     pub(super) fn new(count: ShardCount) -> Self {
         let totals = ShardTotals { unassigned: count.get(), ..ShardTotals::default() };
         let count = count.get() as usize;
+
+        // At first, all full chunks share one allocation.
         let full = Arc::new(vec![Shard::NEW; CHUNK.min(count)]);
         let chunk = |at: usize| {
             let len = CHUNK.min(count - at * CHUNK);
@@ -99,7 +101,7 @@ impl Shards {
         }
     }
 
-    /// Changes the set that lists shards in `state`.
+    /// Applies `change` to the list in the index that has the shards in `state`. `change` must return `true`.
     fn change_index(&mut self, state: ShardState, change: impl FnOnce(&mut ShardList) -> bool) {
         let Some(executor) = state.executor() else { return };
         let held = Arc::make_mut(self.by_holder.entry(executor).or_default());
