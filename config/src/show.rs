@@ -72,19 +72,19 @@ impl Lease {
                 "lease.holder_lease",
                 self.holder_lease(),
                 "lease.duration × (1 − lease.allowance)",
-                "an executor's own copy of its lease, counted from before it asked (R2)",
+                "an executor's own copy of its lease, counted from before it asked",
             ),
             show(
                 "lease.renew_after",
                 self.times.renew_after(self.allowance),
                 "lease.holder_lease / 3",
-                "an executor renews this long after its last grant, or up to a tenth of that earlier (R11)",
+                "an executor renews this long after its last grant, or up to a tenth of that earlier",
             ),
             show(
                 "lease.attempt_deadline",
                 self.times.attempt_deadline(),
                 "max(lease.duration / 6, lease.call_deadline_floor)",
-                "one attempt to register or renew is given this long (R13)",
+                "one attempt to register or renew is given this long",
             ),
         ]
     }
@@ -97,19 +97,19 @@ impl Lease {
                 "lease.pass_interval",
                 show_duration(self.pass_interval()),
                 "lease.duration / 3",
-                "a pass runs at least this often (R30); a lost push is repaired within it (L1)",
+                "a pass runs at least this often; a lost push is repaired within it",
             ),
             ShownValue::derived(
                 "lease.crash_bound",
                 show_duration(self.crash_bound()),
                 "lease.duration + 1s",
-                "a crashed executor's shards are served elsewhere after this (L1)",
+                "a crashed executor's shards are served elsewhere after this",
             ),
             ShownValue::derived(
                 "lease.unheard_bound",
                 show_duration(self.unheard_bound()),
                 "2 × lease.duration + lease.pass_interval",
-                "an executor that talks and cannot hear has lost its shards after this (R46)",
+                "an executor that talks and cannot hear has lost its shards after this",
             ),
         ]);
         shown
@@ -123,7 +123,7 @@ impl Lease {
             "lease.attempts",
             attempts.to_string(),
             "(lease.holder_lease − lease.renew_after) / lease.attempt_deadline",
-            "so many attempts to renew fit one after the other, even if each runs into its deadline (R13)",
+            "so many attempts to renew fit one after the other, even if each runs into its deadline",
         ));
         shown
     }
