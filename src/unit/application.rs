@@ -1,4 +1,7 @@
-//! Keeps one application running (U4).
+//! Keeps one copy of the application running (U4).
+//!
+//! [`Application`] is the handle, which sends an [`Order`] to a [`Supervisor`] task. That task starts the child, kills it
+//! when it hangs, and starts it again after a pause that grows with each failure.
 
 use super::child::Children;
 use super::joining::Announcements;
@@ -29,11 +32,11 @@ use tokio::time::{Instant, sleep, timeout};
 
 const FIRST_PAUSE: Duration = Duration::from_millis(100);
 const LONGEST_PAUSE: Duration = Duration::from_secs(10);
-/// An application that has run this long is started again after the first pause.
+/// Once an application has run this long, its earlier failures no longer lengthen the pause before a restart.
 const STABLE_AFTER: Duration = Duration::from_secs(30);
 /// After so many failures in a row, a restart waits while the database refuses the password.
 const FAILURES_BEFORE_PASSWORD_CHECK: u32 = 2;
-/// That wait is bounded, because the application may need no database.
+/// The longest wait for the password to be accepted. There is a limit because the application may need no database.
 const LONGEST_PASSWORD_WAIT: Duration = Duration::from_secs(120);
 const PASSWORD_CHECK_EVERY: Duration = Duration::from_secs(1);
 /// The log says after this long why an application is not ready, and then again after each [`REPEAT_EVERY`].
@@ -42,34 +45,37 @@ const REPEAT_EVERY: Duration = Duration::from_secs(30);
 /// The variable by which the packages find their holder.
 const HOLDER_VARIABLE: &str = "LEASEHOLD_EXECUTOR";
 
-/// What to run, and what to tell it.
+/// How to run one copy of the application.
 pub(crate) struct Launch {
     pub command: Vec<OsString>,
-    /// Without those of an executor.
+    /// How the application reaches the cluster. The options of its executor are added later.
     pub options: JoinOptions,
-    /// Where it listens, and where others dial it. `None` for a worker.
+    /// Where the application listens, and where others dial it. `None` for a worker.
     pub port: Option<(SocketAddr, Address)>,
-    /// Under `dev`: its executor's name. Its lease then outlasts a breakpoint.
+    /// The executor's name under `dev`. With a name here, the executor's lease outlasts a breakpoint.
     pub debugged_as: Option<ExecutorName>,
-    /// Keeps its identity file for the next unit. Without one, that file is temporary.
+    /// Keeps the executor's identity file for the next run of the unit. Without a folder, that file is temporary.
     pub identity_folder: Option<UnitFolder>,
     pub times: StopTimes,
-    /// `None` if silence means nothing, as under `dev`.
+    /// `None` if the application never counts as hung, as under `dev`.
     pub hung_after: Option<HungAfter>,
-    /// Whether a stop signals its whole process group at once.
+    /// Whether a stop signals the application's whole process group at once.
     pub signals_group: bool,
-    /// Whether it is left alone once it has ended.
+    /// Whether the application is not started again after it has ended.
     pub runs_once: bool,
-    /// Reaches its port.
+    /// Connects to the application's port.
     pub dialer: Dialer,
+    /// `None` under `dev`, which admits any service.
     pub service: Option<ServiceCheck>,
 }
 
+/// What the [`Supervisor`] is told to do with the application.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Order {
     Run,
     /// SIGKILL, and no restart until the next `Run`.
     Kill,
+    /// SIGTERM, and no restart ever.
     Stop,
 }
 
@@ -83,17 +89,20 @@ pub(crate) struct Application {
 }
 
 impl Application {
-    /// Starts it, on the main thread.
+    /// Starts the application. Call this on the main thread.
     pub(crate) fn start(mut launch: Launch, children: &Children) -> Result<Self, Failure> {
         let failed = |error| Failure::new(Exit::Failed, format!("cannot make a temporary folder: {error}"));
         let folder = tempfile::Builder::new().prefix("leasehold-").tempdir().map_err(failed)?;
-        let (socket, (status, watched)) = (folder.path().join("unit.sock"), watch::channel(Status::default()));
+        let socket = folder.path().join("unit.sock");
         let variables = Variables::new(&mut launch, folder.path(), &socket);
         let Launch { command, times, hung_after, signals_group, runs_once, dialer, service, port, .. } = launch;
+
+        let (status, status_receiver) = watch::channel(Status::default());
         let announcements = Announcements::listen(&socket, status.clone())?;
-        let database = service.as_ref().map(|it| Arc::clone(&it.values));
-        let link = port.map(|_| Link::listen(&socket, status.clone(), dialer, service)).transpose()?;
-        let ((orders, ordered), ended) = (watch::channel(Order::Run), Arc::new(SetOnce::new()));
+        let database = service.as_ref().map(|service| Arc::clone(&service.values));
+        let link = if port.is_some() { Some(Link::listen(&socket, status.clone(), dialer, service)?) } else { None };
+
+        let (orders, orders_receiver) = watch::channel(Order::Run);
         let supervisor = Supervisor {
             command,
             variables,
@@ -104,20 +113,26 @@ impl Application {
             database,
             children: children.clone(),
             status,
-            orders: ordered,
+            orders: orders_receiver,
         };
-        let (own, own_orders) = (Arc::clone(&ended), orders.clone());
-        tokio::task::spawn_local(
-            async move { own.set(supervisor.run_beside(link, announcements, own_orders).await).ok() },
-        );
-        Ok(Self { metrics_socket: metrics_socket(&socket), status: watched, orders, ended, _folder: folder })
+        let ended = Arc::new(SetOnce::new());
+        tokio::task::spawn_local({
+            let ended = Arc::clone(&ended);
+            let orders = orders.clone();
+            async move {
+                let outcome = supervisor.run_with_sockets(link, announcements, orders).await;
+                ended.set(outcome).ok();
+            }
+        });
+
+        Ok(Self { metrics_socket: metrics_socket(&socket), status: status_receiver, orders, ended, _folder: folder })
     }
 
     pub(crate) fn status(&self) -> watch::Receiver<Status> {
         self.status.clone()
     }
 
-    /// Ends it as a crash would, and leaves it so.
+    /// Ends the application as a crash would. It stays down until [`Self::start_again`].
     pub(crate) fn kill(&self) {
         self.orders.send_replace(Order::Kill);
     }
@@ -131,7 +146,7 @@ impl Application {
         self.orders.send_replace(Order::Run);
     }
 
-    /// Resolves when it has stopped for good, with the cause unless that was [`Self::stop`] or its only run.
+    /// Waits until the application has stopped for good. The result is `Ok` after [`Self::stop`] or after its only run.
     pub(crate) async fn ended(&self) -> Result<(), Failure> {
         self.ended.wait().await.clone()
     }
@@ -149,7 +164,7 @@ impl Drop for Application {
     }
 }
 
-/// U1: all that `join()` and a server need.
+/// The application's environment variables: all that it needs to join the cluster and to listen.
 struct Variables {
     options: JoinOptions,
     listen: Option<SocketAddr>,
@@ -175,15 +190,20 @@ impl Variables {
         }
     }
 
-    /// The identity folder may have been removed since the last start, and that must not fail this one.
+    /// The variables for one start of the application.
     fn for_next_start(&self) -> Result<Vec<(&'static str, OsString)>, Failure> {
         let mut options = self.options.clone();
-        if let Some((executor, folder)) = options.executor.as_mut().zip(self.identity_folder.as_ref()) {
+
+        // The identity folder may have been removed since the last start, and that must not fail this start.
+        if let Some(executor) = &mut options.executor
+            && let Some(folder) = &self.identity_folder
+        {
             match folder.prepare() {
                 Ok(file) => executor.identity_file = file,
                 Err(error) => tracing::warn!(%error, "cannot keep the identity file; see --state-dir"),
             }
         }
+
         let mut variables = worker_variables(&options)?;
         if let Some(listen) = self.listen {
             variables.extend([("HOST", listen.ip().to_string().into()), ("PORT", listen.port().to_string().into())]);
@@ -192,13 +212,20 @@ impl Variables {
     }
 }
 
-/// The variables of any process that reaches the cluster with `options`. Its holder is of this release.
+/// The variables of any process that reaches the cluster with `options`.
 pub(crate) fn worker_variables(options: &JoinOptions) -> Result<Vec<(&'static str, OsString)>, Failure> {
     let options = serde_json::to_string(options)
         .map_err(|error| Failure::new(Exit::BadConfiguration, format!("{}: {error}", unit::VARIABLE)))?;
-    let beside = std::env::current_exe().ok().map(|own| own.with_file_name("shard-executor"));
-    let holder = beside.filter(|holder| holder.is_file() && typed::variable_os(HOLDER_VARIABLE).is_none());
-    Ok([(unit::VARIABLE, options.into())].into_iter().chain(holder.map(|it| (HOLDER_VARIABLE, it.into()))).collect())
+    let mut variables = vec![(unit::VARIABLE, OsString::from(options))];
+
+    // Unless the user has chosen a holder, the packages use the one beside this program, which is of the same release.
+    if let Ok(own_program) = std::env::current_exe() {
+        let holder = own_program.with_file_name("shard-executor");
+        if holder.is_file() && typed::variable_os(HOLDER_VARIABLE).is_none() {
+            variables.push((HOLDER_VARIABLE, holder.into()));
+        }
+    }
+    Ok(variables)
 }
 
 async fn wait_while_refused(database: &ClusterValues) {
@@ -207,6 +234,7 @@ async fn wait_while_refused(database: &ClusterValues) {
     }
 }
 
+/// Starts, watches and ends the lives of one application.
 struct Supervisor {
     command: Vec<OsString>,
     variables: Variables,
@@ -222,49 +250,68 @@ struct Supervisor {
 }
 
 impl Supervisor {
-    /// A worker has no `link`.
-    async fn run_beside(
+    /// Runs the application, and meanwhile serves the sockets to which its executor connects. A worker has no `link`.
+    async fn run_with_sockets(
         self,
         link: Option<Link>,
         announcements: Announcements,
         orders: watch::Sender<Order>,
     ) -> Result<(), Failure> {
         let Some(link) = link else { return self.run().await };
-        let (refusal, status) = (SetOnce::new(), self.status.clone());
+
+        // If the link refuses the application as another service, the application is stopped, and the refusal is the result.
+        let refusal = SetOnce::new();
         let refuse = |failure| {
             refusal.set(failure).ok();
             orders.send_replace(Order::Stop);
         };
+
+        let status = self.status.clone();
         tokio::select! {
-            end = self.run() => end.and(refusal.get().cloned().map_or(Ok(()), Err)),
+            end = self.run() => match refusal.get().cloned() {
+                Some(failure) if end.is_ok() => Err(failure),
+                Some(_) | None => end,
+            },
             never = link.serve(refuse) => match never {},
             never = announcements.serve() => match never {},
             never = explain_waits(status) => match never {},
         }
     }
 
+    /// Runs one life after the other, until the order is to stop.
     async fn run(self) -> Result<(), Failure> {
         if self.runs_once {
-            return self.run_once().await.map(drop);
+            self.run_one_life().await?;
+            return Ok(());
         }
+
         let mut failures = 0;
-        while self.order(|order| order != Order::Kill).await == Order::Run {
+        while self.wait_for_order(|order| order != Order::Kill).await == Order::Run {
             let began = Instant::now();
-            if self.run_once().await? {
-                failures = if began.elapsed() >= STABLE_AFTER { 0 } else { failures };
-                let pause = doubled(FIRST_PAUSE, failures, LONGEST_PAUSE);
-                failures = failures.saturating_add(1);
-                tracing::info!(?pause, "the application is started again");
-                tokio::select! {
-                    () = self.wait_for_restart(pause, failures) => {}
-                    _ = self.order(|order| order != Order::Run) => {}
-                }
+            let has_crashed = self.run_one_life().await?;
+            if !has_crashed {
+                continue;
+            }
+
+            if began.elapsed() >= STABLE_AFTER {
+                failures = 0;
+            }
+            let pause = doubled(FIRST_PAUSE, failures, LONGEST_PAUSE);
+            failures = failures.saturating_add(1);
+
+            tracing::info!(?pause, "the application is started again");
+            tokio::select! {
+                () = self.wait_for_restart(pause, failures) => {}
+                _ = self.wait_for_order(|order| order != Order::Run) => {}
             }
         }
         Ok(())
     }
 
-    /// Each new process logs in at once, because it knows of no earlier refusal. The unit's own logins are paced.
+    /// Waits for `pause`, and after repeated failures also while the database refuses the password.
+    ///
+    /// Each new process would try the refused password at once, because it knows of no earlier refusal. So the unit tries
+    /// the password instead, since its own logins are paced.
     async fn wait_for_restart(&self, pause: Duration, failures: u32) {
         let pause = sleep(pause);
         if let Some(database) = &self.database
@@ -280,58 +327,79 @@ impl Supervisor {
         pause.await;
     }
 
-    async fn order(&self, wanted: impl Fn(Order) -> bool) -> Order {
+    async fn wait_for_order(&self, wanted: impl Fn(Order) -> bool) -> Order {
         self.orders.clone().wait_for(|order| wanted(*order)).await.map_or(Order::Stop, |order| *order)
     }
 
-    /// Returns whether the child has ended by itself, or was hung.
-    async fn run_once(&self) -> Result<bool, Failure> {
+    /// Starts the child, and waits until all its processes are gone. Returns whether it ended by itself or was killed as hung.
+    async fn run_one_life(&self) -> Result<bool, Failure> {
         let child = self.children.spawn(&self.command, &self.variables.for_next_start()?);
         let child =
             child.map_err(|error| Failure::new(Exit::Failed, format!("cannot start the application: {error}")))?;
-        let (pid, processes) = (child.pid.as_raw_pid(), Recipients { child, status: self.status.subscribe() });
+        let pid = child.pid.as_raw_pid();
+        let processes = Recipients { child, status: self.status.subscribe() };
         tracing::info!(pid, "the application is started");
-        self.status.send_modify(|it| {
-            (it.is_running, it.is_silent, it.heartbeat) = (true, false, None);
-            (it.has_announced, it.has_listened, it.is_aside) = (false, false, false);
+
+        self.status.send_modify(|status| {
+            status.is_running = true;
+            status.is_silent = false;
+            status.heartbeat = None;
+            status.has_announced = false;
+            status.has_listened = false;
+            status.is_aside = false;
         });
-        let life = async {
-            let (order, exit) = tokio::select! {
-                exit = processes.child.exited() => (Order::Stop, Some(exit)),
-                () = self.refuses_to_step_aside() => (Order::Stop, None),
-                order = self.order(|order| order != Order::Run) => (order, None),
-                never = self.kill_when_hung(&processes) => match never {},
-            };
-            self.status.send_modify(|status| (status.is_running, status.last_exit) = (false, exit));
-            exit.inspect(|exit| match self.runs_once && exit.success() {
-                true => tracing::info!(pid, "the application is done"),
-                false => tracing::error!(pid, %exit, "the application has ended"),
-            });
-            self.end(&processes, order).await;
-            if self.runs_once {
-                self.status.send_modify(|status| status.last_exit = processes.child.exit_status());
-            }
-            exit.is_some()
-        };
+
         let keep_fresh = OptionFuture::from(self.variables.identity_folder.as_ref().map(UnitFolder::keep_fresh));
         tokio::select! {
-            has_crashed = life => Ok(has_crashed),
+            has_crashed = self.watch_until_ended(&processes) => Ok(has_crashed),
             Some(never) = keep_fresh => match never {},
             never = self.children.on_user_signal(|signal| processes.pass_on(signal)) => match never {},
         }
     }
 
-    /// An executor of 0.1.4 gives up its shards only by leaving.
+    /// Waits until the child exits or has to end, and then ends what is left. Returns whether the child had exited first.
+    async fn watch_until_ended(&self, processes: &Recipients) -> bool {
+        let (order, exit) = tokio::select! {
+            exit = processes.child.exited() => (Order::Stop, Some(exit)),
+            () = self.refuses_to_step_aside() => (Order::Stop, None),
+            order = self.wait_for_order(|order| order != Order::Run) => (order, None),
+            never = self.kill_when_hung(processes) => match never {},
+        };
+        self.status.send_modify(|status| {
+            status.is_running = false;
+            status.last_exit = exit;
+        });
+
+        if let Some(exit) = exit {
+            let pid = processes.child.pid.as_raw_pid();
+            if self.runs_once && exit.success() {
+                tracing::info!(pid, "the application is done");
+            } else {
+                tracing::error!(pid, %exit, "the application has ended");
+            }
+        }
+
+        self.end(processes, order).await;
+        if self.runs_once {
+            self.status.send_modify(|status| status.last_exit = processes.child.exit_status());
+        }
+        exit.is_some()
+    }
+
+    /// Waits until an executor that takes no orders has to step aside. One of 0.1.4 gives up its shards only by leaving.
     async fn refuses_to_step_aside(&self) {
         let refuses = |status: &Status| status.is_aside && status.report.as_ref().is_some_and(|it| !it.takes_orders);
         self.status.subscribe().wait_for(refuses).await.expect("the sender lives in `self`");
         tracing::warn!("the application is restarted, so that it gives up its shards");
     }
 
+    /// Watches the application's heartbeats, and kills it when it hangs.
+    ///
     /// SIGKILL lets nothing end in order, so the work and the loads that were running count as crashed.
     async fn kill_when_hung(&self, processes: &Recipients) -> Infallible {
         let Some(mut watchdog) = self.hung_after.map(Watchdog::new) else { return std::future::pending().await };
-        let (pid, mut verdict) = (processes.child.pid.as_raw_pid(), Verdict::Fine);
+
+        let mut verdict = Verdict::Fine;
         while verdict != Verdict::Kill {
             let began = Instant::now();
             sleep(watchdog::STEP).await;
@@ -339,25 +407,38 @@ impl Supervisor {
                 watchdog.note_listening();
             }
             verdict = watchdog.step(began.elapsed(), self.status.borrow().heartbeat);
+
             let is_silent = verdict != Verdict::Fine;
-            self.status.send_if_modified(|status| std::mem::replace(&mut status.is_silent, is_silent) != is_silent);
+            self.status.send_if_modified(|status| {
+                let has_changed = status.is_silent != is_silent;
+                status.is_silent = is_silent;
+                has_changed
+            });
         }
+
+        let pid = processes.child.pid.as_raw_pid();
         tracing::error!(pid, silent = ?watchdog.silence, "the application is hung, and is killed; see --hung-after");
         processes.signal_all(Signal::KILL);
         std::future::pending().await
     }
 
-    /// The holder of a Python or Node.js application is in no group of ours, and hands the shards over after a crash.
+    /// Signals the application's processes, and waits for them. Those that outlast the wait are killed when they are dropped.
+    ///
+    /// No signal reaches the holder of a Python or Node.js application, which is in another process group. So the holder can
+    /// hand the shards over after a crash.
     async fn end(&self, processes: &Recipients, order: Order) {
-        let left = async {
-            match (order == Order::Kill, self.signals_group) {
-                (true, _) => processes.signal_all(Signal::KILL),
-                (false, true) => processes.signal_all(Signal::TERM),
-                (false, false) => processes.terminate().await,
+        let all_gone = async {
+            if order == Order::Kill {
+                processes.signal_all(Signal::KILL);
+            } else if self.signals_group {
+                processes.signal_all(Signal::TERM);
+            } else {
+                processes.terminate().await;
             }
             processes.gone().await;
         };
-        if timeout(self.times.kill, left).await.is_err() {
+
+        if timeout(self.times.kill, all_gone).await.is_err() {
             tracing::warn!(
                 waited = ?self.times.kill,
                 "the application has not ended, and is killed; shorten its drain and grace, or raise --stop-within"
@@ -366,15 +447,18 @@ impl Supervisor {
     }
 }
 
-/// Notes when the application turns ready, and logs why it is not if that lasts.
+/// Records each time that the application turns ready. While it stays unready for long, this logs the reason.
 async fn explain_waits(sender: watch::Sender<Status>) -> Infallible {
     let mut status = sender.subscribe();
     loop {
         let mut patience = EXPLAIN_AFTER;
         while timeout(patience, status.wait_for(|status| status.not_ready().is_none())).await.is_err() {
-            status.borrow().not_ready().inspect(|why| tracing::warn!("not ready: {why}"));
+            if let Some(why) = status.borrow().not_ready() {
+                tracing::warn!("not ready: {why}");
+            }
             patience = REPEAT_EVERY;
         }
+
         tracing::info!("the application is ready");
         sender.send_modify(|status| status.was_ready = true);
         status.wait_for(|status| status.is_running && status.not_ready().is_some()).await.ok();

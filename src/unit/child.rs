@@ -1,7 +1,8 @@
-//! Starts, signals and reaps child processes, also as process 1 of a container (U4).
+//! Starts, signals and reaps child processes. That includes orphans, because a unit may be process 1 of a container.
 //!
-//! A child begins as `shard-manager exec-child`, which takes back what this process has changed, opens a session, and
-//! becomes the command. In a session of its own, it reads a terminal but gets no Ctrl-C from it.
+//! A child begins as `shard-manager exec-child`. That restores the umask and the limit of open files that the unit was
+//! started with, opens a new session, and replaces itself by the user's command. In a session of its own, the command can
+//! read a terminal but gets no Ctrl-C from it.
 
 use super::processes::Processes;
 use crate::cli::{Exit, Failure};
@@ -23,12 +24,13 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::{SetOnce, broadcast};
 use tokio::time::{Instant, sleep};
 
-/// How often processes that should end are looked for.
+/// How often a wait for processes checks whether they have ended.
 pub(super) const POLL: Duration = Duration::from_millis(50);
-/// How long an orphan has between SIGTERM and SIGKILL, and how often SIGKILL is sent to what that orphans in turn.
+/// How long an orphan has between SIGTERM and SIGKILL.
 const ORPHAN_GRACE: Duration = Duration::from_secs(2);
+/// The most rounds of SIGKILL. Killing an orphan makes orphans of its children, which the next round finds.
 const MAX_KILLS: usize = 8;
-/// SIGUSR1 and SIGUSR2 that may wait to be passed on.
+/// The most SIGUSR1 and SIGUSR2 signals that may wait to be passed on.
 const MAX_SIGNALS: usize = 16;
 
 /// What this process was started with and has changed since, and a command that gets it back.
@@ -53,7 +55,7 @@ impl Inherited {
         options.chain(["--".to_owned()]).map(OsString::from).chain(self.command).collect()
     }
 
-    /// `exec-child`. It returns only if it fails.
+    /// Carries out `exec-child`: opens a session, and becomes the command. It returns only if it fails.
     pub(crate) fn become_child(self) -> Failure {
         match process::setsid().map_err(io::Error::from).and_then(|_| Platform::current().end_with_parent()) {
             Ok(()) => self.exec([]),
@@ -63,7 +65,10 @@ impl Inherited {
 
     /// Replaces this process by the command. It returns only if it fails.
     pub(crate) fn exec(self, variables: impl IntoIterator<Item = (&'static str, OsString)>) -> Failure {
-        self.umask.map(|mask| process::umask(Mode::from_bits_truncate(mask)));
+        if let Some(mask) = self.umask {
+            process::umask(Mode::from_bits_truncate(mask));
+        }
+
         let limit = process::getrlimit(Resource::Nofile);
         let lowered = Rlimit { current: self.open_files.or(limit.current), ..limit };
         let error = match process::setrlimit(Resource::Nofile, lowered) {
@@ -74,17 +79,20 @@ impl Inherited {
     }
 }
 
-/// Refuses a program that a restart would not find either.
+/// Fails if `program` is not an executable file. No restart would mend that, so the unit refuses to start.
 pub(crate) fn find_program(program: &OsStr) -> Result<(), Failure> {
-    let runs = |path: &Path| path.is_file() && rustix::fs::access(path, Access::EXEC_OK).is_ok();
-    let (is_found, place) = match std::env::var_os("PATH") {
-        _ if program.as_encoded_bytes().contains(&b'/') => (runs(program.as_ref()), "there"),
-        Some(path) => (std::env::split_paths(&path).any(|folder| runs(&folder.join(program))), "on PATH"),
-        None => (true, ""),
+    let is_executable = |path: &Path| path.is_file() && rustix::fs::access(path, Access::EXEC_OK).is_ok();
+    let not_found = |place: &str| {
+        Failure::new(Exit::Usage, format!("cannot run {}: no executable file is {place}", program.display()))
     };
-    let absent =
-        || Failure::new(Exit::Usage, format!("cannot run {}: no executable file is {place}", program.display()));
-    is_found.then_some(()).ok_or_else(absent)
+
+    if program.as_encoded_bytes().contains(&b'/') {
+        return if is_executable(program.as_ref()) { Ok(()) } else { Err(not_found("there")) };
+    }
+
+    let Some(path) = std::env::var_os("PATH") else { return Ok(()) };
+    let is_on_path = std::env::split_paths(&path).any(|folder| is_executable(&folder.join(program)));
+    if is_on_path { Ok(()) } else { Err(not_found("on PATH")) }
 }
 
 /// A child, and the process group that it leads.
@@ -108,7 +116,7 @@ impl Child {
     }
 
     pub fn signal_group(&self, signal: Signal) {
-        // It has no group just after its start.
+        // Just after its start, the child does not lead a group yet.
         if process::kill_process_group(self.pid, signal).is_err() && self.is_running() {
             send(self.pid, signal);
         }
@@ -125,18 +133,22 @@ impl Child {
 
 /// Signals one process, unless it has just ended.
 pub(super) fn send(pid: Pid, signal: Signal) {
-    if let Some(error) = process::kill_process(pid, signal).err().filter(|error| *error != Errno::SRCH) {
+    if let Err(error) = process::kill_process(pid, signal)
+        && error != Errno::SRCH
+    {
         tracing::warn!(pid = pid.as_raw_pid(), %error, "the application cannot be signalled");
     }
 }
 
-/// All children of this process, which must start none in another way. It lives on the main thread, because a child is told
-/// when the thread that started it ends.
+/// All children of this process. It reaps every child, so the process must start none in another way.
+///
+/// It lives on the main thread, because a child gets SIGTERM when the thread that started it ends.
 #[derive(Clone)]
 pub(crate) struct Children {
     running: Rc<RefCell<HashMap<Pid, Child>>>,
     user_signals: broadcast::Sender<Signal>,
-    /// The sessions of this process and of the children that it had at its start, such as a script's database proxy.
+    /// The sessions of this process and of the children that it had at its start, such as a database proxy that a
+    /// script has started. Processes in these sessions are not the application's, so a stop leaves them alone.
     foreign_sessions: Rc<[Option<Pid>]>,
 }
 
@@ -145,25 +157,30 @@ impl Children {
     pub(crate) fn watch() -> Result<Self, Failure> {
         let failed = |error| Failure::new(Exit::Failed, format!("cannot watch child processes: {error}"));
         Platform::current().adopt_orphans().map_err(failed)?;
-        let [ended, first, second] = [SignalKind::child(), SignalKind::user_defined1(), SignalKind::user_defined2()];
-        let [ended, first, second] = [ended, first, second].map(|kind| signal(kind).map_err(failed));
-        let (mut ended, mut first, mut second) = (ended?, first?, second?);
-        let (all, pid) = (Processes::list(), process::getpid());
-        let foreign_sessions = all.children(pid).chain(all.find(pid)).map(|it| it.session).collect();
+        let mut child_ended = signal(SignalKind::child()).map_err(failed)?;
+        let mut usr1 = signal(SignalKind::user_defined1()).map_err(failed)?;
+        let mut usr2 = signal(SignalKind::user_defined2()).map_err(failed)?;
+
+        let all = Processes::list();
+        let own_pid = process::getpid();
+        let foreign_sessions = all.children(own_pid).chain(all.find(own_pid)).map(|it| it.session).collect();
         let children =
             Self { running: Rc::default(), user_signals: broadcast::Sender::new(MAX_SIGNALS), foreign_sessions };
-        let own = children.clone();
+
+        let reaper = children.clone();
         tokio::task::spawn_local(async move {
             loop {
-                let passed_on = tokio::select! {
-                    Some(()) = ended.recv() => None,
-                    Some(()) = first.recv() => Some(Signal::USR1),
-                    Some(()) = second.recv() => Some(Signal::USR2),
+                let user_signal = tokio::select! {
+                    Some(()) = child_ended.recv() => None,
+                    Some(()) = usr1.recv() => Some(Signal::USR1),
+                    Some(()) = usr2.recv() => Some(Signal::USR2),
                     else => return,
                 };
-                own.reap();
-                // Nobody listens between two lives of an application.
-                passed_on.map(|signal| own.user_signals.send(signal));
+                reaper.reap();
+                if let Some(signal) = user_signal {
+                    // Between two lives of the application there is no receiver, and the signal is dropped.
+                    reaper.user_signals.send(signal).ok();
+                }
             }
         });
         Ok(children)
@@ -173,27 +190,41 @@ impl Children {
     pub(super) async fn on_user_signal(&self, pass_on: impl Fn(Signal)) -> Infallible {
         let mut signals = self.user_signals.subscribe();
         loop {
-            // Signals that come too fast are merged, as the kernel does.
-            signals.recv().await.into_iter().for_each(&pass_on);
+            // An error means that signals came too fast and some were lost. The kernel merges signals too.
+            if let Ok(signal) = signals.recv().await {
+                pass_on(signal);
+            }
         }
     }
 
-    /// Ends what the stopped applications have left outside their groups. SIGKILL comes by `deadline`.
+    /// Ends the processes that the stopped applications have left outside their groups. SIGKILL comes by `deadline`.
     pub(crate) async fn end_orphans(&self, deadline: Instant) {
-        let orphans = || {
-            let all = Processes::list();
-            let own = all.children(process::getpid()).filter(|it| !self.foreign_sessions.contains(&it.session));
-            Vec::from_iter(own.map(|it| it.pid))
-        };
-        orphans().into_iter().for_each(|pid| send(pid, Signal::TERM));
+        for pid in self.orphans() {
+            send(pid, Signal::TERM);
+        }
+
         let deadline = deadline.min(Instant::now() + ORPHAN_GRACE);
-        while !orphans().is_empty() && Instant::now() < deadline {
+        while !self.orphans().is_empty() && Instant::now() < deadline {
             sleep(POLL).await;
         }
-        for left in std::iter::repeat_with(orphans).take(MAX_KILLS).take_while(|left| !left.is_empty()) {
-            left.into_iter().for_each(|pid| send(pid, Signal::KILL));
+
+        for _ in 0..MAX_KILLS {
+            let orphans = self.orphans();
+            if orphans.is_empty() {
+                return;
+            }
+            for pid in orphans {
+                send(pid, Signal::KILL);
+            }
             sleep(POLL).await;
         }
+    }
+
+    /// The children of this process that stem from an application. Once the applications have stopped, all are orphans.
+    fn orphans(&self) -> Vec<Pid> {
+        let all = Processes::list();
+        let own = all.children(process::getpid()).filter(|it| !self.foreign_sessions.contains(&it.session));
+        Vec::from_iter(own.map(|it| it.pid))
     }
 
     fn reap(&self) {
@@ -210,6 +241,7 @@ impl Children {
         let mut launcher = Command::new(Platform::current().own_program()?);
         launcher.arg0("shard-manager").arg("exec-child").args(Inherited::by(command.to_vec()).arguments());
         let pid = Pid::from_child(&launcher.envs(variables.iter().cloned()).spawn()?);
+
         let child = Child { pid, exit: Rc::default() };
         self.running.borrow_mut().insert(pid, child.clone());
         Ok(child)

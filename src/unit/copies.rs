@@ -1,4 +1,6 @@
-//! The copies of an application that one unit runs.
+//! Treats the copies of an application as one: starts and stops them together, and combines their statuses.
+//!
+//! A *copy* is one process of the application. A unit may run several, such as one for each core.
 
 use super::{Application, Children, Launch, Status};
 use crate::cli::Failure;
@@ -11,7 +13,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use tokio::sync::watch;
 
-/// Each is restarted alone. A unit without an application has none.
+/// A unit's copies, each of which is restarted on its own. A unit without an application has none.
 #[derive(Default)]
 pub(crate) struct Copies(Vec<Application>);
 
@@ -28,20 +30,21 @@ impl Copies {
         self.0.iter().map(|copy| copy.metrics_socket.clone()).collect()
     }
 
-    /// Fails as soon as one cannot go on.
+    /// Waits until all copies have stopped for good. Fails as soon as one of them cannot go on.
     pub(crate) async fn ended(&self) -> Result<(), Failure> {
         try_join_all(self.0.iter().map(Application::ended)).await.map(drop)
     }
 
-    /// Stops all at once, so that none takes the shards of another.
+    /// Stops all copies at once, so that none takes the shards of another.
     pub(crate) async fn stop(&self) {
         join_all(self.0.iter().map(Application::stop)).await;
     }
 }
 
-/// How they are doing.
+/// The current status of each copy.
 pub(crate) struct Statuses {
     all: Vec<watch::Receiver<Status>>,
+    /// Counts the calls of [`Self::next_serving`].
     turns: AtomicUsize,
     /// The index of the copy that [`Self::same_serving`] has chosen.
     chosen: AtomicUsize,
@@ -53,22 +56,29 @@ impl Statuses {
         Self { all, turns: AtomicUsize::new(0), chosen: AtomicUsize::new(0) }
     }
 
-    /// U13: the unit is ready while one copy is, once each has been.
+    /// Why the application is not ready, if it is not.
+    ///
+    /// Every copy must have been ready once. After that, one ready copy is enough (U13).
     pub(crate) fn not_ready(&self) -> Option<String> {
         let is_one_ready = self.any(|status| status.not_ready().is_none());
-        self.all.iter().zip(1_usize..).find_map(|(status, number)| {
+        for (status, number) in self.all.iter().zip(1_usize..) {
             let status = status.borrow();
-            let why = status.not_ready().filter(|_| !(is_one_ready && status.was_ready))?;
-            Some(if self.all.len() > 1 { format!("copy {number}: {why}") } else { why })
-        })
+            if is_one_ready && status.was_ready {
+                continue;
+            }
+            if let Some(why) = status.not_ready() {
+                return Some(if self.all.len() > 1 { format!("copy {number}: {why}") } else { why });
+            }
+        }
+        None
     }
 
-    /// Of copies that have run once and are stopped: the first exit code other than 0, as a shell gives it.
+    /// The exit code for `--once`, after the copies have stopped: the first one other than 0, as a shell would give it.
     pub(crate) fn exit_code(&self) -> i32 {
         const BY_SIGNAL: i32 = 128;
         let code = |status: &watch::Receiver<Status>| {
             let exit = status.borrow().last_exit;
-            // Without a status, it has outlasted the stop.
+            // A copy without an exit status has outlasted the stop, and was killed.
             let signal = exit.and_then(|it| it.signal()).unwrap_or(Signal::KILL.as_raw());
             exit.and_then(|it| it.code()).unwrap_or(BY_SIGNAL + signal)
         };
@@ -84,7 +94,7 @@ impl Statuses {
         self.all.iter().any(|status| holds(&status.borrow()))
     }
 
-    /// The executor for the next request without a key. Those that serve take turns.
+    /// The executor for the next request without a key. The copies that serve take turns.
     pub(crate) fn next_serving(&self) -> Option<Owner> {
         let serving = || self.all.iter().filter(|status| status.borrow().serves());
         let turn = self.turns.fetch_add(1, Ordering::Relaxed).checked_rem(serving().count())?;

@@ -1,4 +1,9 @@
-//! Learns which processes of an application join, and notices a server that forks its own workers.
+//! Learns which processes of an application join the cluster, and notices a server that forks its own workers.
+//!
+//! The process that joins need not be the unit's child, but the unit must know it to signal it. So a process that begins to
+//! join sends an *announcement* with its id to a Unix socket. It keeps that connection open until it has failed or left.
+//!
+//! Here a *worker* is a process that a server such as gunicorn forks. Workers share one port, so only one of them can join.
 
 use super::Status;
 use super::child::POLL;
@@ -8,7 +13,7 @@ use crate::cli::Failure;
 use futures::StreamExt;
 use leasehold_model::unit::{Announcement, announcement_socket};
 use leasehold_rpc::platform::Platform;
-use rustix::process::test_kill_process;
+use rustix::process::{Pid, test_kill_process};
 use std::convert::Infallible;
 use std::io;
 use std::path::Path;
@@ -18,14 +23,15 @@ use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
-/// Announcements that are followed at a time, and the bytes of each.
+/// The most announcements that are open at a time.
 const MAX_OPEN: usize = 256;
+/// The most bytes that are read from one announcement.
 const MAX_BYTES: u64 = 4096;
 /// How much later than the first worker of a server a second one may begin to join.
 const SIBLING_PATIENCE: Duration = Duration::from_secs(5);
-/// A second worker that ends for its refusal is reaped well within this time.
+/// If a second worker ends because it is refused, its server reaps it well within this time.
 const REAPED_WITHIN: Duration = Duration::from_secs(40);
-/// A server that ends for a refused worker has begun to by then.
+/// If a server ends because it has lost a worker, it begins to within this time after reaping the worker.
 const CRASHES_WITHIN: Duration = Duration::from_secs(5);
 const FORKS: &str = "the application forks its own workers, and only one of them can join; let it run one worker, and \
     set --copies to use more cores";
@@ -53,24 +59,38 @@ impl Announcements {
         unreachable!("a listener has no last connection")
     }
 
+    /// Records one announcement in the status, and follows it until its connection has closed and its process has ended.
     async fn hear(&self, stream: UnixStream) -> io::Result<()> {
-        let (peer, mut lines) = (stream.peer_cred()?.pid(), BufReader::new(stream.take(MAX_BYTES)).lines());
+        let peer = stream.peer_cred()?.pid();
+        let mut lines = BufReader::new(stream.take(MAX_BYTES)).lines();
         let Some(line) = lines.next_line().await? else { return Ok(()) };
         let Announcement { application, sender } = serde_json::from_str(&line)?;
-        // An id of another PID namespace would name a stranger here.
-        let Some(pid) = pid_of(application).filter(|_| peer == Some(sender.cast_signed())) else { return Ok(()) };
+
+        // If the kernel knows the sender by another id, it is in another PID namespace. Its ids name other processes here.
+        if peer != Some(sender.cast_signed()) {
+            return Ok(());
+        }
+        let Some(pid) = pid_of(application) else { return Ok(()) };
+
         let is_new = !self.status.borrow().processes.contains(&pid);
         self.status.send_modify(|status| {
-            // An application that replaces its holder is not hung, however long that takes to join.
-            status.heartbeat.take_if(|_| !status.is_connected);
+            // An application that replaces its holder is not hung, however long the new holder takes to join.
+            if !status.is_connected {
+                status.heartbeat = None;
+            }
             status.has_announced = true;
-            status.processes.extend(is_new.then_some(pid));
+            if is_new {
+                status.processes.push(pid);
+            }
             status.joining.push(pid);
         });
+
         let closed = async {
             while let Ok(Some(_)) = lines.next_line().await {}
-            self.status.send_modify(|Status { joining, .. }| {
-                joining.iter().position(|it| *it == pid).map(|at| joining.swap_remove(at));
+            self.status.send_modify(|status| {
+                if let Some(index) = status.joining.iter().position(|it| *it == pid) {
+                    status.joining.swap_remove(index);
+                }
             });
         };
         let ended = async {
@@ -84,27 +104,35 @@ impl Announcements {
     }
 }
 
-/// U13: delays an admission until a server has outlived the refusal of its second worker, if it has one.
+/// The live processes that have an open announcement.
+fn joining_processes(status: &Status) -> Vec<Pid> {
+    status.processes.iter().copied().filter(|pid| status.joining.contains(pid)).collect()
+}
+
+/// Delays the admission of a server's first worker until the server has survived the refusal of its second (U13).
 ///
-/// With `is_patient`, a process that looks like a second worker gets time to begin joining.
-pub(super) async fn outlast_other_workers(status: &watch::Sender<Status>, is_patient: bool) {
-    let joining = |it: &Status| Vec::from_iter(it.processes.iter().copied().filter(|pid| it.joining.contains(pid)));
+/// Some servers exit when a worker fails, and such a server should get no shards. With `waits_for_sibling`, a process that
+/// looks like a second worker gets time to begin joining.
+pub(super) async fn outlast_other_workers(status: &watch::Sender<Status>, waits_for_sibling: bool) {
     let mut changes = status.subscribe();
-    let first = joining(&status.borrow()).pop().filter(|_| is_patient);
-    if first.is_some_and(|pid| Processes::list().has_sibling(pid)) {
-        timeout(SIBLING_PATIENCE, changes.wait_for(|status| joining(status).len() > 1)).await.ok();
+    let worker = joining_processes(&status.borrow()).pop();
+    if waits_for_sibling && worker.is_some_and(|pid| Processes::list().has_sibling(pid)) {
+        timeout(SIBLING_PATIENCE, changes.wait_for(|status| joining_processes(status).len() > 1)).await.ok();
     }
-    let workers = joining(&status.borrow());
-    if workers.len() > 1 {
-        tracing::error!("{FORKS}");
-        status.send_modify(|status| status.obstacle = Some(FORKS.to_owned()));
-        // A server has noticed a worker's end only when it reaps it. uvicorn may first wait seconds for a health check.
-        let reaped = async {
-            while workers.iter().all(|pid| test_kill_process(*pid).is_ok()) {
-                sleep(POLL).await;
-            }
-        };
-        timeout(REAPED_WITHIN, reaped).await.ok();
-        sleep(CRASHES_WITHIN).await;
+
+    let workers = joining_processes(&status.borrow());
+    if workers.len() <= 1 {
+        return;
     }
+    tracing::error!("{FORKS}");
+    status.send_modify(|status| status.obstacle = Some(FORKS.to_owned()));
+
+    // A server has noticed a worker's end only when it reaps it. uvicorn may first wait seconds for a health check.
+    let one_is_reaped = async {
+        while workers.iter().all(|pid| test_kill_process(*pid).is_ok()) {
+            sleep(POLL).await;
+        }
+    };
+    timeout(REAPED_WITHIN, one_is_reaped).await.ok();
+    sleep(CRASHES_WITHIN).await;
 }

@@ -1,4 +1,8 @@
-//! The unit's end of the connection to its executor: it hears reports, admits the executor, and gives it orders.
+//! The unit's end of the Unix socket to its application's executor.
+//!
+//! An executor must take no shard that callers could not use. So it connects here first, and waits until the unit *admits*
+//! it. The executor sends *reports* of its state, one JSON line each. After the admission, the unit sends *orders* to step
+//! aside or to come back. An *obstacle* is the reason why an executor may hold no shards at present.
 
 use super::joining::outlast_other_workers;
 use super::service::Verdict;
@@ -19,16 +23,16 @@ use tokio::net::{TcpStream, UnixListener};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
-/// Bytes of one report.
+/// The most bytes of one report.
 const MAX_LINE: u64 = 256 * 1024;
 const PROBE_PAUSE: Duration = Duration::from_millis(50);
-/// A port that has been closed this long is looked for on loopback.
+/// When probes have failed for this long, the unit finds out why, and says so in the status.
 const DIAGNOSE_AFTER: Duration = Duration::from_secs(2);
 /// The pause after the database or the socket has failed.
 pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(500);
 /// How long a service that is not recognised may take to declare more kinds.
 const KINDS_PATIENCE: Duration = Duration::from_secs(2);
-/// How often the service is recorded again, since a restore may have removed it.
+/// How often the service is recorded again, since a restore of the database may have removed the record.
 const RECORD_EVERY: Duration = Duration::from_secs(10);
 
 pub(super) struct Link {
@@ -48,7 +52,9 @@ impl Link {
         Ok(Self { listener: listen(socket)?, status, dialer, service })
     }
 
-    /// Serves one executor after the other: the lock of their identity file lets only one run.
+    /// Serves one executor after the other, since the lock on their identity file lets only one run at a time.
+    ///
+    /// `refuse` is called if the application turns out to be another service.
     pub async fn serve(self, refuse: impl Fn(Failure)) -> Infallible {
         loop {
             if let Err(error) = self.serve_next(&refuse).await {
@@ -62,27 +68,39 @@ impl Link {
         let (mut stream, _) = self.listener.accept().await?;
         self.status.send_modify(|status| status.is_connected = true);
         self.note_obstacle("the application's port has not been reached yet".to_owned());
+
         let (reader, writer) = stream.split();
         let end = tokio::select! {
-            end = self.hear(reader) => end,
+            end = self.read_reports(reader) => end,
             Err(error) = self.admit(writer, refuse) => Err(error),
         };
-        self.status.send_modify(|status| (status.is_connected, status.report, status.obstacle) = (false, None, None));
+
+        self.status.send_modify(|status| {
+            status.is_connected = false;
+            status.report = None;
+            status.obstacle = None;
+        });
         end
     }
 
-    async fn hear(&self, reader: ReadHalf<'_>) -> io::Result<()> {
-        let (mut reader, mut line) = (BufReader::new(reader), String::new());
+    /// Copies each report into the status, until the executor closes the connection.
+    async fn read_reports(&self, reader: ReadHalf<'_>) -> io::Result<()> {
+        let mut reader = BufReader::new(reader);
+        let mut line = String::new();
         while (&mut reader).take(MAX_LINE).read_line(&mut line).await? > 0 {
             let report: Report = serde_json::from_str(&std::mem::take(&mut line))?;
             if report.calls_early && !self.status.borrow().report.as_ref().is_some_and(|last| last.calls_early) {
                 tracing::warn!("the application makes a call and does not listen yet: {LISTEN_FIRST}");
             }
-            self.status.send_modify(|status| (status.heartbeat, status.report) = (report.heartbeat, Some(report)));
+            self.status.send_modify(|status| {
+                status.heartbeat = report.heartbeat;
+                status.report = Some(report);
+            });
         }
         Ok(())
     }
 
+    /// The executor's latest report. This waits for the first one.
     async fn report(&self) -> Report {
         let mut status = self.status.subscribe();
         let status = status.wait_for(|status| status.report.is_some()).await.expect("the sender lives in `self`");
@@ -93,28 +111,29 @@ impl Link {
         self.status.send_modify(|status| status.obstacle = Some(obstacle));
     }
 
-    /// U4, U7: an executor that callers cannot reach, or that is another service, takes no shard.
+    /// Admits the executor once it has passed every check, and then gives it orders. It returns only if a write fails.
+    ///
+    /// An executor that callers cannot reach, or that belongs to another service, is never admitted.
     async fn admit(&self, mut writer: WriteHalf<'_>, refuse: impl Fn(Failure)) -> io::Result<Infallible> {
-        self.reach().await;
+        self.wait_until_listening().await;
         self.status.send_modify(|status| status.has_listened = true);
-        // Neither `dev` nor a restart waits for workers that may never come.
+
+        // Only a first start under `up` waits for a second worker, which may never come. `dev` and restarts do not.
         let is_rollout = self.service.is_some() && !self.status.borrow().was_ready;
         outlast_other_workers(&self.status, is_rollout).await;
-        while let Some(ServiceCheck { clearance, .. }) = &self.service
-            && let Some(why) = clearance.obstacle()
-        {
-            self.note_obstacle(why.clone());
-            clearance.changed(Some(&why)).await;
+
+        if let Some(service) = &self.service {
+            self.wait_for_clearance(&service.clearance).await;
+            if let Err(why) = self.recognise(service).await {
+                self.note_obstacle(why.clone());
+                refuse(Failure::new(Exit::BadConfiguration, why));
+                return std::future::pending().await;
+            }
         }
-        if let Some(service) = &self.service
-            && let Err(why) = self.recognise(service).await
-        {
-            self.note_obstacle(why.clone());
-            refuse(Failure::new(Exit::BadConfiguration, why));
-            return std::future::pending().await;
-        }
+
         writer.write_all(ADMITTED.as_bytes()).await?;
         self.status.send_modify(|status| status.obstacle = None);
+
         let Some(service) = &self.service else { return std::future::pending().await };
         tokio::select! {
             failure = self.give_orders(writer, &service.clearance) => failure,
@@ -122,17 +141,29 @@ impl Link {
         }
     }
 
+    /// Waits until the links between the units let this copy hold shards.
+    async fn wait_for_clearance(&self, clearance: &Clearance) {
+        while let Some(why) = clearance.obstacle() {
+            self.note_obstacle(why.clone());
+            clearance.changed(Some(&why)).await;
+        }
+    }
+
+    /// Tells the executor to step aside when it loses its clearance, and to come back when it regains it.
     async fn give_orders(&self, mut writer: WriteHalf<'_>, clearance: &Clearance) -> io::Result<Infallible> {
         let mut order = Order::default();
         loop {
             clearance.changed(order.step_aside.as_ref()).await;
             order.step_aside = clearance.obstacle();
             writer.write_all((serde_json::to_string(&order)? + "\n").as_bytes()).await?;
-            self.status
-                .send_modify(|it| (it.is_aside, it.obstacle) = (order.step_aside.is_some(), order.step_aside.clone()));
+            self.status.send_modify(|status| {
+                status.is_aside = order.step_aside.is_some();
+                status.obstacle = order.step_aside.clone();
+            });
         }
     }
 
+    /// Stores what the application says of its service, whenever that changes and every [`RECORD_EVERY`].
     async fn keep_recording(&self, service: &ServiceCheck) -> Infallible {
         let mut status = self.status.subscribe();
         loop {
@@ -145,9 +176,11 @@ impl Link {
         }
     }
 
-    async fn reach(&self) {
+    /// Probes the application's port until it answers.
+    async fn wait_until_listening(&self) {
         self.report().await;
         let began = Instant::now();
+
         loop {
             let member = self.report().await.member;
             let Err(error) = probe_service(&self.dialer, &member).await else { return };
@@ -155,29 +188,29 @@ impl Link {
                 sleep(PROBE_PAUSE).await;
                 continue;
             }
-            self.note_obstacle(if listens_on_loopback(&member).await {
-                format!(
-                    "the application listens on loopback only, and not at {}; let it listen on HOST",
-                    member.address
-                )
+
+            let address = &member.address;
+            let obstacle = if listens_on_loopback(&member).await {
+                format!("the application listens on loopback only, and not at {address}; let it listen on HOST")
             } else {
-                format!(
-                    "the application does not answer at {} ({error}); let it listen on HOST and PORT",
-                    member.address
-                )
-            });
+                format!("the application does not answer at {address} ({error}); let it listen on HOST and PORT")
+            };
+            self.note_obstacle(obstacle);
             sleep(4 * PROBE_PAUSE).await;
         }
     }
 
+    /// Checks that the application is the cluster's service. The error says why it is not.
     async fn recognise(&self, service: &ServiceCheck) -> Result<(), String> {
         let began = Instant::now();
         loop {
-            match (service.judge(&self.report().await.service).await, began.elapsed() >= KINDS_PATIENCE) {
-                (Ok(Verdict::Same), _) | (Ok(Verdict::SameProgram), true) => return Ok(()),
-                (Ok(Verdict::Other(why)), true) => return Err(why),
-                (Ok(Verdict::SameProgram | Verdict::Other(_)), false) => sleep(4 * PROBE_PAUSE).await,
-                (Err(error), _) => {
+            let verdict = service.judge(&self.report().await.service).await;
+            let may_declare_more_kinds = began.elapsed() < KINDS_PATIENCE;
+            match verdict {
+                Ok(Verdict::SameProgram | Verdict::Other(_)) if may_declare_more_kinds => sleep(4 * PROBE_PAUSE).await,
+                Ok(Verdict::Same | Verdict::SameProgram) => return Ok(()),
+                Ok(Verdict::Other(why)) => return Err(why),
+                Err(error) => {
                     self.note_obstacle(format!("the application's service cannot be checked: {error}"));
                     sleep(RETRY_PAUSE).await;
                 }
@@ -193,13 +226,19 @@ pub(super) fn listen(socket: &Path) -> Result<UnixListener, Failure> {
     })
 }
 
-/// U3: the usual reason why a port is not reached.
+/// Whether the application listens on loopback instead of its address. That is the usual reason why a probe fails.
 async fn listens_on_loopback(member: &Owner) -> bool {
     let (host, port) = member.address.as_str().rsplit_once(':').expect("an address has a port");
-    let is_meant = host.trim_matches(['[', ']']).parse().is_ok_and(|ip: IpAddr| ip.is_loopback());
-    let Some(port) = port.parse::<u16>().ok().filter(|_| !is_meant) else { return false };
+    let should_be_on_loopback = host.trim_matches(['[', ']']).parse().is_ok_and(|ip: IpAddr| ip.is_loopback());
+    if should_be_on_loopback {
+        return false;
+    }
+    let Ok(port) = port.parse::<u16>() else { return false };
+
     let connects = |ip: IpAddr| async move { TcpStream::connect((ip, port)).await.is_ok() };
-    let either = async { connects(Ipv4Addr::LOCALHOST.into()).await || connects(Ipv6Addr::LOCALHOST.into()).await };
-    let elsewhere = async { TcpStream::connect(member.address.as_str()).await.is_err() };
-    timeout(RETRY_PAUSE, async { either.await && elsewhere.await }).await.unwrap_or(false)
+    let only_on_loopback = async {
+        let on_loopback = connects(Ipv4Addr::LOCALHOST.into()).await || connects(Ipv6Addr::LOCALHOST.into()).await;
+        on_loopback && TcpStream::connect(member.address.as_str()).await.is_err()
+    };
+    timeout(RETRY_PAUSE, only_on_loopback).await.unwrap_or(false)
 }

@@ -1,5 +1,9 @@
 //! Runs the user's application beside a manager and a gateway, for `shard-manager up` and `dev`.
 //!
+//! The application is a child process, and must get shards only while it can serve them. So the unit restarts it when it
+//! ends or hangs, and its executor takes no shard until the unit *admits* it. A *life* of the application lasts from one
+//! start of the child to its end. A *copy* is one of several applications that a unit runs with the same command.
+//!
 //! ```text
 //! Application ─ starts, signals, starts again ─▶ child ─▶ its executor
 //!      ▲                                                     │ reports on a Unix socket
@@ -9,8 +13,8 @@
 //! | When | Then |
 //! | --- | --- |
 //! | the child ends | What is left of its process group is stopped, and it is started again after a pause. |
-//! | its executor joins | It takes no shard until a probe has reached it, and its service is the known one. |
-//! | a second process joins | The first is admitted only if the server outlives that one's refusal. |
+//! | its executor joins | It is admitted once a probe has reached its port, and it has proved to be the cluster's service. |
+//! | a second process joins | That process is refused. The first is admitted only if the application survives this. |
 //! | its heartbeats stop | It is not ready, and is killed after `--hung-after`. |
 //! | a link to another unit or the database is broken | Its executor is not admitted, or is told to step aside. |
 //! | it is another service | It is stopped for good. |

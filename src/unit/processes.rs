@@ -1,4 +1,6 @@
-//! The processes of this machine, as Linux shows them in `/proc`. Elsewhere there seem to be none.
+//! Lists the processes of this machine from Linux's `/proc`, so that a unit can find those of its application.
+//!
+//! On other systems the list is empty.
 
 use leasehold_rpc::platform::Platform;
 use rustix::process::{Pid, Signal, getpid};
@@ -6,8 +8,10 @@ use std::fs;
 
 /// The kernel's flag `PF_FORKNOEXEC`.
 const FORKED_WITHOUT_EXEC: u32 = 0x40;
+/// The index of `sigcatch` among the fields that follow the name in `/proc/PID/stat`.
+const SIGCATCH_FIELD: usize = 31;
 
-/// One that has not ended. An id is `None` if it belongs to another PID namespace.
+/// A process that has not ended. An id is `None` if it belongs to another PID namespace.
 pub(super) struct Process {
     pub pid: Pid,
     pub parent: Option<Pid>,
@@ -21,14 +25,33 @@ pub(super) struct Process {
 }
 
 impl Process {
+    /// Parses `/proc/PID/stat`, which reads `PID (NAME) STATE PARENT …`. Returns `None` for a zombie.
     fn parse(stat: &str) -> Option<Self> {
-        let ((pid, name), fields) = stat.rsplit_once(") ").and_then(|(it, rest)| Some((it.split_once(" (")?, rest)))?;
+        // The name may itself contain spaces and parentheses.
+        let (pid_and_name, fields) = stat.rsplit_once(") ")?;
+        let (pid, name) = pid_and_name.split_once(" (")?;
         let fields = Vec::from_iter(fields.split(' '));
         let [state, parent, group, session, _, _, flags, ..] = fields[..] else { return None };
-        let [pid, parent, group, session] = [pid, parent, group, session].map(|id| pid_of(id.parse().ok()?));
-        let handlers = fields.get(31)?.parse().ok()?;
-        let is_fork = flags.parse::<u32>().ok()? & FORKED_WITHOUT_EXEC != 0;
-        (state != "Z").then_some(Self { pid: pid?, parent, group, session, name: name.to_owned(), is_fork, handlers })
+        if state == "Z" {
+            return None;
+        }
+
+        let parse_id = |id: &str| pid_of(id.parse().ok()?);
+        Some(Self {
+            pid: parse_id(pid)?,
+            parent: parse_id(parent),
+            group: parse_id(group),
+            session: parse_id(session),
+            name: name.to_owned(),
+            is_fork: flags.parse::<u32>().ok()? & FORKED_WITHOUT_EXEC != 0,
+            handlers: fields.get(SIGCATCH_FIELD)?.parse().ok()?,
+        })
+    }
+
+    /// Reads the process `id`, which is a number or `self`.
+    fn read(id: &str) -> Option<Self> {
+        let stat = fs::read(format!("/proc/{id}/stat")).ok()?;
+        Self::parse(&String::from_utf8_lossy(&stat))
     }
 
     pub const fn handles(&self, signal: Signal) -> bool {
@@ -40,19 +63,19 @@ pub(super) fn pid_of(number: u32) -> Option<Pid> {
     Pid::from_raw(number.try_into().ok()?)
 }
 
-/// All at one moment.
+/// A snapshot of all processes.
 pub(super) struct Processes(Vec<Process>);
 
 impl Processes {
     pub fn list() -> Self {
-        let read = |id: &str| Process::parse(&String::from_utf8_lossy(&fs::read(format!("/proc/{id}/stat")).ok()?));
-        // The `/proc` of another PID namespace has other ids.
-        if Platform::current() == Platform::Portable || read("self").is_none_or(|own| own.pid != getpid()) {
+        // A `/proc` that belongs to another PID namespace is useless, because its ids are not ours.
+        if Platform::current() == Platform::Portable || Process::read("self").is_none_or(|own| own.pid != getpid()) {
             return Self(Vec::new());
         }
+
         let names =
             fs::read_dir("/proc").into_iter().flatten().filter_map(|it| it.ok()?.file_name().into_string().ok());
-        Self(names.filter(|name| name.parse::<u32>().is_ok()).filter_map(|id| read(&id)).collect())
+        Self(names.filter(|name| name.parse::<u32>().is_ok()).filter_map(|id| Process::read(&id)).collect())
     }
 
     pub fn find(&self, pid: Pid) -> Option<&Process> {
@@ -63,7 +86,7 @@ impl Processes {
         self.0.iter().filter(move |it| it.parent == Some(parent))
     }
 
-    /// Whether its parent, unless that is this process, has another child of the same name.
+    /// Whether the parent of `pid` has another child of the same name. The unit's own children do not count as siblings.
     pub fn has_sibling(&self, pid: Pid) -> bool {
         let Some(Process { parent: Some(parent), name, .. }) = self.find(pid) else { return false };
         *parent != getpid() && self.children(*parent).any(|it| it.pid != pid && it.name == *name)

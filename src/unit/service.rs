@@ -1,4 +1,8 @@
-//! U7: keeps another service out of a cluster, since any executor can get any shard.
+//! Keeps another service out of a cluster (U7).
+//!
+//! Any executor can get any shard. So if two services had the same cluster name, each would get keys of the other. The
+//! database therefore records what the admitted applications say of themselves: their service's name, their kinds of
+//! object and their program. A new application is compared with that record.
 
 use super::Clearance;
 use leasehold_model::ClusterName;
@@ -27,8 +31,9 @@ struct Known {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Verdict {
     Same,
-    /// Only its program's name says so, and it may yet declare kinds that say otherwise.
+    /// Only the program's name matches. The application may yet declare kinds that show it to be another service.
     SameProgram,
+    /// The application is another service. The text tells the operator what to do.
     Other(String),
 }
 
@@ -40,34 +45,38 @@ impl Known {
         self
     }
 
+    /// Compares by the service's name if both sides have one, or else by a shared kind, or else by the program.
     fn judge(&self, service: &Service, cluster: &ClusterName) -> Verdict {
         let is_same = match &service.name {
             Some(name) if !self.names.is_empty() => self.names.contains(name),
-            // A first kind has none to be compared with, so the program decides.
             _ if !service.kinds.is_empty() && !self.kinds.is_empty() => !self.kinds.is_disjoint(&service.kinds),
             _ => self.names.is_empty() && service.program.as_ref().is_some_and(|it| self.programs.contains(it)),
         };
-        let is_named = service.name.is_some() && !self.names.is_empty();
-        match is_same {
-            true if is_named || !service.kinds.is_empty() || self.kinds.is_empty() => Verdict::Same,
-            true => Verdict::SameProgram,
-            false => Verdict::Other(format!(
+        if !is_same {
+            return Verdict::Other(format!(
                 "--name {cluster} is in use by another service ({}), and this application is ({}). Give it a --name of its \
                  own. If it is meant to replace that service, start it with --allow-service-change",
                 self.describe(),
                 Self::default().with(service).describe(),
-            )),
+            ));
         }
+
+        let matches_by_name = service.name.is_some() && !self.names.is_empty();
+        let lacks_known_kinds = service.kinds.is_empty() && !self.kinds.is_empty();
+        if lacks_known_kinds && !matches_by_name { Verdict::SameProgram } else { Verdict::Same }
     }
 
     fn describe(&self) -> String {
-        let part = |(label, all): (&str, &BTreeSet<String>)| {
+        let mut parts = Vec::new();
+        for (label, all) in [("service", &self.names), ("kinds", &self.kinds), ("program", &self.programs)] {
+            if all.is_empty() {
+                continue;
+            }
             let shown = Vec::from_iter(all.iter().take(MAX_SHOWN).map(String::as_str)).join(", ");
             let more = if all.len() > MAX_SHOWN { " and more" } else { "" };
-            (!all.is_empty()).then(|| format!("{label}: {shown}{more}"))
-        };
-        let parts = [("service", &self.names), ("kinds", &self.kinds), ("program", &self.programs)];
-        Vec::from_iter(parts.into_iter().filter_map(part)).join("; ")
+            parts.push(format!("{label}: {shown}{more}"));
+        }
+        parts.join("; ")
     }
 }
 
@@ -77,11 +86,12 @@ pub(crate) struct ServiceCheck {
     pub cluster: ClusterName,
     /// `--allow-service-change`.
     pub allows_change: bool,
-    /// No application is compared or admitted without it.
+    /// The application is compared and admitted only once it has this clearance.
     pub clearance: Clearance,
 }
 
 impl ServiceCheck {
+    /// Reads the record, and also returns its stored text, which [`Self::swap`] needs.
     async fn read(&self) -> Result<Option<(Known, String)>, Error> {
         let Some(text) = self.values.read(VALUE).await? else { return Ok(None) };
         let place = || format!("table cluster_values, cluster {}, name {VALUE}", self.cluster);
@@ -89,18 +99,21 @@ impl ServiceCheck {
         Ok(Some((known?, text)))
     }
 
-    /// Stores `known` in place of `stored`. Returns whether nobody else was first.
+    /// Stores `known` in place of `stored`. Returns `false` if the database has something other than `stored`.
     async fn swap(&self, stored: Option<&str>, known: &Known) -> Result<bool, Error> {
         self.values.swap(VALUE, stored, &serde_json::to_string(known).expect("it has only strings")).await
     }
 
-    /// The first application of a cluster says what its service is.
+    /// Compares `service` with the record. If there is no record yet, `service` becomes the cluster's service.
     pub(super) async fn judge(&self, service: &Service) -> Result<Verdict, Error> {
         if self.allows_change || self.swap(None, &Known::default().with(service)).await? {
             return Ok(Verdict::Same);
         }
-        let vanished = || Error::Unavailable("the record of the cluster's service has just been removed".to_owned());
-        Ok(self.read().await?.ok_or_else(vanished)?.0.judge(service, &self.cluster))
+
+        let Some((known, _)) = self.read().await? else {
+            return Err(Error::Unavailable("the record of the cluster's service has just been removed".to_owned()));
+        };
+        Ok(known.judge(service, &self.cluster))
     }
 
     /// Adds what an admitted application says of itself.
@@ -108,7 +121,7 @@ impl ServiceCheck {
         let (before, stored) = self.read().await?.unzip();
         let after = before.clone().unwrap_or_default().with(service);
         let is_recorded = before.as_ref() == Some(&after) || self.swap(stored.as_deref(), &after).await?;
-        is_recorded.then_some(()).ok_or_else(|| Error::Unavailable("another unit has changed the record".to_owned()))
+        if is_recorded { Ok(()) } else { Err(Error::Unavailable("another unit has changed the record".to_owned())) }
     }
 }
 

@@ -1,4 +1,6 @@
-//! The configuration of a manager and a gateway that run in one process, and what their application is told of it.
+//! Configures a manager and a gateway that run in one process, from one set of sources.
+//!
+//! Each of the two is a *part*, and loads the keys that it knows. [`join_options`] tells the application how to reach them.
 
 use crate::cli::Failure;
 use leasehold_config::{Configuration, GatewayConfig, Key, Loaded, ManagerConfig, Part, Sources};
@@ -6,17 +8,17 @@ use leasehold_model::Address;
 use leasehold_model::forwarding::Scheme;
 use leasehold_model::unit::{JoinOptions, ServiceTls};
 
-/// U2: the gateway of an application forwards everything, and only the operator says where a key is.
+/// The defaults of a gateway in front of an application: it forwards every request, and no caller's header chooses the key.
 pub(crate) const GATEWAY_DEFAULTS: [(&str, &str); 3] =
     [("route.forward", "http"), ("route.trust_key_header", "false"), ("route.keyless", "any")];
 
-/// What one command has decided, and the user's sources, which override that.
+/// The defaults that a command has chosen, and the user's sources, which override them.
 #[derive(Clone)]
 pub(crate) struct Settings {
     /// `up` or `dev`.
     pub command: &'static str,
     pub defaults: Vec<(&'static str, String)>,
-    /// The keys of all its parts.
+    /// The configuration keys of each part.
     pub keys: Vec<&'static [&'static Key]>,
     pub sources: Sources,
 }
@@ -30,7 +32,7 @@ impl Settings {
         self.defaults.extend(defaults.into_iter().map(|(key, value)| (key, value.to_string())));
     }
 
-    /// Loads one part. The user's values for the keys in `fixed` are meant for another.
+    /// Loads the configuration of one part. The values in `fixed` override the user's, which are meant for the other part.
     pub(crate) fn load<T: Configuration>(&self, fixed: &[(&'static str, String)]) -> Result<Loaded<T>, Failure> {
         Ok(Part { command: self.command, defaults: &self.defaults, fixed, keys: &self.keys }.load(&self.sources)?)
     }
@@ -39,7 +41,7 @@ impl Settings {
 /// The options of a worker that reaches the cluster as `gateway` does.
 pub(crate) fn join_options(gateway: &Loaded<GatewayConfig>, cluster: &str, store: &str) -> JoinOptions {
     let security = gateway.security.clone();
-    // The application may change its folder.
+    // Paths are made absolute, because the application may change its working directory.
     let absolute = |file: Option<_>| file.map(|file| std::path::absolute(&file).unwrap_or(file));
     JoinOptions {
         managers: Vec::from_iter(gateway.config.route.managers.iter().map(Address::as_str)).join(","),

@@ -10,39 +10,46 @@ use std::process::ExitStatus;
 pub(crate) struct Status {
     /// Whether a child runs that was not told to end.
     pub is_running: bool,
-    /// How the last one ended by itself. For one that runs once, also after a signal.
+    /// How the last child ended, if it ended by itself. With `--once`, this is also set when the unit has ended the child.
     pub last_exit: Option<ExitStatus>,
-    /// Whether an executor is connected. One is from before it joins until it has left.
+    /// Whether an executor is connected to the unit. It connects before it joins, and stays until it has left.
     pub is_connected: bool,
-    /// What that executor has said last.
+    /// The last report of the connected executor.
     pub report: Option<Report>,
-    /// Why it is not admitted, or has to step aside.
+    /// Why the executor is not admitted, or has to step aside.
     pub obstacle: Option<String>,
-    /// Whether it was admitted, and then told to step aside.
+    /// Whether the executor was admitted, and then told to step aside.
     pub is_aside: bool,
-    /// The last one of this life. It outlasts the connection, since a hung application does not replace its holder.
+    /// The last heartbeat of this life. It outlasts the connection, since a hung application does not replace a lost holder.
     pub heartbeat: Option<Heartbeat>,
-    /// Whether that is too long ago.
+    /// Whether the last heartbeat is too long ago.
     pub is_silent: bool,
-    /// Whether a probe has reached it in this life.
+    /// Whether a probe has reached the application's port in this life.
     pub has_listened: bool,
-    /// Whether it has been ready, in any life.
+    /// Whether the application has been ready, in any life.
     pub was_ready: bool,
     /// Whether a process of this life has announced that it joins.
     pub has_announced: bool,
-    /// Those that have, until they end.
+    /// The processes that have announced that they join, and have not ended.
     pub processes: Vec<Pid>,
-    /// The process of each announcement that is still open.
+    /// The process of each announcement whose connection is still open.
     pub joining: Vec<Pid>,
 }
 
 impl Status {
-    /// U4: it depends neither on the database nor on the leader, once the executor has settled.
+    /// Why the application is not ready, if it is not.
+    ///
+    /// Once the executor has settled, the answer depends neither on the database nor on the leader.
     pub(crate) fn not_ready(&self) -> Option<String> {
         let last_exit = self.last_exit.map(|exit| format!(" (it last ended with {exit})")).unwrap_or_default();
+        if !self.is_running {
+            return Some(format!("the application is not running{last_exit}"));
+        }
+        if self.is_silent {
+            return Some("the application is silent; it may be hung".to_owned());
+        }
+
         Some(match (&self.report, &self.obstacle) {
-            _ if !self.is_running => format!("the application is not running{last_exit}"),
-            _ if self.is_silent => "the application is silent; it may be hung".to_owned(),
             (None, _) if self.is_connected => {
                 "the application waits for a leader; check the database, and that units reach each other at --address"
                     .to_owned()
@@ -65,17 +72,20 @@ impl Status {
         })
     }
 
-    /// Whether it can take a request without a key.
+    /// Whether the application can take a request without a key.
     pub(crate) fn serves(&self) -> bool {
         self.is_running && !self.is_silent && self.report.as_ref().is_some_and(|report| report.ready && report.settled)
     }
 
-    /// Its executor, while it serves.
+    /// The application's executor, while it serves.
     pub(crate) fn serving(&self) -> Option<Owner> {
-        self.report.as_ref().filter(|_| self.serves()).map(|report| report.member.clone())
+        if !self.serves() {
+            return None;
+        }
+        self.report.as_ref().map(|report| report.member.clone())
     }
 
-    /// Whether a process has joined without saying which it is, as one of 0.1.3 does.
+    /// Whether a process has joined without announcing its id, as the library of 0.1.3 does.
     pub(super) const fn has_unknown_process(&self) -> bool {
         self.report.is_some() && !self.has_announced
     }

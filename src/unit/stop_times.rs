@@ -1,26 +1,28 @@
-//! U5: the times of a stop, which all follow from the one that the platform allows.
+//! Divides the time of a stop among its steps, so that a unit has ended before its platform kills it.
+//!
+//! Each time is a fixed share of `--stop-within`.
 
 use std::time::Duration;
 
-/// Each time but `grace` counts from the signal.
+/// The deadlines of a stop. Each but `grace` counts from the signal that begins the stop.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct StopTimes {
-    /// Until then the application serves while its shards move.
+    /// How long the application keeps serving while its shards move.
     pub drain: Duration,
     /// How long a hand-over waits for calls and flushes.
     pub grace: Duration,
-    /// Until then the gateway takes new requests, since a load balancer needs time to notice.
+    /// How long the gateway keeps taking new requests, since a load balancer needs time to notice.
     pub notice: Duration,
-    /// Then the application gets SIGKILL.
+    /// When the application gets SIGKILL.
     pub kill: Duration,
-    /// Then the gateway cuts its requests, and the manager waits for no other executor.
+    /// When the gateway cuts its requests, and the manager stops waiting for other executors.
     pub cut: Duration,
-    /// Then the process has ended.
+    /// When the process must have ended.
     pub end: Duration,
 }
 
 impl StopTimes {
-    /// It fits the 30 s that Kubernetes and most platforms allow.
+    /// The default of `--stop-within`. It fits the 30 s that Kubernetes and most platforms allow.
     pub(crate) const DEFAULT: Duration = Duration::from_secs(25);
 
     pub(crate) fn within(end: Duration) -> Self {

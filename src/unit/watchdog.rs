@@ -1,4 +1,7 @@
 //! Decides when an application counts as hung. Nothing here does I/O, reads a clock, logs or awaits.
+//!
+//! The executor's reports carry a heartbeat, whose number changes while the application works. *Silence* is the time since
+//! that number last changed. A short silence makes the application unready, and a long one gets it killed.
 
 use leasehold_config::typed;
 use leasehold_model::unit::Heartbeat;
@@ -7,12 +10,13 @@ use std::time::Duration;
 
 /// How often the watchdog must be stepped.
 pub(super) const STEP: Duration = Duration::from_millis(250);
-/// Of a longer time between two steps, only this much counts: the unit itself stood still.
+/// The most that one step adds to the silence. A longer gap between steps means that the unit itself was paused.
 const LONGEST_STEP: Duration = Duration::from_millis(500);
-/// Heartbeats can be a second apart, and take a moment to arrive.
+/// A shorter silence means nothing, because heartbeats can be a second apart and take a moment to arrive.
 const SHORTEST_SILENCE: Duration = Duration::from_secs(2);
+/// The least default of `--hung-after`.
 const SHORTEST_DEFAULT: Duration = Duration::from_secs(30);
-/// An application that has not listened yet has no shard, and may be loading.
+/// The least default of `--hung-after` until the application has listened. Until then it has no shard, and may be loading.
 const SHORTEST_DEFAULT_AT_START: Duration = Duration::from_secs(600);
 
 /// `--hung-after`.
@@ -67,17 +71,28 @@ impl Watchdog {
     /// The application has answered a probe. The first answer ends its silence, since the next heartbeat may come later.
     pub const fn note_listening(&mut self) {
         if !self.has_listened {
-            (self.has_listened, self.silence) = (true, Duration::ZERO);
+            self.has_listened = true;
+            self.silence = Duration::ZERO;
         }
     }
 
-    /// U12. `passed` is the time since the last step, and `heard` is `None` until the application has joined.
+    /// Judges the application by its latest heartbeat (U12).
+    ///
+    /// `passed` is the time since the last step, and `heard` is `None` until the application has joined.
     pub fn step(&mut self, passed: Duration, heard: Option<Heartbeat>) -> Verdict {
         let last = std::mem::replace(&mut self.last, heard);
         let Some(heard) = heard else { return Verdict::Fine };
-        let aged = |age, is_same| if is_same { age + passed.min(LONGEST_STEP) } else { Duration::ZERO };
-        self.silence = aged(self.silence, last.is_some_and(|last| last.number == heard.number));
-        self.report_age = aged(self.report_age, last == Some(heard));
+
+        let passed = passed.min(LONGEST_STEP);
+        let is_same_beat = last.is_some_and(|last| last.number == heard.number);
+        self.silence = if is_same_beat { self.silence + passed } else { Duration::ZERO };
+        self.report_age = if last == Some(heard) { self.report_age + passed } else { Duration::ZERO };
+
+        // The application is left alone while its executor keeps shards that no leader could move.
+        if self.report_age < Duration::from_millis(heard.keeps_shards_ms) {
+            return Verdict::Fine;
+        }
+
         let stall_timeout = Duration::from_millis(heard.stall_timeout_ms);
         let hung_after = match self.hung_after {
             HungAfter::Derived if self.has_listened => SHORTEST_DEFAULT.max(2 * stall_timeout),
@@ -85,11 +100,12 @@ impl Watchdog {
             HungAfter::Time(time) => time,
             HungAfter::Never => Duration::MAX,
         };
-        match self.silence {
-            _ if self.report_age < Duration::from_millis(heard.keeps_shards_ms) => Verdict::Fine,
-            silence if silence >= hung_after => Verdict::Kill,
-            silence if silence >= stall_timeout.max(SHORTEST_SILENCE) => Verdict::Unready,
-            _ => Verdict::Fine,
+        if self.silence >= hung_after {
+            Verdict::Kill
+        } else if self.silence >= stall_timeout.max(SHORTEST_SILENCE) {
+            Verdict::Unready
+        } else {
+            Verdict::Fine
         }
     }
 }

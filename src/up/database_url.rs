@@ -1,6 +1,7 @@
-//! Translates the URL that an application has for its own database library into libpq's, which our stores read.
+//! Translates the URL that an application has for its own database library into libpq's form, which our stores read.
 //!
-//! A parameter that is not known here stays, so that the store refuses it. It may be a misspelt wish for TLS.
+//! Libraries have their own schemes, their own parameters, and their own ways to ask for TLS. Known ones are translated or
+//! left out. An unknown parameter stays, so that the store refuses it, because it may be a misspelt request for TLS.
 
 use crate::cli::{Exit, Failure};
 use leasehold_config::typed;
@@ -9,11 +10,11 @@ use leasehold_config::typed;
 pub(crate) const ADVICE: &str =
     "if the application needs DATABASE_URL as it is, LEASEHOLD_STORE can give `up` a URL of its own";
 
-/// Each may be followed by `+DRIVER`.
+/// The schemes that mean PostgreSQL. Each may be followed by `+DRIVER`.
 const SCHEMES: [&str; 9] =
     ["postgres", "postgresql", "postgis", "pgsql", "psql", "pdo-pgsql", "timescale", "asyncpg", "ecto"];
 
-/// They set up the application's pool, statements and tables. Compared in lower case, and without `_`.
+/// The parameters that only set up the application's pool, statements and tables, in lower case and without `_`.
 const OF_APPLICATION: &str = "schema currentschema searchpath schemasearchpath timezone charset encoding serverversion \
     pgbouncer supa uselibpqcompat pool poolsize pooltimeout connectionlimit minsize maxsize maxoverflow checkouttimeout \
     poolmaxconns poolminconns poolmaxconnlifetime poolmaxconnidletime maxconnectionlifetime maxidleconnectionlifetime \
@@ -25,50 +26,62 @@ const OF_APPLICATION: &str = "schema currentschema searchpath schemasearchpath t
 /// The values of `sslmode`, the weakest first.
 const MODES: [&str; 5] = ["disable", "prefer", "require", "verify-ca", "verify-full"];
 
-/// U1: `url` as our stores read it. `None` if it is not PostgreSQL's.
+/// Returns `url` as our stores read it, or `None` if it is not a URL of PostgreSQL (U1).
 pub(crate) fn translate(url: &str) -> Option<String> {
     let (scheme, rest) = url.trim_start_matches('\u{feff}').trim().split_once("://")?;
     let dialect = scheme.strip_prefix("jdbc:").unwrap_or(scheme).split('+').next().filter(|it| SCHEMES.contains(it))?;
     let scheme = if dialect == "postgres" { dialect } else { "postgresql" };
+
     let (base, query) = rest.split_once('?').unwrap_or((rest, ""));
     let query = parameters(query).join("&");
     Some(format!("{scheme}://{base}{}{query}", if query.is_empty() { "" } else { "?" }))
 }
 
-/// The same for a place that takes SQLite too.
+/// Translates a URL of PostgreSQL, and leaves any other as it is. This is for options that take SQLite too.
 pub(crate) fn translate_any(url: String) -> Result<String, Failure> {
     refuse_quotes(&url, Exit::BadConfiguration)?;
     Ok(translate(&url).unwrap_or(url))
 }
 
-/// Names the quotes around a URL, which no other error shows.
+/// Refuses a URL that has quotes around it, because no later error would point to them.
 pub(crate) fn refuse_quotes(url: &str, exit: Exit) -> Result<(), Failure> {
-    let refusal = |advice| Failure::new(exit, format!("--store (or LEASEHOLD_STORE, or DATABASE_URL): {advice}"));
-    typed::quotes_advice(url).map(refusal).map_or(Ok(()), Err)
+    match typed::quotes_advice(url) {
+        Some(advice) => Err(Failure::new(exit, format!("--store (or LEASEHOLD_STORE, or DATABASE_URL): {advice}"))),
+        None => Ok(()),
+    }
 }
 
-/// The database of an operator's command. Without a name, `DATABASE_URL` may be that of any program.
+/// The database of an operator's command: `--store`, or else `DATABASE_URL` if the command has a `--name`.
+///
+/// Without a name, `DATABASE_URL` is ignored, because it may belong to any program.
 pub(crate) fn of_command(store: Option<String>, has_name: bool) -> Result<Option<String>, Failure> {
-    let beside_name = || typed::variable("DATABASE_URL").filter(|_| has_name);
-    store.filter(|url| !url.is_empty()).or_else(beside_name).map(translate_any).transpose()
+    let url = match store {
+        Some(url) if !url.is_empty() => Some(url),
+        _ if has_name => typed::variable("DATABASE_URL"),
+        _ => None,
+    };
+    url.map(translate_any).transpose()
 }
 
-/// The same for a command that needs one.
+/// As [`of_command`], for a command that cannot do without a database.
 pub(crate) fn required(store: Option<String>, has_name: bool) -> Result<String, Failure> {
     of_command(store, has_name)?
         .ok_or_else(|| Failure::new(Exit::Usage, "give --store, or --name with DATABASE_URL set"))
 }
 
-/// Of several wishes for TLS, the strictest counts.
+/// Translates the parameters in `query`. If several of them ask for a mode of TLS, the strictest mode counts.
 fn parameters(query: &str) -> Vec<String> {
     let strength = |mode: &str| MODES.iter().position(|it| *it == mode);
-    let given = query.rsplit('&').find_map(|pair| pair.strip_prefix("sslmode="));
-    let (mut kept, mut wishes) = (Vec::new(), Vec::new());
+    let sslmode = query.rsplit('&').find_map(|pair| pair.strip_prefix("sslmode="));
+
+    let mut kept = Vec::new();
+    // The values of `sslmode` that other libraries' parameters stand for.
+    let mut wishes = Vec::new();
     for pair in query.split('&').filter(|pair| !pair.is_empty()) {
         match pair.split_once('=').unwrap_or((pair, "")) {
             ("ssl" | "sslmode", "no-verify") => wishes.push("require"),
-            // Most libraries verify the server then, unless a mode says how.
-            ("ssl", "true" | "True" | "1") => wishes.push(if given.is_some() { "require" } else { "verify-full" }),
+            // With `ssl=true`, most libraries verify the server, unless `sslmode` says otherwise.
+            ("ssl", "true" | "True" | "1") => wishes.push(if sslmode.is_some() { "require" } else { "verify-full" }),
             ("ssl", "false" | "False" | "0") => wishes.push("disable"),
             ("ssl", mode) if MODES.contains(&mode) => wishes.push(mode),
             ("sslaccept", "strict") => wishes.push("verify-full"),
@@ -77,14 +90,20 @@ fn parameters(query: &str) -> Vec<String> {
             _ => kept.push(pair.to_owned()),
         }
     }
-    let mode = wishes.iter().copied().chain(given).max_by_key(|mode| strength(mode));
-    let is_misspelt = given.is_some_and(|mode| mode != "no-verify" && strength(mode).is_none());
-    if let Some(mode) = mode.filter(|_| !wishes.is_empty() && !is_misspelt) {
+
+    // A misspelt `sslmode` is not replaced, so that the store refuses it.
+    let strictest = wishes.iter().copied().chain(sslmode).max_by_key(|mode| strength(mode));
+    let is_misspelt = sslmode.is_some_and(|mode| mode != "no-verify" && strength(mode).is_none());
+    if !wishes.is_empty()
+        && !is_misspelt
+        && let Some(mode) = strictest
+    {
         kept.retain(|pair| !pair.starts_with("sslmode="));
         kept.push(format!("sslmode={mode}"));
     }
-    // It saves one round trip. The usual negotiation is as safe, if the mode insists on TLS.
-    if mode.and_then(strength) >= strength("require") {
+
+    // Direct negotiation only saves a round trip. The usual negotiation is as safe if the mode insists on TLS.
+    if strictest.and_then(strength) >= strength("require") {
         kept.retain(|pair| pair != "sslnegotiation=direct");
     }
     kept

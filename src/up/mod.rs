@@ -1,6 +1,10 @@
-//! `shard-manager up`: one unit of a service, which is a manager, a gateway, and the application as their child.
+//! `shard-manager up`: runs all that one machine of a service needs, as one *unit*.
 //!
-//! Each unit dials only its own manager, which redirects it to the leader. With `--peers` it dials those.
+//! A unit is a manager and a gateway in this process, and the user's application as its child. A *copy* is one process of
+//! that application. [`Plan`] decides the unit's settings, and [`Unit`] starts and stops its parts in order.
+//!
+//! A unit dials only its own manager, which redirects it to the leader. With `--peers` it dials the listed managers instead.
+//! Through the database, units share the cluster's [`secret`] and learn whether they reach each other ([`contact`]).
 
 pub(crate) mod address;
 mod contact;
@@ -24,6 +28,7 @@ use leasehold_model::status::{Detail, ExecutorStatus};
 use leasehold_rpc::channel::Dialer;
 use leasehold_rpc::manager::Manager;
 use leasehold_rpc::managers::Managers;
+use leasehold_rpc::security::Security;
 use secret::Keeper;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -37,102 +42,148 @@ const LEADER_POLL: Duration = Duration::from_millis(250);
 /// How long a unit waits for a leader that does not answer, at its start and at its stop.
 const LEADER_PATIENCE: Duration = Duration::from_secs(2);
 
-/// A unit that runs.
+/// A running unit.
 pub(crate) struct Unit {
     plan: Plan,
+    /// `None` if `--peers` lists only other units.
     manager: Option<ReplicaProcess>,
+    /// `None` for a worker.
     gateway: Option<GatewayProcess>,
     copies: Copies,
     children: Children,
+    /// The client that asks the leader for the cluster's status.
     managers: Managers,
     contact: Contact,
+    /// Makes the health check fail from the beginning of a stop.
     is_stopping: Arc<AtomicBool>,
-    _keeping: JoinSet<()>,
-    _folder: TempDir,
+    /// Keeps the token files current, and deregisters the executors of an earlier run. Dropping the set ends both tasks.
+    _background_tasks: JoinSet<()>,
+    /// Has the token files, which are removed with it.
+    token_folder: TempDir,
 }
 
 impl Unit {
-    /// Starts every part, on the main thread. `folder` is that of the plan.
+    /// Starts every part of the unit. Call this on the main thread, with the `folder` that [`Plan::make`] was given.
     pub(crate) async fn start(plan: Plan, folder: TempDir) -> Result<Self, Failure> {
         let children = Children::watch()?;
+
         if let Some(listed) = &plan.place.listed {
             address::wait_until_free(listed).await;
         }
         plan.check_ports().await?;
-        let keeper =
-            Keeper::start(Arc::clone(&plan.values), &plan.manager.config.cluster, plan.secret.clone(), folder.path());
-        let mut keeping = JoinSet::new();
-        keeping.spawn(keeper.await.map_err(|failure| password::failed_start(&plan, failure))?.keep());
-        let (security, gateway_security) =
-            (load_security(&plan.manager.security)?, load_security(&plan.gateway.security)?);
-        let dial = || Managers::dial(Dialer::tcp().secured(&security), &plan.gateway.config.route.managers);
-        keeping.spawn(plan.identity_folders().deregister_predecessors(dial().deadline(LEADER_PATIENCE)));
-        let (manager, gateway, copies, is_stopping) = Default::default();
-        let (managers, contact) = (dial().deadline(LEADER_PATIENCE), Contact::new(&plan));
+
+        // The keeper writes the token files, which the security settings name.
+        let keeper = plan.start_keeper(&folder).await?;
+        let mut background_tasks = JoinSet::new();
+        background_tasks.spawn(keeper.keep());
+        let manager_security = load_security(&plan.manager.security)?;
+        let gateway_security = load_security(&plan.gateway.security)?;
+
+        // If an earlier run on this machine was killed, its shards need not wait for their leases to lapse.
+        background_tasks.spawn(plan.identity_folders().deregister_predecessors(plan.dial_managers(&manager_security)));
+
+        let managers = plan.dial_managers(&manager_security);
+        let contact = Contact::new(&plan);
         let mut unit = Self {
             plan,
-            manager,
-            gateway,
-            copies,
+            manager: None,
+            gateway: None,
+            copies: Copies::default(),
             children,
             managers,
-            is_stopping,
             contact,
-            _keeping: keeping,
-            _folder: folder,
+            is_stopping: Arc::new(AtomicBool::new(false)),
+            _background_tasks: background_tasks,
+            token_folder: folder,
         };
-        let started = async {
-            let plan = &unit.plan;
-            if plan.place.runs_manager() {
-                let values = plan.has_one_store().then(|| Arc::clone(&plan.values));
-                let in_unit = Some(InUnit { host: unit.contact.host(), mandate: unit.contact.mandate(), values });
-                unit.manager = Some(ReplicaProcess::launch_for(in_unit, &plan.manager, &security).await?);
-            }
-            let dialer = service_dialer(&plan.gateway, &gateway_security)?.unwrap_or_else(Dialer::tcp);
-            let dialers = Dialers { managers: Dialer::tcp().secured(&security), copies: dialer.clone() };
-            unit.contact.start(plan, unit.manager.as_ref(), dialers);
-            // The gateway and the application would warn of an election that takes a moment.
-            timeout(LEADER_PATIENCE, leader_answers(&unit.managers)).await.ok();
-            unit.copies = Copies::start(plan.launches(dialer, &unit.contact), &unit.children)?;
-            if !plan.options.worker {
-                let public = unit.public()?;
-                unit.contact.watch_application(unit.copies.statuses());
-                unit.gateway =
-                    Some(GatewayProcess::launch_for(Some(public), &unit.plan.gateway, &gateway_security).await?);
-            }
-            Ok(())
-        };
-        if let Err(failure) = started.await {
+        if let Err(failure) = unit.start_parts(&manager_security, &gateway_security).await {
             unit.stop(false).await;
             return Err(failure);
         }
-        let (public, address) = (unit.gateway.as_ref().map(|it| it.http.to_string()), &unit.plan.place.host);
-        tracing::info!(name = %unit.plan.manager.config.cluster, public, address, manager = unit.manager.is_some(), "the unit runs");
-        tracing::info!(
-            "`shard-manager page` opens the operator's page; give it the --name and the --store of this unit"
-        );
+
+        unit.log_start();
         Ok(unit)
     }
 
-    /// U2: the public port asks for none of our tokens, and speaks plain HTTP to the load balancer.
-    fn public(&self) -> Result<Public, Failure> {
+    /// Starts the manager, the contact with other units, the application and the gateway, in that order.
+    ///
+    /// After a failure, the caller must stop the parts that have started.
+    async fn start_parts(&mut self, manager_security: &Security, gateway_security: &Security) -> Result<(), Failure> {
+        if self.plan.place.runs_manager() {
+            self.start_manager(manager_security).await?;
+        }
+
+        let application_dialer = service_dialer(&self.plan.gateway, gateway_security)?.unwrap_or_else(Dialer::tcp);
+        let dialers = Dialers { managers: Dialer::tcp().secured(manager_security), copies: application_dialer.clone() };
+        self.contact.start(&self.plan, self.manager.as_ref(), dialers);
+
+        // Give the election a moment. Otherwise the gateway and the application would warn that there is no leader.
+        timeout(LEADER_PATIENCE, wait_for_leader(&self.managers)).await.ok();
+
+        self.copies = Copies::start(self.plan.launches(application_dialer, &self.contact), &self.children)?;
+
+        if !self.plan.options.worker {
+            self.start_gateway(gateway_security).await?;
+        }
+        Ok(())
+    }
+
+    async fn start_manager(&mut self, security: &Security) -> Result<(), Failure> {
+        let values = if self.plan.has_one_store() { Some(Arc::clone(&self.plan.values)) } else { None };
+        let in_unit = InUnit { host: self.contact.host(), mandate: self.contact.mandate(), values };
+        let manager = ReplicaProcess::launch_for(Some(in_unit), &self.plan.manager, security).await?;
+        self.manager = Some(manager);
+        Ok(())
+    }
+
+    async fn start_gateway(&mut self, security: &Security) -> Result<(), Failure> {
+        let public = self.public_port()?;
+        self.contact.watch_application(self.copies.statuses());
+        let gateway = GatewayProcess::launch_for(Some(public), &self.plan.gateway, security).await?;
+        self.gateway = Some(gateway);
+        Ok(())
+    }
+
+    fn log_start(&self) {
+        let name = &self.plan.manager.config.cluster;
+        let public = self.gateway.as_ref().map(|gateway| gateway.http.to_string());
+        let address = &self.plan.place.host;
+        tracing::info!(%name, public, address, manager = self.manager.is_some(), "the unit runs");
+        tracing::info!(
+            "`shard-manager page` opens the operator's page; give it the --name and the --store of this unit"
+        );
+    }
+
+    /// Describes the gateway's public port, which speaks plain HTTP to the load balancer (U2).
+    fn public_port(&self) -> Result<Public, Failure> {
+        // Callers need a token only if the operator has set one. The token that follows from the secret is for private ports.
         let mut security = SecuritySettings::default();
         let caller_tokens = self.plan.gateway.security.caller_token_file.clone();
-        security.caller_token_file = caller_tokens.filter(|file| !file.starts_with(self._folder.path()));
-        let (is_stopping, statuses) = (Arc::clone(&self.is_stopping), self.copies.statuses());
-        let own = Arc::clone(&statuses);
-        let (verdict, for_reports) = (self.contact.verdict(), self.contact.verdict());
+        security.caller_token_file = caller_tokens.filter(|file| !file.starts_with(self.token_folder.path()));
+
+        let statuses = self.copies.statuses();
+        let not_ready = {
+            let is_stopping = Arc::clone(&self.is_stopping);
+            let verdict = self.contact.verdict();
+            let statuses = Arc::clone(&statuses);
+            move || {
+                if is_stopping.load(Ordering::Acquire) {
+                    return Some("stopping".to_owned());
+                }
+                let broken_link = verdict.borrow().not_ready.clone();
+                broken_link.or_else(|| statuses.not_ready())
+            }
+        };
+
+        let verdict = self.contact.verdict();
         Ok(Public {
             security: load_security(&security)?,
             health_path: self.plan.options.health_path.clone(),
-            not_ready: Arc::new(move || {
-                let stopping = is_stopping.load(Ordering::Acquire).then(|| "stopping".to_owned());
-                stopping.or_else(|| verdict.borrow().not_ready.clone()).or_else(|| statuses.not_ready())
-            }),
-            executor: Arc::new(move || own.next_serving()),
-            is_aside: Arc::new(move || for_reports.borrow().not_ready.is_some()),
+            not_ready: Arc::new(not_ready),
+            executor: Arc::new(move || statuses.next_serving()),
+            is_aside: Arc::new(move || verdict.borrow().not_ready.is_some()),
             metrics: Arc::new(UnitMetrics {
-                manager: self.manager.as_ref().map(|it| it.metrics.clone()),
+                manager: self.manager.as_ref().map(|manager| manager.metrics.clone()),
                 copies: self.copies.metrics_sockets().into(),
             }),
         })
@@ -147,7 +198,7 @@ impl Unit {
         self.copies.ended().await.is_ok()
     }
 
-    /// Why the unit cannot go on, once that is so.
+    /// Waits until the unit cannot go on, and returns the reason.
     pub(crate) async fn ended(&self) -> Failure {
         let manager = self.manager.as_ref().map(|manager| manager.ended(&self.plan.manager.config));
         let gateway = self.gateway.as_ref().map(async |gateway| {
@@ -156,7 +207,9 @@ impl Unit {
                 failure = gateway.rejected() => failure,
             }
         });
-        let (plan, statuses) = (&self.plan, self.copies.statuses());
+        let plan = &self.plan;
+        let statuses = self.copies.statuses();
+
         tokio::select! {
             Some(end) = OptionFuture::from(manager) => {
                 end.err().unwrap_or_else(|| Failure::new(Exit::Failed, "the manager has stopped"))
@@ -168,48 +221,64 @@ impl Unit {
         }
     }
 
-    /// U5: readiness goes first, then the application, the gateway and the manager. `gives_notice` keeps the gateway open
-    /// until a load balancer has noticed.
+    /// Stops the unit: it turns unready, and then stops the application, the gateway and the manager, in that order (U5).
+    ///
+    /// With `gives_notice`, the gateway stays open until a load balancer has had time to notice, and the manager stays while
+    /// other executors hand their shards over.
     pub(crate) async fn stop(self, gives_notice: bool) {
-        let (began, StopTimes { notice, kill, cut, end, .. }) = (Instant::now(), self.plan.times);
+        let began = Instant::now();
+        let StopTimes { notice, kill, cut, end, .. } = self.plan.times;
         self.is_stopping.store(true, Ordering::Release);
+
         self.copies.stop().await;
         self.children.end_orphans(began + kill).await;
+
         if gives_notice {
             sleep_until(began + notice).await;
         }
-        if timeout_at(began + cut, OptionFuture::from(self.gateway.map(GatewayProcess::stop))).await.is_err() {
+        let gateway_stopped = OptionFuture::from(self.gateway.map(GatewayProcess::stop));
+        if timeout_at(began + cut, gateway_stopped).await.is_err() {
             tracing::warn!("requests have outlasted --stop-within; their connections are cut");
         }
+
         self.contact.stop().await;
+
         let Some(manager) = self.manager else { return };
-        let has_time = gives_notice && Instant::now() + 2 * LEADER_POLL < began + cut;
-        if has_time && timeout_at(began + cut, others_have_left(&self.managers)).await.is_err() {
+        let waits_for_others = gives_notice && Instant::now() + 2 * LEADER_POLL < began + cut;
+        if waits_for_others && timeout_at(began + cut, wait_for_hand_overs(&self.managers)).await.is_err() {
             tracing::warn!("other executors are still handing shards over, but --stop-within is nearly over");
         }
-        if timeout_at(began + end - (end - cut) / 5, manager.stop()).await.is_err() {
+
+        let time_to_exit = (end - cut) / 5;
+        if timeout_at(began + end - time_to_exit, manager.stop()).await.is_err() {
             tracing::warn!("the manager has not resigned within --stop-within; a standby takes over after its lease");
         }
     }
 }
 
-async fn leader_answers(managers: &Managers) {
+async fn wait_for_leader(managers: &Managers) {
     while managers.status(Detail::Brief).await.is_err() {
         sleep(LEADER_POLL / 5).await;
     }
 }
 
-/// Waits while an executor hands shards over, for which it needs a leader, and with witnesses most of them.
-async fn others_have_left(managers: &Managers) {
-    let is_leaving = |it: &ExecutorStatus| it.draining && it.lease_remaining_ms > 0 && it.owned + it.releasing > 0;
-    // The second look in a row gives the last executor the time to deregister.
-    let (mut calm_looks, mut answered) = (0, Instant::now());
-    while calm_looks < 2 && answered.elapsed() < LEADER_PATIENCE {
+/// Waits until no draining executor has shards left, or until the leader has been silent for [`LEADER_PATIENCE`].
+///
+/// A hand-over needs a leader, and with `--peers` a majority of the witnesses. So it may need this unit's manager.
+async fn wait_for_hand_overs(managers: &Managers) {
+    let is_leaving = |executor: &ExecutorStatus| {
+        executor.draining && executor.lease_remaining_ms > 0 && executor.owned + executor.releasing > 0
+    };
+
+    // Two polls in a row must find nobody leaving. The second gives the last executor the time to deregister.
+    let mut quiet_polls = 0;
+    let mut answered_at = Instant::now();
+    while quiet_polls < 2 && answered_at.elapsed() < LEADER_PATIENCE {
         sleep(LEADER_POLL).await;
         match managers.status(Detail::Brief).await {
             Ok(status) => {
-                calm_looks = if status.executors.iter().any(is_leaving) { 0 } else { calm_looks + 1 };
-                answered = Instant::now();
+                quiet_polls = if status.executors.iter().any(is_leaving) { 0 } else { quiet_polls + 1 };
+                answered_at = Instant::now();
             }
             Err(error) => tracing::debug!(%error, "no leader says whether executors are leaving"),
         }
@@ -217,11 +286,25 @@ async fn others_have_left(managers: &Managers) {
 }
 
 impl Plan {
+    /// Finds the cluster's secret, and writes the token files into `folder`.
+    async fn start_keeper(&self, folder: &TempDir) -> Result<Keeper, Failure> {
+        let cluster = &self.manager.config.cluster;
+        let started = Keeper::start(Arc::clone(&self.values), cluster, self.secret.clone(), folder.path()).await;
+        started.map_err(|failure| password::failed_start(self, failure))
+    }
+
+    fn dial_managers(&self, security: &Security) -> Managers {
+        let addresses = &self.gateway.config.route.managers;
+        Managers::dial(Dialer::tcp().secured(security), addresses).deadline(LEADER_PATIENCE)
+    }
+
+    /// Describes how to run each copy of the application.
     fn launches(&self, dialer: Dialer, contact: &Contact) -> impl Iterator<Item = Launch> {
-        let (options, cluster) = (&self.options, &self.manager.config.cluster);
-        let (values, allows_change) = (Arc::clone(&self.values), options.allow_service_change);
-        let (copies, mut ports) =
-            (if options.command.is_empty() { 0 } else { options.copies }, self.application_ports());
+        let options = &self.options;
+        let cluster = &self.manager.config.cluster;
+        let copies = if options.command.is_empty() { 0 } else { options.copies };
+        let mut ports = self.application_ports();
+
         (0..copies).map(move |copy| Launch {
             command: options.command.clone(),
             options: join_options(&self.gateway, cluster.as_str(), &self.store),
@@ -229,35 +312,37 @@ impl Plan {
             debugged_as: None,
             identity_folder: if options.worker { None } else { self.identity_folders().create() },
             times: self.times,
-            hung_after: (!options.worker).then(|| options.hung_after.unwrap_or_default()),
+            hung_after: if options.worker { None } else { Some(options.hung_after.unwrap_or_default()) },
             signals_group: options.signal_group,
             runs_once: options.once,
             dialer: dialer.clone(),
             service: Some(ServiceCheck {
-                values: Arc::clone(&values),
+                values: Arc::clone(&self.values),
                 cluster: cluster.clone(),
-                allows_change,
+                allows_change: options.allow_service_change,
                 clearance: Clearance { verdict: contact.verdict(), copy: copy.into() },
             }),
         })
     }
 
-    /// Names the flag to change, before anything has started.
+    /// Fails if one of the unit's ports is taken, before any part has started. The error names the flag to change.
     async fn check_ports(&self) -> Result<(), Failure> {
-        let manager = &self.manager.config.listen;
-        let mut ports = Vec::new();
-        let mut _public = None;
+        // Every socket stays bound until the end, so that two of the unit's own ports cannot be the same.
+        let mut _public_socket = None;
+        let mut private_ports = Vec::new();
         if !self.options.worker {
             let reserved = reserve("set --port or PORT, or --bind", self.gateway.config.listen.http);
-            _public = Some(reserved.map_err(|error| Failure::new(Exit::Failed, error.to_string()))?);
-            ports.extend(self.application_ports().map(|(port, _)| ("set --cluster-port", port)));
+            _public_socket = Some(reserved.map_err(|error| Failure::new(Exit::Failed, error.to_string()))?);
+            private_ports.extend(self.application_ports().map(|(listen, _)| listen));
         }
         if self.place.runs_manager() {
-            ports.extend([("set --cluster-port", manager.grpc), ("set --cluster-port", manager.http)]);
+            let listen = &self.manager.config.listen;
+            private_ports.extend([listen.grpc, listen.http]);
         }
-        let mut bound = Vec::new();
-        for (advice, port) in ports {
-            bound.push(bind(advice, port).await?);
+
+        let mut private_sockets = Vec::new();
+        for port in private_ports {
+            private_sockets.push(bind("set --cluster-port", port).await?);
         }
         Ok(())
     }

@@ -1,4 +1,7 @@
-//! `--exit-on-refused-password`: ends a unit, so that its platform can start it with the new password.
+//! `--exit-on-refused-password`: ends a unit whose database password has been changed.
+//!
+//! A running process cannot get a new password from its environment. So the unit exits with [`Exit::TryAgain`], and its
+//! platform starts it with the new one.
 
 use super::Plan;
 use crate::cli::{Exit, Failure};
@@ -6,28 +9,39 @@ use crate::unit::{Status, Statuses};
 use std::time::Duration;
 use tokio::time::sleep;
 
-const LOOK_EVERY: Duration = Duration::from_secs(2);
-/// Looks in a row that find the password refused, and so end the unit. A password file may be changed a moment after the database.
+const CHECK_EVERY: Duration = Duration::from_secs(2);
+/// So many checks in a row must find the password refused, because a password file may change a moment after the database.
 const MAX_REFUSALS: u32 = 3;
 
-/// U12: resolves when the unit can serve nothing, and the database refuses its password.
+/// Waits until the unit can serve nothing and the database refuses its password (U12).
 pub(super) async fn locked_out(plan: &Plan, statuses: &Statuses) -> Failure {
     let serves = |status: &Status| status.serves() && status.report.as_ref().is_some_and(|it| !it.store_fails);
-    let (has_executors, mut refusals) = (plan.application_ports().next().is_some(), 0);
+    let has_executors = plan.application_ports().next().is_some();
+
+    let mut refusals = 0;
     while refusals < MAX_REFUSALS {
-        sleep(LOOK_EVERY).await;
-        // Open sessions outlast a change of the password, so the unit may not have logged in since.
-        let is_idle = if has_executors { !statuses.any(serves) } else { plan.values.was_password_refused() };
-        refusals = if is_idle && is_refused(plan, statuses).await { refusals + 1 } else { 0 };
+        sleep(CHECK_EVERY).await;
+
+        // Open sessions outlast a change of the password, so the unit may still be working. A unit without executors has
+        // stopped working once one of its own logins was refused.
+        let serves_nothing = if has_executors { !statuses.any(serves) } else { plan.values.was_password_refused() };
+        if serves_nothing && is_refused(plan, statuses).await {
+            refusals += 1;
+        } else {
+            refusals = 0;
+        }
     }
+
     Failure::new(
         Exit::TryAgain,
         "--store: password refused, and this unit can serve nothing; start it with the new one",
     )
 }
 
-/// The application's logins may have got this machine blocked before the unit could see a refusal. So its report counts too,
-/// unless the unit's own login succeeds.
+/// Whether the database refuses the password, as the unit or its application has seen.
+///
+/// The application's failed logins may have got this machine blocked before the unit itself saw a refusal. So the
+/// application's report counts too, unless the unit's own login succeeds.
 async fn is_refused(plan: &Plan, statuses: &Statuses) -> bool {
     if plan.values.refuses_password().await {
         return true;
@@ -37,8 +51,8 @@ async fn is_refused(plan: &Plan, statuses: &Statuses) -> bool {
     is_reported && !plan.values.was_password_accepted()
 }
 
-/// Gives a start that has failed for the password the same exit code.
+/// Gives `failure` the exit code of [`locked_out`], if the flag is set and the password was refused during the start.
 pub(super) fn failed_start(plan: &Plan, failure: Failure) -> Failure {
-    let is_meant = plan.options.exit_on_refused_password && plan.values.was_password_refused();
-    if is_meant { Failure { exit: Exit::TryAgain, ..failure } } else { failure }
+    let is_locked_out = plan.options.exit_on_refused_password && plan.values.was_password_refused();
+    if is_locked_out { Failure { exit: Exit::TryAgain, ..failure } } else { failure }
 }

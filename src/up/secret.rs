@@ -1,4 +1,10 @@
-//! U2: the cluster's secret, from which its three tokens follow. The database has it, so whoever has its URL is a member.
+//! Gives all units of a cluster the same tokens, without any setup by the operator (U2).
+//!
+//! The first unit generates the cluster's *secret* and stores it in the database. So whoever has the database's URL can
+//! join. Each unit derives the join, admin and caller tokens from the secret, and writes them into files that its parts
+//! read. Its [`Keeper`] follows a secret that was replaced, and restores one that has vanished.
+//!
+//! A unit that must start while the database is away needs a [`Local`] copy of the secret.
 
 use super::database_url;
 use crate::certificates::{random_token, write_private};
@@ -14,9 +20,9 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
-/// Its name among the cluster's values.
+/// The name under which the database stores the secret.
 pub(crate) const VALUE: &str = "secret";
-/// The variable that has it, for a unit that starts without the database.
+/// The environment variable that has the secret, for a unit that starts without the database.
 pub(crate) const VARIABLE: &str = "LEASEHOLD_SECRET";
 /// Each token's key in the configuration, and its name.
 pub(crate) const TOKENS: [(&str, &str); 3] =
@@ -29,15 +35,15 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 const SESSION_TTL: Duration = Duration::from_secs(10);
 /// How long a unit that lacks the secret waits for the database.
 const DATABASE_PATIENCE: Duration = Duration::from_secs(60);
-/// How long it waits for running units to write a missing secret back.
+/// How long a starting unit waits for running units to write a missing secret back.
 const WRITE_BACK_PATIENCE: Duration = Duration::from_secs(10);
-/// Within this time every unit has read the database, and its own token files.
+/// The pause between the steps of a rotation. Within it, every unit has read the database and its own token files again.
 const ROTATION_STEP: Duration = Duration::from_secs(10);
 
 /// So long after a secret was replaced, units that reach the database accept its tokens.
 pub(crate) const ACCEPTED_AFTER: Duration = Duration::from_secs(5);
 
-/// The values of `cluster` in the database of `--store`.
+/// Gives access to the named values, such as the secret, that `cluster` has in the database of `--store`.
 pub(crate) fn values(store: &str, cluster: &ClusterName) -> Result<ClusterValues, Failure> {
     let ttl = Ttl::from_duration(SESSION_TTL).expect("it is within the range");
     ClusterValues::new(&PostgresOptions::new(store.to_owned(), ttl, REQUEST_TIMEOUT), cluster).map_err(store_failure)
@@ -50,12 +56,12 @@ pub(crate) fn store_failure(error: Error) -> Failure {
     Failure::new(Exit::TryAgain, format!("--store: {error}"))
 }
 
-/// It has no `Debug`, so that it is never logged.
+/// A cluster's secret. It has no `Debug`, so that it is never logged.
 #[derive(Clone, PartialEq, Eq)]
 pub(crate) struct Secret(pub String);
 
 impl Secret {
-    /// Without the byte order mark that an editor has put before it.
+    /// This secret without the byte order mark that an editor may have put before it.
     ///
     /// Release 0.1.3 stored that mark, and made its tokens with it. So a secret from the database is used as it is.
     pub(crate) fn cleaned(&self) -> Self {
@@ -64,8 +70,8 @@ impl Secret {
 
     /// The token with this name. Clusters that share a secret have different tokens.
     pub(crate) fn token(&self, cluster: &ClusterName, name: &str) -> String {
-        let tag =
-            hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, self.0.as_bytes()), format!("{cluster} {name}").as_bytes());
+        let key = hmac::Key::new(hmac::HMAC_SHA256, self.0.as_bytes());
+        let tag = hmac::sign(&key, format!("{cluster} {name}").as_bytes());
         tag.as_ref().iter().map(|byte| format!("{byte:02x}")).collect()
     }
 }
@@ -76,13 +82,16 @@ pub(crate) fn token_file(folder: &Path, name: &str) -> PathBuf {
 
 /// Writes the token files. The tokens of each secret are accepted, and those of the first are sent.
 pub(crate) fn write_tokens(folder: &Path, cluster: &ClusterName, secrets: &[&Secret]) -> Result<(), Failure> {
-    // A unit that starts without the database cannot know whether the stored secret has a byte order mark.
+    // Each secret is also accepted without its byte order mark. A unit that starts without the database cannot know
+    // whether the stored secret has one.
     let mut secrets = Vec::from_iter(secrets.iter().flat_map(|secret| [(*secret).clone(), secret.cleaned()]));
     secrets.dedup();
-    TOKENS.iter().try_for_each(|(_, name)| {
+
+    for (_, name) in TOKENS {
         let lines = String::from_iter(secrets.iter().map(|secret| secret.token(cluster, name) + "\n"));
-        write_private(&token_file(folder, name), &lines)
-    })
+        write_private(&token_file(folder, name), &lines)?;
+    }
+    Ok(())
 }
 
 /// `--state-dir`, or its default.
@@ -92,7 +101,7 @@ pub(super) fn state_folder(given: Option<PathBuf>) -> Option<PathBuf> {
     given.or_else(of_systemd).or_else(of_user)
 }
 
-/// Where a unit has the secret besides the database.
+/// Where a unit keeps its own copy of the secret.
 #[derive(Clone)]
 pub(crate) enum Local {
     Nowhere,
@@ -101,16 +110,20 @@ pub(crate) enum Local {
 }
 
 impl Local {
-    /// The variable, or else a file in `folder` if `keeps_file`.
+    /// Chooses [`VARIABLE`] if it is set, or else a file in the state folder if `keeps_file`. `folder` is `--state-dir`.
     pub(crate) fn find(keeps_file: bool, folder: Option<PathBuf>, cluster: &ClusterName) -> Result<Self, Failure> {
-        // A byte order mark stays, because the stored secret may have it.
-        if let Some(given) = typed::variable_os(VARIABLE).and(std::env::var_os(VARIABLE)) {
-            let short = || {
-                Failure::new(Exit::BadConfiguration, format!("{VARIABLE}: expected {MIN_LENGTH} characters or more"))
+        // `typed` only says whether the variable counts as set. The raw value keeps its byte order mark, which the stored
+        // secret may have too.
+        if typed::variable_os(VARIABLE).is_some()
+            && let Some(given) = std::env::var_os(VARIABLE)
+        {
+            let Some(secret) = given.to_str().map(str::trim).filter(|text| text.len() >= MIN_LENGTH) else {
+                let why = format!("{VARIABLE}: expected {MIN_LENGTH} characters or more");
+                return Err(Failure::new(Exit::BadConfiguration, why));
             };
-            let secret = given.to_str().map(str::trim).filter(|text| text.len() >= MIN_LENGTH).ok_or_else(short)?;
             return Ok(Self::Variable(Secret(secret.to_owned())));
         }
+
         if !keeps_file {
             return Ok(Self::Nowhere);
         }
@@ -123,14 +136,15 @@ impl Local {
             Self::Nowhere => Ok(None),
             Self::Variable(secret) => Ok(Some(secret.clone())),
             Self::File(file) => match std::fs::read_to_string(file) {
-                Ok(text) => Ok(Some(Secret(text.trim().to_owned())).filter(|secret| secret.0.len() >= MIN_LENGTH)),
+                Ok(text) if text.trim().len() < MIN_LENGTH => Ok(None),
+                Ok(text) => Ok(Some(Secret(text.trim().to_owned()))),
                 Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
                 Err(error) => Err(unusable(&format!("cannot read {}: {error}", file.display()))),
             },
         }
     }
 
-    /// Makes it `secret`, which the database has.
+    /// Updates the local copy to `secret`, which the database has. A variable cannot be updated, so it must agree already.
     fn follow(&self, secret: &Secret) -> Result<(), Failure> {
         match self {
             Self::Variable(given) if given.cleaned() != secret.cleaned() => Err(Failure::new(
@@ -150,7 +164,7 @@ fn unusable(why: &str) -> Failure {
     Failure::new(Exit::BadConfiguration, format!("{why}; {advice}"))
 }
 
-/// Keeps a unit's token files and the database in step.
+/// Keeps a unit's token files in step with the secret in the database.
 pub(super) struct Keeper {
     values: Arc<ClusterValues>,
     cluster: ClusterName,
@@ -159,38 +173,44 @@ pub(super) struct Keeper {
     secret: Secret,
 }
 
-/// The stored secret. If there is none, that is `own` from now on.
+/// Returns the stored secret. If the database has none, this stores `own` first, unless another unit is quicker.
 async fn stored_or(values: &ClusterValues, own: &Secret) -> Result<Secret, Error> {
     if let Some(stored) = values.read(VALUE).await? {
         return Ok(Secret(stored));
     }
+
     if values.swap(VALUE, None, &own.0).await? {
         tracing::info!("the database had no secret of this cluster, and has this unit's now");
     }
-    values
-        .read(VALUE)
-        .await?
-        .map(Secret)
-        .ok_or_else(|| Error::Unavailable("the secret has just been removed".to_owned()))
+    match values.read(VALUE).await? {
+        Some(stored) => Ok(Secret(stored)),
+        None => Err(Error::Unavailable("the secret has just been removed".to_owned())),
+    }
 }
 
-/// For a unit that has no secret of its own: waits for the database, and makes one if the cluster is new.
+/// Gets the secret for a unit that has no local copy. It waits for the database, and makes a secret if the cluster is new.
 async fn first_secret(values: &ClusterValues, cluster: &ClusterName) -> Result<Secret, Failure> {
-    let (began, new, mut missed_since) = (Instant::now(), Secret(random_token()), None);
+    let began = Instant::now();
+    let new = Secret(random_token());
+    let mut lost_since = None;
+
     loop {
         let attempt = async {
+            // If the cluster runs, a new secret would give this unit other tokens than everyone else's.
             let is_lost = values.read(VALUE).await?.is_none() && values.has_live_manager().await?;
-            if is_lost && missed_since.get_or_insert_with(Instant::now).elapsed() < WRITE_BACK_PATIENCE {
+            if is_lost && lost_since.get_or_insert_with(Instant::now).elapsed() < WRITE_BACK_PATIENCE {
                 return Err(Error::Unavailable(
                     "the cluster runs, and its units have to write its secret back".to_owned(),
                 ));
             }
             stored_or(values, &new).await
         };
+
         match attempt.await {
             Ok(secret) => {
-                (secret == new)
-                    .then(|| tracing::info!(%cluster, "the database has no cluster of this name; making a new one"));
+                if secret == new {
+                    tracing::info!(%cluster, "the database has no cluster of this name; making a new one");
+                }
                 return Ok(secret);
             }
             Err(error) if matches!(error, Error::Incompatible(_)) || began.elapsed() >= DATABASE_PATIENCE => {
@@ -210,8 +230,8 @@ impl Keeper {
         local: Local,
         folder: &Path,
     ) -> Result<Self, Failure> {
-        let written = local.read()?;
-        let secret = match written.as_ref().map(Secret::cleaned) {
+        let local_copy = local.read()?;
+        let secret = match local_copy.as_ref().map(Secret::cleaned) {
             None => first_secret(&values, cluster).await?,
             Some(own) => stored_or(&values, &own).await.unwrap_or_else(|error| {
                 tracing::warn!(%error, "starting without the database, with this unit's own copy of the secret");
@@ -219,13 +239,23 @@ impl Keeper {
             }),
         };
         local.follow(&secret)?;
+
         if secret != secret.cleaned() {
             tracing::warn!(
                 "the stored secret begins with a byte order mark; `shard-manager tokens --replace` makes a new one"
             );
         }
-        let marked = written.filter(|written| *written != secret && written.cleaned() == secret);
-        write_tokens(folder, cluster, &Vec::from_iter([&secret].into_iter().chain(&marked)))?;
+
+        // If the local copy differs only by a byte order mark, its tokens are accepted too.
+        let mut accepted = vec![&secret];
+        if let Some(local_copy) = &local_copy
+            && *local_copy != secret
+            && local_copy.cleaned() == secret
+        {
+            accepted.push(local_copy);
+        }
+        write_tokens(folder, cluster, &accepted)?;
+
         Ok(Self { values, cluster: cluster.clone(), local, folder: folder.to_owned(), secret })
     }
 
@@ -235,20 +265,30 @@ impl Keeper {
             sleep(READ_EVERY).await;
             match stored_or(&self.values, &self.secret).await {
                 Ok(stored) if stored == self.secret => {}
-                Ok(stored) => self.rotate(stored).await.unwrap_or_else(|failure| tracing::error!("{failure}")),
-                // The manager and the application log the database's failures.
+                Ok(stored) => {
+                    if let Err(failure) = self.rotate(stored).await {
+                        tracing::error!("{failure}");
+                    }
+                }
+                // The debug level is enough, because the manager and the application log the database's failures.
                 Err(error) => tracing::debug!(%error, "the cluster's secret cannot be read"),
             }
         }
     }
 
-    /// Each step waits until all units have taken the one before, so that no token is refused.
+    /// Changes to the tokens of `new` in three steps. All units finish a step before the next, so that no token is refused.
     async fn rotate(&mut self, new: Secret) -> Result<(), Failure> {
         tracing::info!("the cluster's secret was replaced; changing the tokens");
-        for secrets in [[&self.secret, &new], [&new, &self.secret]] {
-            write_tokens(&self.folder, &self.cluster, &secrets)?;
-            sleep(ROTATION_STEP).await;
-        }
+
+        // Accept both, and still send the old tokens.
+        write_tokens(&self.folder, &self.cluster, &[&self.secret, &new])?;
+        sleep(ROTATION_STEP).await;
+
+        // Accept both, and send the new tokens.
+        write_tokens(&self.folder, &self.cluster, &[&new, &self.secret])?;
+        sleep(ROTATION_STEP).await;
+
+        // Accept only the new tokens.
         write_tokens(&self.folder, &self.cluster, &[&new])?;
         self.secret = new;
         tracing::info!("the old tokens are refused from now on");

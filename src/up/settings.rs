@@ -1,4 +1,7 @@
-//! The options of `up`, and the configuration that they come to (U1, U2).
+//! Turns the few [`Options`] of `up` into a [`Plan`], which has the whole configuration of a manager and a gateway.
+//!
+//! `up` supplies defaults: the settings that the manual recommends, and those that follow from the unit's address and the
+//! cluster's secret. The user's own configuration overrides them.
 
 use super::address::{self, Place};
 use super::database_url;
@@ -16,7 +19,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// U2: what the manual recommends, beyond [`GATEWAY_DEFAULTS`].
+/// The settings that the manual recommends, beyond [`GATEWAY_DEFAULTS`].
 const RECOMMENDED: [(&str, &str); 6] = [
     ("lease.profile", "lan"),
     ("store.request_timeout", "2s"),
@@ -25,11 +28,12 @@ const RECOMMENDED: [(&str, &str); 6] = [
     ("leadership.standby_grpc", "redirect"),
     ("route.check_hosts", "true"),
 ];
-/// With witnesses: the default `ttl` of Patroni.
+/// The default of `leadership.demotion_time` with `--peers`. It equals the default `ttl` of Patroni.
 const DEMOTION_TIME: &str = "30s";
 /// The database sessions that a leading unit keeps beside those of its application.
 const OWN_SESSIONS: u16 = 3;
-/// An operator who lowers `limits.connections` means the public port. The units themselves must still reach the manager.
+/// The least `limits.connections` of the manager. An operator who lowers that key means the public port, and the units
+/// themselves must still reach the manager.
 const MIN_MANAGER_CONNECTIONS: u32 = 1024;
 
 /// The private ports, as offsets from `--cluster-port`.
@@ -111,9 +115,8 @@ pub(crate) struct Options {
 
 fn stop_time(text: &str) -> Result<Duration, String> {
     let accepted = Duration::from_secs(5)..=Duration::from_secs(3600);
-    Some(typed::short_duration(text)?)
-        .filter(|time| accepted.contains(time))
-        .ok_or_else(|| "expected 5s to 1h".to_owned())
+    let time = typed::short_duration(text)?;
+    if accepted.contains(&time) { Ok(time) } else { Err("expected 5s to 1h".to_owned()) }
 }
 
 fn ip_address(text: &str) -> Result<IpAddr, &'static str> {
@@ -123,13 +126,14 @@ fn ip_address(text: &str) -> Result<IpAddr, &'static str> {
 
 fn path(text: &str) -> Result<String, &'static str> {
     let is_plain = text.starts_with('/') && text.bytes().all(|byte| byte.is_ascii_graphic() && !b"?#".contains(&byte));
-    is_plain.then(|| text.to_owned()).ok_or("expected a path such as /readyz")
+    if is_plain { Ok(text.to_owned()) } else { Err("expected a path such as /readyz") }
 }
 
 impl Options {
     /// The default of `--cluster-port`.
     pub(crate) const CLUSTER_PORT: u16 = 7470;
 
+    /// The database's URL, in the form that our stores read.
     fn store(&self) -> Result<String, Failure> {
         let given = self.store.clone().filter(|url| !url.is_empty()).or_else(|| typed::variable("DATABASE_URL"));
         let refusal = |why: &str| {
@@ -137,6 +141,7 @@ impl Options {
                 format!("--store (or LEASEHOLD_STORE, or DATABASE_URL): expected postgres://USER@HOST/DATABASE{why}");
             Failure::new(Exit::Usage, format!("{why}; without PostgreSQL, there is `shard-manager dev -- COMMAND`"))
         };
+
         let given = given.ok_or_else(|| refusal(", but none is set"))?;
         database_url::refuse_quotes(&given, Exit::Usage)?;
         let url = database_url::translate(&given)
@@ -152,18 +157,19 @@ impl Options {
             let why = format!("expected at least {least}: {OWN_SESSIONS} for the unit, and one for each copy");
             return Err(Failure::new(Exit::Usage, format!("--max-sessions (or LEASEHOLD_MAX_SESSIONS): {why}")));
         }
+
         let separator = if url.contains('?') { '&' } else { '?' };
         Ok(format!("{url}{separator}max_sessions={}", (all - OWN_SESSIONS) / self.copies))
     }
 
-    /// The variable that has set `key` in place of a flag.
+    /// The name of the environment variable that has set the configuration key `key`, if a variable did and not a flag.
     pub(crate) fn variable_of(&self, key: &str) -> Option<&'static str> {
         let (variable, given) = match key {
             "cluster.name" => ("LEASEHOLD_NAME", self.name.clone()?),
             "route.key" if !self.key.is_empty() => ("LEASEHOLD_KEY", self.key.join(",")),
             _ => return None,
         };
-        typed::variable(variable).is_some_and(|value| value == given).then_some(variable)
+        if typed::variable(variable)? == given { Some(variable) } else { None }
     }
 
     fn check_name(&self) -> Result<(), Failure> {
@@ -176,8 +182,12 @@ impl Options {
     }
 
     fn check_command(&self) -> Result<(), Failure> {
+        if self.once && !self.worker {
+            return Err(Failure::new(Exit::Usage, "--once needs --worker"));
+        }
+
         match self.command.first() {
-            _ if self.once && !self.worker => Err(Failure::new(Exit::Usage, "--once needs --worker")),
+            // The last copy's port must exist.
             Some(_) if self.cluster_port.checked_add(SECOND_COPY + self.copies - 2).is_none() => {
                 Err(Failure::new(Exit::Usage, "--copies: their ports would go beyond 65535; lower --cluster-port"))
             }
@@ -186,12 +196,34 @@ impl Options {
             None => Ok(()),
         }
     }
+
+    /// Combines the user's `sources` with these options, and with the defaults that do not depend on the unit's address.
+    fn settings(&self, mut sources: Sources, store: &str, times: StopTimes, token_folder: &Path) -> Settings {
+        if let Some(name) = &self.name {
+            sources.overrides.push(format!("cluster.name={name}"));
+        }
+        if !self.key.is_empty() {
+            sources.overrides.push(format!("route.key={}", self.key.join(",")));
+        }
+
+        let mut settings = Settings::new("up", sources);
+        settings.set_defaults(RECOMMENDED);
+        settings.set_defaults(GATEWAY_DEFAULTS);
+        settings.set_defaults([("store.url", store)]);
+        for (key, name) in secret::TOKENS {
+            settings.set_defaults([(key, secret::token_file(token_folder, name).display().to_string())]);
+        }
+        settings.set_defaults([("route.stop_grace", show_duration(times.cut - times.notice))]);
+        settings
+    }
 }
 
 /// All that is decided before a unit starts.
 pub(crate) struct Plan {
     pub options: Options,
+    /// The database's URL.
     pub(super) store: String,
+    /// The unit's own access to that database.
     pub(super) values: Arc<ClusterValues>,
     pub(super) secret: Local,
     pub place: Place,
@@ -201,41 +233,41 @@ pub(crate) struct Plan {
 }
 
 impl Plan {
-    /// Opens no port and no session. `folder` is where the token files will be.
-    pub(crate) async fn make(options: Options, mut sources: Sources, folder: &Path) -> Result<Self, Failure> {
-        let (store, times) = (options.store()?, StopTimes::within(options.stop_within.unwrap_or(StopTimes::DEFAULT)));
+    /// Decides the unit's settings, without opening a port or a session. `folder` is where the token files will be.
+    pub(crate) async fn make(options: Options, sources: Sources, folder: &Path) -> Result<Self, Failure> {
+        let store = options.store()?;
+        let times = StopTimes::within(options.stop_within.unwrap_or(StopTimes::DEFAULT));
         options.check_command()?;
         options.check_name()?;
-        sources.overrides.extend(options.name.iter().map(|name| format!("cluster.name={name}")));
-        sources.overrides.extend((!options.key.is_empty()).then(|| format!("route.key={}", options.key.join(","))));
-        let mut settings = Settings::new("up", sources);
-        settings.set_defaults(RECOMMENDED.into_iter().chain(GATEWAY_DEFAULTS).chain([("store.url", &*store)]));
-        settings.set_defaults(
-            secret::TOKENS.map(|(key, name)| (key, secret::token_file(folder, name).display().to_string())),
-        );
-        settings.set_defaults([("route.stop_grace", show_duration(times.cut - times.notice))]);
-        // The address depends on the database, and only it on the name. The witnesses are not set yet.
+        let mut settings = options.settings(sources, &store, times, folder);
+
+        // Finding the unit's place needs the database, and so the cluster's name, which a first load provides. That load
+        // leaves `demotion_time` out, because this key needs the witnesses, which follow from the place.
         let without_witnesses = [("leadership.demotion_time", String::new())];
         let ManagerConfig { cluster, store: managers_store, .. } = settings.load(&without_witnesses)?.config;
-        let (values, peers) =
-            (secret::values(&store, &cluster)?, address::peers(&options.peers, options.cluster_port)?);
-        let place =
-            Place::find(options.address.as_deref(), options.cluster_port, peers, &values.endpoints().await).await?;
+        let values = secret::values(&store, &cluster)?;
+
+        let peers = address::peers(&options.peers, options.cluster_port)?;
+        let database_servers = values.endpoints().await;
+        let place = Place::find(options.address.as_deref(), options.cluster_port, peers, &database_servers).await?;
         if options.command.is_empty() && !place.runs_manager() {
             let why = "this unit has no application, and is not in --peers; set --address to its entry there";
             return Err(Failure::new(Exit::BadConfiguration, why));
         }
-        settings.set_defaults(placed(&place, matches!(managers_store, StorageUrl::Postgres(_))));
+        settings.set_defaults(defaults_of_place(&place, matches!(managers_store, StorageUrl::Postgres(_))));
+
         let mut manager = settings.load::<ManagerConfig>(&[])?;
-        manager.warnings.retain(|_| place.runs_manager());
+        if !place.runs_manager() {
+            manager.warnings.clear();
+        }
         manager.config.limits.connections = manager.config.limits.connections.max(MIN_MANAGER_CONNECTIONS);
-        let (leadership, listen) = (manager.config.leadership.as_ref(), manager.config.listen.grpc);
-        let own = leadership.map(|it| it.reached_at(listen)).transpose()?.filter(|_| place.peers.is_empty());
-        settings.set_defaults([("route.managers", list(own.as_ref().map_or(&place.peers, std::slice::from_ref)))]);
+        settings.set_defaults([("route.managers", managers_to_dial(&manager.config, &place)?)]);
+
+        // The gateway's gRPC port stays on loopback, because only agents are called by gRPC.
         let public = SocketAddr::new(options.bind.unwrap_or_else(address::everywhere), options.port).to_string();
-        // Only agents are called by gRPC.
         let fixed =
             [("listen.http", public), ("listen.grpc", "127.0.0.1:0".to_owned()), ("cluster.name", cluster.to_string())];
+
         let secret = Local::find(!place.peers.is_empty(), options.state_dir.clone(), &cluster)?;
         Ok(Self {
             gateway: settings.load(&fixed)?,
@@ -249,7 +281,9 @@ impl Plan {
         })
     }
 
-    /// They are not found by the address, since a restarted container may get another.
+    /// The folders for the executors' identity files, in which the next run of this unit finds its predecessors.
+    ///
+    /// Their key leaves the unit's address out, since a restarted container may get another one.
     pub(super) fn identity_folders(&self) -> UnitFolders {
         let key = format!("unit {} {}", self.manager.config.cluster, self.options.cluster_port);
         UnitFolders::new(secret::state_folder(self.options.state_dir.clone()), key)
@@ -280,7 +314,7 @@ impl Plan {
         self.place.port(APPLICATION)
     }
 
-    /// The same for each copy that is an executor.
+    /// As [`Self::application_port`], for each copy. A worker has no ports.
     pub(super) fn application_ports(&self) -> impl Iterator<Item = (SocketAddr, Address)> {
         let Options { copies, worker, command, .. } = &self.options;
         let count = if *worker || command.is_empty() { 0 } else { usize::from(*copies) };
@@ -292,8 +326,17 @@ fn list(addresses: &[Address]) -> String {
     Vec::from_iter(addresses.iter().map(Address::as_str)).join(",")
 }
 
-/// The settings that follow from where a unit is.
-fn placed(place: &Place, is_on_postgres: bool) -> Vec<(&'static str, String)> {
+/// The default of `route.managers`: the peers, or without any, this unit's own manager.
+fn managers_to_dial(manager: &ManagerConfig, place: &Place) -> Result<String, Failure> {
+    let own = manager.leadership.as_ref().map(|it| it.reached_at(manager.listen.grpc)).transpose()?;
+    match own {
+        Some(own) if place.peers.is_empty() => Ok(list(&[own])),
+        Some(_) | None => Ok(list(&place.peers)),
+    }
+}
+
+/// The defaults that follow from a unit's place. `is_on_postgres` says whether the managers' store is PostgreSQL.
+fn defaults_of_place(place: &Place, is_on_postgres: bool) -> Vec<(&'static str, String)> {
     let (grpc, address) = place.port(MANAGER_GRPC);
     let mut settings = vec![
         ("listen.grpc", grpc.to_string()),
@@ -303,7 +346,9 @@ fn placed(place: &Place, is_on_postgres: bool) -> Vec<(&'static str, String)> {
     ];
     if !place.peers.is_empty() {
         settings.push(("witness.managers", list(&place.peers)));
-        settings.extend(is_on_postgres.then(|| ("leadership.demotion_time", DEMOTION_TIME.to_owned())));
+        if is_on_postgres {
+            settings.push(("leadership.demotion_time", DEMOTION_TIME.to_owned()));
+        }
     }
     settings
 }

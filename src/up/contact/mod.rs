@@ -1,6 +1,26 @@
-//! Does the I/O for [`leasehold_model::contact`], which decides whether this unit serves or steps aside.
+//! Keeps a unit out of service while the network cuts it off from the other units.
 //!
-//! `rounds` renews the unit's row and reads the others, and `probes` tries their ports. Neither waits for the other.
+//! Any unit may get a request for any key, and must forward it to the key's owner. A unit can have the database and still
+//! be unable to reach the others: the network has split, or it is a laptop that was started with production's URL. If such
+//! a unit led or held shards, requests would fail. So every unit does the following, and decides only for itself:
+//!
+//! 1. It *probes* the ports of the other units' managers and applications ([`probes`]). The way to one port is a *link*,
+//!    which counts as broken when its probes have failed for a while.
+//! 2. In each *round*, it writes a *note* with the state of its links into its own row of the table `leasehold.units`, and
+//!    reads the rows of the other live units ([`rounds`]).
+//! 3. From all notes it works out the *serving group*: as a rule, the largest set of units that reach each other and the
+//!    database. A unit outside that group *steps aside* until its links work again. No process has to restart.
+//!
+//! The result is the unit's [`Verdict`]. A unit that steps aside fails its health check, its application gives up its
+//! shards, and its manager stays out of the election. The verdict's part for the manager is the [`Mandate`].
+//!
+//! The probe of a manager and its answer are both a [`Greeting`], which says when the serving group last had the database.
+//! So a unit without the database can tell whether it alone has lost it, and must step aside. In an outage that hits all
+//! units, the last verdict stands.
+//!
+//! The decisions are made by the *core*, [`leasehold_model::contact::Contact`]. This module does its I/O, in one task for
+//! probes and one for rounds, so that neither waits for the other. A wrong verdict costs time and never correctness,
+//! because leases and epochs decide who owns a shard.
 
 mod probes;
 mod rounds;
@@ -23,69 +43,97 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};
 
-/// U6: what `status` says of a cluster without `--peers`.
+/// What `status` says of a cluster without `--peers`.
 const NO_PEERS: &str = "every unit is a manager, since --peers is not set: shards go out of service within a lease when \
     the database is away, each unit's manager keeps database sessions, and an asynchronous failover of the database can \
     give a shard two owners; see docs/run/deployment.md";
-/// How often the unit looks whether a probe or a round is due.
+/// How often the unit checks whether a probe or a round is due.
 const STEP: Duration = Duration::from_millis(100);
-/// Of a longer time between two steps, only this much counts: the unit itself stood still.
+/// The most that the core's clock advances at once. A longer gap means that this process was paused, and that time must not
+/// count against a link.
 const LONGEST_STEP: Duration = Duration::from_millis(500);
-/// How long a stop waits for the row's removal.
+/// How long a stopping unit waits for the database to remove its row.
 const REMOVAL_TIMEOUT: Duration = Duration::from_millis(200);
-/// The most units and copies that `status` names.
+/// The most problems of units and copies that `status` lists.
 const MAX_PROBLEMS: usize = 16;
 
-/// This unit's place among the others.
+/// Runs this unit's probes and rounds, and publishes its verdict.
 pub(super) struct Contact {
     shared: Arc<Shared>,
     tasks: JoinSet<()>,
 }
 
+/// What the probes, the rounds and the manager's server share.
 struct Shared {
+    /// The key of this unit's row. Each run of a unit draws a new one.
     id: UnitId,
+    /// The unit's session with the database.
     values: Arc<ClusterValues>,
     has_witnesses: bool,
+    /// `--ignore-broken-links`.
     ignores_links: bool,
     state: Mutex<State>,
     verdict: watch::Sender<Verdict>,
+    /// The verdict's mandate alone, so that other changes of the verdict do not wake the election.
     mandate: watch::Sender<Mandate>,
-    /// Set once the application is started.
+    /// How the application's copies are doing. It is unset until they have been started, and always for a worker.
     statuses: OnceLock<Arc<Statuses>>,
 }
 
 struct State {
     core: contact::Contact,
+    /// The core's clock, which leaves out the time in which this process was paused.
     now: Tick,
-    stepped_at: Instant,
+    /// When `now` was last advanced.
+    advanced_at: Instant,
+}
+
+impl State {
+    fn advance_clock(&mut self) {
+        let instant = Instant::now();
+        let passed = instant - self.advanced_at;
+        self.advanced_at = instant;
+        self.now = self.now.plus(passed.min(LONGEST_STEP));
+    }
+}
+
+/// The part of this unit's note that follows from its settings. The core adds what it observes.
+fn first_note(plan: &Plan) -> Note {
+    // Only a manager that redirects answers at its port while it is a standby, so no other manager is probed.
+    let config = &plan.manager.config;
+    let manager = match &config.leadership {
+        Some(leadership) if plan.place.runs_manager() && leadership.standby_grpc == StandbyGrpc::Redirect => {
+            // `Plan::make` has already checked this address.
+            leadership.reached_at(config.listen.grpc).ok()
+        }
+        Some(_) | None => None,
+    };
+
+    let (_, first_port) = plan.place.port(0);
+    Note {
+        manager,
+        name: Some(first_port),
+        is_worker: plan.options.worker,
+        ignores_links: plan.options.ignore_broken_links,
+        copies: plan.application_ports().map(|(_, address)| CopyPort { address, is_open: false }).collect(),
+        ..Note::default()
+    }
 }
 
 impl Contact {
-    /// It allows nothing before [`Self::start`].
+    /// The first verdict lets the unit neither lead nor take shards. Only the rounds, after [`Self::start`], change that.
     pub fn new(plan: &Plan) -> Self {
-        let config = &plan.manager.config;
-        let open = config
-            .leadership
-            .as_ref()
-            .filter(|it| plan.place.runs_manager() && it.standby_grpc == StandbyGrpc::Redirect);
-        let note = Note {
-            // Making the plan has checked it.
-            manager: open.and_then(|it| it.reached_at(config.listen.grpc).ok()),
-            name: Some(plan.place.port(0).1),
-            is_worker: plan.options.worker,
-            ignores_links: plan.options.ignore_broken_links,
-            copies: plan.application_ports().map(|(_, address)| CopyPort { address, is_open: false }).collect(),
-            ..Note::default()
-        };
+        let note = first_note(plan);
         let id = UnitId::from(format!("{:016x}", rand::random::<u64>()));
         let core = contact::Contact::new(Arc::clone(&id), note, plan.place.peers.clone());
         let verdict = core.verdict(Tick::ZERO);
+
         let shared = Shared {
             id,
             values: Arc::clone(&plan.values),
             has_witnesses: plan.manager.witnesses.is_some(),
             ignores_links: plan.options.ignore_broken_links,
-            state: Mutex::new(State { core, now: Tick::ZERO, stepped_at: Instant::now() }),
+            state: Mutex::new(State { core, now: Tick::ZERO, advanced_at: Instant::now() }),
             mandate: watch::Sender::new(verdict.mandate),
             verdict: watch::Sender::new(verdict),
             statuses: OnceLock::new(),
@@ -93,6 +141,7 @@ impl Contact {
         Self { shared: Arc::new(shared), tasks: JoinSet::new() }
     }
 
+    /// What the unit's manager calls to answer greetings, and to add broken links to `status`.
     pub fn host(&self) -> Arc<dyn HostingUnit> {
         self.shared.clone()
     }
@@ -105,17 +154,21 @@ impl Contact {
         self.shared.verdict.subscribe()
     }
 
-    /// Begins, once the unit's `manager` answers probes.
+    /// Starts the rounds and the probes. The unit's `manager` must already run, since others probe it once they see the row.
     pub fn start(&mut self, plan: &Plan, manager: Option<&ReplicaProcess>, dialers: Dialers) {
-        self.tasks.spawn(rounds::run(Arc::clone(&self.shared), !plan.has_one_store()));
-        self.tasks.spawn(probes::run(Arc::clone(&self.shared), manager.map(|it| it.status.clone()), dialers));
+        let managers_have_other_store = !plan.has_one_store();
+        self.tasks.spawn(rounds::run(Arc::clone(&self.shared), managers_have_other_store));
+
+        let leader_status = manager.map(|manager| manager.status.clone());
+        self.tasks.spawn(probes::run(Arc::clone(&self.shared), leader_status, dialers));
     }
 
-    /// Tells the others from now on how the application is doing.
+    /// From now on, this unit's note says which copies of the application listen, and whether the application has been ready.
     pub fn watch_application(&self, statuses: Arc<Statuses>) {
         self.shared.statuses.get_or_init(|| statuses);
     }
 
+    /// Ends the rounds and the probes, and removes this unit's row.
     pub async fn stop(mut self) {
         self.tasks.shutdown().await;
         let removed = timeout(REMOVAL_TIMEOUT, self.shared.values.remove_unit(&self.shared.id)).await;
@@ -126,34 +179,53 @@ impl Contact {
 }
 
 impl Shared {
-    /// Uses the core, and passes on what it has decided.
-    fn step<T>(&self, work: impl FnOnce(&mut contact::Contact, Tick) -> T) -> T {
-        let State { core, now, stepped_at } = &mut *self.state.lock().unwrap_or_else(PoisonError::into_inner);
-        let last = std::mem::replace(stepped_at, Instant::now());
-        *now = now.plus((*stepped_at - last).min(LONGEST_STEP));
-        let (result, verdict) = (work(core, *now), core.verdict(*now));
-        if verdict != *self.verdict.borrow() {
-            self.mandate.send_if_modified(|mandate| std::mem::replace(mandate, verdict.mandate) != verdict.mandate);
-            log_change(&self.verdict.send_replace(verdict.clone()), &verdict);
-        }
+    /// Calls `work` with the core and the current time, and then publishes the core's verdict.
+    fn with_core<T>(&self, work: impl FnOnce(&mut contact::Contact, Tick) -> T) -> T {
+        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        state.advance_clock();
+        let now = state.now;
+
+        let result = work(&mut state.core, now);
+
+        // The lock is still held, so that an older verdict cannot overwrite a newer one.
+        self.publish(&state.core.verdict(now));
         result
+    }
+
+    fn publish(&self, verdict: &Verdict) {
+        if *verdict == *self.verdict.borrow() {
+            return;
+        }
+
+        self.mandate.send_if_modified(|mandate| {
+            let has_changed = *mandate != verdict.mandate;
+            *mandate = verdict.mandate;
+            has_changed
+        });
+        let before = self.verdict.send_replace(verdict.clone());
+        log_change(&before, verdict);
     }
 }
 
 fn log_change(before: &Verdict, after: &Verdict) {
-    match &after.not_ready {
-        why if *why == before.not_ready => {}
-        Some(why) => tracing::error!("{why}"),
-        None => tracing::info!("this unit may lead and take shards from now on"),
+    if after.not_ready != before.not_ready {
+        match &after.not_ready {
+            Some(why) => tracing::error!("{why}"),
+            None => tracing::info!("this unit may lead and take shards from now on"),
+        }
     }
-    if let (None, Some(why)) = (&before.why_yield, &after.why_yield) {
+
+    if before.why_yield.is_none()
+        && let Some(why) = &after.why_yield
+    {
         tracing::error!(why, "this unit's manager yields; check the network between the units");
     }
 }
 
 impl Greeter for Shared {
+    /// Answers another unit's probe of this unit's manager.
     fn greet(&self, greeting: Greeting) -> Greeting {
-        self.step(|core, now| {
+        self.with_core(|core, now| {
             let sender = Arc::clone(&greeting.from);
             core.greeted(now, greeting);
             core.greeting(now, sender)
@@ -162,13 +234,17 @@ impl Greeter for Shared {
 }
 
 impl HostingUnit for Shared {
-    /// These problems block no restart: a stray laptop must not halt a rollout.
+    /// Adds the units' broken links to `status`. They block no restart, because a stray laptop must not halt a rollout.
     fn add_to(&self, status: &mut ClusterStatus) {
-        status.notes.extend((!self.has_witnesses).then(|| NO_PEERS.to_owned()));
-        let mut problems = self.step(|core, now| core.problems(now));
-        // An executor that reaches the leader has said the same.
-        problems.retain(|problem| !status.troubles.iter().any(|it| it.contains(problem)));
-        // A note leaves the exit code as it is in 0.1.4.
+        if !self.has_witnesses {
+            status.notes.push(NO_PEERS.to_owned());
+        }
+
+        // An executor that has stepped aside tells the leader why, so its problem may be listed already.
+        let mut problems = self.with_core(|core, now| core.problems(now));
+        problems.retain(|problem| !status.troubles.iter().any(|trouble| trouble.contains(problem)));
+
+        // Troubles change the exit code of `status`, and notes do not. `--ignore-broken-links` keeps the exit code of 0.1.4.
         let list = if self.ignores_links { &mut status.notes } else { &mut status.troubles };
         list.extend(problems.into_iter().take(MAX_PROBLEMS));
     }

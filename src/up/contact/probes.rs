@@ -1,4 +1,6 @@
-//! Probes the ports of the units. Each probe has a new connection, since a firewall may spare those that are open.
+//! Finds out which ports of the units this unit can reach. The core says which probes are due, and gets their outcomes.
+//!
+//! Each probe opens a new connection, because a new firewall rule may spare the connections that are already open.
 
 use super::{STEP, Shared};
 use futures::StreamExt;
@@ -16,45 +18,56 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{MissedTickBehavior, interval, timeout};
 
-/// It is shorter than a round, so each port has one probe at a time.
+/// How long a probe may take. That is shorter than a round, so each port has one probe at a time.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(1800);
 
-/// How the two kinds of port are reached.
+/// How to connect to the two kinds of port: those of managers, and those of the application's copies.
 pub(in crate::up) struct Dialers {
     pub managers: Dialer,
     pub copies: Dialer,
 }
 
-pub(super) async fn run(shared: Arc<Shared>, leader: Option<watch::Receiver<LeaderStatus>>, dialers: Dialers) {
-    let (mut steps, mut running) = (interval(STEP), FuturesUnordered::new());
+/// Starts the probes that are due, every [`STEP`]. `leader_status` is that of this unit's manager, if it has one.
+pub(super) async fn run(shared: Arc<Shared>, leader_status: Option<watch::Receiver<LeaderStatus>>, dialers: Dialers) {
+    let mut steps = interval(STEP);
     steps.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut running = FuturesUnordered::new();
+
     loop {
+        // Drive the running probes until the next step.
         tokio::select! {
             Some(()) = running.next() => continue,
             _ = steps.tick() => {}
         }
-        let parts = Parts {
-            leads: leader.as_ref().is_some_and(|it| it.borrow().leadership().is_some()),
-            is_ready: shared.statuses.get().is_some_and(|it| it.not_ready().is_none()),
-            listening: shared.statuses.get().map(|it| it.listening()).unwrap_or_default(),
+
+        let own_parts = Parts {
+            leads: leader_status.as_ref().is_some_and(|status| status.borrow().leadership().is_some()),
+            is_ready: shared.statuses.get().is_some_and(|statuses| statuses.not_ready().is_none()),
+            listening: shared.statuses.get().map(|statuses| statuses.listening()).unwrap_or_default(),
         };
-        let due = shared.step(|core, now| core.tick(now, &parts));
-        running.extend(due.into_iter().map(|it| probe(&shared, &dialers, it)));
+        for probe in shared.with_core(|core, now| core.tick(now, &own_parts)) {
+            running.push(run_probe(&shared, &dialers, probe));
+        }
     }
 }
 
-async fn probe(shared: &Shared, dialers: &Dialers, probe: Probe) {
-    let answer = match probe {
-        Probe { port: MANAGER, is_older: false, .. } => greet(shared, &dialers.managers, &probe).await,
-        Probe { port: MANAGER, .. } => {
-            let poll = Poll::empty(probe.address.clone(), Ttl::from_duration(ROUND).expect("it is within the range"));
-            reach(WitnessClient::new(dialers.managers.clone()).poll(poll)).await
-        }
-        Probe { .. } => reach(open_http1(&dialers.copies, &probe.address)).await,
+/// Tries one port, and tells the core the outcome.
+async fn run_probe(shared: &Shared, dialers: &Dialers, probe: Probe) {
+    let answer = if probe.port != MANAGER {
+        // A copy of the application only has to accept the connection.
+        outcome_of(open_http1(&dialers.copies, &probe.address)).await
+    } else if probe.is_older {
+        // A manager of 0.1.4 knows no greetings, but it answers an empty poll of its witness.
+        let poll = Poll::empty(probe.address.clone(), Ttl::from_duration(ROUND).expect("it is within the range"));
+        outcome_of(WitnessClient::new(dialers.managers.clone()).poll(poll)).await
+    } else {
+        greet(shared, &dialers.managers, &probe).await
     };
+
+    // Only a failure to connect counts against a link. `Slow` neither proves the link nor breaks it.
     let outcome = match answer {
         Ok(outcome) => outcome,
-        // Tokens differ for a moment when the secret is replaced.
+        // A refused token still proves the link. Tokens differ for a moment while the cluster's secret is replaced.
         Err(CallError::Refused(Refusal::BadCredential(_))) => Outcome::Reached,
         Err(CallError::Refused(_) | CallError::Unknown(_)) => Outcome::Slow,
         Err(CallError::Unreachable(why)) => {
@@ -62,19 +75,28 @@ async fn probe(shared: &Shared, dialers: &Dialers, probe: Probe) {
             Outcome::Failed
         }
     };
-    shared.step(|core, now| core.probed(now, &probe, outcome));
+    shared.with_core(|core, now| core.probed(now, &probe, outcome));
 }
 
-async fn reach<T>(call: impl Future<Output = Result<T, CallError>>) -> Result<Outcome, CallError> {
-    timeout(PROBE_TIMEOUT, call).await.map_or(Ok(Outcome::Slow), |answer| answer.map(|_| Outcome::Reached))
+/// Waits for `call`, for at most [`PROBE_TIMEOUT`]. What the answer says does not matter.
+async fn outcome_of<T>(call: impl Future<Output = Result<T, CallError>>) -> Result<Outcome, CallError> {
+    match timeout(PROBE_TIMEOUT, call).await {
+        Ok(Ok(_)) => Ok(Outcome::Reached),
+        Ok(Err(error)) => Err(error),
+        Err(_) => Ok(Outcome::Slow),
+    }
 }
 
+/// Exchanges greetings with another unit's manager.
 async fn greet(shared: &Shared, dialer: &Dialer, probe: &Probe) -> Result<Outcome, CallError> {
-    let greeting = shared.step(|core, now| core.greeting(now, Arc::clone(&probe.unit)));
+    let greeting = shared.with_core(|core, now| core.greeting(now, Arc::clone(&probe.unit)));
     let answer = greeting::greet(dialer.dial(&probe.address), greeting, PROBE_TIMEOUT).await?;
+
+    // Another unit may have that address by now, such as the successor of the one that was probed.
     if answer.from != probe.unit {
         return Ok(Outcome::OtherUnit);
     }
-    shared.step(|core, now| core.greeted(now, answer));
+
+    shared.with_core(|core, now| core.greeted(now, answer));
     Ok(Outcome::Reached)
 }

@@ -1,4 +1,8 @@
-//! Renews this unit's row, and reads those of the live units.
+//! Exchanges notes with the other units through the table `leasehold.units`.
+//!
+//! A *round* is one statement that writes this unit's note into its row and returns the rows of all live units. A unit is
+//! *live* while it keeps renewing its row. Rounds are [`ROUND`] apart. The next one comes sooner if the core calls it
+//! *urgent*: a note has changed, or this unit or one of its copies is starting and waits for a verdict.
 
 use super::{STEP, Shared};
 use crate::up::secret;
@@ -9,56 +13,78 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
-/// The pause of a starting unit after the database has failed.
+/// The pause after a failed round, while the unit is still starting.
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
-/// How often the table may fail while the database works. Then the unit goes on without it, and tries seldom.
-const MAX_FAILURES: u32 = 3;
+/// After so many rounds in a row have failed for the table alone, the unit goes on without the table.
+const MAX_TABLE_FAILURES: u32 = 3;
+/// The pause between rounds of a unit that has given up on the table without ever having read it.
 const UNUSABLE_PAUSE: Duration = Duration::from_secs(30);
-/// Each so many urgent rounds in a row add a step to the pause between them.
+/// The pause between urgent rounds grows by one [`STEP`] after each so many of them.
 const ROUNDS_PER_STEP: u32 = 10;
 
-/// `elects_elsewhere` says that the managers have another store, so that they can work without this database.
-pub(super) async fn run(shared: Arc<Shared>, elects_elsewhere: bool) {
-    let mut rounds = Rounds { shared, elects_elsewhere, failures: 0, urgent: 0, has_read: false };
+/// Runs rounds until the task is aborted.
+pub(super) async fn run(shared: Arc<Shared>, managers_have_other_store: bool) {
+    let mut rounds = Rounds { shared, managers_have_other_store, table_failures: 0, urgent_rounds: 0, has_read: false };
     loop {
         let began = Instant::now();
-        match rounds.round().await {
-            Ok(()) => rounds.await_next(began).await,
-            Err(error) => sleep(rounds.pause_after(&error).await).await,
+        match rounds.exchange_notes().await {
+            Ok(()) => rounds.wait_for_next(began).await,
+            Err(error) => {
+                let pause = rounds.handle_failure(&error).await;
+                sleep(pause).await;
+            }
         }
     }
 }
 
 struct Rounds {
     shared: Arc<Shared>,
-    elects_elsewhere: bool,
-    /// Both count rounds in a row.
-    failures: u32,
-    urgent: u32,
+    /// Whether the managers keep their state elsewhere, so that the cluster can work without this database.
+    managers_have_other_store: bool,
+    /// The failed rounds in a row that count towards [`MAX_TABLE_FAILURES`].
+    table_failures: u32,
+    /// The urgent rounds in a row.
+    urgent_rounds: u32,
+    /// Whether any round has succeeded.
     has_read: bool,
 }
 
 impl Rounds {
-    async fn round(&mut self) -> Result<(), Error> {
+    /// Runs one round: writes this unit's note, and gives the core the notes of all live units.
+    async fn exchange_notes(&mut self) -> Result<(), Error> {
         let corrupt = |what: String| Error::Corrupt { place: "table units".to_owned(), what };
-        let note = serde_json::to_string(&self.shared.step(|core, now| core.note(now))).expect("its keys are strings");
-        let rows = self.shared.values.renew_unit(&self.shared.id, &note).await?;
-        let own = rows.iter().find(|it| *it.id == *self.shared.id);
-        let own = own.ok_or_else(|| corrupt("this unit's row was not written".to_owned()))?;
-        let reading = Reading { session: own.read_by, time_ms: own.seen_ms };
-        let read = |UnitRow { id, note, .. }| Ok(LiveUnit { id: id.into(), note: serde_json::from_str(&note)? });
-        let units: serde_json::Result<Vec<_>> = rows.into_iter().map(read).collect();
-        let units = units.map_err(|error| corrupt(error.to_string()))?;
-        self.shared.step(|core, now| core.read(now, reading, &units));
-        (self.failures, self.has_read) = (0, true);
+
+        let own_note = self.shared.with_core(|core, now| core.note(now));
+        let own_note = serde_json::to_string(&own_note).expect("its keys are strings");
+        let rows = self.shared.values.renew_unit(&self.shared.id, &own_note).await?;
+
+        // The row that was just written shows the database's clock, and which session has answered.
+        let Some(own_row) = rows.iter().find(|row| *row.id == *self.shared.id) else {
+            return Err(corrupt("this unit's row was not written".to_owned()));
+        };
+        let reading = Reading { session: own_row.read_by, time_ms: own_row.seen_ms };
+
+        let mut units = Vec::new();
+        for UnitRow { id, note, .. } in rows {
+            let note = serde_json::from_str(&note).map_err(|error| corrupt(error.to_string()))?;
+            units.push(LiveUnit { id: id.into(), note });
+        }
+        self.shared.with_core(|core, now| core.read(now, reading, &units));
+
+        self.table_failures = 0;
+        self.has_read = true;
         Ok(())
     }
 
-    async fn await_next(&mut self, began: Instant) {
-        sleep((STEP * (1 + self.urgent / ROUNDS_PER_STEP)).min(ROUND)).await;
-        self.urgent = self.urgent.saturating_add(1);
-        while !self.shared.step(|core, now| core.is_round_urgent(now)) {
-            self.urgent = 0;
+    /// Waits until the next round is urgent, or until [`ROUND`] has passed since the last one `began`.
+    async fn wait_for_next(&mut self, began: Instant) {
+        // Even an urgent round waits a little, and longer the more of them have come in a row.
+        let shortest_pause = STEP * (1 + self.urgent_rounds / ROUNDS_PER_STEP);
+        sleep(shortest_pause.min(ROUND)).await;
+        self.urgent_rounds = self.urgent_rounds.saturating_add(1);
+
+        while !self.shared.with_core(|core, now| core.is_round_urgent(now)) {
+            self.urgent_rounds = 0;
             if began.elapsed() >= ROUND {
                 return;
             }
@@ -66,25 +92,37 @@ impl Rounds {
         }
     }
 
-    /// A role that may not make or use the table must not keep its unit from starting.
-    async fn pause_after(&mut self, error: &Error) -> Duration {
-        // The manager and the application log the database's failures.
+    /// Tells the core that a round has failed, and returns the pause before the next one.
+    ///
+    /// If only the table fails, the unit soon goes on without it. A database role that may not create or use the table must
+    /// not keep its unit from starting.
+    async fn handle_failure(&mut self, error: &Error) -> Duration {
+        // The debug level is enough, because the manager and the application log the database's failures.
         tracing::debug!(%error, "this unit's row was not renewed");
-        let is_starting = self.shared.step(|core, now| {
+        let is_starting = self.shared.with_core(|core, now| {
             core.failed(now);
             core.is_starting()
         });
-        let is_unusable =
-            (is_starting && self.elects_elsewhere) || self.shared.values.read(secret::VALUE).await.is_ok();
-        self.failures = if is_unusable { self.failures.saturating_add(1) } else { 0 };
-        if self.failures < MAX_FAILURES {
+
+        // The table is at fault if the database answers another read. A starting unit whose managers have another store
+        // does not ask, because it can start without this database.
+        let can_start_without_database = is_starting && self.managers_have_other_store;
+        if can_start_without_database || self.shared.values.read(secret::VALUE).await.is_ok() {
+            self.table_failures = self.table_failures.saturating_add(1);
+        } else {
+            self.table_failures = 0;
+        }
+        if self.table_failures < MAX_TABLE_FAILURES {
             return if is_starting { RETRY_PAUSE } else { ROUND };
         }
-        if self.failures == MAX_FAILURES {
+
+        if self.table_failures == MAX_TABLE_FAILURES {
             tracing::warn!(%error, "the table leasehold.units cannot be used, so an unreachable unit is not kept out");
         }
-        self.shared.step(|core, now| core.do_without_rows(now));
-        // Each attempt costs a new session. A unit that has used the table must be back soon, to count as live.
+        self.shared.with_core(|core, now| core.do_without_rows(now));
+
+        // Each attempt costs a new database session, so a unit that has never read the table tries seldom. A unit that has
+        // read it must renew its row soon, or the others no longer count it as live.
         if self.has_read { ROUND } else { UNUSABLE_PAUSE }
     }
 }
