@@ -1,7 +1,9 @@
-//! One thread for each core, for the gateway's HTTP/1 connections.
+//! Single-threaded runtimes, up to one for each core, for the gateway's HTTP/1 connections.
 //!
-//! A request, its connection and the connection that it is sent on then stay on one thread. On the shared runtime each hop
-//! between their tasks may wake another thread, and moves the request to another cache.
+//! On tokio's shared runtime, each hop between the tasks of a request may wake another thread, and move the request to
+//! another core's cache. Here a request, its incoming connection and its outgoing connection stay on one thread.
+//!
+//! A *lane* is one of several pools of outgoing connections. Each thread always uses the same lane.
 
 use std::cell::Cell;
 use std::io;
@@ -9,17 +11,18 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use tokio::runtime::{Builder, Handle};
 
-/// Sets of connections to one peer. These threads share all but the first, which is for every other thread.
+/// The number of lanes. The threads of [`Cores`] share lanes 1 and above, and all other threads use lane 0.
 pub(crate) const LANES: usize = 5;
 
 thread_local!(static LANE: Cell<usize> = const { Cell::new(0) });
 
-/// Which set of connections the calling thread uses.
+/// The lane of the calling thread.
 pub(crate) fn lane() -> usize {
     LANE.get()
 }
 
-/// The threads. They last as long as the process, because others may use the connections that they have opened.
+/// The threads that serve HTTP/1 connections. They last as long as the process, because other threads may use the
+/// connections that they have opened.
 #[derive(Debug)]
 pub struct Cores {
     runtimes: Vec<Handle>,
@@ -27,7 +30,7 @@ pub struct Cores {
 }
 
 impl Cores {
-    /// The first call starts as many as the current runtime has workers.
+    /// Returns the threads of this process. The first call starts as many as the current runtime has workers.
     ///
     /// # Errors
     /// The system gives no thread.
@@ -35,8 +38,8 @@ impl Cores {
         Self::shared_of(Handle::current().metrics().num_workers())
     }
 
-    /// The same with half as many. The application needs more time for a request than the gateway, and a thread that finds
-    /// several requests when it wakes spends less on each.
+    /// Like [`Self::shared`], but starts half as many threads. The application needs more time for a request than the
+    /// gateway does, and a thread that finds several requests when it wakes spends less time on each.
     ///
     /// # Errors
     /// The system gives no thread.
@@ -50,16 +53,18 @@ impl Cores {
         if let Some(cores) = &*shared {
             return Ok(Arc::clone(cores));
         }
+
         let runtimes = (0..count).map(start).collect::<io::Result<_>>()?;
         Ok(Arc::clone(shared.insert(Arc::new(Self { runtimes, turn: AtomicUsize::new(0) }))))
     }
 
-    /// Each one's runtime in turn.
+    /// The runtime for the next connection, chosen round-robin.
     pub fn next(&self) -> &Handle {
         &self.runtimes[self.turn.fetch_add(1, Ordering::Relaxed) % self.runtimes.len()]
     }
 }
 
+/// Starts the thread with this number, and returns its runtime.
 fn start(number: usize) -> io::Result<Handle> {
     let runtime = Builder::new_current_thread().enable_all().build()?;
     let handle = runtime.handle().clone();

@@ -1,4 +1,7 @@
-//! Lets pages of `route.cors_origins` read the gateway's own errors. A service's answers are its own business.
+//! Lets web pages from `route.cors_origins` read the gateway's own errors.
+//!
+//! A browser hides a cross-origin answer that has no CORS headers. A service sets these on its own answers, which the
+//! gateway leaves alone. The gateway adds them only to the errors that it answers itself.
 
 use axum::http::header::{
     ACCESS_CONTROL_ALLOW_CREDENTIALS, ACCESS_CONTROL_ALLOW_HEADERS, ACCESS_CONTROL_ALLOW_METHODS,
@@ -10,12 +13,13 @@ use axum::response::{IntoResponse, Response};
 
 /// A request from one of the configured origins.
 pub struct CrossOrigin {
-    /// What lets the page read an answer.
+    /// The CORS headers that let the page read an answer.
     permission: HeaderMap,
     is_preflight: bool,
 }
 
 impl CrossOrigin {
+    /// Returns `None` unless `request` comes from one of `origins`.
     pub(crate) fn of<B>(origins: &[String], request: &Request<B>) -> Option<Box<Self>> {
         let headers = request.headers();
         let origin = origins.iter().find_map(|allowed| headers.get(ORIGIN).filter(|origin| *origin == allowed))?;
@@ -25,26 +29,34 @@ impl CrossOrigin {
             (ACCESS_CONTROL_EXPOSE_HEADERS, HeaderValue::from_static("leasehold-gateway-error, retry-after")),
             (VARY, HeaderValue::from_static("origin")),
         ]);
-        let method = headers.get(ACCESS_CONTROL_REQUEST_METHOD).filter(|_| request.method() == Method::OPTIONS);
-        if let Some(method) = method {
+
+        let mut is_preflight = false;
+        if request.method() == Method::OPTIONS
+            && let Some(method) = headers.get(ACCESS_CONTROL_REQUEST_METHOD)
+        {
+            is_preflight = true;
             permission.insert(ACCESS_CONTROL_ALLOW_METHODS, method.clone());
-            // The service decides again once it can be asked.
+            // The browser must not cache this permission, so that the service decides once it is reachable again.
             permission.insert(ACCESS_CONTROL_MAX_AGE, 0.into());
             for wanted in headers.get_all(ACCESS_CONTROL_REQUEST_HEADERS) {
                 permission.append(ACCESS_CONTROL_ALLOW_HEADERS, wanted.clone());
             }
         }
-        Some(Box::new(Self { permission, is_preflight: method.is_some() }))
+
+        Some(Box::new(Self { permission, is_preflight }))
     }
 
-    /// Makes an answer of the gateway readable, if it is an error. A preflight passes instead of failing, or the browser would
-    /// not send the request whose error the page is to read. The gateway's own routes take no preflight.
+    /// Adds the CORS headers to an answer of the gateway, if it is an error.
+    ///
+    /// A failed preflight is turned into a success. Otherwise the browser would never send the real request, whose
+    /// error the page needs to read. A 405 stays as it is, because the gateway's own routes accept no preflight.
     #[must_use]
     pub fn allow(self, mut response: Response) -> Response {
         let status = response.status();
         if status.as_u16() < 400 || (self.is_preflight && status == StatusCode::METHOD_NOT_ALLOWED) {
             return response;
         }
+
         if self.is_preflight {
             response = StatusCode::NO_CONTENT.into_response();
         }

@@ -1,8 +1,9 @@
-//! HTTP/2 answers that are sent while their request is still open.
+//! Works around a leak of HTTP/2 streams whose answer is sent while their request is still open.
 //!
-//! hyper hands `h2` a whole chunk as soon as one byte of it fits the window, and lets go of the stream after the last
-//! chunk. If the request is still open and the client then resets the stream, `h2` 0.4 counts it as open for ever. So the
-//! last byte of each chunk is sent apart: hyper then keeps the stream until everything fits the window.
+//! hyper hands `h2` a whole chunk as soon as one byte of it fits the flow-control window, and lets go of the stream
+//! after the last chunk. If the request is still open and the client then resets the stream, `h2` 0.4 counts the stream
+//! as open for ever. So this module sends the last byte of each chunk separately, which makes hyper keep the stream
+//! until everything fits the window.
 
 use axum::body::{Bytes, HttpBody};
 use axum::http::{Request, Response, Version};
@@ -19,12 +20,13 @@ where
     H: FnOnce(Request<Upload<B>>) -> F,
     F: Future<Output = Result<Response<A>, E>>,
 {
-    let open = Arc::new(AtomicBool::new(request.version() == Version::HTTP_2 && !request.body().is_end_stream()));
+    let is_open = request.version() == Version::HTTP_2 && !request.body().is_end_stream();
+    let open = Arc::new(AtomicBool::new(is_open));
     let answer = handler(request.map(|body| Upload { body, open: Arc::clone(&open) }));
     futures::TryFutureExt::map_ok(answer, |response| response.map(|body| Answer { body, open, last_byte: None }))
 }
 
-/// A request's body that notes its end.
+/// A request's body that tells the [`Answer`] when it has ended.
 pub struct Upload<B> {
     body: B,
     open: Arc<AtomicBool>,
@@ -66,6 +68,7 @@ impl<B: HttpBody<Data = Bytes> + Unpin> HttpBody for Answer<B> {
         if let Some(byte) = self.last_byte.take() {
             return Poll::Ready(Some(Ok(Frame::data(byte))));
         }
+
         let mut frame = ready!(Pin::new(&mut self.body).poll_frame(cx)?);
         if self.open.load(Ordering::Relaxed) {
             let chunk = frame.as_mut().and_then(Frame::data_mut).filter(|chunk| chunk.len() > 1);

@@ -6,8 +6,9 @@
 //! | `Idempotency-Key` | the call runs at most once under this key (1 to 128 bytes); one is made up if there is none, and given back with an error that is worth a retry |
 //! | `Leasehold-Timeout: 5s` | how long to try, `1ms` to `1h` |
 //!
-//! The answer's body is the agent's JSON and a newline; `Leasehold-Shard`, `-Epoch`, `-Executor` and `-Replayed` say where it came from. Path
-//! segments are percent-decoded, so an id may contain `/` as `%2F`. Errors: see docs/errors.md.
+//! The answer's body is the agent's JSON and a newline. The headers `Leasehold-Shard`, `-Epoch`, `-Executor` and
+//! `-Replayed` say where it came from. Path segments are percent-decoded, so an id may contain `/` as `%2F`.
+//! docs/errors.md lists the errors.
 
 use super::problem::{EPOCH, EXECUTOR, Problem, REPLAYED, SHARD, Whereabouts};
 use crate::reservations::ReservationClient;
@@ -31,6 +32,7 @@ pub(super) const BODY_MOST: usize = 1024 * 1024;
 pub(crate) const IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static("idempotency-key");
 const TIMEOUT: HeaderName = HeaderName::from_static("leasehold-timeout");
 
+/// The state that the gateway's HTTP handlers share.
 #[derive(Clone)]
 pub(crate) struct Gateway {
     pub(crate) router: Router,
@@ -38,7 +40,8 @@ pub(crate) struct Gateway {
     pub(crate) call_deadline: Duration,
 }
 
-/// All routes of the gateway, with the health and metrics routes in `operations`. A call whose caller gives no time gets `call_deadline`.
+/// All routes of the gateway, including the health and metrics routes in `operations`. A call whose caller sets no
+/// time limit gets `call_deadline`.
 pub fn routes(
     router: Router,
     reservations: ReservationClient,
@@ -79,23 +82,27 @@ pub fn unauthorized(denied: Denied) -> Response {
     ([(header::WWW_AUTHENTICATE, "Bearer")], problem).into_response()
 }
 
+/// Handles `POST /v1/agents/{type}/{id}/{method}`.
 async fn invoke(
     State(gateway): State<Gateway>,
     path: Result<Path<(String, String, String)>, PathRejection>,
     mut request: Request,
 ) -> Result<Response, Problem> {
     let path = path.map_err(|rejection| unreadable(request.uri(), &rejection))?;
-    // The extractor would copy them.
+    // The headers are moved out of the request, because axum's `HeaderMap` extractor would copy them.
     let headers = std::mem::take(request.headers_mut());
     let body = Bytes::from_request(request, &()).await;
     let mut invocation = invocation(path, &headers, body)?;
     let within = within(&headers)?.unwrap_or(gateway.call_deadline);
+
     let agent = invocation.agent.clone();
     let key = invocation.idempotency_key.get_or_insert_with(fresh_key).clone();
     let answer = gateway.router.call(invocation, within).await;
-    Ok(answered(answer.map_err(|error| failed(&gateway, &agent, &error).with_next_step(&error, Some(&key)))?))
+    let answer = answer.map_err(|error| failed(&gateway, &agent, &error).with_next_step(&error, Some(&key)))?;
+    Ok(answered(answer))
 }
 
+/// Handles `DELETE /v1/agents/{type}/{id}`.
 async fn remove(
     State(gateway): State<Gateway>,
     path: Result<Path<(String, String)>, PathRejection>,
@@ -105,19 +112,23 @@ async fn remove(
     let Path((kind, id)) = path.map_err(|rejection| unreadable(&uri, &rejection))?;
     let agent = agent(kind, &id)?;
     let within = within(&headers)?.unwrap_or(gateway.call_deadline);
+
     let answer = gateway.router.delete(agent.clone(), within).await;
     let answer = answer.map_err(|error| failed(&gateway, &agent, &error).with_next_step(&error, None))?;
+
     let headers =
         [(SHARD, answer.shard.to_string()), (EPOCH, answer.epoch.to_string()), (EXECUTOR, answer.executor.to_string())];
     Ok((StatusCode::NO_CONTENT, headers).into_response())
 }
 
+/// Logs a failed call, and makes its problem with what the table now says about the agent's shard.
 pub(crate) fn failed(gateway: &Gateway, agent: &AgentId, error: &RouterError) -> Problem {
     tracing::debug!(%agent, %error, "a call failed");
     let located = gateway.router.route(agent);
     Problem::routed(error, located.map(|located| Whereabouts { shard: located.shard, owner: located.owner }))
 }
 
+/// The problem for a path that cannot be decoded.
 pub(crate) fn unreadable(uri: &Uri, rejection: &PathRejection) -> Problem {
     let accepted = format!("percent-encoded UTF-8 ({})", rejection.body_text());
     Problem::invalid(InvalidValue::new("path", uri.path(), accepted))
@@ -131,11 +142,13 @@ fn agent(kind: String, id: &str) -> Result<AgentId, Problem> {
     AgentId::new(format!("{kind}/{id}")).map_err(Problem::invalid)
 }
 
+/// The HTTP response that carries an agent's answer.
 fn answered(mut answer: InvocationAnswer) -> Response {
-    // For terminals; JSON allows it.
+    // The newline is for terminals. JSON allows it.
     answer.payload.push(b'\n');
     let mut response = Response::new(answer.payload.into());
-    // The server adds two more.
+
+    // Room for these five headers, and for the two that the HTTP server adds.
     response.headers_mut().reserve(7);
     response.headers_mut().extend([
         (header::CONTENT_TYPE, HeaderValue::from_static("application/json")),
@@ -147,6 +160,7 @@ fn answered(mut answer: InvocationAnswer) -> Response {
     response
 }
 
+/// Reads an invocation from the parts of a request, and checks that its body is JSON.
 fn invocation(
     Path((kind, id, method)): Path<(String, String, String)>,
     headers: &HeaderMap,
@@ -163,11 +177,13 @@ fn invocation(
     Ok(Invocation { agent, method, payload: body.to_vec(), idempotency_key: idempotency_key(headers)? })
 }
 
+/// Returns the body, unless it is compressed, too large or incomplete.
 pub(crate) fn read_body(headers: &HeaderMap, body: Result<Bytes, BytesRejection>) -> Result<Bytes, Problem> {
     let mut encodings = headers.get_all(header::CONTENT_ENCODING).iter();
     if encodings.any(|encoding| !encoding.is_empty() && !encoding.as_bytes().eq_ignore_ascii_case(b"identity")) {
         return Err(Problem::compressed());
     }
+
     body.map_err(|rejection| match rejection.status() {
         StatusCode::PAYLOAD_TOO_LARGE => {
             Problem::new(StatusCode::PAYLOAD_TOO_LARGE, "BODY_TOO_LARGE", format!("the body is over {BODY_MOST} bytes"))
@@ -181,10 +197,11 @@ pub(crate) fn read_body(headers: &HeaderMap, body: Result<Bytes, BytesRejection>
 
 pub(crate) fn idempotency_key(headers: &HeaderMap) -> Result<Option<String>, Problem> {
     text(headers, &IDEMPOTENCY_KEY, "1 to 128 visible ASCII characters", |key| {
-        (1..=128).contains(&key.len()).then(|| key.to_owned())
+        if (1..=128).contains(&key.len()) { Some(key.to_owned()) } else { None }
     })
 }
 
+/// The time limit that the caller has set with `Leasehold-Timeout`, if any.
 pub(crate) fn within(headers: &HeaderMap) -> Result<Option<Duration>, Problem> {
     let range = Duration::from_millis(1)..=WITHIN_MOST;
     text(headers, &TIMEOUT, "a duration such as 5s or 250ms, 1ms to 1h", |text| {
@@ -192,7 +209,8 @@ pub(crate) fn within(headers: &HeaderMap) -> Result<Option<Duration>, Problem> {
     })
 }
 
-/// The header `name`, if it is there, as `parse` reads it. Two of them are refused.
+/// Parses the header `name`, if the request has it. A repeated header is refused. `accepted` describes the valid values
+/// in the error.
 pub(crate) fn text<T>(
     headers: &HeaderMap,
     name: &HeaderName,
@@ -200,10 +218,12 @@ pub(crate) fn text<T>(
     parse: impl Fn(&str) -> Option<T>,
 ) -> Result<Option<T>, Problem> {
     let Some(value) = headers.get(name) else { return Ok(None) };
-    let (count, name) = (headers.get_all(name).iter().count(), name.as_str());
+    let count = headers.get_all(name).iter().count();
+    let name = name.as_str();
     if count > 1 {
         return Err(Problem::invalid(InvalidValue::new(name, format!("{count} headers"), "one header of this name")));
     }
+
     match value.to_str().ok().and_then(parse) {
         Some(parsed) => Ok(Some(parsed)),
         None => {

@@ -1,8 +1,12 @@
-//! How callers reach the owner of a shard: the [`router`], the gateway's [`http`] routes in front of it, and its [`tunnels`].
+//! How callers reach the owner of a shard.
 //!
-//! Without the feature `server` it has only what a caller needs: the router, the [`retry`] policy and the [`direct`] way.
+//! The [`router`] keeps a copy of the routing table, and sends each call to the owner that the table names. A gateway
+//! puts its [`http`] routes in front of the router, and holds [`tunnels`] for executors that nobody can dial.
+//!
+//! Without the feature `server`, the crate has only what a calling process needs: the router, the [`retry`] policy,
+//! and [`direct`] requests to an owner.
 
-// Parts of those serve only the gateway.
+// The modules that are always built have some items that only the `server` modules use.
 #![cfg_attr(not(feature = "server"), allow(dead_code, unused_imports))]
 
 #[cfg(feature = "server")]

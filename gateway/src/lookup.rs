@@ -16,7 +16,7 @@ use leasehold_model::{InvalidValue, ShardCount};
 use leasehold_rpc::manager::Manager;
 use serde_json::{Value, json};
 
-/// The route of a manager, together with that for presence. One that does not lead answers `NOT_LEADER`.
+/// A manager's routes for lookups and for presence. A manager that does not lead answers `NOT_LEADER`.
 pub fn at_manager(manager: impl Manager + Clone) -> axum::Router {
     crate::presence::at_manager(manager.clone()).merge(routes(move || {
         let manager = manager.clone();
@@ -24,7 +24,7 @@ pub fn at_manager(manager: impl Manager + Clone) -> axum::Router {
     }))
 }
 
-/// The route of a gateway. It answers from the router's table, so also while no manager runs.
+/// A gateway's route for lookups. It answers from the router's table, so it also works while no manager runs.
 pub(crate) fn at_gateway(router: crate::router::Router) -> axum::Router {
     routes(move || {
         let table = router.routing().map(|(routing, _)| routing);
@@ -33,6 +33,7 @@ pub(crate) fn at_gateway(router: crate::router::Router) -> axum::Router {
     })
 }
 
+/// Builds the routes for lookups. Each request gets its routing table by calling `table`.
 fn routes<F>(table: impl Fn() -> F + Clone + Send + Sync + 'static) -> axum::Router
 where
     F: Future<Output = Result<Routing, CallError>> + Send + 'static,
@@ -43,14 +44,17 @@ where
         let headers = [(header::CONTENT_TYPE, "application/json"), (header::CACHE_CONTROL, "no-store")];
         Ok::<_, Problem>((headers, format!("{found}\n")))
     };
+
     let no_key = async || Problem::invalid(InvalidValue::new("key", "", "a key after /v1/where/"));
     axum::Router::new().route("/v1/where/{*key}", get(answer)).route("/v1/where/", get(no_key))
 }
 
+/// The JSON answer for `key`: its shard, that shard's state, and its owner if it has one.
 fn locate(Routing { table, members, .. }: &Routing, key: &str) -> Result<Value, CallError> {
     let count = u32::try_from(table.routes.len()).ok().and_then(|count| ShardCount::new(count).ok());
     let count = count.ok_or_else(|| CallError::Unreachable("the routing table has no shards".to_owned()))?;
     let shard = shard_of_key(key, count);
+
     let state = match table.routes[shard.index()] {
         Route::Owned(..) => "owned",
         Route::Releasing(_) => "releasing",
@@ -66,6 +70,7 @@ fn locate(Routing { table, members, .. }: &Routing, key: &str) -> Result<Value, 
         "epoch": epoch,
         "revision": table.revision,
     });
+
     if owner.is_some_and(|owner| members.tunnels.get(&owner.executor).is_some()) {
         found["owner"]["tunnelled"] = true.into();
     }

@@ -14,30 +14,31 @@ use leasehold_rpc::manager::Manager;
 use serde_json::json;
 use std::time::Duration;
 
-/// A gateway asks for the table again when it is older than this. A quiet cluster sends none by itself.
+/// A gateway asks for the table again when its copy is older than this. In a quiet cluster no update comes unasked.
 const FRESH: Duration = Duration::from_secs(1);
-/// How long it waits for that table before it answers from the old one.
+/// How long a gateway waits for a fresh table before it answers from the old one.
 const PATIENCE: Duration = Duration::from_millis(250);
 
-/// The route of a manager. One that does not lead answers `NOT_LEADER`.
+/// A manager's route for presence. A manager that does not lead answers `NOT_LEADER`.
 pub(crate) fn at_manager(manager: impl Manager + Clone) -> axum::Router {
     route(move |name| async move { Ok((manager.presence(name).await?, Duration::ZERO)) })
 }
 
-/// G8: the route of a gateway. It answers from the router's table, so also while no manager runs.
+/// A gateway's route for presence. It answers from the router's table, so it also works while no manager runs (G8).
 pub(crate) fn at_gateway(router: Router) -> axum::Router {
     route(move |name| async move {
         if router.routing().is_none_or(|(_, age)| age > FRESH) {
-            // The age in the answer tells whether this succeeded.
+            // A time-out is no error: the answer includes the table's age, so the caller can see that it is old.
             tokio::time::timeout(PATIENCE, router.refreshed()).await.ok();
         }
+
         let missing = || CallError::Unreachable(router.not_ready().unwrap_or("no routing table yet").to_owned());
         let (routing, age) = router.routing().ok_or_else(missing)?;
         Ok((routing.presence(name, age), age))
     })
 }
 
-/// `find` also gives the age of the table that it answers from.
+/// Builds the route. `find` returns an executor's presence, and the age of the table from which that was read.
 fn route<F>(find: impl FnOnce(ExecutorName) -> F + Clone + Send + Sync + 'static) -> axum::Router
 where
     F: Future<Output = Result<(PresenceReport, Duration), CallError>> + Send + 'static,
@@ -46,6 +47,7 @@ where
         let Path(name) = name.map_err(|rejection| unreadable(&uri, &rejection))?;
         let name = ExecutorName::new(name).map_err(Problem::invalid)?;
         let (report, age) = find(name).await.map_err(|error| Problem::failed(&error))?;
+
         let mut body = json!(report);
         body["table_age_ms"] = u64::try_from(age.as_millis()).unwrap_or(u64::MAX).into();
         let headers = [(header::CONTENT_TYPE, "application/json"), (header::CACHE_CONTROL, "no-store")];

@@ -1,4 +1,7 @@
-//! Errors over HTTP: `application/problem+json` (RFC 9457) with the fields of the error contract.
+//! Turns the gateway's errors into HTTP responses.
+//!
+//! A *problem* is an `application/problem+json` body (RFC 9457) with its status and headers. docs/errors.md is the
+//! contract for its fields.
 
 pub(super) use crate::direct::hop::EXECUTOR;
 use crate::router::{Attempts, RouterError, gateway_refused};
@@ -16,7 +19,7 @@ use std::time::Duration;
 
 /// The epoch under which the shard is owned.
 pub(super) const EPOCH: HeaderName = HeaderName::from_static("leasehold-epoch");
-/// The owner by the routing table, or by the refusal.
+/// The shard's owner, as the routing table or the refusal names it.
 pub(super) const OWNER: HeaderName = HeaderName::from_static("leasehold-owner");
 /// Whether the answer was read from the oplog instead of running the call again.
 pub(super) const REPLAYED: HeaderName = HeaderName::from_static("leasehold-replayed");
@@ -36,7 +39,7 @@ pub struct Problem {
     detail: String,
     retry_after: Option<Duration>,
     details: Map<String, Value>,
-    /// Boxed: an error travels through many hands.
+    /// Boxed to keep `Problem` small, because many functions return it.
     headers: Box<HeaderMap>,
 }
 
@@ -54,16 +57,15 @@ impl From<InvalidValue> for Problem {
 
 impl Problem {
     pub(super) fn new(status: StatusCode, reason: &'static str, detail: impl Into<String>) -> Self {
-        let (detail, headers) = (detail.into(), Box::default());
-        Self { status, reason, detail, retry_after: None, details: Map::new(), headers }
+        Self { status, reason, detail: detail.into(), retry_after: None, details: Map::new(), headers: Box::default() }
     }
 
-    /// The call itself is wrong.
+    /// The problem for a request with an invalid value.
     pub(super) fn invalid(error: InvalidValue) -> Self {
         Self::refused(&Refusal::InvalidField(error))
     }
 
-    /// The body has a `Content-Encoding`.
+    /// The problem for a body that has a `Content-Encoding`.
     pub(super) fn compressed() -> Self {
         let detail = "bodies are taken uncompressed; send plain JSON without Content-Encoding";
         let mut problem = Self::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, "UNSUPPORTED_ENCODING", detail);
@@ -75,20 +77,23 @@ impl Problem {
         let status = StatusCode::from_u16(http_status(refusal)).expect("the contract names HTTP statuses");
         let mut problem = Self::new(status, refusal.reason(), refusal.to_string());
         problem.details = details(refusal).into_iter().map(|(name, value)| (name.to_owned(), value.into())).collect();
-        // A problem has a `type` of its own.
+
+        // RFC 9457 reserves the field `type`, so the agent's type gets another name.
         if let Some(kind) = problem.details.remove("type") {
             problem.details.insert("agent_type".into(), kind);
         }
-        // It comes back as a number if waiting helps.
+
+        // `into_response` adds this field again, as a number, if waiting helps.
         problem.details.remove("retry_after_ms");
         problem.retry_after = refusal.retry_after();
+
         if let Refusal::WrongOwner { shard, owner, .. } = refusal {
             problem.locate(*shard, owner.as_ref(), None);
         }
         problem
     }
 
-    /// A call that failed without being routed.
+    /// The problem for a call that failed outside the router, and so has no list of attempts.
     pub(super) fn failed(error: &CallError) -> Self {
         let why = match error {
             CallError::Refused(refusal @ Refusal::InvalidField(invalid)) if invalid.field == headers::FIELD => {
@@ -98,6 +103,7 @@ impl Problem {
             CallError::Refused(refusal) => return Self::refused(refusal),
             CallError::Unreachable(why) | CallError::Unknown(why) => why,
         };
+
         let status = StatusCode::from_u16(http_status_of(error)).expect("the contract names HTTP statuses");
         let mut problem = Self::new(status, error.reason(), error.to_string());
         problem.details.insert("why".into(), why.as_str().into());
@@ -123,13 +129,13 @@ impl Problem {
         self
     }
 
-    /// Adds what to do about it.
+    /// Appends advice for the caller to the problem's text.
     pub(super) fn with_advice(mut self, advice: &str) -> Self {
         self.detail = format!("{}; {advice}", self.detail);
         self
     }
 
-    /// A routed call that failed; `whereabouts` is what the table says meanwhile.
+    /// The problem for a call that failed in the router. `whereabouts` is what the table now says about its shard.
     pub(super) fn routed(error: &RouterError, whereabouts: Option<Whereabouts>) -> Self {
         let detail = error.to_string();
         let mut problem = match error {
@@ -137,6 +143,7 @@ impl Problem {
             RouterError::Refused { refusal, .. } => Self { detail, ..Self::refused(refusal) },
             RouterError::DeadlineExceeded { attempts, .. } => Self { detail, ..Self::late(error, attempts) },
         };
+
         if let Some(Whereabouts { shard, owner }) = whereabouts {
             let epoch = owner.as_ref().map(|(_, epoch)| *epoch);
             problem.locate(shard, owner.as_ref().map(|(owner, _)| owner), epoch);
@@ -146,7 +153,8 @@ impl Problem {
         problem
     }
 
-    /// Says how to repeat a call that ran out of time or may have run. `key` is the invocation's; a deletion has none.
+    /// Adds advice on how to repeat a call that ran out of time or may have run. `key` is the invocation's idempotency
+    /// key. A deletion has none.
     pub(super) fn with_next_step(mut self, error: &RouterError, key: Option<&str>) -> Self {
         let app_failed = matches!(error.attempts().last_refusal, Some(Refusal::AppUnavailable { .. }));
         let next = match (error, error.attempts().may_have_run, key) {
@@ -158,6 +166,7 @@ impl Problem {
             (_, true, Some(key)) => format!("Repeat it with `Idempotency-Key: {key}`: then it runs at most once"),
             (_, true, None) => "Repeat the deletion: it also succeeds if the agent is gone".to_owned(),
         };
+
         self.detail = format!("{}. {next}", self.detail);
         if let Some(key) = key { self.with_key(key) } else { self }
     }
@@ -175,7 +184,8 @@ impl Problem {
         self
     }
 
-    /// 504, unless the call has surely not run and the cause is overload (429) or the agent's application (503).
+    /// The problem for a call that ran out of time. Its status is 504, unless the call has surely not run and the cause
+    /// is overload or a quota (429), or the agent's application (503).
     fn late(error: &RouterError, attempts: &Attempts) -> Self {
         let cause = match &attempts.last_refusal {
             Some(
@@ -187,22 +197,27 @@ impl Problem {
         if let Some(refusal) = cause {
             problem = Self::refused(refusal);
         }
-        // A quota says itself whether waiting helps.
+
+        // Advise a wait of at least a second, unless an exhausted quota says that waiting does not help.
         if problem.retry_after.is_some() || !matches!(cause, Some(Refusal::QuotaExhausted(_))) {
             problem.retry_after = problem.retry_after.max(Some(Duration::from_secs(1)));
         }
+
         let last = attempts.last_refusal.as_ref().map(Refusal::reason);
         problem.details.insert("last_refusal".into(), last.into());
         problem
     }
 
-    /// Puts shard, owner and epoch into the headers; what is known already stays.
+    /// Puts shard, owner and epoch into the headers. A header that is set already keeps its value.
     fn locate(&mut self, shard: ShardId, owner: Option<&Owner>, epoch: Option<ShardEpoch>) {
         let mut put = |name: HeaderName, value: String| {
-            if let (false, Ok(value)) = (self.headers.contains_key(&name), HeaderValue::from_str(&value)) {
+            if !self.headers.contains_key(&name)
+                && let Ok(value) = HeaderValue::from_str(&value)
+            {
                 self.headers.insert(name, value);
             }
         };
+
         put(SHARD, shard.to_string());
         if let Some(owner) = owner {
             put(OWNER, format!("{} {}", owner.name, owner.address));
@@ -224,12 +239,15 @@ impl IntoResponse for Problem {
         if let Some(wait) = self.retry_after {
             body.insert("retry_after_ms".into(), u64::try_from(wait.as_millis()).unwrap_or(u64::MAX).into());
         }
+
         let mut response = (self.status, *self.headers, format!("{}\n", Value::Object(body))).into_response();
         let kind = HeaderValue::from_static("application/problem+json");
         response.headers_mut().insert(header::CONTENT_TYPE, kind);
-        let waits = matches!(self.status.as_u16(), 429 | 503 | 504);
-        if let (true, Some(wait)) = (waits, self.retry_after) {
-            // The header counts whole seconds; zero would mean "at once".
+
+        if matches!(self.status.as_u16(), 429 | 503 | 504)
+            && let Some(wait) = self.retry_after
+        {
+            // `Retry-After` counts whole seconds. Round up, because zero would mean "at once".
             let seconds = wait.as_millis().div_ceil(1000).max(1);
             if let Ok(seconds) = HeaderValue::from_str(&seconds.to_string()) {
                 response.headers_mut().insert(header::RETRY_AFTER, seconds);

@@ -1,6 +1,8 @@
-//! The life of one assignment: load, serve, then hand over or lose.
+//! The life of one assignment, which is one shard under one epoch: load, serve, then hand over or lose.
 //!
-//! `serve` runs the service's code on the service's runtime. `supervise` runs on the lease thread and keeps the time.
+//! The service's callbacks may hang, but a shard must still be released in time. So an assignment has two halves.
+//! `serve` runs the service's code on the service's runtime. `supervise` runs on the lease thread and enforces the
+//! deadlines, such as the *grace*: the longest time that a hand-over waits for the service.
 
 use crate::host::Host;
 use crate::preparing::Promised;
@@ -15,12 +17,14 @@ use tracing::Instrument;
 
 /// The least time that `on_lost` gets before the shard is released, even when the grace is used up.
 const LOST_NOTICE: Duration = Duration::from_millis(100);
-/// The longest wait for `LeaseExt::delay_release`.
+/// How long the release of a shard waits for the guards of `LeaseExt::delay_release`, at most.
 const LAST_WRITES: Duration = Duration::from_millis(500);
 
+/// One shard under one epoch, from the start of its load until it may be released.
 pub(crate) struct Assignment {
     pub(crate) lease: Lease,
-    /// Whether `on_assigned` was called. The call and a loss race to set it, so `on_lost` never comes alone.
+    /// Whether the load callback was called. The load sets `true` and a loss sets `false`, and the first one wins. So
+    /// `on_lost` is called only for a shard whose load has begun.
     begun: OnceLock<bool>,
     stage: Mutex<Stage>,
     pub(crate) began: Instant,
@@ -48,7 +52,7 @@ impl Assignment {
         }
     }
 
-    /// Runs the assignment to its end (E1, E2).
+    /// Runs the assignment to its end, and sets `finished` once the shard may be released (E1, E2).
     pub(crate) async fn supervise<H: Handler>(
         self: Arc<Self>,
         host: Arc<Host<H>>,
@@ -57,6 +61,8 @@ impl Assignment {
         let lease = &self.lease;
         let (serving, abort) = self.spawn_serving(&host, prepared);
         let mut serving = pin!(maybe_done(serving));
+
+        // Wait until the lease is over. If a hand-over outlasts the grace, end the lease from here.
         tokio::select! {
             biased;
             () = &mut serving => {}
@@ -66,6 +72,7 @@ impl Assignment {
             }
         }
         let over = lease.over().await;
+
         if let Over::Lost(why) = over {
             self.report_missed_flush(&host, why);
         }
@@ -76,10 +83,15 @@ impl Assignment {
         if over == Over::HandedOver {
             timeout_at(Instant::now() + LAST_WRITES, lease.0.last_writes.join()).await.ok();
         }
+
+        // Give the running calls, the tasks and `on_lost` the rest of the grace, or a whole one if no hand-over began.
         let now = Instant::now();
-        let until = lease.0.revoked.get().map_or(now + host.grace, |until| *until).max(now + LOST_NOTICE);
-        timeout_at(until, join3(serving, lease.0.tasks.join(), self.announce(&host, over))).await.ok();
+        let grace_ends = lease.0.revoked.get().copied().unwrap_or(now + host.grace);
+        let deadline = grace_ends.max(now + LOST_NOTICE);
+        timeout_at(deadline, join3(serving, lease.0.tasks.join(), self.announce(&host, over))).await.ok();
         abort.abort();
+
+        // This wait has no deadline: the shard must not be released while another process may act on it.
         lease.0.delegations.join().await;
         self.finished.set(()).ok();
     }
@@ -89,6 +101,7 @@ impl Assignment {
         if !self.lease.0.revoked.initialized() {
             return;
         }
+
         let waiting_for = match *lock(&self.stage) {
             Stage::Loading => return,
             Stage::Calls => "an Entry to be dropped",
@@ -108,7 +121,9 @@ impl Assignment {
         let (serving, abort) = abortable(Arc::clone(self).serve(Arc::clone(host), prepared).in_current_span());
         let serving = isolate::spawn(&host.runtime, serving);
         let lease = &self.lease;
+
         let ended = async move {
+            // From the outside in, the results are those of the task, of `abortable` and of `serve`.
             let over = match serving.await {
                 Ok(Ok(Ok(()))) => Over::HandedOver,
                 Ok(Ok(Err(over))) => over,
@@ -128,7 +143,8 @@ impl Assignment {
         (ended, abort)
     }
 
-    /// Loads the state, lends it to callers, and hands it to `on_revoked`. Returns only after the last call and task have ended.
+    /// Loads the state, lends it to callers, and hands it to `on_revoked`. Once the state is lent, this returns only
+    /// after the last call and task have ended.
     async fn serve<H: Handler>(
         self: Arc<Self>,
         host: Arc<Host<H>>,
@@ -151,6 +167,7 @@ impl Assignment {
             _ = lease.0.revoked.wait() => return Err(Over::Lost(Lost::MovedWhileLoading)),
             loaded = lease.guard(load) => loaded??,
         };
+
         let count = host.member.fence.shard_count().expect("the shard count is known before a shard is assigned");
         self.reach(Stage::Calls);
         let (loan, returned) = host.slots.lend(count, lease, state);
@@ -158,16 +175,20 @@ impl Assignment {
         lease.ending().await;
         drop(loan);
         let state = returned.await.expect("the last entry returns the state");
+
         self.reach(Stage::Tasks);
         lease.0.tasks.join().await;
-        // What is lost is not flushed, and a flush that outlasted the lease is no hand-over.
+
+        // An empty `guard` only checks that the lease is still valid. A lost shard must not be flushed.
         lease.guard(async {}).await?;
         self.reach(Stage::Flush);
         host.handler.on_revoked(lease, state).await;
+
+        // If the lease ended during the flush, the shard counts as lost, not as handed over.
         lease.guard(async {}).await
     }
 
-    /// Notes progress. After a loss, the stage stays the one that the loss interrupted.
+    /// Records the next stage, unless the lease is over: the log of a loss names the stage that it interrupted.
     fn reach(&self, stage: Stage) {
         if !self.lease.0.over.initialized() {
             *lock(&self.stage) = stage;

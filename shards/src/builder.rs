@@ -1,4 +1,9 @@
-//! The options for joining a cluster.
+//! The options for joining a cluster, and the steps from them to a running member.
+//!
+//! [`Builder`] only collects values. Starting checks them, takes what two processes must not share (the name and the
+//! identity file), and spawns the lease thread, which registers with a manager.
+//!
+//! A *unit* is the `shard-manager up` or `dev` that has started this process, if one has.
 
 use crate::holder::LeaseThread;
 use crate::host::Host;
@@ -70,8 +75,9 @@ pub fn join(managers: impl Display) -> Builder {
 
 /// Begins to join the cluster of the `shard-manager up` or `dev` that has started this process.
 ///
-/// They set every option that it needs, and the builder's methods override those. Serve HTTP at the variables `HOST` and
-/// `PORT`. In a process that was started otherwise, [`Builder::start`] fails.
+/// Those commands set every option that the process needs, and the builder's methods override them. Serve HTTP at the
+/// address in the environment variables `HOST` and `PORT`. In a process that was started otherwise, [`Builder::start`]
+/// fails.
 pub fn join_from_env() -> Builder {
     match options_from_env() {
         Ok(options) => Builder::of_unit(options),
@@ -79,12 +85,15 @@ pub fn join_from_env() -> Builder {
     }
 }
 
-/// Begins to join a cluster of which this process reaches only `gateways`: their tunnel addresses as `host:port`, separated
-/// by commas, or one load balancer. They carry its connections to their managers.
+/// Begins to join a cluster through its gateways, for a process that cannot reach the managers itself.
+///
+/// `gateways` are their tunnel addresses as `host:port`, separated by commas, or one load balancer. The gateways carry
+/// this process's connections to the managers.
 pub fn join_via(gateways: impl Display) -> Builder {
     Builder { managers: None, ..join("").via(gateways) }
 }
 
+/// Parses a comma-separated `list` of addresses. An error names `option`.
 fn addresses(option: &str, list: &str) -> Result<Vec<Address>, InvalidValue> {
     let invalid = |text| InvalidValue::new(option, text, "host:port without a scheme, separated by commas");
     list.split(',').map(|text| Address::new(text.trim()).map_err(|_| invalid(text))).collect()
@@ -96,7 +105,7 @@ fn addresses(option: &str, list: &str) -> Result<Vec<Address>, InvalidValue> {
 #[derive(Debug, Clone)]
 #[must_use = "nothing happens until `start` is awaited"]
 pub struct Builder {
-    /// `None`: whichever managers the gateways lead to.
+    /// The managers' addresses. `None` after [`join_via`], where the gateways know the managers.
     managers: Option<String>,
     gateways: Option<String>,
     /// Whether the gateways carry the connections to the managers.
@@ -121,12 +130,13 @@ pub struct Builder {
     allowance_ppm: u32,
     identity_file: Option<PathBuf>,
     security: SecuritySettings,
-    /// In place of this program's name.
+    /// The program's name, if it is not that of this process. The helper process of Python and Node.js sets it.
     program: Option<String>,
     /// The socket of the `up` or `dev` that has started the process.
     unit: Option<PathBuf>,
+    /// Whether the lease must outlast a stop at a debugger's breakpoint.
     debugging: bool,
-    /// Why the environment gives no options.
+    /// Why [`join_from_env`] found no options. Starting fails with this text.
     refusal: Option<String>,
 }
 
@@ -158,13 +168,16 @@ impl BuilderExt for Builder {
 }
 
 impl Builder {
+    /// A builder with the options that a unit has given to its application.
     fn of_unit(given: JoinOptions) -> Self {
         let mut builder = join(given.managers).cluster(given.cluster).calls_over_https(given.calls_over_https);
         builder.service_tls = given.service_tls;
-        let security = &mut builder.security;
-        (security.join_token_file, security.ca_file) = (given.join_token_file, given.tls_ca_file);
-        (security.cert_file, security.key_file) = (given.tls_cert_file, given.tls_key_file);
-        security.server_name = given.tls_server_name;
+        builder.security.join_token_file = given.join_token_file;
+        builder.security.ca_file = given.tls_ca_file;
+        builder.security.cert_file = given.tls_cert_file;
+        builder.security.key_file = given.tls_key_file;
+        builder.security.server_name = given.tls_server_name;
+
         let Some(executor) = given.executor else { return builder };
         Self { name: executor.name, ..builder }
             .address(executor.address)
@@ -242,19 +255,22 @@ impl Builder {
         Self { grace, ..self }
     }
 
-    /// How long a process that [leaves](Shards::leave) serves on while its shards move to others, 0 to 1 h. Then it hands over
-    /// what is left all at once, with the full [grace](Self::grace). Default: 10 s.
+    /// How long a process that [leaves](Shards::leave) keeps serving while its shards move to others, 0 to 1 h. Then it
+    /// hands over the remaining shards all at once, with the full [grace](Self::grace). Default: 10 s.
     pub fn stop_drain(self, stop_drain: Duration) -> Self {
         Self { stop_drain, ..self }
     }
 
-    /// How many shards are [prepared](Handler::on_prepare) at a time, 0 to 1024. Each takes memory beside its owner's. Default: 8.
+    /// How many shards are [prepared](Handler::on_prepare) at a time, 0 to 1024. A prepared shard takes memory both
+    /// here and in its current owner. Default: 8.
     pub fn max_preparing(self, slots: u32) -> Self {
         Self { preparing: Limits { slots, ..self.preparing }, ..self }
     }
 
-    /// How long [preparing](Handler::on_prepare) a shard may take, 1 ms to 1 h. After that, a move for balance is called off and
-    /// later tried with twice the time, and a drain goes on cold. Default: 60 s.
+    /// How long [preparing](Handler::on_prepare) a shard may take, 1 ms to 1 h. Default: 60 s.
+    ///
+    /// After that time, a move that only improves the balance is called off, and later tried with twice the time. A
+    /// move that drains the owner goes ahead without the prepared state.
     pub fn prepare_timeout(self, within: Duration) -> Self {
         Self { preparing: Limits { within, ..self.preparing }, ..self }
     }
@@ -299,7 +315,8 @@ impl Builder {
     /// This process's certificate and key in PEM, for mutual TLS. Needs [`tls_ca_file`](Self::tls_ca_file). All three
     /// files are read again when they change. Default: no certificate.
     pub fn tls_certificate(mut self, cert_file: impl Into<PathBuf>, key_file: impl Into<PathBuf>) -> Self {
-        (self.security.cert_file, self.security.key_file) = (Some(cert_file.into()), Some(key_file.into()));
+        self.security.cert_file = Some(cert_file.into());
+        self.security.key_file = Some(key_file.into());
         self
     }
 
@@ -353,16 +370,20 @@ impl Builder {
             let why = "start_tunnelled needs a name and no address: callers use the gateway's address";
             return Err(Error::InvalidOption(why.to_owned()));
         }
-        let (dialer, within) = (self.dialer()?, self.join_timeout);
+
+        let dialer = self.dialer()?;
+        let join_timeout = self.join_timeout;
         let (life, lives) = CurrentLife::tunnelled();
         let shards = self.address(&gateways[0]).served_by(None).register(handler, dialer.clone(), life).await?;
+
         let wrap = |request: Request<_>| request.map(RequestBody);
         let service = TunnelService::http(routes(Shards::weak(Arc::clone(&shards.host))).map_request(wrap));
         let client = TunnelClient::new(dialer, gateways, rand::random());
-        tunnel::open(&shards.host.member, client, lives, service, within).await?;
+        tunnel::open(&shards.host.member, client, lives, service, join_timeout).await?;
         Ok(shards)
     }
 
+    /// Starts the lease thread, and waits for the first lease.
     async fn register<H: Handler>(self, handler: H, dialer: Dialer, life: CurrentLife) -> Result<Shards<H>, Error> {
         let no_clock = |error| Error::Failed(format!("cannot start the clock's thread: {error}"));
         let clock: SharedClock =
@@ -373,6 +394,7 @@ impl Builder {
         Shards::joined(host).await
     }
 
+    /// Checks the options, and builds all that the lease thread owns. The thread is not started yet.
     pub(crate) async fn prepare<H: Handler>(
         self,
         handler: H,
@@ -384,24 +406,38 @@ impl Builder {
         let (dialer, managers) = reach.managers.clone();
         let identity = self.identity().map_err(Error::invalid)?;
         let settings = self.settings().map_err(Error::invalid)?;
+
         let announcement = self.announce();
-        let server = self.server.filter(|_| self.address.is_some());
-        let mut presence = server.and_then(|server| Presence::new(&identity, server));
-        if let Some(presence) = &mut presence {
-            presence.take(self.join_timeout).await?;
-        }
+        let presence = self.take_presence(&identity).await?;
         let identity_file = self.lock_identity_file().await?;
+
         let program = self.program_name().map(|name| name.to_string());
         let service = unit::Service { name: self.service.clone(), program, ..unit::Service::default() };
         let unit = self.unit.as_ref().map(|socket| Unit::connect(socket, service, announcement)).transpose()?;
+
         let keeper = FenceKeeper::new();
         let mut member = Member::new(identity, keeper.fence(), clock, life);
-        (member.reach, member.awaits_admission) = (Some(reach), unit.is_some().into());
+        member.reach = Some(reach);
+        member.awaits_admission = unit.is_some().into();
         member.last_work_time = self.last_work_time();
         let host = Host::new(handler, member, self.grace, self.preparing);
+
         let security = dialer.security().clone();
         expiry::register_metric(&mut crate::lock(&host.member.metrics), move || security.expiries());
         Ok(LeaseThread { host, keeper, settings, dialer, managers, identity_file, presence, unit })
+    }
+
+    /// Waits until no other process with this name has the port, and marks the name as in use on this machine. Returns
+    /// `None` if there is no known server to check for, or the platform cannot check.
+    async fn take_presence(&self, identity: &Identity) -> Result<Option<Presence>, Error> {
+        if self.address.is_none() {
+            return Ok(None);
+        }
+        let Some(server) = self.server else { return Ok(None) };
+        let Some(mut presence) = Presence::new(identity, server) else { return Ok(None) };
+
+        presence.take(self.join_timeout).await?;
+        Ok(Some(presence))
     }
 
     async fn lock_identity_file(&self) -> Result<Option<Arc<IdentityFile>>, Error> {
@@ -412,18 +448,28 @@ impl Builder {
         }
     }
 
-    /// How long a stop lets the tasks of objects run.
+    /// How long the tasks of objects and the running requests may go on after the process has begun to leave.
     fn last_work_time(&self) -> Duration {
         let time = self.grace.saturating_add(self.stop_drain * 3 / 2);
-        // A unit drains for 20 % of its stop, and allows 70 %. The packages prolong its grace, so that is no measure.
-        if self.unit.is_some() { time.min((self.stop_drain * 7 / 2).max(self.grace)) } else { time }
+        if self.unit.is_none() {
+            return time;
+        }
+
+        // A unit sets `stop_drain` to 20 % of its time to stop, and gives tasks 70 % of that time. The limit is not
+        // derived from the grace, because the Python and TypeScript packages prolong the grace.
+        let unit_limit = self.stop_drain * 7 / 2;
+        time.min(unit_limit.max(self.grace))
     }
 
     /// The file name by which the program was started, with `_` for each character that a service's name cannot have.
     fn program_name(&self) -> Option<ServiceName> {
-        let path = PathBuf::from(self.program.as_ref().map(Into::into).or_else(|| std::env::args_os().next())?);
+        let path = match &self.program {
+            Some(program) => PathBuf::from(program),
+            None => PathBuf::from(std::env::args_os().next()?),
+        };
         let valid = |letter: char| if letter.is_ascii_alphanumeric() || ".-".contains(letter) { letter } else { '_' };
-        ServiceName::new(path.file_name()?.to_string_lossy().chars().map(valid).take(128).collect::<String>()).ok()
+        let name: String = path.file_name()?.to_string_lossy().chars().map(valid).take(128).collect();
+        ServiceName::new(name).ok()
     }
 
     fn dialer(&self) -> Result<Dialer, Error> {
@@ -445,25 +491,30 @@ impl Builder {
         Ok(security)
     }
 
+    /// How this process reaches managers, gateways and other executors. `dialer` has its TLS and proxy options.
     fn reach_by(&self, dialer: Dialer) -> Result<Reach, InvalidValue> {
         let services = if self.calls_over_https {
             Reach::over_https(dialer.security(), &self.service_tls)?
         } else {
             Dialer::tcp()
         };
-        let (cluster, managers) = (ClusterName::new(&self.cluster)?, self.manager_link(dialer.clone())?);
+        let cluster = ClusterName::new(&self.cluster)?;
+        let managers = self.manager_link(dialer.clone())?;
         Ok(Reach { cluster, managers, gateways: dialer, services })
     }
 
-    /// How to reach the leader, and what to dial.
+    /// The dialer for the managers, and the addresses to give it. With `via`, it connects through the gateways.
     fn manager_link(&self, dialer: Dialer) -> Result<(Dialer, Vec<Address>), InvalidValue> {
-        let managers =
-            self.managers.as_deref().map(|list| addresses("managers", list)).transpose()?.unwrap_or_default();
+        let managers = match &self.managers {
+            Some(list) => addresses("managers", list)?,
+            None => Vec::new(),
+        };
         if !self.via {
             return Ok((dialer, managers));
         }
+
         let mut gateways = self.gateway_addresses()?;
-        // Processes with the same options spread over the gateways.
+        // Shuffle, so that processes with the same options do not all dial the same gateway.
         gateways.shuffle(&mut rand::rng());
         let dialled = if managers.is_empty() { gateways.clone() } else { managers.clone() };
         Ok((dialer.via(gateways, managers), dialled))
@@ -485,6 +536,7 @@ impl Builder {
                 return Err(InvalidValue::new("address", "", "host:port, or a name if there are no callers"));
             }
         };
+
         let from_address = || ExecutorName::new(address.as_str().replace(['[', ']'], "").replace(':', "-"));
         let service = self.service.as_deref().map(ServiceName::new).transpose()?.or_else(|| self.program_name());
         Ok(Identity {
@@ -504,6 +556,7 @@ impl Builder {
             let accepted = (Duration::from_millis(1)..=Duration::from_secs(3600)).contains(&span);
             if accepted { Ok(span) } else { Err(InvalidValue::new(field, format!("{span:?}"), "1 ms to 1 h")) }
         };
+
         bounded("prepare_timeout", self.preparing.within)?;
         if self.preparing.slots > 1024 {
             return Err(InvalidValue::new("max_preparing", self.preparing.slots, "0 to 1024"));
@@ -511,6 +564,7 @@ impl Builder {
         if self.stop_drain > Duration::from_secs(3600) {
             return Err(InvalidValue::new("stop_drain", format!("{:?}", self.stop_drain), "0 to 1 h"));
         }
+
         Ok(Settings {
             stop_drain: self.stop_drain,
             handoff_grace: bounded("grace", self.grace)?,

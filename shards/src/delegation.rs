@@ -1,4 +1,7 @@
-//! A lease that another process acts on.
+//! Lets another process work on a shard that this process holds.
+//!
+//! This process cannot abort that work when the grace ends. So a [`Delegation`] blocks the release of the shard until
+//! it is dropped.
 
 use crate::handler::Objection;
 use crate::tasks::Token;
@@ -13,7 +16,7 @@ pub struct Delegation {
 }
 
 impl Delegation {
-    /// The lease.
+    /// The lease that is delegated.
     #[must_use]
     pub const fn lease(&self) -> &Lease {
         &self.lease
@@ -23,7 +26,9 @@ impl Delegation {
     /// process as the owner, it assigns the shard again under a higher epoch.
     pub fn lose(&self, why: Lost) {
         let terms = &self.lease.0;
-        if self.lease.end(Over::Lost(why)) && !terms.revoked.initialized() {
+        let was_ended_now = self.lease.end(Over::Lost(why));
+        let is_handing_over = terms.revoked.initialized();
+        if was_ended_now && !is_handing_over {
             terms.member.refuse(terms.shard, terms.epoch, Refusal(Objection::Dropped));
         }
     }

@@ -35,7 +35,8 @@ impl Error {
         Self::InvalidOption(value.to_string())
     }
 
-    /// Translates the exit code that an executor process would end with.
+    /// Turns the lease holder's exit into a result. Its code is the one that `shard-executor` would exit with, as in
+    /// `sysexits.h`: 69 is "unavailable", 77 "no permission" and 78 "configuration error".
     pub(crate) fn check(Exit { code, why }: Exit) -> Result<(), Self> {
         match code {
             0 => Ok(()),

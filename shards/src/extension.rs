@@ -1,4 +1,7 @@
-//! Implements the interface that objects and the holder use.
+//! What `leasehold-objects` and the holder (`shard-executor hold`) need from this crate, beyond a service's API.
+//!
+//! The traits are declared and documented in `leasehold_actors::extension`, so that this crate exports only what a
+//! service needs.
 
 use crate::member::Failed;
 use crate::reporting::Reported;
@@ -59,10 +62,12 @@ impl LeaseExt for Lease {
     }
 
     async fn half_the_grace(&self) {
-        sleep_until(*self.0.revoked.wait().await - self.0.grace / 2).await;
+        let grace_ends = *self.0.revoked.wait().await;
+        sleep_until(grace_ends - self.0.grace / 2).await;
     }
 }
 
+/// A [`Shards`] behind the trait [`Membership`], which hides the handler's type.
 struct Untyped<H: Handler>(Shards<H>);
 
 impl<H: Handler> Membership<Lease, NotMine> for Untyped<H> {
@@ -92,8 +97,8 @@ impl<H: Handler> Membership<Lease, NotMine> for Untyped<H> {
 
     fn check(&self, shard: u32) -> Result<Lease, NotMine> {
         let Shards { host, request, .. } = &self.0;
-        let held = || Scope::current(request)?.reenter(&host.member, ShardId(shard));
-        let lease = host.enter(ShardId(shard)).or_else(held).map(|entry| entry.lease().clone());
+        let reenter = || Scope::current(request)?.reenter(&host.member, ShardId(shard));
+        let lease = host.enter(ShardId(shard)).or_else(reenter).map(|entry| entry.lease().clone());
         lease.ok_or_else(|| self.refusal(shard))
     }
 
@@ -117,12 +122,15 @@ impl<H: Handler> Membership<Lease, NotMine> for Untyped<H> {
 
     fn loaded(&self) -> BoxStream<'static, Lease> {
         let Shards { host, count, .. } = &self.0;
-        // It needs no bound of its own: each assignment sends one lease.
-        let (observer, later) = futures::channel::mpsc::unbounded();
+
+        // Subscribe before listing, so that no shard is missed. The channel needs no bound: each assignment sends only
+        // one lease.
+        let (observer, loaded_later) = futures::channel::mpsc::unbounded();
         lock(&host.member.observers).push(observer);
+
         let loaded = count.shards().filter(|shard| host.slots.is_loaded(*shard));
-        let now = Vec::from_iter(loaded.filter_map(|shard| self.lease(shard.0)));
-        futures::stream::iter(now).chain(later).take_until(self.left()).boxed()
+        let loaded_now: Vec<_> = loaded.filter_map(|shard| self.lease(shard.0)).collect();
+        futures::stream::iter(loaded_now).chain(loaded_later).take_until(self.left()).boxed()
     }
 
     fn timeline(&self) -> watch::Receiver<Option<Timeline>> {
@@ -137,6 +145,7 @@ impl<H: Handler> Membership<Lease, NotMine> for Untyped<H> {
         let member = &self.0.host.member;
         Health {
             valid_for: member.lease_left(),
+            // Only a testkit has no `reach`, and a testkit always counts as having a leader.
             has_leader: self.0.has_leader() || member.reach.is_none(),
             has_failed: lock(&member.failed).is_some(),
             heartbeat: member.heartbeats.delegated(),
@@ -145,7 +154,7 @@ impl<H: Handler> Membership<Lease, NotMine> for Untyped<H> {
 
     fn awaiting_admission(&self) -> Option<Owner> {
         let member = &self.0.host.member;
-        member.awaits_admission.load(Ordering::Acquire).then(|| member.as_owner())
+        if member.awaits_admission.load(Ordering::Acquire) { Some(member.as_owner()) } else { None }
     }
 
     fn report_early_call(&self) {

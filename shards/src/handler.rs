@@ -1,4 +1,4 @@
-//! The callbacks that a service implements.
+//! The callbacks that a service implements, and the reasons for which a shard is lost or refused.
 
 use crate::Lease;
 use std::fmt;
@@ -23,13 +23,15 @@ pub trait Handler: Send + Sync + 'static {
     /// `Box<dyn Error>`, write [`.or_refuse()?`](OrRefuse::or_refuse).
     fn on_assigned(&self, lease: &Lease) -> impl Future<Output = Result<Self::State, Refusal>> + Send;
 
-    /// The shard is coming, and its owner still serves it: load it read-only, so that the move costs callers no wait.
+    /// The shard is about to move here, and its owner still serves it. Load it read-only, so that callers need not wait
+    /// for a load during the move.
     ///
-    /// There is no epoch yet, so write nothing. The state is dropped if the move is called off, and so is the future.
-    /// Without this callback, shards move cold. With it, implement [`on_promoted`](Self::on_promoted) too.
+    /// There is no epoch yet, so write nothing. If the move is called off, the future or the state is dropped. Without
+    /// this callback, a shard is loaded only after it has moved. With it, implement [`on_promoted`](Self::on_promoted)
+    /// too.
     ///
     /// # Errors
-    /// A [`Refusal`] calls the move off. The owner serves on.
+    /// A [`Refusal`] calls the move off. The current owner keeps the shard.
     fn on_prepare(&self, shard: u32) -> impl Future<Output = Result<Self::State, Refusal>> + Send {
         let _ = shard;
         async { Err(Refusal(Objection::DoesNotPrepare)) }
@@ -63,7 +65,7 @@ pub trait Handler: Send + Sync + 'static {
 
     /// The shard is gone and may have another owner already: stop its work, and do not flush.
     ///
-    /// It is called at once, even while calls or the other two callbacks are still running.
+    /// It is called at once, even while calls or other callbacks of the shard are still running.
     fn on_lost(&self, lease: &Lease, why: Lost) -> impl Future<Output = ()> + Send;
 
     /// How many things (tenants, rooms, devices) a shard has in memory. Sampled every second.
@@ -116,7 +118,9 @@ pub struct Refusal(pub(crate) Objection);
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Objection {
+    /// See [`Refusal::elsewhere`].
     Elsewhere(String),
+    /// See [`Refusal::fenced`].
     Fenced(u64),
     /// The process that the lease was delegated to has lost it.
     Dropped,

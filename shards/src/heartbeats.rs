@@ -1,7 +1,11 @@
-//! The signs of life by which a unit tells that its application is not hung.
+//! The heartbeats by which a unit (`shard-manager up`) tells that its application does not hang.
 //!
-//! The lease thread runs on whatever the service does, so it proves nothing. A Rust service has a heartbeat whenever its
-//! runtime runs a new task, unless a method or an alarm's callback blocks its thread. A holder passes its application's on.
+//! The lease thread keeps running even if the service hangs, so its reports alone prove nothing. They therefore carry a
+//! heartbeat: a number that rises only while the service works.
+//!
+//! - In a Rust service, a task on the service's runtime raises the number. It does not while a method or an alarm's
+//!   callback blocks its thread.
+//! - The holder, which is the helper process of a Python or Node.js application, passes on that application's number.
 
 use crate::lock;
 use std::pin::pin;
@@ -9,19 +13,21 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::time::Duration;
 
-/// Stands for `stall_timeout`, which a Rust service does not have.
+/// The silence after which a Rust service counts as stalled. Only Python and Node.js have an option for it.
 const STALL_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Default)]
 pub(crate) struct Heartbeats {
+    /// The number of this process's last heartbeat.
     number: AtomicU64,
-    /// The running polls that began under an even number, and under an odd one.
+    /// How many polls of watched work are running: those that began while `number` was even, and while it was odd. Two
+    /// counters are enough to tell the polls that began since the last heartbeat from older ones.
     polls: [AtomicU32; 2],
-    /// In a holder: what [`Self::last`] returns.
+    /// In a holder: the application's last heartbeat and its stall timeout, which replace this process's own.
     delegated: Mutex<Option<(u64, Duration)>>,
 }
 
-/// Ends the count of a poll, also if that panics.
+/// Takes a poll out of its counter when dropped, so also if the poll panics.
 struct Polling<'a>(&'a AtomicU32);
 
 impl Drop for Polling<'_> {
@@ -31,13 +37,15 @@ impl Drop for Polling<'_> {
 }
 
 impl Heartbeats {
+    /// The counter of the polls that begin while the heartbeat is `number`.
     fn polls_under(&self, number: u64) -> &AtomicU32 {
         &self.polls[usize::from(number % 2 == 1)]
     }
 
-    /// Counts one, unless a poll from before the last one still runs.
+    /// Makes a heartbeat, unless a poll that began before the last heartbeat is still running.
     pub(crate) fn beat(&self) {
         let next = self.number.load(Ordering::Relaxed) + 1;
+        // `next` shares its counter with the number before the current one.
         if self.polls_under(next).load(Ordering::Relaxed) == 0 {
             self.number.store(next, Ordering::Relaxed);
         }
@@ -54,16 +62,17 @@ impl Heartbeats {
         watched.await
     }
 
+    /// In a holder: records a heartbeat of the application.
     pub(crate) fn delegate(&self, number: u64, stall_timeout: Duration) {
         *lock(&self.delegated) = Some((number, stall_timeout));
     }
 
-    /// In a holder: the number of its application's last one.
+    /// In a holder: the number of the application's last heartbeat.
     pub(crate) fn delegated(&self) -> Option<u64> {
         lock(&self.delegated).map(|(number, _)| number)
     }
 
-    /// The number of the last one, and the silence after which the service counts as stalled.
+    /// The number of the last heartbeat, and the silence after which the service counts as stalled.
     pub(crate) fn last(&self) -> (u64, Duration) {
         lock(&self.delegated).unwrap_or((self.number.load(Ordering::Relaxed), STALL_TIMEOUT))
     }

@@ -1,4 +1,10 @@
-//! The lease thread: it runs the `LeaseHolder` actor and connects it to the service's [`Host`].
+//! The lease thread, which keeps this process in the cluster.
+//!
+//! A busy or blocked service must not delay a renewal, so the lease has a thread and a runtime of its own. The thread
+//! runs the *lease holder*: the actor `LeaseHolder`, which registers and renews. [`Link`] passes the actor's orders to
+//! the service's [`Host`], and [`forward`] passes the service's answers back.
+//!
+//! The same thread follows the routing table, and reports to the unit (`shard-manager up`) if there is one.
 
 use crate::handler::Objection;
 use crate::host::Host;
@@ -39,8 +45,9 @@ use std::time::Duration;
 use tokio::task::LocalSet;
 use tokio::time::{Instant, sleep, timeout};
 
+/// How often the service's load is counted.
 const SAMPLE_EVERY: Duration = Duration::from_secs(1);
-/// How long tasks get to stop, after their time is over.
+/// How long the tasks of objects get to stop, after `Member::last_work_time` has passed.
 const LAST_WORK_SLACK: Duration = Duration::from_secs(2);
 /// The most shards that one message reports as released.
 const CLEARED_BATCH: usize = 1024;
@@ -72,13 +79,17 @@ impl<H: Handler> LeaseThread<H> {
     /// Holds the lease until the process leaves, and follows the routing table until the last handle is dropped.
     pub(crate) async fn run(mut self) {
         let stopped = Stopped(Arc::clone(&self.host));
-        let (member, managers) = (&stopped.0.member, self.dial());
+        let member = &stopped.0.member;
+        let managers = self.dial();
+
         let presence = OptionFuture::from(self.presence.take().map(|presence| presence.follow(member)));
-        let other_managers =
-            OptionFuture::from(self.unit.is_some().then(|| routing::follow_managers(member, &managers)));
+        let other_managers = if self.unit.is_some() { Some(routing::follow_managers(member, &managers)) } else { None };
+        let other_managers = OptionFuture::from(other_managers);
         let unit = OptionFuture::from(self.unit.take().map(|unit| unit.follow(&stopped.0)));
+
         let membership = async {
-            // The end of its connection tells the unit that the executor has left.
+            // `unit` is dropped when `hold` returns. That closes its connection, which tells the unit that the executor
+            // has left.
             let left = tokio::select! {
                 left = self.hold() => left,
                 Some(never) = unit => match never {},
@@ -86,6 +97,7 @@ impl<H: Handler> LeaseThread<H> {
             member.left.set(left).ok();
             member.dropped.wait().await;
         };
+
         tokio::select! {
             () = membership => {}
             Some(never) = presence => match never {},
@@ -98,6 +110,7 @@ impl<H: Handler> LeaseThread<H> {
         Managers::dial(self.dialer.clone(), &self.managers)
     }
 
+    /// Runs the lease holder until the process has left the cluster, and every assignment has finished.
     async fn hold(self) -> Result<(), Error> {
         if let Some(predecessor) = self.identity_file.as_ref().and_then(|file| file.predecessor.as_ref()) {
             tokio::select! {
@@ -105,10 +118,14 @@ impl<H: Handler> LeaseThread<H> {
                 _ = self.host.member.leaving.wait() => return Ok(()),
             }
         }
+
         let managers = Arc::new(self.dial().without_deadline());
-        // The file stays locked until this function returns, after the last callback.
+        // The identity file stays locked until this function returns, after the last callback.
         let Self { host, keeper, settings, identity_file, .. } = self;
-        let (member, file) = (&host.member, identity_file.as_ref().map(Arc::downgrade));
+        let member = &host.member;
+
+        // Makes the id and key of each registration, and records them so that a successor can deregister it.
+        let file = identity_file.as_ref().map(Arc::downgrade);
         let mint = move || {
             let life = fresh_follower();
             if let Some(file) = file.as_ref().and_then(std::sync::Weak::upgrade) {
@@ -133,40 +150,36 @@ impl<H: Handler> LeaseThread<H> {
             ),
         };
         member.quotas.register_metrics(&mut lock(&member.metrics));
-        let (mut holder, mut exit) = LeaseHolder::new(parts, managers);
-        member.why_unfit().inspect(|why| holder.begin_unfit(why));
-        let holder = holder.launch();
-        let stop = async {
-            tokio::select! {
-                _ = member.leaving.wait() => {}
-                // Sampling ends early only if the service's runtime has shut down. Then no callback can run.
-                _ = isolate::spawn(&host.runtime, sample(Arc::clone(&host))) => {}
-            }
-            identity_file.iter().for_each(|file| file.mark_leaving());
-            holder.do_send(FromHost(HostEvent::NeedsQuotas(member.leaving.initialized() && member.quotas.has_any())));
-            holder.do_send(Shutdown);
-            // It ends in time by itself, unless the service's runtime hangs.
-            timeout(member.last_work_time.saturating_add(LAST_WORK_SLACK), member.last_work.join()).await.ok();
-            holder.do_send(FromHost(HostEvent::NeedsQuotas(false)));
-        };
+
+        let (mut lease_holder, mut exit) = LeaseHolder::new(parts, managers);
+        if let Some(why) = member.why_unfit() {
+            lease_holder.begin_unfit(&why);
+        }
+        let lease_holder = lease_holder.launch();
+
+        let stop = stop_when_leaving(&host, &lease_holder, identity_file.as_deref());
         let exit = tokio::select! {
             exit = exit.ended() => exit,
-            (never, ()) = futures::future::join(forward(member, &holder), stop) => match never {},
+            (never, ()) = futures::future::join(forward(member, &lease_holder), stop) => match never {},
         };
+
         host.lose_all();
         host.finish_all().await;
         Error::check(exit)
     }
 
-    /// Gives back what the process before this one held.
+    /// Ends the registration of the last process that used the identity file, so that its shards are free at once.
     async fn deregister(&self, predecessor: &Deregistration) -> Result<(), Error> {
         let Settings { registration_patience: patience, call_deadline_floor, managers: tried, .. } = &self.settings;
-        let (managers, began) = (self.dial().deadline(*call_deadline_floor), Instant::now());
+        let managers = self.dial().deadline(*call_deadline_floor);
+        let began = Instant::now();
         let mut backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(1));
+
         loop {
             match managers.deregister(predecessor.clone()).await {
                 Ok(()) => return Ok(()),
-                // Usually it is gone already. If the refusal concerns this process too, the registration will say so.
+                // Usually the predecessor's registration has ended already. If the refusal concerns this process too,
+                // its own registration will fail with it.
                 Err(CallError::Refused(refusal)) if refusal.class() != Class::Retry => {
                     tracing::debug!(executor = %predecessor.executor, %refusal, "the predecessor was not deregistered");
                     return Ok(());
@@ -192,18 +205,48 @@ impl<H: Handler> Drop for Stopped<H> {
     }
 }
 
+/// Samples the load until the process begins to leave, and then stops the lease holder in order.
+async fn stop_when_leaving<H: Handler>(
+    host: &Arc<Host<H>>,
+    lease_holder: &Addr<LeaseHolder>,
+    identity_file: Option<&IdentityFile>,
+) {
+    let member = &host.member;
+    tokio::select! {
+        _ = member.leaving.wait() => {}
+        // Sampling ends early only if the service's runtime has shut down. Then no callback can run.
+        _ = isolate::spawn(&host.runtime, sample(Arc::clone(host))) => {}
+    }
+    if let Some(file) = identity_file {
+        file.mark_leaving();
+    }
+
+    // The tasks of objects may outlast the shards, and their quotas need the lease. So keep it until they end.
+    let needs_quotas = member.leaving.initialized() && member.quotas.has_any();
+    lease_holder.do_send(FromHost(HostEvent::NeedsQuotas(needs_quotas)));
+    lease_holder.do_send(Shutdown);
+
+    // Those tasks keep their own deadline. This timeout matters only if the service's runtime hangs.
+    timeout(member.last_work_time.saturating_add(LAST_WORK_SLACK), member.last_work.join()).await.ok();
+    lease_holder.do_send(FromHost(HostEvent::NeedsQuotas(false)));
+}
+
+/// Counts the service's load at intervals, until the process has left.
 async fn sample<H: Handler>(host: Arc<Host<H>>) {
     while timeout(SAMPLE_EVERY, host.member.left.wait()).await.is_err() {
         host.sample();
     }
 }
 
-/// Passes what the service says on to the lease holder. `do_send` loses a message only if the holder has ended.
+/// Passes the service's fitness and answers on to the lease holder. `do_send` loses a message only if that actor has
+/// ended.
 async fn forward(member: &Member, holder: &Addr<LeaseHolder>) -> Infallible {
-    let (mut unfit, mut aside) = (member.unfit.subscribe(), member.aside.subscribe());
+    let mut unfit = member.unfit.subscribe();
+    let mut aside = member.aside.subscribe();
     let mut partitions = member.partitions.subscribe();
     partitions.mark_changed();
     let send_fitness = || holder.do_send(FromHost(member.why_unfit().map_or(HostEvent::Fit, HostEvent::Unfit)));
+
     loop {
         tokio::select! {
             Ok(()) = unfit.changed() => send_fitness(),
@@ -212,7 +255,9 @@ async fn forward(member: &Member, holder: &Addr<LeaseHolder>) -> Infallible {
                 send_fitness();
             }
             Ok(()) = partitions.changed() => {
-                partitions.borrow().inspect(|count| holder.do_send(FromHost(HostEvent::Partitions(*count))));
+                if let Some(count) = *partitions.borrow() {
+                    holder.do_send(FromHost(HostEvent::Partitions(count)));
+                }
             }
             answers = member.answers() => {
                 for ((shard, epoch), answer) in answers {
@@ -224,6 +269,7 @@ async fn forward(member: &Member, holder: &Addr<LeaseHolder>) -> Infallible {
     }
 }
 
+/// Tells the lease holder whether the service has accepted an assignment.
 fn send_answer(holder: &Addr<LeaseHolder>, shard: ShardId, epoch: ShardEpoch, answer: Result<(), Refusal>) {
     match answer {
         Ok(()) => holder.do_send(FromHost(HostEvent::Accepted { shard, epoch })),
@@ -232,7 +278,7 @@ fn send_answer(holder: &Addr<LeaseHolder>, shard: ShardId, epoch: ShardEpoch, an
             holder.do_send(Fenced { shard, held: epoch, recorded });
         }
         Err(Refusal(Objection::Dropped)) => holder.do_send(FromHost(HostEvent::Dropped { shard, epoch })),
-        // This includes an epoch too high for the manager to exceed, so that an operator sees it.
+        // This includes `Fenced` with an epoch too high for the manager to exceed, so that an operator sees it.
         Err(refusal) => holder.do_send(FromHost(HostEvent::Refused { shard, epoch, reason: refusal.to_string() })),
     }
 }
@@ -261,7 +307,10 @@ impl<H: Handler> ShardHost for Link<H> {
         }
     }
 
-    /// The sweep's own grace is not used: calls cannot be stopped from here, so a lost shard waits for them too.
+    /// Hands the shards over, and reports them in batches as they finish.
+    ///
+    /// The grace in the `Sweep` is ignored. This thread cannot stop the service's running calls, so even a lost shard
+    /// waits for them, up to the host's own grace.
     fn sweep(&self, Sweep { id, shards, cleared, .. }: Sweep) -> HostWork {
         let revoke = |(shard, _)| self.host.revoke(shard).map(move |()| shard);
         let mut finished = shards.into_iter().map(revoke).collect::<FuturesUnordered<_>>().ready_chunks(CLEARED_BATCH);
@@ -284,9 +333,13 @@ impl<H: Handler> ShardHost for Link<H> {
     }
 
     fn granted_on(&self, timeline: Timeline) {
-        // The answer of a former leader may come late.
+        // The answer of a former leader may come late. It must not replace a later timeline, if both are binding.
         let outranks = |known: &Timeline| known.is_binding && timeline.is_binding && known.outranks(&timeline);
-        self.host.member.timeline.send_modify(|known| *known = known.filter(outranks).or(Some(timeline)));
+        self.host.member.timeline.send_modify(|known| {
+            if !known.as_ref().is_some_and(outranks) {
+                *known = Some(timeline);
+            }
+        });
     }
 
     fn advise(&self, advice: Option<&Advice>) {

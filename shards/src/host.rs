@@ -1,4 +1,7 @@
-//! The assignments of one process. The lease holder drives them, or the testkit does.
+//! The shards of one process, together with the service's handler.
+//!
+//! The lease holder, or a testkit in its place, tells the [`Host`] which shards come and go. The host starts an
+//! [`Assignment`] for each, admits calls to those that have loaded, and gathers what renewals report about them.
 
 use crate::assignment::Assignment;
 use crate::member::{Failed, Member};
@@ -16,6 +19,7 @@ use std::time::Duration;
 use tokio::runtime::Handle;
 use tracing::Instrument;
 
+/// The service's handler, and the assignments, loaded states and preparations of its shards.
 pub(crate) struct Host<H: Handler> {
     pub(crate) handler: H,
     pub(crate) member: Arc<Member>,
@@ -31,13 +35,12 @@ pub(crate) struct Host<H: Handler> {
 impl<H: Handler> Host<H> {
     /// A host whose callbacks run on the current runtime.
     pub(crate) fn new(handler: H, member: Member, grace: Duration, limits: Limits) -> Arc<Self> {
-        let (member, runtime) = (Arc::new(member), Handle::current());
         Arc::new(Self {
             handler,
-            member,
+            member: Arc::new(member),
             slots: Slots::new(),
             preparing: Preparing::new(limits),
-            runtime,
+            runtime: Handle::current(),
             grace,
             assignments: Mutex::default(),
         })
@@ -94,13 +97,15 @@ impl<H: Handler> Host<H> {
         self.slots.enter(shard).filter(|entry| entry.lease().0.epoch == admitted.epoch)
     }
 
-    /// Adds the claimed shards that are still loading, what is being prepared, and the load.
+    /// Adds to a renewal's `progress` the shards that are still loading, a failure, the preparations and the load.
+    /// `claimed` are the shards that the renewal lists as held.
     pub(crate) fn add_progress(&self, claimed: &Holdings, progress: &mut Progress) {
         let assignments = lock(&self.assignments);
         for (shard, _) in claimed.iter().filter(|(shard, _)| !self.slots.is_loaded(*shard)) {
             let age = assignments.get(&shard).map_or(0, |assignment| assignment.began.elapsed().as_millis());
             progress.loading.entry(shard).or_insert(u64::try_from(age).unwrap_or(u64::MAX));
         }
+
         if let Some(Failed(details)) = &*lock(&self.member.failed) {
             progress.failed = true;
             if let Some(failure) = details {
@@ -108,37 +113,53 @@ impl<H: Handler> Host<H> {
                 progress.failed_ms = u64::try_from(failure.since.elapsed().as_millis()).unwrap_or(u64::MAX);
             }
         }
+
         progress.awaits_settling = !self.member.settled.initialized();
         progress.preparations = self.preparing.report();
         progress.totals = claimed.iter().map(|(shard, _)| self.member.meter.total(shard)).collect();
     }
 
-    /// Prepares what the leader says is coming. An older manager says nothing, and cannot say when the process has settled.
+    /// Follows the leader's advice: notes whether this process has settled, and prepares the shards that are coming.
+    ///
+    /// An older manager sends no advice. The process then counts as settled once it has loaded all that it holds.
     pub(crate) fn advise(self: &Arc<Self>, advice: Option<&Advice>) {
-        if advice.map_or_else(|| self.has_loaded_all(), |advice| advice.settled) {
+        let has_settled = match advice {
+            Some(advice) => advice.settled,
+            None => self.has_loaded_all(),
+        };
+        if has_settled {
             self.member.settled.set(()).ok();
         }
-        if self.preparing.keep(|shard| advice.is_some_and(|advice| advice.prepare.contains(&shard))) {
+
+        let is_coming = |shard| advice.is_some_and(|advice| advice.prepare.contains(&shard));
+        let has_called_off_any = self.preparing.keep(is_coming);
+        if has_called_off_any {
             self.member.progressed();
         }
-        let is_held = |shard: &ShardId| self.assignment(*shard).is_some_and(|assignment| assignment.lease.admits());
-        for shard in advice.iter().flat_map(|advice| &advice.prepare).filter(|shard| !is_held(shard)) {
-            self.prepare(*shard);
+
+        let Some(advice) = advice else { return };
+        for &shard in &advice.prepare {
+            let is_held = self.assignment(shard).is_some_and(|assignment| assignment.lease.admits());
+            if !is_held {
+                self.prepare(shard);
+            }
         }
     }
 
-    /// Whether it has shards that no leader could give to another process now.
+    /// Whether this process holds shards that cannot move now, because it reaches no leader. A process that has failed
+    /// does not count as keeping any.
     pub(crate) fn keeps_shards(&self) -> bool {
         let has_failed = lock(&self.member.failed).is_some();
         let can_move = has_failed || self.member.has_leader.load(Ordering::Relaxed);
         !can_move && lock(&self.assignments).values().any(|it| it.lease.admits())
     }
 
+    /// Whether no shard is still loading.
     fn has_loaded_all(&self) -> bool {
         lock(&self.assignments).iter().all(|(shard, it)| !it.lease.admits() || self.slots.is_loaded(*shard))
     }
 
-    /// An entry of each loaded shard, one at a time.
+    /// An entry of each loaded shard. The iterator enters a shard only when it gets to it.
     pub(crate) fn entries(&self) -> impl Iterator<Item = Entry<H::State>> {
         let assignments = lock(&self.assignments);
         let held: Vec<_> = assignments.iter().filter(|(_, it)| it.lease.admits()).map(|(shard, _)| *shard).collect();
@@ -147,7 +168,8 @@ impl<H: Handler> Host<H> {
 
     /// Counts load and running calls for the next renewal. Runs the service's code.
     pub(crate) fn sample(&self) {
-        let (mut load, mut calls) = (0_u32, 0);
+        let mut load = 0_u32;
+        let mut calls = 0;
         for entry in self.entries() {
             calls += Entry::others(&entry);
             match catch_unwind(AssertUnwindSafe(|| self.handler.load(&entry))) {
@@ -155,6 +177,7 @@ impl<H: Handler> Host<H> {
                 Err(_) => tracing::error!(shard = entry.lease().shard(), "Handler::load panicked"),
             }
         }
+
         self.member.load.store(load, Ordering::Relaxed);
         self.member.calls.store(u32::try_from(calls).unwrap_or(u32::MAX), Ordering::Relaxed);
     }

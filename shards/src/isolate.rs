@@ -1,4 +1,7 @@
-//! Runs the service's code where it can delay neither the lease nor other shards (E7).
+//! Runs the service's code where it can delay neither the lease nor other shards.
+//!
+//! A callback may block its thread. As an ordinary task it would then hold up a worker of the runtime, and the tasks
+//! queued there. So each poll of it runs on the blocking pool.
 
 use crate::scope;
 use std::ops::ControlFlow;
@@ -8,6 +11,7 @@ use tokio::runtime::Handle;
 use tokio::sync::Notify;
 use tokio::task::{JoinError, spawn_blocking};
 
+/// The waker of the isolated work. It tells the task that drives the work to poll again.
 struct Woken(Notify);
 
 impl Wake for Woken {
@@ -16,13 +20,15 @@ impl Wake for Woken {
     }
 }
 
-/// Spawns `work` on `runtime`, with each poll on the blocking pool. It takes a thread only while it is being polled.
+/// Spawns `work` on `runtime`, with each poll on the blocking pool (E7). It takes a thread only while it is being
+/// polled.
 ///
 /// The result is an error if `work` panicked or the runtime shut down. Dropping the returned future does not stop `work`.
 pub(crate) fn spawn<F>(runtime: &Handle, work: F) -> impl Future<Output = Result<F::Output, JoinError>> + use<F>
 where
     F: Future<Output: Send> + Send + 'static,
 {
+    // The work belongs to no request, so it gets no scope.
     let mut work = Box::pin(scope::CURRENT.scope(None, work));
     let task = runtime.spawn(async move {
         let woken = Arc::new(Woken(Notify::new()));

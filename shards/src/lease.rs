@@ -1,4 +1,8 @@
 //! One assignment of one shard, as the service sees it.
+//!
+//! The process has one lease from the manager, for all its shards. A [`Lease`] is the part of it for one shard under
+//! one epoch. It *admits* new calls until a hand-over begins (it is then *revoked*), and stays *valid* for running work
+//! until it is *over*.
 
 use crate::host::Host;
 use crate::member::Member;
@@ -16,7 +20,8 @@ use tokio::runtime::Handle;
 use tokio::sync::SetOnce;
 use tokio::time::{Instant, sleep};
 
-/// How often a guard looks again at a deadline that has passed before the lease thread noticed.
+/// How often [`Lease::guard`] checks again, when the lease's deadline has passed but the lease thread has not yet ended
+/// or renewed it.
 const RECHECK: Duration = Duration::from_millis(5);
 
 /// The right to serve one shard under one epoch. Once it is over, it stays over.
@@ -25,9 +30,11 @@ const RECHECK: Duration = Duration::from_millis(5);
 #[derive(Clone)]
 pub struct Lease(pub(crate) Arc<Terms>);
 
+/// What all clones of a [`Lease`] share.
 pub(crate) struct Terms {
     pub(crate) shard: ShardId,
     pub(crate) epoch: ShardEpoch,
+    /// See [`Lease::writer`].
     writer: String,
     pub(crate) member: Arc<Member>,
     /// The `Host<H>`. Weak, because it owns its leases.
@@ -35,12 +42,15 @@ pub(crate) struct Terms {
     /// The service's runtime.
     pub(crate) runtime: Handle,
     pub(crate) grace: Duration,
+    /// The tasks started by [`Lease::spawn`].
     pub(crate) tasks: Tasks,
+    /// The [`Delegation`]s that exist.
     pub(crate) delegations: Tasks,
-    /// What storage still has to note after an orderly hand-over.
+    /// The guards of `LeaseExt::delay_release`: writes that the release waits for after an orderly hand-over.
     pub(crate) last_writes: Tasks,
     /// When the grace ends. Set when a hand-over begins.
     pub(crate) revoked: SetOnce<Instant>,
+    /// How the lease ended. Set once it has.
     pub(crate) over: SetOnce<Over>,
 }
 
@@ -109,12 +119,16 @@ impl Lease {
     /// How long the shard stays yours without another renewal. During a hand-over, at most the rest of the grace.
     #[must_use]
     pub fn valid_for(&self) -> Duration {
-        // The deadline is read first: one that belongs to a later lease is set only after this one is marked as over.
+        // Read the process's deadline before `over`. The deadline of a later registration is set only after this lease
+        // is marked as over, so in this order it is never taken for this lease's.
         let left = self.0.member.lease_left();
         if self.0.over.initialized() {
             return Duration::ZERO;
         }
-        self.0.revoked.get().map_or(left, |until| left.min(until.saturating_duration_since(Instant::now())))
+        match self.0.revoked.get() {
+            Some(grace_ends) => left.min(grace_ends.saturating_duration_since(Instant::now())),
+            None => left,
+        }
     }
 
     /// Waits until the lease is over.
@@ -155,8 +169,9 @@ impl Lease {
         }
     }
 
-    /// For a service that lets another process work on the shard, as `shard-executor hold` does. The shard is not released
-    /// while the result exists, even after the grace. Drop it once that process has stopped, or its time has run out.
+    /// Lets another process work on the shard, as `shard-executor hold` does. The shard is not released while the
+    /// returned [`Delegation`] exists, even after the grace. Drop it once that process has stopped, or its time has run
+    /// out.
     ///
     /// `None` if the shard is released already.
     #[must_use]
@@ -167,7 +182,9 @@ impl Lease {
     /// Adds to the load of this shard, for `rebalance.by = "load"`. Each call that is admitted counts as 1 already.
     pub fn add_cost(&self, cost: u32) {
         let member = &self.0.member;
-        member.fence.shard_count().inspect(|count| member.meter.add(*count, self.0.shard, cost));
+        if let Some(count) = member.fence.shard_count() {
+            member.meter.add(count, self.0.shard, cost);
+        }
     }
 
     /// The cluster's quotas, as [`Shards::quotas`] returns them.
@@ -196,12 +213,12 @@ impl Lease {
         let mut work = pin!(work);
         let guarded = async {
             loop {
-                let valid = poll_fn(|cx| {
+                let output_if_valid = poll_fn(|cx| {
                     if self.valid_for().is_zero() { Poll::Ready(None) } else { work.as_mut().poll(cx).map(Some) }
                 });
-                match valid.await {
+                match output_if_valid.await {
                     Some(output) => return output,
-                    // The lease thread decides: it either ends the lease or is just applying a renewal.
+                    // The deadline has passed. The lease thread is about to end the lease, or to apply a renewal.
                     None => sleep(RECHECK).await,
                 }
             }

@@ -1,4 +1,11 @@
-//! What the service's threads and the lease thread share. None of it runs the service's code.
+//! The state of this process as a member of the cluster, shared by the service's threads and the lease thread.
+//!
+//! Neither side may wait for the other, so they talk through the flags, channels and short locks of [`Member`]. Nothing
+//! here runs the service's code.
+//!
+//! A *unit* is the `shard-manager up` or `dev` that has started this process. A *holder* is the helper process that
+//! uses this crate on behalf of a Python or Node.js application. A process that is *unfit* gives up its shards, and
+//! gets none.
 
 use crate::heartbeats::Heartbeats;
 use crate::reporting::OpenProblems;
@@ -38,43 +45,48 @@ const FAILURES_KEPT: Duration = Duration::from_secs(60);
 /// This process as a member of the cluster.
 pub(crate) struct Member {
     pub(crate) identity: Identity,
-    /// `None` in a testkit.
+    /// How this process reaches the others. `None` in a testkit.
     pub(crate) reach: Option<Reach>,
+    /// The id of the current registration.
     pub(crate) life: CurrentLife,
+    /// Says without a lock which shards this process holds, and until when.
     pub(crate) fence: Fence,
     pub(crate) clock: SharedClock,
+    /// `None` until the first routing table arrives.
     pub(crate) routing: Mutex<Option<TableCopy>>,
     /// Set if calls arrive through a tunnel.
     pub(crate) tunnel: OnceLock<watch::Receiver<TunnelStatus>>,
     pub(crate) quotas: Quotas,
     /// Wakes waiting callers when a shard has loaded or the table has changed.
     pub(crate) changed: Notify,
-    /// Told when an executor may have come or gone.
+    /// Notified when the routing table shows that an executor may have come or gone.
     pub(crate) executors_changed: Notify,
+    /// Why the service has declared itself unfit, if it has.
     pub(crate) unfit: watch::Sender<Option<String>>,
-    /// Whether it waits for its unit, and is unfit for that reason.
+    /// Whether the unit has yet to admit this process. Until then, the process is unfit.
     pub(crate) awaits_admission: AtomicBool,
-    /// Why its unit has made it unfit since.
+    /// Why the unit has ordered this process to step aside, if it has. That makes the process unfit too.
     pub(crate) aside: watch::Sender<Option<String>>,
-    /// Set when a call seems to keep the service from listening.
+    /// Set when the service seems to await a call of an object before it opens its port. The unit warns of that.
     pub(crate) calls_early: SetOnce<()>,
     pub(crate) heartbeats: Heartbeats,
-    /// Those of its objects database.
+    /// How many partitions the service's database of objects has, once that is known.
     pub(crate) partitions: watch::Sender<Option<NonZeroU32>>,
     /// The kinds of object that the service has declared.
     pub(crate) kinds: Mutex<BTreeSet<String>>,
-    /// Set while it is unfit because the process that does its work has failed.
+    /// Set while this process is unfit because the process that its shards are delegated to hangs or has ended.
     pub(crate) failed: Mutex<Option<Failed>>,
     pub(crate) problems: Mutex<OpenProblems>,
-    /// Whether a leader has granted since the last failed call or extension by witnesses.
+    /// Whether a leader is granting the lease. It turns `false` when a call to the leader fails, or when witnesses
+    /// extend the lease in its place.
     pub(crate) has_leader: AtomicBool,
-    /// That of the latest grant which has named one.
+    /// The PostgreSQL timeline of the managers' store, from the latest grant that has named one.
     pub(crate) timeline: watch::Sender<Option<Timeline>>,
-    /// Who hears of each shard that has loaded.
+    /// Each of these channels gets the lease of every shard that finishes loading.
     pub(crate) observers: Mutex<Vec<UnboundedSender<Lease>>>,
     /// Set when the first lease is live.
     pub(crate) joined: SetOnce<()>,
-    /// Set when the leader has said that nothing more is on its way here.
+    /// Set when the leader has said that no more shards are on their way to this process.
     pub(crate) settled: SetOnce<()>,
     /// The calls and costs of each shard.
     pub(crate) meter: LoadMeter,
@@ -83,27 +95,30 @@ pub(crate) struct Member {
     pub(crate) leaving: SetOnce<()>,
     /// Set when the process has left and its callbacks have ended.
     pub(crate) left: SetOnce<Result<(), Error>>,
-    /// Work that holds no shard, and that leaving waits for. It may go on for `last_work_time` after `leaving`.
+    /// Work that holds no shard, such as the tasks of objects. Leaving waits for it.
     pub(crate) last_work: Tasks,
+    /// How long `last_work` may go on after `leaving` is set.
     pub(crate) last_work_time: Duration,
     /// Set when the last `Shards` handle is dropped.
     pub(crate) dropped: SetOnce<()>,
     /// The last sum of `Handler::load`.
     pub(crate) load: AtomicU32,
-    /// The last count of entries.
+    /// The number of running calls at the last sample.
     pub(crate) calls: AtomicU32,
-    /// Hand-overs that ended before `on_revoked` returned.
+    /// Counts the hand-overs that ended before `on_revoked` returned.
     pub(crate) unflushed: Counter,
     pub(crate) metrics: Mutex<Registry>,
     /// In a holder: the last metrics of its application, as text.
     pub(crate) delegated_metrics: Mutex<String>,
     /// Answers that the lease thread has not picked up yet.
     answers: Mutex<Answers>,
+    /// Wakes the lease thread when there are new answers, or other progress to report.
     answered: Notify,
+    /// The writes through `Lease::write` that have failed since the last one that succeeded.
     failures: Mutex<Option<Failures>>,
 }
 
-/// The failure of that process, with its details if they are known.
+/// The failure of the process that the shards are delegated to, with its details if they are known.
 pub(crate) struct Failed(pub Option<Failure>);
 
 /// Whether the service accepted or refused each assignment.
@@ -125,9 +140,11 @@ impl Failures {
 
 impl Member {
     pub(crate) fn new(identity: Identity, fence: Fence, clock: SharedClock, life: CurrentLife) -> Self {
-        let (mut metrics, unflushed) = (Registry::default(), Counter::default());
+        let mut metrics = Registry::default();
+        let unflushed = Counter::default();
         let help = "Hand-overs that ended before on_revoked returned";
         metrics.register("leasehold_executor_unflushed_handovers", help, unflushed.clone());
+
         Self {
             identity,
             reach: None,
@@ -171,7 +188,7 @@ impl Member {
         }
     }
 
-    /// Its present registration.
+    /// This process under its current registration, as a routing table would name it.
     pub(crate) fn as_owner(&self) -> Owner {
         Owner { executor: self.life.read(), name: self.identity.name.clone(), address: self.identity.address.clone() }
     }
@@ -180,15 +197,23 @@ impl Member {
         self.fence.deadline().since(self.clock.now())
     }
 
-    /// Why it takes no shard, if it takes none.
+    /// Why this process takes no shards. `None` if it is fit.
     pub(crate) fn why_unfit(&self) -> Option<String> {
-        let waits = || self.awaits_admission.load(Ordering::Acquire).then(|| NOT_ADMITTED.to_owned());
-        self.unfit.borrow().clone().or_else(waits).or_else(|| self.aside.borrow().clone())
+        // This borrow lasts until the end, so the service cannot change its reason while the others are read.
+        let own_reason = self.unfit.borrow();
+        if own_reason.is_some() {
+            return own_reason.clone();
+        }
+        if self.awaits_admission.load(Ordering::Acquire) {
+            return Some(NOT_ADMITTED.to_owned());
+        }
+        self.aside.borrow().clone()
     }
 
-    /// Its unit lets it take shards.
+    /// Records that the unit lets this process take shards.
     pub(crate) fn admit(&self) {
         self.awaits_admission.store(false, Ordering::Release);
+        // Wake the lease thread, which then reads `why_unfit` again.
         self.unfit.send_modify(|_| ());
     }
 
@@ -209,7 +234,7 @@ impl Member {
         self.changed.notify_waiters();
     }
 
-    /// Fails if the difference does not follow the last update.
+    /// Adds a change to the copy of the routing table. Fails if `difference` does not follow the last update.
     pub(crate) fn change_routing(&self, difference: &Difference) -> Result<(), InvalidValue> {
         let no_table = || InvalidValue::new("base_revision", difference.base.0, "a table before the first difference");
         lock(&self.routing).as_mut().ok_or_else(no_table)?.add(difference)?;
@@ -224,7 +249,8 @@ impl Member {
         self.progressed();
     }
 
-    /// A load or a preparation has ended. Wakes the lease thread, which tells the leader, and whoever waits here.
+    /// Signals that something has changed, such as a load that has ended. It wakes the lease thread, which tells the
+    /// leader, and the callers that wait for a shard.
     pub(crate) fn progressed(&self) {
         self.answered.notify_one();
         self.changed.notify_waiters();
@@ -247,20 +273,26 @@ impl Member {
         std::mem::take(&mut lock(&self.answers))
     }
 
+    /// Records the outcome of a write to the service's storage. A success ends a run of failures.
     pub(crate) fn count_write(&self, succeeded: bool) {
         let mut failures = lock(&self.failures);
-        *failures = (!succeeded).then(|| {
-            let now = self.clock.now();
-            match failures.filter(|failures| failures.are_recent(now)) {
-                Some(earlier) => Failures { last: now, count: earlier.count.saturating_add(1), ..earlier },
-                None => Failures { first: now, last: now, count: 1 },
-            }
-        });
+        if succeeded {
+            *failures = None;
+            return;
+        }
+
+        let now = self.clock.now();
+        let updated = match failures.filter(|failures| failures.are_recent(now)) {
+            Some(earlier) => Failures { last: now, count: earlier.count.saturating_add(1), ..earlier },
+            None => Failures { first: now, last: now, count: 1 },
+        };
+        *failures = Some(updated);
     }
 
-    /// What a renewal reports.
+    /// The load and the failing writes, for a renewal. The fields of `Condition` are named after agent executors.
     pub(crate) fn condition(&self, now: Tick) -> Condition {
         let failing = lock(&self.failures).filter(|it| it.count >= FAILURES_REPORTED && it.are_recent(now));
+        // 0 means that nothing fails, so a failure counts as 1 ms at least.
         let failing_ms = failing.map_or(0, |failures| now.since(failures.first).as_millis().max(1));
         Condition {
             agents: self.load.load(Ordering::Relaxed),

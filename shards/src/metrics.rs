@@ -1,4 +1,7 @@
-//! The executor's metrics, for its service and for its unit.
+//! The executor's metrics as OpenMetrics text.
+//!
+//! The service gets them from `Shards::metrics`. A unit (`shard-manager up`) gets them from a Unix socket: the executor
+//! writes them to each connection, and closes it.
 
 use crate::lock;
 use crate::member::Member;
@@ -21,7 +24,7 @@ pub(crate) fn text(member: &Member) -> String {
     text
 }
 
-/// Runs on the lease's thread, so that a hung service still has metrics.
+/// Serves the metrics to the unit at `socket`. It runs on the lease thread, so that a hung service still has metrics.
 pub(crate) async fn serve_unit(socket: &Path, member: &Arc<Member>) -> Infallible {
     loop {
         let Err(error) = answer_scrapes(socket, member).await;
@@ -31,15 +34,23 @@ pub(crate) async fn serve_unit(socket: &Path, member: &Arc<Member>) -> Infallibl
 }
 
 async fn answer_scrapes(socket: &Path, member: &Arc<Member>) -> io::Result<Infallible> {
-    // The previous executor has left its socket behind.
-    std::fs::remove_file(socket).or_else(|it| if it.kind() == ErrorKind::NotFound { Ok(()) } else { Err(it) })?;
+    // The previous executor may have left its socket behind.
+    if let Err(error) = std::fs::remove_file(socket)
+        && error.kind() != ErrorKind::NotFound
+    {
+        return Err(error);
+    }
     let listener = UnixListener::bind(socket)?;
+
     loop {
-        let ((mut stream, _), member) = (listener.accept().await?, Arc::clone(member));
+        let (mut stream, _) = listener.accept().await?;
+        let member = Arc::clone(member);
         let delegated = lock(&member.delegated_metrics).clone();
-        // Many series must not delay a renewal.
+        // Encode on another thread: with many series, it could delay a renewal on this one.
         let all = tokio::task::spawn_blocking(move || delegated + "\n" + &text(&member)).await?;
-        if let Err(error) = async { timeout(WRITE_WITHIN, stream.write_all(all.as_bytes())).await? }.await {
+
+        let write = async { timeout(WRITE_WITHIN, stream.write_all(all.as_bytes())).await? };
+        if let Err(error) = write.await {
             tracing::debug!(%error, "the unit has not read the metrics");
         }
     }

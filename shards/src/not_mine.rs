@@ -1,4 +1,7 @@
 //! Why a call is not served here, and the HTTP response that says so.
+//!
+//! The caller needs to know whether to go elsewhere or to wait. [`NotMine`] works that out from the shards that this
+//! process holds, and from its copy of the routing table.
 
 use crate::member::Member;
 use http::{HeaderValue, Response, StatusCode, header};
@@ -30,11 +33,16 @@ pub struct Owner {
 }
 
 impl Owner {
+    /// The owner of `shard` in the routing table. `None` while the shard is moving or has no owner.
     pub(crate) fn of(routing: &Routing, shard: ShardId) -> Option<Self> {
         let (owner, epoch) = routing.table.owner(shard)?;
-        let tunnelled = routing.members.tunnels.get(&owner.executor).is_some();
-        let (id, name, address) = (owner.executor.to_string(), owner.name.to_string(), owner.address.to_string());
-        Some(Self { id, name, address, epoch: epoch.get(), tunnelled })
+        Some(Self {
+            id: owner.executor.to_string(),
+            name: owner.name.to_string(),
+            address: owner.address.to_string(),
+            epoch: epoch.get(),
+            tunnelled: routing.members.tunnels.get(&owner.executor).is_some(),
+        })
     }
 }
 
@@ -57,18 +65,23 @@ pub struct NotMine {
 }
 
 impl NotMine {
+    /// Finds out why `shard` has admitted no call.
     #[cold]
     pub(crate) fn new(member: &Member, shard: ShardId, count: ShardCount) -> Self {
         let refused = |refusal| Self { shard: Some(shard), owner: None, refusal: Box::new(refusal) };
         let moving = |why: &str| refused(Refusal::HandoffInProgress { shard, why: why.to_owned() });
         let not_ready = || refused(Refusal::ShardingNotReady { executor: member.identity.name.to_string() });
+
         if let Err(invalid) = count.shard(shard.0) {
             return refused(Refusal::InvalidField(invalid));
         }
         let Err(closed) = member.fence.admit(member.clock.now(), shard) else { return moving("it is loading here") };
         let Some(routing) = member.routing() else { return not_ready() };
-        let (table, me) = (&routing.table, &member.identity);
-        // Never redirect to this process, even if the table names an earlier one in its place. Tunnels share addresses.
+        let table = &routing.table;
+        let me = &member.identity;
+
+        // Never redirect to this process, even if the table still names its predecessor at the same address. Tunnelled
+        // executors share their gateway's address, so they are compared by name.
         let is_me =
             |it: &Owner| if it.tunnelled { it.name == me.name.as_str() } else { it.address == me.address.as_str() };
         if let Some(found) = Owner::of(&routing, shard).filter(|owner| !is_me(owner)) {
@@ -78,6 +91,7 @@ impl NotMine {
                 ..refused(Refusal::WrongOwner { shard, owner, revision: table.revision })
             };
         }
+
         match (table.routes.get(shard.index()), closed) {
             _ if routing.parked.contains(&shard) => refused(Refusal::ShardParked { shard }),
             (Some(Route::Unassigned), _) => {
@@ -88,6 +102,7 @@ impl NotMine {
         }
     }
 
+    /// The refusal of `Shards::new_key` when this process serves no shard.
     pub(crate) fn no_shard(member: &Member) -> Self {
         let refusal = Refusal::ShardingNotReady { executor: member.identity.name.to_string() };
         Self { shard: None, owner: None, refusal: Box::new(refusal) }
@@ -152,6 +167,7 @@ impl<B: From<String>> From<NotMine> for Response<B> {
             fields["retry_after_ms"] = json!(wait.as_millis());
         }
         let mut response = problem::response(not_mine.status(), not_mine.reason(), &not_mine.to_string(), fields);
+
         let headers = response.headers_mut();
         headers.insert(SHARD, not_mine.shard.map_or(HeaderValue::from_static(NONE), |shard| shard.0.into()));
         if let Some(Owner { name, address, epoch, .. }) = not_mine.owner {

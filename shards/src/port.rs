@@ -1,4 +1,7 @@
-//! Who listens on a TCP port of this machine, as Linux shows it in `/proc`.
+//! Finds out which processes listen on a TCP port of this machine, for the check in `presence`.
+//!
+//! Linux lists the listening sockets with their inodes in `/proc/net/tcp`, and the sockets of each process in
+//! `/proc/PID/fd`.
 
 use std::fs;
 use std::io::{self, ErrorKind};
@@ -15,6 +18,7 @@ pub(crate) struct Listeners(Vec<PathBuf>);
 impl Listeners {
     pub(crate) fn on(port: u16) -> io::Result<Self> {
         let suffix = format!(":{port:04X}");
+        // The second column is the local address, the fourth the state, and the tenth the inode.
         let socket = |line: &str| match line.split_whitespace().collect::<Vec<_>>()[..] {
             [_, local, _, LISTENING, _, _, _, _, _, inode, ..] if local.ends_with(&suffix) => {
                 Some(PathBuf::from(format!("socket:[{inode}]")))
@@ -30,15 +34,17 @@ impl Listeners {
         self.0.is_empty()
     }
 
-    /// Whether the process has one of them open. `None` if its files cannot be seen from here.
+    /// Whether the process `pid` has one of these sockets open. `None` if its files cannot be seen from here.
     pub(crate) fn are_open_in(&self, pid: u32) -> Option<bool> {
         let files = fs::read_dir(format!("/proc/{pid}/fd")).ok()?;
         let mut links = files.filter_map(|file| fs::read_link(file.ok()?.path()).ok()).peekable();
+        // If not a single link can be read, nothing is known.
         links.peek()?;
         Some(links.any(|link| self.0.contains(&link)))
     }
 
-    /// Whether they may serve the process. A worker of `node:cluster` gets its connections from its parent.
+    /// Whether the process `pid` may get connections from these sockets. Its parent's sockets count too, because a
+    /// worker of `node:cluster` gets its connections from its parent.
     pub(crate) fn may_serve(&self, pid: u32) -> bool {
         self.are_open_in(pid) != Some(false) || parent(pid).and_then(|pid| self.are_open_in(pid)) == Some(true)
     }
@@ -62,7 +68,7 @@ pub(crate) fn is_in_use(address: &str, port: u16) -> bool {
     }
 }
 
-/// The socket never listens, so it takes no connection.
+/// Binds a socket to `address`, and closes it again. The socket never listens, so it takes no connection.
 fn try_bind(address: SocketAddr) -> io::Result<()> {
     let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
     socket.set_reuseaddr(true)?;

@@ -1,4 +1,8 @@
-//! The shards that this process loads ahead of a move, without an epoch (P4).
+//! Loads shards before they move to this process, so that callers need not wait for a load during the move.
+//!
+//! The leader names the shards that are coming. For each, a *job* runs `Handler::on_prepare`, without an epoch, and
+//! keeps the state. If the shard is then assigned, the assignment takes that state. If the move is called off, the job
+//! is dropped.
 
 use crate::handler::Objection;
 use crate::host::Host;
@@ -12,10 +16,12 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 use tracing::Instrument;
 
-/// How many shards are prepared at a time, and for how long at first.
+/// The limits on preparations. They are reported to the leader, which applies them.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Limits {
+    /// How many shards are prepared at a time.
     pub(crate) slots: u32,
+    /// How long the first attempt to prepare a shard may take.
     pub(crate) within: Duration,
 }
 
@@ -28,15 +34,18 @@ impl Default for Limits {
 /// Where a prepared state arrives.
 pub(crate) type Promised<S> = oneshot::Receiver<S>;
 
-/// One preparation. Its task keeps the state, so that no destructor of the service runs on the lease thread. Dropping this ends
-/// the task.
+/// One preparation. Its task keeps the state, so that no destructor of the service runs on the lease thread. Dropping
+/// the job ends the task.
 struct Job<S> {
+    /// Set when `on_prepare` has ended.
     outcome: Arc<OnceLock<Result<(), Refusal>>>,
+    /// Asks the task for the state, by sending it the channel to answer on.
     wanted: oneshot::Sender<oneshot::Sender<S>>,
 }
 
+/// The preparations of this process, both running and finished.
 pub(crate) struct Preparing<S> {
-    /// 0 once the handler has turned out not to prepare.
+    /// See [`Limits::slots`]. It drops to 0 once the handler has turned out to have no `on_prepare`.
     slots: AtomicU32,
     within: Duration,
     jobs: Mutex<BTreeMap<ShardId, Job<S>>>,
@@ -47,11 +56,12 @@ impl<S> Preparing<S> {
         Self { slots: AtomicU32::new(slots), within, jobs: Mutex::default() }
     }
 
-    /// `None` while `shard` is being prepared, or if it is not.
+    /// How the preparation of `shard` has ended. `None` if it is still running, or if there is none.
     pub(crate) fn outcome(&self, shard: ShardId) -> Option<Result<(), Refusal>> {
         lock(&self.jobs).get(&shard)?.outcome.get().cloned()
     }
 
+    /// What a renewal tells the leader about the preparations.
     pub(crate) fn report(&self) -> Preparations {
         let jobs = lock(&self.jobs);
         let shards = jobs.iter().map(|(shard, job)| match job.outcome.get() {
@@ -59,20 +69,23 @@ impl<S> Preparing<S> {
             None | Some(Err(Refusal(Objection::DoesNotPrepare))) => (*shard, Preparation::Running),
             Some(Err(refusal)) => (*shard, Preparation::failed(&refusal.to_string())),
         });
-        let (shards, within_ms) = (shards.collect(), u64::try_from(self.within.as_millis()).unwrap_or(u64::MAX));
+        let shards = shards.collect();
+        let within_ms = u64::try_from(self.within.as_millis()).unwrap_or(u64::MAX);
         Preparations { slots: self.slots.load(Ordering::Relaxed), within_ms, shards }
     }
 
-    /// Ends the preparations that are not `wanted`. Returns whether there were any.
+    /// Ends the preparations that are not `wanted`. Returns whether it has ended any.
     pub(crate) fn keep(&self, wanted: impl Fn(ShardId) -> bool) -> bool {
         lock(&self.jobs).extract_if(.., |shard, _| !wanted(*shard)).count() > 0
     }
 
-    /// The state of `shard`, if it is prepared. A preparation that still runs is ended: nothing waits for one.
+    /// Takes the state of `shard`, if it is prepared (P4). A preparation that still runs is ended, because an
+    /// assignment never waits for one.
     pub(crate) fn take(&self, shard: ShardId) -> Option<Promised<S>> {
         let job = lock(&self.jobs).remove(&shard).filter(|job| job.outcome.get().is_some_and(Result::is_ok))?;
         let (sender, promised) = oneshot::channel();
-        job.wanted.send(sender).ok().map(|()| promised)
+        job.wanted.send(sender).ok()?;
+        Some(promised)
     }
 }
 
@@ -83,19 +96,28 @@ impl<H: Handler> Host<H> {
         if jobs.contains_key(&shard) {
             return;
         }
-        let ((wanted, asked), outcome) = (oneshot::channel(), Arc::<OnceLock<_>>::default());
+
+        let (wanted, asked) = oneshot::channel();
+        let outcome = Arc::new(OnceLock::new());
         jobs.insert(shard, Job { outcome: Arc::clone(&outcome), wanted });
+
         let span = tracing::warn_span!("preparation", executor = %self.member.identity.name, shard = shard.0);
         let job = Arc::clone(self).run_job(shard, Arc::clone(&outcome), asked);
-        let (ended, host) = (isolate::spawn(&self.runtime, job.instrument(span.clone())), Arc::downgrade(self));
+        let ended = isolate::spawn(&self.runtime, job.instrument(span.clone()));
+
+        // A job that panics cannot record its own outcome.
+        let host = Arc::downgrade(self);
         let supervise = async move {
-            if let (Err(error), Some(host)) = (ended.await, host.upgrade()) {
+            if let Err(error) = ended.await
+                && let Some(host) = host.upgrade()
+            {
                 host.end_job(&outcome, Err(Refusal::elsewhere(format_args!("on_prepare failed: {error}"))));
             }
         };
         tokio::spawn(supervise.instrument(span));
     }
 
+    /// Runs `on_prepare`, and keeps the state until an assignment asks for it or the [`Job`] is dropped.
     async fn run_job(
         self: Arc<Self>,
         shard: ShardId,
@@ -108,14 +130,17 @@ impl<H: Handler> Host<H> {
             prepared = self.handler.on_prepare(shard.0) => prepared,
         };
         self.end_job(&outcome, prepared.as_ref().map(drop).map_err(Refusal::clone));
-        // A job that waits must not keep its own host alive.
+
+        // The host owns this job, so the job must not keep the host alive while it waits.
         drop(self);
-        if let (Ok(state), Ok(assignment)) = (prepared, asked.await) {
+        let asked = asked.await;
+        if let (Ok(state), Ok(assignment)) = (prepared, asked) {
             // The assignment may have ended meanwhile.
             drop(assignment.send(state));
         }
     }
 
+    /// Records how a preparation has ended, and has the leader told.
     fn end_job(&self, outcome: &OnceLock<Result<(), Refusal>>, result: Result<(), Refusal>) {
         match &result {
             Ok(()) => tracing::debug!("shard prepared"),

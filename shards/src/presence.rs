@@ -1,9 +1,13 @@
-//! Keeps a second copy from taking a running member's name when it could not open that member's port.
+//! Keeps a process that was started twice by mistake from replacing the running one.
 //!
-//! Each member binds an abstract Unix socket, whose name says who it is. Like ports, these names belong to the network
-//! namespace, whatever the user or the temporary folder, and end with their process. Only Linux has them.
+//! A process that registers under a running member's name takes that member's place. If the old process still has the
+//! port, the new one cannot serve, and so neither does. The new process therefore checks before it registers.
 //!
-//! This prevents a mistake. Safety does not rest on it, so a process that cannot look joins anyway.
+//! Each member binds an abstract Unix socket, whose name says who the member is and in which [`Phase`]. Like ports,
+//! these names belong to the network namespace, whatever the user or the temporary folder, and they end with their
+//! process. Only Linux has them.
+//!
+//! Safety does not rest on this check, so a process that cannot make it joins anyway.
 
 use crate::Error;
 use crate::member::Member;
@@ -20,8 +24,10 @@ use xxhash_rust::xxh3::xxh3_64;
 
 /// How long a member counts as starting after it has joined. Many servers open their port only then.
 const BIND_WITHIN: Duration = Duration::from_secs(2);
+/// How often to check again while another process with this name is starting.
 const STARTING_POLL: Duration = Duration::from_millis(100);
 
+/// Where a member is in its life. Of several members that have the port, the one with the greatest phase counts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Phase {
     Starting,
@@ -43,8 +49,9 @@ impl Phase {
 
 /// This member's socket, named `leasehold/HASH/PID_NAMESPACE/PID/PHASE/RANDOM`.
 pub(crate) struct Presence {
-    /// The same for all members with this cluster, name and port.
+    /// `leasehold/HASH/`. It is the same for all members with this cluster, name and port.
     prefix: String,
+    /// This process's PID namespace.
     namespace: String,
     /// The process that serves `address`.
     server: u32,
@@ -65,7 +72,8 @@ impl Presence {
 
     /// Waits until no member of this name keeps the server from its port, and announces this one.
     pub(crate) async fn take(&mut self, join_timeout: Duration) -> Result<(), Error> {
-        let (began, mut wait) = (Instant::now(), None);
+        let began = Instant::now();
+        let mut wait = None;
         loop {
             match self.obstacle() {
                 Ok(Some(Phase::Starting)) if began.elapsed() < join_timeout => sleep(STARTING_POLL).await,
@@ -80,11 +88,13 @@ impl Presence {
                 }
             }
         }
+
         self.announce(Phase::Starting);
         Ok(())
     }
 
-    /// Keeps the announcement current. It lasts beyond the membership, because a server redirects for a while.
+    /// Keeps the phase in the socket's name current. The socket stays after the process has left the cluster, because
+    /// its server keeps the port for a while to redirect callers.
     pub(crate) async fn follow(mut self, member: &Member) -> Infallible {
         let running = async {
             member.joined.wait().await;
@@ -101,7 +111,8 @@ impl Presence {
         std::future::pending().await
     }
 
-    /// The phase of another process that has the port. `Starting` if one may be about to open it.
+    /// The phase of another member with this name that keeps the server from its port. It is `Starting` if nobody
+    /// listens yet, but such a member may be about to.
     fn obstacle(&self) -> io::Result<Option<Phase>> {
         let sockets = std::fs::read("/proc/net/unix")?;
         let mut others: Vec<_> = String::from_utf8_lossy(&sockets).lines().filter_map(|it| self.parse(it)).collect();
@@ -110,25 +121,38 @@ impl Presence {
         if others.is_empty() {
             return Ok(None);
         }
+
         let listeners = Listeners::on(self.port)?;
         if listeners.is_empty() {
             return Ok(others.into_iter().map(|(_, phase)| phase).find(|phase| *phase == Phase::Starting));
         }
-        // A process that shares the port can replace the other. So can one behind a proxy.
+
+        // The port is no obstacle if this server may have it open already, or can bind it as well. Then this process
+        // can replace the other.
         if listeners.are_open_in(self.server) != Some(false) || !port::is_in_use(&self.address, self.port) {
             return Ok(None);
         }
+
+        // A member that the port does not serve, as behind a proxy, is no obstacle either. One that it serves counts as
+        // running even if it still says that it is starting.
         others.retain(|(pid, _)| pid.is_none_or(|pid| listeners.may_serve(pid)));
         Ok(others.into_iter().map(|(_, phase)| if phase == Phase::Starting { Phase::Running } else { phase }).max())
     }
 
-    /// Reads a line of `/proc/net/unix`. A PID of another namespace means nothing here.
+    /// The PID and phase in a line of `/proc/net/unix`, if that is the socket of a member with this name and port. The
+    /// PID is `None` if it belongs to another PID namespace, since it means nothing in this one.
     fn parse(&self, line: &str) -> Option<(Option<u32>, Phase)> {
         let mut parts = line.split_once(" @")?.1.strip_prefix(&self.prefix)?.split('/');
-        let (namespace, pid, phase) = (parts.next()?, parts.next()?.parse().ok()?, parts.next()?);
-        Some(((namespace == self.namespace).then_some(pid), Phase::ALL.into_iter().find(|it| it.name() == phase)?))
+        let namespace = parts.next()?;
+        let pid = parts.next()?.parse().ok()?;
+        let phase_name = parts.next()?;
+
+        let phase = Phase::ALL.into_iter().find(|it| it.name() == phase_name)?;
+        let local_pid = if namespace == self.namespace { Some(pid) } else { None };
+        Some((local_pid, phase))
     }
 
+    /// Replaces this member's socket by one whose name has `phase`.
     fn announce(&mut self, phase: Phase) {
         let Self { prefix, namespace, server, .. } = self;
         match bind(&format!("{prefix}{namespace}/{server}/{}/{:x}", phase.name(), rand::random::<u64>())) {

@@ -1,4 +1,7 @@
-//! The problems that this process reports to the leader, for `status`.
+//! The problems that this process reports to the leader, which `shard-manager status` shows.
+//!
+//! A problem is *open* for as long as its [`Reported`] guard exists, and each renewal carries the open ones. A problem
+//! has a number, by which the leader passes on an operator's request to retry.
 
 use crate::lock;
 use crate::member::Member;
@@ -8,10 +11,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use tokio::sync::SetOnce;
 
-/// By number, so the oldest are listed.
+/// The problems that are open now.
 #[derive(Default)]
 pub(crate) struct OpenProblems {
     last_number: u64,
+    /// Each problem by its number, with the signal of its retry. Numbers rise, so a report that cannot list all
+    /// problems prefers the older ones.
     open: BTreeMap<u64, (Problem, Arc<SetOnce<()>>)>,
 }
 
@@ -25,7 +30,7 @@ impl OpenProblems {
         self.open.values().any(|(problem, _)| problem.what == what)
     }
 
-    /// An operator has retried these. A number may come again, or after its problem was withdrawn.
+    /// Signals that an operator has retried the problems with these `numbers`. A repeated or unknown number is ignored.
     pub(crate) fn retry(&self, numbers: &[u64]) {
         for (_, retried) in numbers.iter().filter_map(|number| self.open.get(number)) {
             retried.set(()).ok();
@@ -42,7 +47,8 @@ pub(crate) struct Reported {
 
 impl Reported {
     pub(crate) fn new(member: &Arc<Member>, problem: Problem) -> Self {
-        let (mut problems, retried) = (lock(&member.problems), Arc::new(SetOnce::new()));
+        let mut problems = lock(&member.problems);
+        let retried = Arc::new(SetOnce::new());
         problems.last_number += 1;
         let number = problems.last_number;
         problems.open.insert(number, (problem, Arc::clone(&retried)));

@@ -1,4 +1,6 @@
-//! Keeps a copy of the routing table, for redirects. A stale table costs time and never correctness.
+//! Keeps a copy of the routing table, so that a refused call can be redirected to the shard's owner.
+//!
+//! The leader streams a whole table and then its differences. A stale table costs time and never correctness.
 
 use crate::member::Member;
 use futures::StreamExt;
@@ -11,10 +13,13 @@ use std::convert::Infallible;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
+/// The shortest and the longest pause before a watch is opened again.
 const FIRST_PAUSE: Duration = Duration::from_millis(50);
 const LONGEST_PAUSE: Duration = Duration::from_secs(1);
+/// The first pause between two requests for the list of managers.
 const LIST_AGAIN_AFTER: Duration = Duration::from_millis(500);
-/// A manager without an application comes and goes without a change of the table.
+/// The longest such pause. The requests never stop, because a manager without an application comes and goes without a
+/// change of the table.
 const LIST_EVERY: Duration = Duration::from_secs(30);
 
 /// Watches the leader's table. A watch ends with the leadership, the connection or a gap in its updates, and is then opened again.
@@ -25,26 +30,31 @@ pub(crate) async fn follow(member: &Member, managers: &Managers) -> Infallible {
         let watch = async {
             let mut updates = managers.watch_routing(Pace::Coalesced).await?;
             while let Some(update) = updates.next().await.transpose()? {
-                take(member, managers, update.update())?;
+                apply_update(member, managers, update.update())?;
                 backoff.reset();
                 warned = false;
             }
             Ok::<_, CallError>(())
         };
         if let Err(error) = watch.await
-            && !std::mem::replace(&mut warned, true)
+            && !warned
         {
+            warned = true;
             tracing::warn!(%error, "cannot watch the routing table; redirects use the last one");
         }
-        // A manager that is too busy to register this host is not asked for tables as well.
+
+        // Try again only once registered: a manager that is too busy to register this process should not be asked
+        // for tables as well.
         member.joined.wait().await;
         sleep(backoff.next(rand::random())).await;
     }
 }
 
-/// Has the leader list the other managers, through which the executor of a unit hands over if that unit is killed.
+/// Keeps the list of managers current, by asking the leader. The executor of a unit dials that unit's manager. If the
+/// unit is killed, the executor needs the other managers to hand its shards over.
 pub(crate) async fn follow_managers(member: &Member, managers: &Managers) -> Infallible {
-    // A new unit's manager may be listed later than its executor, so one question for each change is not enough.
+    // A new unit's manager may be listed later than its executor. So after each change, ask repeatedly with growing
+    // pauses.
     let mut backoff = Backoff::new(LIST_AGAIN_AFTER, LIST_EVERY);
     loop {
         if timeout(backoff.next(rand::random()), member.executors_changed.notified()).await.is_ok() {
@@ -56,7 +66,8 @@ pub(crate) async fn follow_managers(member: &Member, managers: &Managers) -> Inf
     }
 }
 
-fn take(member: &Member, managers: &Managers, update: &Update) -> Result<(), CallError> {
+/// Applies one update of the watch. An error ends the watch.
+fn apply_update(member: &Member, managers: &Managers, update: &Update) -> Result<(), CallError> {
     match update {
         Update::Table(routing) if routing.table.cluster != member.identity.cluster => {
             managers.pass_over();

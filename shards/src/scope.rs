@@ -1,4 +1,10 @@
-//! What one request has entered (F1). The layer opens a scope, and `Shards::enter` writes to it.
+//! Records which shards one HTTP request has entered.
+//!
+//! A refusal (`NotMine`) promises that nothing has run, so the caller repeats the request. That promise is false once
+//! the request has entered a shard. So the layer opens a [`Scope`] for each request, `Shards::enter` writes to it, and
+//! the layer checks it before it lets a refusal out.
+//!
+//! The scope also lets a request that holds a shard enter it again during a hand-over.
 
 use crate::member::Member;
 use crate::{Entry, lock};
@@ -9,25 +15,31 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, Weak};
 
 tokio::task_local! {
-    /// `None` in callbacks and a lease's tasks, which belong to no request.
+    /// The scope of the request that the running task serves. It is `None` in callbacks and in a lease's tasks, which
+    /// belong to no request.
     pub(crate) static CURRENT: Option<Arc<Scope>>;
 }
 
-/// The address of a `Member`, and a shard. One process can be a member of several clusters.
+/// Identifies a shard by the memory address of its `Member` and its number, because one process can be a member of
+/// several clusters.
 type Place = (usize, ShardId);
 
+/// What one request has done with shards.
 #[derive(Default)]
 pub(crate) struct Scope {
-    /// The `Entry` that the request's entries of each shard share. A row stays when its entry is dropped.
+    /// For each shard that the request has entered, the one `Entry` that all its entries of that shard share. A shard
+    /// stays in the map after its entry is dropped.
     entered: Mutex<BTreeMap<Place, Weak<dyn Any + Send + Sync>>>,
     /// The shards of the keys that `new_key` has made.
     new_keys: Mutex<BTreeSet<ShardId>>,
     was_refused: AtomicBool,
+    /// Whether the request has called a method of an object. That counts as having entered a shard.
     has_called: AtomicBool,
 }
 
 impl Scope {
-    /// The scope of the running task. Where the task does not say, `inherited` if its request still runs.
+    /// The scope of the running task. A task or thread that the service has spawned has no [`CURRENT`], and gets
+    /// `inherited` while that request still runs.
     #[inline]
     pub(crate) fn current(inherited: &Weak<Self>) -> Option<Arc<Self>> {
         CURRENT.try_with(Clone::clone).unwrap_or_else(|_| inherited.upgrade())
@@ -35,13 +47,17 @@ impl Scope {
 
     /// Notes `entry`, and returns the one to give to the request.
     pub(crate) fn record<S: Send + Sync + 'static>(&self, entry: Entry<S>) -> Entry<S> {
-        let (terms, mut entered) = (&entry.lease().0, lock(&self.entered));
+        let terms = &entry.lease().0;
+        let mut entered = lock(&self.entered);
         let row = entered.entry(place(&terms.member, terms.shard)).or_insert(Weak::<()>::new());
+
+        // Share the request's earlier entry, if it is of the same lease.
         let earlier = upgrade::<S>(row);
         let same = earlier.as_ref().filter(|earlier| Arc::ptr_eq(&earlier.lease().0, terms));
         let shared = same.cloned().unwrap_or_else(|| Arc::new(entry));
         *row = Arc::<Entry<S>>::downgrade(&shared);
-        // Dropping `earlier` may run the destructor of the service's state.
+
+        // Unlock before `earlier` is dropped, which may run the destructor of the service's state.
         drop(entered);
         Entry::sharing(shared)
     }
@@ -49,14 +65,14 @@ impl Scope {
     /// Another entry of a shard that the request holds, while its lease lasts.
     pub(crate) fn reenter<S: Send + Sync + 'static>(&self, member: &Arc<Member>, shard: ShardId) -> Option<Entry<S>> {
         let held = upgrade::<S>(lock(&self.entered).get(&place(member, shard))?)?;
-        held.lease().is_valid().then(|| Entry::sharing(held))
+        if held.lease().is_valid() { Some(Entry::sharing(held)) } else { None }
     }
 
     pub(crate) fn has_entered(&self) -> bool {
         self.has_called.load(Ordering::SeqCst) || !lock(&self.entered).is_empty()
     }
 
-    /// Notes that the request calls a method (M3). Returns whether it holds an entry now.
+    /// Notes that the request calls a method of an object. Returns whether the request holds an entry now.
     pub(crate) fn record_call(&self) -> bool {
         self.has_called.store(true, Ordering::SeqCst);
         lock(&self.entered).values().any(|entry| entry.strong_count() > 0)

@@ -1,4 +1,7 @@
-//! Serves a service's routes on a port, and stops in order: hand over, redirect, finish the running requests.
+//! An HTTP server for a service's routes, which stops without failing a request.
+//!
+//! Closing the port first would break callers that still send requests here. So a stop has this order: hand the shards
+//! over, redirect callers for a moment, close the port, and let the running requests finish.
 
 use crate::{Error, Handler, RequestBody, Shards};
 use bytes::Bytes;
@@ -31,7 +34,7 @@ impl<H: Handler> Shards<H> {
     /// HTTP/1 and HTTP/2, without TLS. Each request has its peer's [`SocketAddr`] as an extension.
     ///
     /// At the signal the process [leaves](Self::leave), redirects callers for a second, closes the port, and waits for
-    /// running requests. From the signal, those get the grace plus 1.5 times the drain time.
+    /// running requests. Those may take the grace plus 1.5 times the drain time, counted from the signal.
     ///
     /// # Errors
     /// The process cannot stay in the cluster, which also stops the server. Or the signals cannot be handled.
@@ -42,7 +45,8 @@ impl<H: Handler> Shards<H> {
         B: http_body::Body<Data = Bytes, Error: Into<BoxError>> + Send + 'static,
     {
         let handle = |kind| signal(kind).map_err(|error| Error::Failed(format!("cannot handle signals: {error}")));
-        let (mut terminate, mut interrupt) = (handle(SignalKind::terminate())?, handle(SignalKind::interrupt())?);
+        let mut terminate = handle(SignalKind::terminate())?;
+        let mut interrupt = handle(SignalKind::interrupt())?;
         let stop = async {
             tokio::select! { _ = terminate.recv() => {}, _ = interrupt.recv() => {} }
         };
@@ -59,23 +63,31 @@ impl<H: Handler> Shards<H> {
         S: Clone + Send + 'static,
         B: http_body::Body<Data = Bytes, Error: Into<BoxError>> + Send + 'static,
     {
-        let (server, graceful) = (auto::Builder::new(TokioExecutor::new()), GracefulShutdown::new());
+        let server = auto::Builder::new(TokioExecutor::new());
+        let graceful = GracefulShutdown::new();
         let mut connections = JoinSet::new();
-        let (tasks, watcher) = (&mut connections, &graceful);
+
+        // The closure only borrows these two, so the connections outlive it.
+        let tasks = &mut connections;
+        let watcher = &graceful;
         let serve = move |stream, peer| {
             let service = TowerToHyperService::new(routes.clone().map_request(move |request| from_peer(request, peer)));
             let connection = server.serve_connection_with_upgrades(TokioIo::new(stream), service).into_owned();
             tasks.spawn(watcher.watch(connection));
+
+            // Collect the connections that have ended meanwhile.
             while let Some(ended) = tasks.try_join_next() {
                 if let Err(error) = ended.unwrap_or_else(|panic| Err(panic.into())) {
                     tracing::debug!(%error, "an HTTP connection has failed");
                 }
             }
         };
+
         let (left, stopped_at) = tokio::select! {
             end = self.leave_and_redirect(stop) => end,
             never = accept_each(listener, serve) => match never {},
         };
+
         let patience = self.host.member.last_work_time.saturating_sub(stopped_at.elapsed()).max(SHORTEST_WAIT);
         if timeout(patience, graceful.shutdown()).await.is_err() {
             tracing::warn!(waited = ?stopped_at.elapsed(), "requests have outlasted the stop, and are cut");
@@ -83,13 +95,16 @@ impl<H: Handler> Shards<H> {
         left
     }
 
-    /// Also returns when the stop began.
+    /// Waits for `stop`, leaves the cluster, and then waits while callers are redirected. Returns the result of
+    /// leaving, and the time at which the stop began.
     async fn leave_and_redirect(&self, stop: impl Future) -> (Result<(), Error>, Instant) {
         tokio::select! {
             _ = stop => {}
             _ = self.host.member.left.wait() => {}
         }
-        let (stopped_at, left) = (Instant::now(), self.leave().await);
+
+        let stopped_at = Instant::now();
+        let left = self.leave().await;
         if left.is_ok() {
             sleep(REDIRECT_FOR).await;
         }
@@ -97,7 +112,7 @@ impl<H: Handler> Shards<H> {
     }
 }
 
-/// Dropping it closes the port.
+/// Passes each new connection to `serve`. Dropping the future closes the port.
 async fn accept_each(listener: TcpListener, mut serve: impl FnMut(TcpStream, SocketAddr)) -> Infallible {
     loop {
         match listener.accept().await {
@@ -117,6 +132,7 @@ async fn accept_each(listener: TcpListener, mut serve: impl FnMut(TcpStream, Soc
     }
 }
 
+/// Adds the peer's address to `request`, and wraps its body.
 fn from_peer(mut request: Request<Incoming>, peer: SocketAddr) -> Request<RequestBody> {
     request.extensions_mut().insert(peer);
     request.map(RequestBody::new)

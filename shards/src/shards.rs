@@ -1,4 +1,7 @@
-//! The service's handle to its shards.
+//! The service's handle to its shards: it admits calls, reports the process's state, and leaves the cluster.
+//!
+//! All handles share one [`Host`]. The process stays in the cluster for as long as a handle with a [`Membership`]
+//! exists.
 
 use crate::host::Host;
 use crate::member::{Failed, Member};
@@ -17,7 +20,8 @@ use tokio::time::timeout;
 pub struct Shards<H: Handler> {
     pub(crate) host: Arc<Host<H>>,
     pub(crate) count: ShardCount,
-    /// `None` in the handles of callbacks and of a tunnel's routes, which live for as long as the membership.
+    /// Keeps the process in the cluster. It is `None` in the handles of callbacks and of a tunnel's routes: those live
+    /// until the process leaves, so they would keep it from ever leaving.
     membership: Option<Arc<Membership>>,
     /// The request in which this handle was cloned, for tasks and threads that the request starts.
     pub(crate) request: Weak<Scope>,
@@ -76,16 +80,16 @@ impl<H: Handler> Shards<H> {
     /// # Errors
     /// Another process owns the shard, it is parked, or the time ran out.
     pub async fn enter_within(&self, key: &str, patience: Duration) -> Result<Entry<H::State>, NotMine> {
-        let settled = async {
+        let entered_or_final_refusal = async {
             loop {
                 let changed = self.host.member.changed.notified();
                 match self.enter(key) {
                     Err(not_mine) if not_mine.owner().is_none() && !not_mine.is_parked() => changed.await,
-                    settled => return settled,
+                    result => return result,
                 }
             }
         };
-        timeout(patience, settled).await.unwrap_or_else(|_| self.enter(key))
+        timeout(patience, entered_or_final_refusal).await.unwrap_or_else(|_| self.enter(key))
     }
 
     /// Like [`enter`](Self::enter), by shard number: for work on a whole shard.
@@ -93,12 +97,18 @@ impl<H: Handler> Shards<H> {
     /// # Errors
     /// The shard is not served here now, or does not exist.
     pub fn enter_shard(&self, shard: u32) -> Result<Entry<H::State>, NotMine> {
-        let (member, shard) = (&self.host.member, ShardId(shard));
+        let member = &self.host.member;
+        let shard = ShardId(shard);
         let entry = match (self.host.enter(shard), Scope::current(&self.request)) {
-            (entry, None) => entry.inspect(|_| member.strays.note_entry()),
             (Some(entry), Some(request)) => Some(request.record(entry)),
             (None, Some(request)) => request.reenter(member, shard),
+            (Some(entry), None) => {
+                member.strays.note_entry();
+                Some(entry)
+            }
+            (None, None) => None,
         };
+
         let entry = entry.ok_or_else(|| self.noted(NotMine::new(member, shard, self.count)))?;
         member.meter.add(self.count, shard, 1);
         Ok(entry)
@@ -119,7 +129,7 @@ impl<H: Handler> Shards<H> {
         Ok(key)
     }
 
-    /// Tells the layer whether `refusal` is made within a request.
+    /// Records for the layer that a refusal was made, in the current request or outside any. Returns `refusal`.
     pub(crate) fn noted(&self, refusal: NotMine) -> NotMine {
         match Scope::current(&self.request) {
             Some(request) => request.record_refusal(),
@@ -176,8 +186,8 @@ impl<H: Handler> Shards<H> {
         self.set_unfit(Some(why.to_string()), None);
     }
 
-    /// Like [`unfit`](Self::unfit), when the process that the shards are [delegated](Lease::delegate) to hangs or has
-    /// ended. Gateways also close their connections to it, and end the requests that wait for it.
+    /// Like [`unfit`](Self::unfit), for when the process that the shards are [delegated](Lease::delegate) to hangs or
+    /// has ended. Gateways also close their connections to that process, and end the requests that wait for it.
     pub fn failed(&self, why: impl fmt::Display) {
         self.set_unfit(Some(why.to_string()), Some(Failed(None)));
     }
@@ -189,7 +199,10 @@ impl<H: Handler> Shards<H> {
 
     pub(crate) fn set_unfit(&self, why: Option<String>, failed: Option<Failed>) {
         *lock(&self.host.member.failed) = failed;
-        self.host.member.unfit.send_if_modified(|current| std::mem::replace(current, why) != *current);
+        self.host.member.unfit.send_if_modified(|current| {
+            let previous = std::mem::replace(current, why);
+            previous != *current
+        });
     }
 
     /// For a readiness probe: the lease is live, the process is neither unfit nor leaving, and its tunnel, if any, is open.
@@ -198,8 +211,8 @@ impl<H: Handler> Shards<H> {
         self.host.member.is_ready()
     }
 
-    /// For a rollout to wait on: the manager has planned with this process, and nothing is loading, failed or due to move to it.
-    /// Once true, it stays true.
+    /// Whether this process has loaded its share of the shards: the manager has planned with it, and no shard is
+    /// loading here, has failed to, or is due to move here. A rollout can wait for this. Once true, it stays true.
     #[must_use]
     pub fn settled(&self) -> bool {
         self.host.member.settled.initialized()

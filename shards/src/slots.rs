@@ -1,4 +1,8 @@
 //! The loaded state of each shard, and the entries that borrow it.
+//!
+//! Many calls share a shard's state, but `on_revoked` gets it by value once they have ended. So an assignment *lends*
+//! the state to the shard's *slot*, in an `Arc`, and each [`Entry`] is a clone of that. A hand-over empties the slot.
+//! Dropping the last entry then sends the state back to the assignment.
 
 use crate::Lease;
 use leasehold_model::{ShardCount, ShardId};
@@ -20,10 +24,12 @@ pub struct Entry<S>(Access<S>);
 
 enum Access<S> {
     Direct(Arc<Loaded<S>>),
-    /// A request's entries of one shard share one, which lives for as long as the request holds the shard.
+    /// All entries that one request has of a shard share one inner entry. Its `Scope` has a weak pointer to that, and
+    /// so knows whether the request still holds the shard.
     Shared(Arc<Entry<S>>),
 }
 
+/// A shard's state while it is lent.
 struct Loaded<S> {
     lease: Lease,
     /// The state, and where it goes when the last entry is dropped.
@@ -57,7 +63,7 @@ impl<S> Entry<S> {
         }
     }
 
-    /// How many entries of the shard exist besides `entry` and the one in the slot.
+    /// How many entries of the shard exist besides `entry`. The slot's own reference is not counted.
     pub(crate) fn others(entry: &Self) -> usize {
         Arc::strong_count(Self::loaded(entry)).saturating_sub(2)
     }
@@ -79,9 +85,11 @@ impl<S> fmt::Debug for Entry<S> {
 
 type Slot<S> = RwLock<Lent<S>>;
 
+/// The content of a slot.
 struct Lent<S> {
+    /// The state that new calls get.
     current: Option<Arc<Loaded<S>>>,
-    /// What was taken back last. It lives for as long as calls have it entered.
+    /// The state that was last taken out of `current`. It lives for as long as calls have it entered.
     last: Weak<Loaded<S>>,
 }
 
@@ -102,22 +110,25 @@ impl<S> Slots<S> {
             .map(|loaded| Entry(Access::Direct(Arc::clone(loaded))))
     }
 
-    /// An entry of a shard that is being handed over, while other calls have it entered, for half the grace.
+    /// An entry of a shard that is being handed over. It is given only while other calls still have the shard entered,
+    /// and only in the first half of the grace.
     pub(crate) fn enter_leaving(&self, shard: ShardId) -> Option<Entry<S>> {
         let slot = self.0.get()?.get(shard.index())?.read().unwrap_or_else(PoisonError::into_inner);
         let loaded = slot.current.clone().or_else(|| slot.last.upgrade());
         drop(slot);
+
         let is_early =
             |lease: &Lease| lease.0.revoked.get().is_some_and(|end| Instant::now() < *end - lease.0.grace / 2);
         loaded.filter(|it| it.lease.is_valid() && is_early(&it.lease)).map(|loaded| Entry(Access::Direct(loaded)))
     }
 
-    /// Whether [`Self::enter`] would give an entry. It makes none, whose drop could run the service's code.
+    /// Whether [`Self::enter`] would give an entry. This makes no entry, because dropping one could run the destructor
+    /// of the service's state.
     pub(crate) fn is_loaded(&self, shard: ShardId) -> bool {
-        let slot = self.0.get().and_then(|slots| slots.get(shard.index()));
-        slot.is_some_and(|slot| {
-            slot.read().unwrap_or_else(PoisonError::into_inner).current.as_ref().is_some_and(|it| it.lease.admits())
-        })
+        let Some(slots) = self.0.get() else { return false };
+        let Some(slot) = slots.get(shard.index()) else { return false };
+        let lent = slot.read().unwrap_or_else(PoisonError::into_inner);
+        lent.current.as_ref().is_some_and(|loaded| loaded.lease.admits())
     }
 
     /// Lends `state` to callers until the loan is dropped. The receiver gets it back after the last call.
@@ -126,10 +137,12 @@ impl<S> Slots<S> {
             .0
             .get_or_init(|| count.shards().map(|_| RwLock::new(Lent { current: None, last: Weak::new() })).collect());
         let slot = &slots[lease.0.shard.index()];
+
         let (owner, returned) = oneshot::channel();
         let mut entry = Some(Arc::new(Loaded { lease: lease.clone(), state: Some((state, owner)) }));
         let mut lent = slot.write().unwrap_or_else(PoisonError::into_inner);
-        // A load that returns late must not replace the state of a later assignment.
+        // A load that returns late must not replace the state of a later assignment. Swap, so that what is left over is
+        // dropped after the lock.
         if lease.admits() {
             std::mem::swap(&mut lent.current, &mut entry);
         }
@@ -152,6 +165,7 @@ impl<S> Drop for Loan<'_, S> {
             slot.last = Arc::downgrade(entry);
         }
         drop(slot);
+        // This may run the destructor of the service's state, so it comes after the lock.
         drop(entry);
     }
 }

@@ -1,16 +1,24 @@
-//! Entries and refusals that belong to no request's scope. A shared task may have made them for a request (F1).
+//! Tracks *strays*: entries and refusals that were made outside any request's scope.
+//!
+//! The layer must not let a refusal out for a request that has entered a shard (see `scope`). But a service may pass a
+//! request's work to a shared task, whose entries no scope records. So the layer also asks whether there were both a
+//! stray entry and a stray refusal while the request ran.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// Time is counted in requests, so that calls in a process without the layer write to no shared memory.
+/// When the last strays were made. Time is counted in requests, so it stands still in a process without the layer.
+/// There, calls only read these fields and never contend for them.
 #[derive(Debug, Default)]
 pub(crate) struct Strays {
+    /// How many requests have begun.
     requests: AtomicU64,
+    /// The value of `requests` at the last stray entry.
     last_entry: AtomicU64,
+    /// The value of `requests` at the last stray refusal.
     last_refusal: AtomicU64,
 }
 
-/// When a request began.
+/// When a request began, as the value of `Strays::requests`.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Began(u64);
 
@@ -28,7 +36,7 @@ impl Strays {
         self.note(&self.last_refusal);
     }
 
-    /// Whether such work has entered a shard and was refused one since a request `began`.
+    /// Whether there have been both a stray entry and a stray refusal since a request `began`.
     pub(crate) fn entered_and_refused_since(&self, Began(began): Began) -> bool {
         [&self.last_entry, &self.last_refusal].iter().all(|last| last.load(Ordering::SeqCst) >= began)
     }

@@ -1,17 +1,19 @@
-//! A copy of the routing table that applies differences when it is read.
+//! A copy of the routing table that applies differences only when it is read.
 //!
-//! Applying one builds a whole table. A host that redirects nobody would do that ten times a second for nothing.
+//! Applying a difference builds a whole new table, and ten may arrive in a second. A process that redirects nobody
+//! would do that work for nothing. So differences are merged into one, which waits for the next reader.
 
 use leasehold_model::InvalidValue;
 use leasehold_model::membership::Routing;
 use leasehold_model::routing::Difference;
 
-/// How many changed executors and gateways may wait for a reader. The shard count bounds the changed routes.
+/// How many changed executors, tunnels and gateways may wait for a reader. Changed routes need no limit, because the
+/// shard count bounds them.
 const MAX_PENDING: usize = 4096;
 
 pub(crate) struct TableCopy {
     routing: Routing,
-    /// The sum of the differences since `routing`.
+    /// All differences since `routing`, merged into one.
     pending: Option<Difference>,
 }
 
@@ -20,17 +22,23 @@ impl TableCopy {
         Self { routing, pending: None }
     }
 
-    /// Fails if `next` builds on another revision than the last one taken.
+    /// Merges `next` into the pending differences. Fails if it does not build on the revision received last.
     pub(crate) fn add(&mut self, next: &Difference) -> Result<(), InvalidValue> {
         let sum = match &mut self.pending {
-            Some(sum) => sum.append(next).map(|()| sum)?,
+            Some(sum) => {
+                sum.append(next)?;
+                sum
+            }
             None if next.base == self.routing.table.revision => self.pending.insert(next.clone()),
             None => return Err(InvalidValue::new("base_revision", next.base.0, "the revision received last")),
         };
-        if sum.owners.len() + sum.tunnels.len() + sum.gateways.len() > MAX_PENDING { self.apply() } else { Ok(()) }
+
+        let changes = sum.owners.len() + sum.tunnels.len() + sum.gateways.len();
+        if changes > MAX_PENDING { self.apply() } else { Ok(()) }
     }
 
-    /// The newest table. Differences that do not fit are dropped, so the next one fails and a fresh table is fetched.
+    /// The newest table. Pending differences that cannot be applied are dropped. The next [`Self::add`] then fails,
+    /// which makes the watch fetch a whole table.
     pub(crate) fn read(&mut self) -> &mut Routing {
         if let Err(error) = self.apply() {
             tracing::warn!(%error, "a routing update does not fit; redirects use the last table");

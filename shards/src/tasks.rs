@@ -1,4 +1,8 @@
-//! The tasks that belong to one assignment (E10).
+//! The tasks that belong to one assignment, and a way to wait for a group of work.
+//!
+//! A task started by `Lease::spawn` must have ended before the shard's state is flushed. So each task holds a share of
+//! one [`Token`], and the flush waits until the last share is dropped. Delegations and other work that a release or a
+//! stop waits for use [`Tasks`] in the same way.
 
 use crate::{Lease, lock, scope};
 use futures::FutureExt;
@@ -9,14 +13,15 @@ use std::sync::{Arc, Mutex, Weak};
 use tokio::sync::SetOnce;
 use tracing::Instrument;
 
-/// Tracks the running tasks. Each holds the token, and a new one can start only while somebody does.
+/// A group of running work. Each piece holds a share of the token, and a new piece can start only while a share exists.
 pub(crate) struct Tasks {
     token: Weak<Token>,
-    /// The assignment's own share of the token, until it waits for the tasks.
+    /// The group's own share, which keeps it open while no work runs. [`Self::join`] drops it.
     own: Mutex<Option<Arc<Token>>>,
     ended: Arc<SetOnce<()>>,
 }
 
+/// Sets `Tasks::ended` when its last share is dropped.
 pub(crate) struct Token(Arc<SetOnce<()>>);
 
 impl Drop for Token {
@@ -44,7 +49,7 @@ impl Tasks {
     }
 }
 
-/// See [`Lease::spawn`].
+/// Starts a task that ends before the shard is flushed (E10). See [`Lease::spawn`].
 pub(crate) fn spawn(lease: &Lease, task: impl Future<Output = ()> + Send + 'static) {
     let executor = &lease.0.member.identity.name;
     let span = tracing::warn_span!(parent: None, "task", %executor, shard = lease.shard(), epoch = lease.epoch());
@@ -54,11 +59,12 @@ pub(crate) fn spawn(lease: &Lease, task: impl Future<Output = ()> + Send + 'stat
         }
         return;
     };
+
     let owner = lease.clone();
     let supervised = async move {
         // This also catches a panic in the destructor of an aborted task.
         if let Err(panic) = AssertUnwindSafe(run(&owner, task)).catch_unwind().await {
-            let error = message(&*panic);
+            let error = panic_message(&*panic);
             tracing::error!(error, "a task panicked; the shard is given back");
             owner.give_back(format_args!("a task panicked: {error}"));
         }
@@ -76,7 +82,8 @@ async fn run(lease: &Lease, task: impl Future<Output = ()>) {
     }
 }
 
-fn message(panic: &(dyn Any + Send)) -> &str {
+/// The text of a caught panic.
+fn panic_message(panic: &(dyn Any + Send)) -> &str {
     let formatted = panic.downcast_ref::<String>().map(String::as_str);
     formatted.or_else(|| panic.downcast_ref::<&str>().copied()).unwrap_or("no message")
 }

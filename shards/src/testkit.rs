@@ -42,8 +42,9 @@ use std::time::Duration;
 
 /// What [`Lease::valid_for`] returns outside a hand-over.
 const LEASE: Duration = Duration::from_secs(60);
-/// Indexes into the routing table's owners.
+/// The index of the process under test among the routing table's owners.
 const HERE: u32 = 0;
+/// The index of the pretend process that gets the shards which the one under test gives up.
 const OTHER: u32 = 1;
 
 /// A clock that stands still, so that the lease needs no renewals.
@@ -69,7 +70,7 @@ impl Quota {
         Self::of(Limit::Rate { rate: rate.parse().unwrap_or_else(|error| panic!("{error}")), burst })
     }
 
-    /// So many slots at once.
+    /// A limit of `slots` pieces of work at once.
     pub const fn concurrency(slots: u64) -> Self {
         Self::of(Limit::Concurrency { slots, linger_ms: 0 })
     }
@@ -79,7 +80,7 @@ impl Quota {
         Self::of(Limit::Capacity { amount, renews: None })
     }
 
-    /// The same with `when_exhausted = "reject"`.
+    /// The same limit with `when_exhausted = "reject"`: a reservation fails instead of waiting.
     pub const fn rejecting(self) -> Self {
         Self(Definition { when_exhausted: WhenExhausted::Reject, ..self.0 })
     }
@@ -116,13 +117,16 @@ impl<H: Handler> TestShards<H> {
         let keeper = FenceKeeper::new();
         assert!(keeper.size(count), "a new fence takes any count");
         keeper.arm(Tick::ZERO.plus(LEASE));
+
         let identity = |name: &str| join("").name(name).identity().expect("the name is valid");
         let owner = |Identity { name, address, .. }| Owner { executor: lease_key::fresh().0, name, address };
         let owners = vec![owner(identity("test")), owner(identity("other"))];
         let mut member = Member::new(identity("test"), keeper.fence(), Arc::new(StoppedClock), Default::default());
         let quotas = Arc::new(TestManager::start());
-        (member.quotas, member.last_work_time) = (quotas.quotas(), grace);
+        member.quotas = quotas.quotas();
+        member.last_work_time = grace;
         member.life.begin(owners[0].executor);
+
         let table = Arc::new(RoutingTable {
             cluster: member.identity.cluster.clone(),
             manager: ManagerId::from_u128(1),
@@ -132,8 +136,11 @@ impl<H: Handler> TestShards<H> {
         });
         member.set_routing(table.into());
         member.settled.set(()).ok();
+
         let host = Host::new(handler, member, grace, Default::default());
         let shards = Shards::new(Arc::clone(&host), count);
+
+        // This task stands in for the lease thread when the process leaves.
         let granter = Arc::clone(&quotas);
         tokio::spawn(async move {
             host.member.leaving.wait().await;
@@ -156,9 +163,10 @@ impl<H: Handler> TestShards<H> {
     /// # Errors
     /// The handler refused, panicked, or has no `on_prepare`.
     pub async fn prepare(&self, shard: u32) -> Result<(), Refusal> {
-        let (host, id, count) = (&self.shards.host, ShardId(shard), self.shards.shard_count());
-        assert!(shard < count, "there is no shard {shard}: the cluster has {count}");
+        let host = &self.shards.host;
+        let id = self.existing_shard(shard);
         assert!(host.assignment(id).is_none_or(|it| !it.lease.admits()), "shard {shard} is assigned already");
+
         self.call_off(shard);
         host.prepare(id);
         loop {
@@ -196,18 +204,22 @@ impl<H: Handler> TestShards<H> {
     /// # Errors
     /// As [`assign`](Self::assign).
     pub async fn assign_above(&self, shard: u32, used: u64) -> Result<Lease, Over> {
-        let (host, id, count) = (&self.shards.host, ShardId(shard), self.shards.shard_count());
-        assert!(shard < count, "there is no shard {shard}: the cluster has {count}");
+        let host = &self.shards.host;
+        let id = self.existing_shard(shard);
+
         let mut epoch = next(ShardEpoch::NEVER_OWNED);
         if let Some(previous) = host.assignment(id) {
             assert!(!previous.lease.admits(), "shard {shard} is assigned already");
             previous.finished.wait().await;
+            // Skip the epoch that `other` had in between.
             epoch = next(next(previous.lease.0.epoch));
         }
         let epoch = epoch.max(next(used.try_into().unwrap_or_else(|error| panic!("{error}"))));
+
         self.keeper.open(id, epoch);
         self.route(id, Route::Owned(HERE, epoch));
         host.assign(id, epoch);
+
         let assignment = self.assignment(shard);
         loop {
             let changed = host.member.changed.notified();
@@ -273,6 +285,13 @@ impl<H: Handler> TestShards<H> {
     #[must_use]
     pub fn unfit_reason(&self) -> Option<String> {
         self.shards.host.member.unfit.borrow().clone()
+    }
+
+    /// Panics if the cluster has no such shard.
+    fn existing_shard(&self, shard: u32) -> ShardId {
+        let count = self.shards.shard_count();
+        assert!(shard < count, "there is no shard {shard}: the cluster has {count}");
+        ShardId(shard)
     }
 
     fn assignment(&self, shard: u32) -> Arc<Assignment> {

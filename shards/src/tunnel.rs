@@ -1,4 +1,7 @@
-//! Serves a service's HTTP routes through a tunnel to a gateway.
+//! Serves a service's HTTP routes through a tunnel, for a process that nobody can dial.
+//!
+//! A tunnel is a connection that this process opens to a gateway, and over which the gateway sends it requests.
+//! `leasehold_rpc::tunnel` runs it. This module starts it, and waits for it to open and to close.
 
 use crate::member::Member;
 use crate::{Error, lock};
@@ -19,9 +22,11 @@ pub(crate) async fn open(
     let mut status = member.tunnel.get_or_init(|| client.status()).clone();
     register_metrics(&mut lock(&member.metrics), status.clone());
     tokio::spawn(client.run(lives, service));
+
     let opened = timeout(within, async { status.wait_for(|status| status.opened > 0).await.is_ok() }).await;
     match opened {
         Ok(true) => Ok(()),
+        // The client has ended without a tunnel, because the process is leaving the cluster.
         Ok(false) => member.left.wait().await.clone(),
         Err(_) => {
             let why = status.borrow().last_error.clone().unwrap_or_else(|| "none answered".to_owned());
@@ -33,6 +38,7 @@ pub(crate) async fn open(
 /// Waits until the last answers are sent and the tunnel is closed, if there is one.
 pub(crate) async fn closed(member: &Member) {
     if let Some(mut status) = member.tunnel.get().cloned() {
+        // The channel closes when the tunnel's client has ended.
         while status.changed().await.is_ok() {}
     }
 }

@@ -1,4 +1,8 @@
-//! The executor's side of `shard-manager up` and `dev`. `leasehold_model::unit` describes their connection.
+//! The executor's connection to its *unit*: the `shard-manager up` or `dev` that has started this process.
+//!
+//! The unit supervises the process, and decides when it may take shards. Over a Unix socket, the executor reports its
+//! state and its heartbeats. The unit first *admits* the executor, and may later order it to step aside.
+//! `leasehold_model::unit` describes the messages.
 
 use crate::host::Host;
 use crate::member::Member;
@@ -25,37 +29,44 @@ const BEAT_EVERY: Duration = Duration::from_millis(250);
 /// The connection to the unit.
 pub(crate) struct Unit {
     stream: UnixStream,
-    /// Without its kinds, which the member has.
+    /// The service that this process belongs to. Its `kinds` are empty here: each report takes them from the member.
     service: Service,
     metrics_socket: PathBuf,
+    /// The connection of [`Self::announce`], which must stay open until the process leaves.
     _announcement: Option<UnixStream>,
 }
 
 impl Unit {
-    /// Without an announcement, the unit signals the application's whole group.
+    /// Tells the unit that the process `application` is the one that joins. That holds until the returned connection is
+    /// dropped. Without an announcement, the unit signals the application's whole process group.
     pub(crate) fn announce(socket: &Path, application: u32) -> Option<UnixStream> {
         let announcement = Announcement { application, sender: std::process::id() };
         let sent = UnixStream::connect(announcement_socket(socket)).and_then(|mut stream| {
-            stream.write_all((serde_json::to_string(&announcement)? + "\n").as_bytes()).map(|()| stream)
+            stream.write_all((serde_json::to_string(&announcement)? + "\n").as_bytes())?;
+            Ok(stream)
         });
-        // A unit of 0.1.3 has no such socket.
-        if let Some(error) = sent.as_ref().err().filter(|error| error.kind() != ErrorKind::NotFound) {
+
+        // A missing socket needs no warning: a unit of version 0.1.3 has none.
+        if let Err(error) = &sent
+            && error.kind() != ErrorKind::NotFound
+        {
             tracing::warn!(%error, "cannot tell the unit which process joins");
         }
         sent.ok()
     }
 
     pub(crate) fn connect(socket: &Path, service: Service, announcement: Option<UnixStream>) -> Result<Self, Error> {
-        let stream = UnixStream::connect(socket).and_then(|stream| stream.set_nonblocking(true).map(|()| stream));
-        let gone = |error| {
+        let gone = |error: io::Error| {
             let socket = socket.display();
             Error::Failed(format!("the `shard-manager` that started this process does not answer at {socket}: {error}"))
         };
-        let metrics_socket = metrics_socket(socket);
-        Ok(Self { stream: stream.map_err(gone)?, service, metrics_socket, _announcement: announcement })
+        let stream = UnixStream::connect(socket).map_err(gone)?;
+        stream.set_nonblocking(true).map_err(gone)?;
+        Ok(Self { stream, service, metrics_socket: metrics_socket(socket), _announcement: announcement })
     }
 
-    /// Reports until it is dropped. If the unit ends first, the executor leaves, since nobody supervises it.
+    /// Talks to the unit until the future is dropped. If the unit ends first, the executor leaves the cluster, since
+    /// nobody supervises it any more.
     pub(crate) async fn follow<H: Handler>(self, host: &Host<H>) -> Infallible {
         let member = &host.member;
         let talk = async {
@@ -67,12 +78,14 @@ impl Unit {
             end = talk => end,
             never = metrics::serve_unit(&self.metrics_socket, member) => match never {},
         };
+
         tracing::warn!(%error, "the `shard-manager` that started this process has gone; leaving the cluster");
         member.leaving.set(()).ok();
         std::future::pending().await
     }
 }
 
+/// Waits for the unit's admission, and then follows its orders.
 async fn listen(mut reader: ReadHalf<'_>, member: &Member) -> io::Result<Infallible> {
     reader.read_exact(&mut [0; ADMITTED.len()]).await?;
     member.admit();
@@ -88,7 +101,7 @@ async fn listen(mut reader: ReadHalf<'_>, member: &Member) -> io::Result<Infalli
 async fn beat<H: Handler>(host: &Host<H>) -> io::Result<Infallible> {
     loop {
         let member = Arc::clone(&host.member);
-        // A runtime that has shut down makes none.
+        // Spawning fails on a runtime that has shut down, and then the heartbeats rightly stop.
         host.runtime.spawn(async move { member.heartbeats.beat() }).await.ok();
         sleep(BEAT_EVERY).await;
     }
@@ -101,15 +114,20 @@ fn last_heartbeat<H: Handler>(host: &Host<H>) -> Heartbeat {
     Heartbeat { number, stall_timeout_ms: millis(stall_timeout), keeps_shards_ms }
 }
 
+/// Sends the unit a report whenever something in it has changed, from the first lease on.
 async fn report<H: Handler>(mut writer: WriteHalf<'_>, host: &Host<H>, service: Service) -> io::Result<Infallible> {
     let member = &host.member;
     member.joined.wait().await;
-    let mut told = None;
-    let (mut heartbeat, mut read_at) = (last_heartbeat(host), Instant::now());
+
+    let mut last_sent = None;
+    let mut heartbeat = last_heartbeat(host);
+    let mut read_at = Instant::now();
     loop {
         if read_at.elapsed() >= BEAT_EVERY {
-            (heartbeat, read_at) = (last_heartbeat(host), Instant::now());
+            heartbeat = last_heartbeat(host);
+            read_at = Instant::now();
         }
+
         let store_fails = lock(&member.problems).has(STORE_FAILING);
         let password_refused = lock(&member.problems).has(PASSWORD_REFUSED);
         let report = Report {
@@ -123,9 +141,10 @@ async fn report<H: Handler>(mut writer: WriteHalf<'_>, host: &Host<H>, service: 
             takes_orders: true,
             calls_early: member.calls_early.initialized(),
         };
-        if told.as_ref() != Some(&report) {
+
+        if last_sent.as_ref() != Some(&report) {
             writer.write_all((serde_json::to_string(&report)? + "\n").as_bytes()).await?;
-            told = Some(report);
+            last_sent = Some(report);
         }
         sleep(LOOK_EVERY).await;
     }

@@ -1,4 +1,6 @@
-//! Logs the shards that a holder gains and loses: one line for each change, single shards at debug level.
+//! Logs the shards that an executor gains and loses.
+//!
+//! One change can affect thousands of shards. So they are collected into one line, and get their own only at debug level.
 
 use crate::shard_log::ShardSummary;
 use leasehold_model::{ExecutorId, Revision, ShardEpoch, ShardId};
@@ -7,7 +9,9 @@ use std::collections::BTreeMap;
 /// What happened to a shard.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Change {
+    /// The fence no longer admits it, since this revision and for this cause.
     Closed(Revision, &'static str),
+    /// The host has ended its work on it.
     LetGo,
     Gained(Revision),
 }
@@ -19,7 +23,9 @@ pub(super) struct ChangeLog(BTreeMap<(Change, ExecutorId), ShardSummary>);
 impl ChangeLog {
     pub(super) fn add(&mut self, executor: ExecutorId, change: Change, shard: ShardId, epoch: ShardEpoch) {
         self.0.entry((change, executor)).or_default().add(shard, epoch);
-        let (shard, epoch) = (shard.0, epoch.get());
+
+        let shard = shard.0;
+        let epoch = epoch.get();
         match change {
             Change::Closed(Revision(revision), cause) => {
                 tracing::debug!(shard, epoch, %executor, revision, cause, "shard not admitted any more");
@@ -31,7 +37,9 @@ impl ChangeLog {
 
     pub(super) fn flush(&mut self) {
         for ((change, executor), summary) in std::mem::take(&mut self.0) {
-            let (shards, shard_ids, epochs) = (summary.count(), summary.ids(), summary.epochs());
+            let shards = summary.count();
+            let shard_ids = summary.ids();
+            let epochs = summary.epochs();
             match change {
                 Change::Closed(Revision(revision), cause) => {
                     tracing::info!(shards, shard_ids, epochs, %executor, revision, cause, "shards not admitted any more");

@@ -1,4 +1,7 @@
 //! `ShardHost`: whatever does the work on the shards that a `LeaseHolder` holds.
+//!
+//! The lease holder knows only leases and shards. Through this trait it drives either the agent runtime or the library for
+//! services. To *recover* a shard is to load it, and to *sweep* it is to end its work and let go of it.
 
 use super::message::{Recover, Sweep};
 use futures::future::LocalBoxFuture;
@@ -19,12 +22,13 @@ pub type HostWork = LocalBoxFuture<'static, Result<(), HostGone>>;
 
 /// What a `LeaseHolder` tells its host and asks of it.
 ///
-/// The methods run on the thread that renews the lease, so they must not block. They are called in the order of the holder's
-/// decisions. To keep that order, a host accepts the work in the call itself, not when the [`HostWork`] is first polled.
+/// The methods run on the thread that renews the lease, so they must not block. They are called in the order of the
+/// lease holder's decisions. To keep that order, a host accepts the work in the call itself, not when the
+/// [`HostWork`] is first polled.
 ///
-/// A host reports a write that storage refused by sending [`Fenced`](super::message::Fenced) to the holder.
-/// It refuses shards and reports its fitness by [`FromHost`](super::message::FromHost). A host that does so must be a follower:
-/// a new leader waits only for the reports of followers before it plans with them.
+/// A host reports a write that storage has refused by sending [`Fenced`](super::message::Fenced) to the lease holder. It
+/// refuses shards and reports its fitness by [`FromHost`](super::message::FromHost). An executor whose host sends that must be
+/// a follower (one that managers never dial), because a new leader waits only for followers' reports before it plans.
 pub trait ShardHost: Send + 'static {
     /// A lease has begun: the first one, or one after a lapse. The fence has its size and deadline already.
     fn lease_live(&self) {}
@@ -32,7 +36,7 @@ pub trait ShardHost: Send + 'static {
     /// Shards were assigned. The fence opens for them right after this call.
     fn recover(&self, gained: Recover) -> HostWork;
 
-    /// These shards are lost: their work must stop now, and nothing of them may be flushed (E2).
+    /// These shards are lost: their work must stop now, and nothing of them may be flushed.
     ///
     /// Called before their sweep, or during it if they were being handed over. A shard may be named more than once. The sweep of
     /// a shard that was not named here is an orderly hand-over under a live lease.
@@ -54,10 +58,11 @@ pub trait ShardHost: Send + 'static {
     /// What the leader said with a grant, after the shards of that grant were assigned. `None` from an older manager.
     fn advise(&self, _advice: Option<&Advice>) {}
 
-    /// A call to the leader failed, or witnesses had to extend the lease. The next [`advise`](Self::advise) ends this.
+    /// A call to the leader failed, or witnesses had to extend the lease. The next [`advise`](Self::advise) means that a
+    /// leader is back.
     fn leader_missing(&self) {}
 
-    /// What the host needs an operator for. Each renewal reports it.
+    /// The host's problems that need an operator. Each renewal reports them.
     fn problems(&self) -> Problems {
         Problems::default()
     }

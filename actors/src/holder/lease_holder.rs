@@ -1,15 +1,21 @@
-//! `LeaseHolder`: owns the lease, the admission fence and the quota allotments. One per process, on a thread of its own in production
-//! ([`spawn_on_own_thread`]), so that nothing that the executor works on delays a renewal (R45); in tests on any `LocalSet`.
+//! `LeaseHolder`: the actor that keeps an executor's lease, and lets the executor serve shards only while that lease lasts.
 //!
-//! It calls the manager (register, renew, deregister; one call in flight, never retried below the core), asks witnesses, and sends `Sweep` and
-//! `Recover` to its [`ShardHost`]. Everything it decides is decided by [`leasehold_model::holder::Holder`].
+//! It registers with the manager, renews the lease, and asks witnesses when no leader answers. It opens and closes shards in
+//! the *fence*, which admits or refuses each call. It tells its *host*, the [`ShardHost`] that works on the shards, to
+//! *recover* (load) gained shards and to *sweep* (let go of) the others. It also carries the executor's quota allotments.
+//! A *life* is one registration, with its own id and lease key. A process that registers again begins a new life.
 //!
-//! *Limits*: [`MAILBOX`] messages may wait; timers re-read the clock at least every [`LONGEST_NAP`], because the runtime's timers do
-//! not count a machine's sleep and the lease does (R10).
+//! Every decision is made by the *core*, [`leasehold_model::holder::Holder`]. This actor performs the core's effects. One
+//! call to the manager is in flight at a time, and only the core repeats a call.
 //!
-//! *Stop or panic*: the fence closes as its keeper is dropped, for good, and [`ExitWatch`] tells whoever waits; it is never
-//! restarted. When the host is gone (checked before every call and at every nap) the fence closes, what was
-//! held is given back, and the process part ends.
+//! A process has one `LeaseHolder`. In production it has a thread of its own ([`spawn_on_own_thread`]), so that the
+//! executor's work cannot delay a renewal. Tests run it on any `LocalSet`.
+//!
+//! *Limits*: [`MAILBOX`] messages may wait. Timers read the clock again at least every [`LONGEST_NAP`], because the lease
+//! runs on while the machine sleeps, and the runtime's timers do not.
+//!
+//! *Stop or panic*: the actor is never restarted. Dropping it closes the fence for good, and [`ExitWatch`] tells whoever
+//! waits. If the host has ended, the actor closes the fence, gives its shards back, and ends too.
 
 mod extending;
 mod following;
@@ -38,7 +44,7 @@ use leasehold_model::holder::{
     Attempt, Effect, Event, Exit, Holder, HostEvent, Identity, Life, Note, Purpose, Request, Settings, Token, WorkId,
 };
 use leasehold_model::message::{Inspection, Push, PushAnswer};
-use leasehold_model::protocol::Grant;
+use leasehold_model::protocol::{Deregistration, Grant, Registration, Renewal};
 use leasehold_model::set::Holdings;
 use leasehold_model::{LeaseKeyHash, Tick};
 use leasehold_rpc::manager::Manager;
@@ -48,24 +54,26 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// Messages that may wait.
+/// The most messages that may wait in the mailbox.
 pub const MAILBOX: usize = 1024;
 /// The longest a timer sleeps before it looks at the clock again.
 pub const LONGEST_NAP: Duration = Duration::from_secs(1);
-/// The shortest, so that two clocks that disagree a little do not make it spin.
+/// The shortest that a timer sleeps. Otherwise it could spin when the runtime's clock and the lease's disagree a little.
 const SHORTEST_NAP: Duration = Duration::from_millis(1);
 
-/// Stop: let the leader drain the process (P5), close what is left, deregister, end (R37). Sent a second time, it ends at once.
+/// Stops the executor in order: lets the leader drain it, closes the shards that are left, deregisters, and ends.
+///
+/// A second `Shutdown` ends it at once.
 #[derive(Debug, Clone, Copy, Message)]
 #[rtype(result = "()")]
 pub struct Shutdown;
 
-/// End at once, as a killed process does: nothing is swept, nothing given back; the fence closes as its keeper goes. For `dev`.
+/// Ends the executor at once, as if it were killed: the fence closes, and nothing is swept or given back. This is for `dev`.
 #[derive(Debug, Clone, Copy, Message)]
 #[rtype(result = "()")]
 pub struct Crash;
 
-/// How a process part ended; `None` while it has not.
+/// Tells when and how a `LeaseHolder` has ended.
 #[derive(Debug, Clone)]
 pub struct ExitWatch(watch::Receiver<Option<Exit>>);
 
@@ -79,21 +87,21 @@ impl ExitWatch {
 
 /// What a `LeaseHolder` is made of, all of which may come from another thread.
 pub struct HolderParts {
-    /// Timing.
+    /// The timing of calls, drains and stops.
     pub settings: Settings,
     /// Who registers.
     pub identity: Identity,
     /// Makes a fresh life whenever one is needed: [`crate::lease_key::fresh`] in production.
     pub mint: Box<dyn FnMut() -> Life + Send>,
-    /// From which all jitter is drawn; should differ between processes.
+    /// The seed of all jitter. It should differ between processes.
     pub seed: u64,
     /// The admission fence; closed for good when the `LeaseHolder` goes away.
     pub keeper: FenceKeeper,
     /// [`crate::clock::HolderClock`] in production.
     pub clock: SharedClock,
-    /// Where the life in force is published.
+    /// Where the current life is published.
     pub current: CurrentLife,
-    /// Gets its allotments from this holder's grants. It must read the same clock.
+    /// The process's quotas, which get their allotments with each grant. They must read the same clock as `clock`.
     pub quotas: Quotas,
     /// What works on the shards.
     pub host: Box<dyn ShardHost>,
@@ -107,9 +115,10 @@ struct Timer {
     handle: SpawnHandle,
 }
 
-/// The actor.
+/// The actor that keeps an executor's lease.
 pub struct LeaseHolder {
     core: Holder,
+    /// The hash of the current life's lease key. A push must carry it.
     key_hash: LeaseKeyHash,
     manager: Arc<dyn Manager>,
     mint: Box<dyn FnMut() -> Life + Send>,
@@ -123,27 +132,29 @@ pub struct LeaseHolder {
     metrics: LeaseMetrics,
     exit: watch::Sender<Option<Exit>>,
     timers: BTreeMap<Purpose, Timer>,
+    /// The latest call to the manager.
     call: Option<SpawnHandle>,
     stream: Option<following::OpenStream>,
-    tokens: u64,
-    /// The answer to the push being handled.
-    answer: Option<Result<PushAnswer, Refusal>>,
+    /// Numbers the pushes for the core.
+    pushes_received: u64,
+    /// The core's answer to the push that is being handled.
+    push_answer: Option<Result<PushAnswer, Refusal>>,
     changes: ChangeLog,
     extending: extending::Extending,
     reporting: reporting::Reporting,
 }
 
 impl LeaseHolder {
-    /// A holder that begins when it is started. `manager` must belong to the thread that it will run on.
+    /// A lease holder that begins when it is started. `manager` must belong to the thread that it will run on.
     #[must_use]
     pub fn new(parts: HolderParts, manager: Arc<dyn Manager>) -> (Self, ExitWatch) {
         let HolderParts { settings, identity, mut mint, seed, keeper, clock, current, quotas, host, metrics } = parts;
         let life = mint();
         current.begin(life.executor);
+
         let (exit, watch) = watch::channel(None);
         let key_hash = key_hash(&life.lease_key);
         let core = Holder::new(settings, identity, life);
-        let (timers, call, tokens, answer) = (BTreeMap::new(), None, 0, None);
         let holder = Self {
             core,
             key_hash,
@@ -159,11 +170,11 @@ impl LeaseHolder {
             host,
             metrics,
             exit,
-            timers,
-            call,
+            timers: BTreeMap::new(),
+            call: None,
             stream: None,
-            tokens,
-            answer,
+            pushes_received: 0,
+            push_answer: None,
             changes: ChangeLog::default(),
             reporting: reporting::Reporting::default(),
         };
@@ -185,8 +196,8 @@ impl Actor for LeaseHolder {
     type Context = Context<Self>;
 
     fn started(&mut self, ctx: &mut Context<Self>) {
-        let early = self.quotas.early_renewals().into_actor(self);
-        ctx.spawn(early.map(|(), holder, ctx| holder.step(Event::RenewNow, ctx)).finish());
+        let early_renewals = self.quotas.early_renewals().into_actor(self);
+        ctx.spawn(early_renewals.map(|(), holder, ctx| holder.step(Event::RenewNow, ctx)).finish());
         self.step(Event::Started { seed: self.seed }, ctx);
     }
 }
@@ -229,10 +240,14 @@ impl Handler<FromHost> for LeaseHolder {
     type Result = ();
 
     fn handle(&mut self, FromHost(event): FromHost, ctx: &mut Context<Self>) {
-        // Every gained shard is accepted, and a step checks all shards: skip the steps that would change nothing.
-        if !matches!(event, HostEvent::Accepted { shard, .. } if self.core.report().refused_at(shard).is_none()) {
-            self.step(Event::Host(event), ctx);
+        // The host reports `Accepted` for every gained shard, and each step of the core checks all shards. That report is
+        // news only if the host had refused the shard before, so skip the step otherwise.
+        if let HostEvent::Accepted { shard, .. } = &event
+            && self.core.report().refused_at(*shard).is_none()
+        {
+            return;
         }
+        self.step(Event::Host(event), ctx);
     }
 }
 
@@ -263,21 +278,17 @@ impl Handler<Crash> for LeaseHolder {
 }
 
 impl LeaseHolder {
-    /// Takes a set that was pushed or streamed.
+    /// Gives the core a set of shards that the leader has pushed or streamed, and returns the core's answer.
     fn receive(&mut self, push: Push, ctx: &mut Context<Self>) -> Result<PushAnswer, CallError> {
-        self.tokens += 1;
-        let proven = self.is_proven(&push);
-        self.step(Event::Pushed { token: Token(self.tokens), proven, push }, ctx);
-        let answer = self.answer.take().expect("a push is answered in the step that takes it");
+        self.pushes_received += 1;
+        let proven = same_hash(&self.key_hash, &push.key_hash);
+        self.step(Event::Pushed { token: Token(self.pushes_received), proven, push }, ctx);
+
+        let answer = self.push_answer.take().expect("a push is answered in the step that takes it");
         answer.map_err(CallError::Refused)
     }
 
-    /// R36, in a time that does not depend on where the hashes differ.
-    fn is_proven(&self, push: &Push) -> bool {
-        same_hash(&self.key_hash, &push.key_hash)
-    }
-
-    /// Takes the answer to a registration or renewal.
+    /// Handles the answer to a registration or renewal.
     fn answered(
         &mut self,
         attempt: Attempt,
@@ -286,55 +297,75 @@ impl LeaseHolder {
         ctx: &mut Context<Self>,
     ) {
         self.follow(&result, within, ctx);
-        let granted = result.is_ok();
-        result.iter().for_each(|grant| self.host.retry(&grant.retries));
-        result.iter().filter_map(|grant| grant.timeline).for_each(|timeline| self.host.granted_on(timeline));
+
+        // The host must know the grant's timeline before the step assigns the grant's shards.
+        if let Ok(grant) = &result {
+            self.host.retry(&grant.retries);
+            if let Some(timeline) = grant.timeline {
+                self.host.granted_on(timeline);
+            }
+        }
+
+        let is_granted = result.is_ok();
         self.step(Event::Answered { attempt, result }, ctx);
-        if granted {
+
+        if is_granted {
             self.extending.close_if_idle(attempt.noted, self.manager.as_ref());
             self.host.advise(self.core.advice());
         }
     }
 
-    /// Takes one step, and those that its effects bring about at once.
+    /// Gives the core `event` and performs its effects. An effect may cause another event, which is handled at once too.
     fn step(&mut self, event: Event, ctx: &mut Context<Self>) {
-        // A sweep may clear its shards one by one. They are logged together with the next other step.
-        let within_sweep = matches!(event, Event::Cleared { .. });
+        let is_part_of_sweep = matches!(event, Event::Cleared { .. });
+
         let mut events = VecDeque::from([event]);
         let mut effects = Vec::new();
         while let Some(event) = events.pop_front() {
-            let granted = if let Event::Answered { attempt, result: Ok(grant) } = &event {
-                Some((*attempt, grant.clone()))
-            } else {
-                None
-            };
-            self.core.step(self.clock.now(), event, &mut effects);
-            if self.core.is_leaving() && !std::mem::replace(&mut self.reporting.told_leaving, true) {
-                self.host.leaving();
-            }
-            // Before the effects: whoever finds a shard closed finds the revision that closed it.
-            self.keeper.know(self.core.applied());
-            // Also before the effects: a renewal among them confirms this grant's allotments.
-            if let Some((attempt, grant)) = granted
-                && let Some(receipt) = self.core.receipt(attempt, &grant)
-            {
-                self.quotas.hear(&receipt, grant.quotas.as_ref());
-            }
+            self.decide(event, &mut effects);
             for effect in effects.drain(..) {
                 events.extend(self.perform(effect, ctx));
             }
         }
-        if !within_sweep {
+
+        // A sweep may clear its shards one by one. To save log lines, those wait for the next step of another kind.
+        if !is_part_of_sweep {
             self.changes.flush();
         }
     }
 
-    /// A timer's nap is over.
+    /// Steps the core, and tells the host, the fence and the quotas what they must know before `effects` are performed.
+    fn decide(&mut self, event: Event, effects: &mut Vec<Effect>) {
+        let granted = if let Event::Answered { attempt, result: Ok(grant) } = &event {
+            Some((*attempt, grant.clone()))
+        } else {
+            None
+        };
+        self.core.step(self.clock.now(), event, effects);
+
+        if self.core.is_leaving() && !self.reporting.told_leaving {
+            self.reporting.told_leaving = true;
+            self.host.leaving();
+        }
+
+        // An effect may close a shard. Whoever then finds the shard closed must also find the revision that closed it.
+        self.keeper.know(self.core.applied());
+
+        // An effect may be a renewal, and that renewal confirms the allotments of this grant.
+        if let Some((attempt, grant)) = granted
+            && let Some(receipt) = self.core.receipt(attempt, &grant)
+        {
+            self.quotas.hear(&receipt, grant.quotas.as_ref());
+        }
+    }
+
+    /// Handles a timer that has slept for one [`nap`]. If its time has not come yet, it sleeps again.
     fn wake(&mut self, purpose: Purpose, ctx: &mut Context<Self>) {
         let Some(at) = self.timers.remove(&purpose).map(|timer| timer.at) else { return };
         if !self.host.is_alive() {
             self.step(Event::HostGone, ctx);
         }
+
         if self.clock.now() >= at {
             self.step(Event::Timer(purpose), ctx);
         } else {
@@ -351,7 +382,7 @@ impl LeaseHolder {
 
     // --- Effects ---
 
-    /// Does what the core wants. Returns what that brings about at once.
+    /// Performs one effect of the core. Returns the event that follows from it at once, if there is one.
     fn perform(&mut self, effect: Effect, ctx: &mut Context<Self>) -> Option<Event> {
         match effect {
             Effect::Call { attempt, request, within } => return self.call(attempt, request, within, ctx),
@@ -371,7 +402,7 @@ impl LeaseHolder {
             Effect::ArmFence(deadline) => self.keeper.arm(deadline),
             Effect::CloseFence => {
                 self.keeper.close_all();
-                // The step that notices a lapse may also bring the next lease.
+                // The step that noticed the lapse may also have brought the next lease. Then the quotas keep that one.
                 if self.core.deadline() <= self.clock.now() {
                     self.quotas.end_lease();
                 }
@@ -381,27 +412,26 @@ impl LeaseHolder {
                 self.metrics.sweeps.inc();
                 let cleared = ctx.address().recipient();
                 let done = self.host.sweep(Sweep { id, shards, grace, cleared });
-                Self::report(done, id, Event::Swept, ctx);
+                Self::step_when_done(done, id, Event::Swept, ctx);
             }
             Effect::Recover { id, shards } => {
                 self.metrics.recoveries.inc();
                 let done = self.host.recover(Recover { shards });
-                Self::report(done, id, Event::Recovered, ctx);
+                Self::step_when_done(done, id, Event::Recovered, ctx);
             }
-            Effect::AnswerPush { answer, .. } => self.answer = Some(answer),
-            Effect::AskIdentity => {
-                self.tunnel.publish(None);
-                self.quotas.begin_life();
-                let life = (self.mint)();
-                self.key_hash = key_hash(&life.lease_key);
-                self.current.begin(life.executor);
-                return Some(Event::NewIdentity(life));
-            }
+            Effect::AnswerPush { answer, .. } => self.push_answer = Some(answer),
+            Effect::AskIdentity => return Some(Event::NewIdentity(self.begin_life())),
             Effect::Exit(exit) => self.end(exit, ctx),
             Effect::Note(note) => {
                 self.note(&note);
-                if matches!(note, Note::LeaseLive { .. }) && self.reporting.lapse.is_some() {
-                    self.reporting.lapse.take_if(|lapse| lapse.told);
+
+                // A new lease has ended a lapse, so tell the leader soon. Keep the lapse if no call has reported it yet.
+                if matches!(note, Note::LeaseLive { .. })
+                    && let Some(lapse) = &self.reporting.lapse
+                {
+                    if lapse.told {
+                        self.reporting.lapse = None;
+                    }
                     return self.report_soon();
                 }
             }
@@ -409,55 +439,96 @@ impl LeaseHolder {
         None
     }
 
-    /// Calls the manager. The core noted the instant before this, so before the call is first polled (R2).
-    fn call(&mut self, attempt: Attempt, request: Request, within: Duration, ctx: &mut Context<Self>) -> Option<Event> {
-        let manager = Arc::clone(&self.manager);
-        let gone = !self.host.is_alive();
-        let handle = match request {
-            Request::Register(mut registration) => {
-                registration.progress = Some(self.progress(attempt, &Holdings::default(), ctx));
-                registration.asks_witnesses = self.extending.is_possible();
-                registration.tunnel_hash = self.tunnel.hash(self.core.life());
-                let answer = timed(within, async move { manager.register(*registration).await });
-                ctx.spawn(answer.into_actor(self).map(move |result, holder, ctx| {
-                    count(&holder.metrics.registrations, "granted", &result);
-                    if result.is_ok() {
-                        holder.tunnel.publish(Some(holder.core.life()));
-                    }
-                    holder.answered(attempt, result, within, ctx);
-                }))
-            }
-            Request::Renew(mut renewal) => {
-                renewal.progress = Some(self.progress(attempt, &renewal.claim.shards, ctx));
-                renewal.asks_witnesses = self.extending.is_possible();
-                renewal.quotas = Some(self.quotas.report());
-                renewal.condition = self.host.condition(attempt.noted);
-                renewal.problems = self.host.problems();
-                let answer = timed(within, async move { manager.renew(*renewal).await });
-                ctx.spawn(answer.into_actor(self).map(move |result, holder, ctx| {
-                    count(&holder.metrics.renewals, "granted", &result);
-                    holder.answered(attempt, result, within, ctx);
-                }))
-            }
-            Request::Deregister(mut deregistration) => {
-                deregistration.quotas = Some(self.quotas.final_report());
-                deregistration.ending = self.ending();
-                let answer = timed(within, async move { manager.deregister(deregistration).await });
-                let handle = ctx.spawn(answer.into_actor(self).map(move |result, holder, ctx| {
-                    count(&holder.metrics.deregistrations, "done", &result);
-                    holder.step(Event::Deregistered { attempt, result }, ctx);
-                }));
-                self.call = Some(handle);
-                return None;
-            }
-        };
-        self.call = Some(handle);
-        // Never renew with a dead host behind: the core cancels what has not been polled yet.
-        gone.then_some(Event::HostGone)
+    /// Ends the tunnel and the quotas of the current life, and makes the next life.
+    fn begin_life(&mut self) -> Life {
+        self.tunnel.publish(None);
+        self.quotas.begin_life();
+
+        let life = (self.mint)();
+        self.key_hash = key_hash(&life.lease_key);
+        self.current.begin(life.executor);
+        life
     }
 
-    /// When the host has answered, it is done; when it cannot answer, it is gone.
-    fn report(done: HostWork, id: WorkId, event: fn(WorkId) -> Event, ctx: &mut Context<Self>) {
+    /// Calls the manager. The lease counts from `attempt.noted`, which the core has read before anything is sent (R2).
+    fn call(&mut self, attempt: Attempt, request: Request, within: Duration, ctx: &mut Context<Self>) -> Option<Event> {
+        let is_host_gone = !self.host.is_alive();
+        let asks_for_lease = !matches!(request, Request::Deregister(_));
+
+        let handle = match request {
+            Request::Register(registration) => self.register(attempt, registration, within, ctx),
+            Request::Renew(renewal) => self.renew(attempt, renewal, within, ctx),
+            Request::Deregister(deregistration) => self.deregister(attempt, deregistration, within, ctx),
+        };
+        self.call = Some(handle);
+
+        // A dead host must get no lease. The call has not been polled yet, so the core can still cancel it.
+        if asks_for_lease && is_host_gone { Some(Event::HostGone) } else { None }
+    }
+
+    fn register(
+        &mut self,
+        attempt: Attempt,
+        mut registration: Box<Registration>,
+        within: Duration,
+        ctx: &mut Context<Self>,
+    ) -> SpawnHandle {
+        registration.progress = Some(self.progress(attempt, &Holdings::default(), ctx));
+        registration.asks_witnesses = self.extending.is_possible();
+        registration.tunnel_hash = self.tunnel.hash(self.core.life());
+
+        let manager = Arc::clone(&self.manager);
+        let answer = timed(within, async move { manager.register(*registration).await });
+        ctx.spawn(answer.into_actor(self).map(move |result, holder, ctx| {
+            count(&holder.metrics.registrations, "granted", &result);
+            if result.is_ok() {
+                holder.tunnel.publish(Some(holder.core.life()));
+            }
+            holder.answered(attempt, result, within, ctx);
+        }))
+    }
+
+    fn renew(
+        &mut self,
+        attempt: Attempt,
+        mut renewal: Box<Renewal>,
+        within: Duration,
+        ctx: &mut Context<Self>,
+    ) -> SpawnHandle {
+        renewal.progress = Some(self.progress(attempt, &renewal.claim.shards, ctx));
+        renewal.asks_witnesses = self.extending.is_possible();
+        renewal.quotas = Some(self.quotas.report());
+        renewal.condition = self.host.condition(attempt.noted);
+        renewal.problems = self.host.problems();
+
+        let manager = Arc::clone(&self.manager);
+        let answer = timed(within, async move { manager.renew(*renewal).await });
+        ctx.spawn(answer.into_actor(self).map(move |result, holder, ctx| {
+            count(&holder.metrics.renewals, "granted", &result);
+            holder.answered(attempt, result, within, ctx);
+        }))
+    }
+
+    fn deregister(
+        &self,
+        attempt: Attempt,
+        mut deregistration: Deregistration,
+        within: Duration,
+        ctx: &mut Context<Self>,
+    ) -> SpawnHandle {
+        deregistration.quotas = Some(self.quotas.final_report());
+        deregistration.ending = self.ending();
+
+        let manager = Arc::clone(&self.manager);
+        let answer = timed(within, async move { manager.deregister(deregistration).await });
+        ctx.spawn(answer.into_actor(self).map(move |result, holder, ctx| {
+            count(&holder.metrics.deregistrations, "done", &result);
+            holder.step(Event::Deregistered { attempt, result }, ctx);
+        }))
+    }
+
+    /// Gives the core `event` once the host has `done` the work `id`, or `HostGone` if the host ends first.
+    fn step_when_done(done: HostWork, id: WorkId, event: fn(WorkId) -> Event, ctx: &mut Context<Self>) {
         ctx.spawn(actix::fut::wrap_future::<_, Self>(done).map(move |answer, holder, ctx| {
             holder.step(if answer.is_ok() { event(id) } else { Event::HostGone }, ctx);
         }));
@@ -475,7 +546,7 @@ impl LeaseHolder {
     }
 }
 
-/// How long a timer for `at` sleeps before it reads the holder's clock again.
+/// How long a timer for `at` sleeps before it reads the lease holder's clock again.
 pub(crate) fn nap(now: Tick, at: Tick) -> Duration {
     at.since(now).clamp(SHORTEST_NAP, LONGEST_NAP)
 }
@@ -486,6 +557,7 @@ async fn timed<T>(within: Duration, call: impl Future<Output = Result<T, CallErr
     tokio::time::timeout(within, call).await.unwrap_or_else(late)
 }
 
+/// Counts a call in `family`, under the label `success` or under the reason of its error.
 fn count<T>(
     family: &prometheus_client::metrics::family::Family<Outcome, prometheus_client::metrics::counter::Counter>,
     success: &'static str,
@@ -511,15 +583,17 @@ pub fn spawn_on_own_thread(
 ) -> std::io::Result<(Addr<LeaseHolder>, ExitWatch)> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let (started, address) = std::sync::mpsc::sync_channel(1);
+
     std::thread::Builder::new().name("lease-holder".to_owned()).spawn(move || {
         let local = tokio::task::LocalSet::new();
         local.block_on(&runtime, async move {
             let (holder, exit) = LeaseHolder::new(parts, connect());
             let mut ended = exit.clone();
-            // Nobody waits only if the caller was torn down meanwhile.
+            // The send fails only if the caller has been torn down meanwhile.
             let _ = started.send((holder.launch(), exit));
             ended.ended().await;
         });
     })?;
+
     address.recv().map_err(|_| std::io::Error::other("the lease holder's thread ended before it began"))
 }

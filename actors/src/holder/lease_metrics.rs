@@ -1,4 +1,4 @@
-//! What the `LeaseHolder` counts. Success and failure are told apart (case 47).
+//! The metrics of the `LeaseHolder`. Calls are counted by outcome, so that failures can be told from successes.
 
 use crate::clock::SharedClock;
 use crate::labels::{Outcome, Reason};
@@ -20,7 +20,7 @@ pub struct LeaseMetrics {
     pub renewals: Family<Outcome, Counter>,
     /// Calls to witnesses, by outcome: `extended`, `refused` or the reason of the error.
     pub extensions: Family<Outcome, Counter>,
-    /// Deregistrations, by outcome: `done` instead of `granted`.
+    /// Deregistrations, by outcome: `done` or the reason of the error.
     pub deregistrations: Family<Outcome, Counter>,
     /// Pushes, by outcome: `applied`, or why not.
     pub pushes: Family<Outcome, Counter>,
@@ -34,7 +34,7 @@ pub struct LeaseMetrics {
     pub recoveries: Counter,
     /// Leases that ended before they were renewed.
     pub lapses: Counter,
-    /// Writes that storage refused and that were reported to the manager (R40).
+    /// Writes that storage refused and that were reported to the manager.
     pub fenced_writes: Counter,
 }
 
@@ -60,7 +60,7 @@ impl LeaseMetrics {
     }
 }
 
-/// Reads the lease when it is asked.
+/// The gauge of the time left on the lease. It reads the fence at each scrape.
 struct Remaining {
     fence: Fence,
     clock: SharedClock,

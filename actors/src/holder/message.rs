@@ -1,4 +1,4 @@
-//! What a `LeaseHolder` sends and receives.
+//! The messages between a `LeaseHolder`, its host, and the executor's gRPC server. Each says first who sends it to whom.
 
 use super::tunnel::TunnelLives;
 use actix::{Message, Recipient};
@@ -17,24 +17,25 @@ use tokio::sync::watch;
 #[derive(Debug, Clone, Message)]
 #[rtype(result = "()")]
 pub struct Sweep {
-    /// To name it by in [`Cleared`].
+    /// Identifies this sweep in [`Cleared`].
     pub id: WorkId,
-    /// What was lost or given up.
+    /// The shards that were lost or given up.
     pub shards: Vec<(ShardId, ShardEpoch)>,
     /// How long running invocations may take; zero stops them at once.
     pub grace: Duration,
-    /// Who is told which of them need not wait for the others.
+    /// Where the host reports the shards that it has let go of before the rest.
     pub cleared: Recipient<Cleared>,
 }
 
-/// Host to `LeaseHolder`: it has let go of these shards, while others of the same [`Sweep`] still drain. Losing it costs only
-/// time: the answer to the sweep speaks for all of them.
+/// Host to `LeaseHolder`: the host has let go of these shards, while others of the same [`Sweep`] still drain.
+///
+/// Losing this message costs only time, because the answer to the sweep covers all its shards.
 #[derive(Debug, Clone, Message)]
 #[rtype(result = "()")]
 pub struct Cleared {
     /// Which sweep.
     pub id: WorkId,
-    /// Some of its shards, each told once.
+    /// Some of the sweep's shards. No shard is reported twice.
     pub shards: Vec<ShardId>,
 }
 
@@ -46,11 +47,13 @@ pub struct Recover {
     pub shards: Vec<(ShardId, ShardEpoch)>,
 }
 
-/// Host to `LeaseHolder`: storage refused a write (F6). It renews at once and reports the recorded epoch as a floor (R40).
+/// Host to `LeaseHolder`: storage has refused a write for its epoch.
+///
+/// The lease holder renews at once, and tells the leader the recorded epoch, so that the shard's next epoch is higher.
 #[derive(Debug, Clone, Copy, Message)]
 #[rtype(result = "()")]
 pub struct Fenced {
-    /// Whose oplog.
+    /// The shard of the refused write.
     pub shard: ShardId,
     /// The epoch this executor was told.
     pub held: ShardEpoch,
@@ -58,27 +61,28 @@ pub struct Fenced {
     pub recorded: Option<ShardEpoch>,
 }
 
-/// rpc to `LeaseHolder`: a set was pushed (`AssignShards`). Answered with the claim as it stands (R22).
+/// Server to `LeaseHolder`: the leader has pushed a set of shards (`AssignShards`). The answer lists the shards held now.
 #[derive(Debug, Clone, Message)]
 #[rtype(result = "Result<PushAnswer, CallError>")]
 pub struct Assign(pub Push);
 
-/// rpc to `LeaseHolder`: the leader asks for a renewal at once, because it has news about quotas.
+/// Server to `LeaseHolder`: the leader asks for a renewal at once, because it has news about quotas.
 #[derive(Debug, Clone, Copy, Message)]
 #[rtype(result = "()")]
 pub struct RenewNow;
 
-/// rpc to `LeaseHolder`: what does this process hold?
+/// Server to `LeaseHolder`: what does this process hold?
 #[derive(Debug, Clone, Copy, Message)]
 #[rtype(result = "Inspection")]
 pub struct Inspect;
 
-/// The executor life in force (R16: a process that registers anew is a new one). Written by the `LeaseHolder` before it
-/// opens the fence for that life, read by the host: it is the writer's identity in storage.
+/// The id of this process's current life. A process that registers again begins a new life, with a new id.
+///
+/// The `LeaseHolder` sets the id before it opens the fence for that life. The host reads it, to name the writer in storage.
 #[derive(Debug, Clone)]
 pub struct CurrentLife {
     id: Arc<RwLock<ExecutorId>>,
-    /// Waits here until the `LeaseHolder` takes it.
+    /// Carries the sender of [`Self::tunnelled`] to the `LeaseHolder`, which takes it out when it is made.
     tunnel: Arc<Mutex<TunnelLives>>,
 }
 
@@ -97,7 +101,7 @@ impl CurrentLife {
     }
 
     /// For an executor behind a tunnel, whose lives must be followers. The `LeaseHolder` registers each life's tunnel
-    /// secret and then sends it to the receiver. The channel closes when the holder ends.
+    /// secret and then sends it to the receiver. The channel closes when the lease holder ends.
     #[must_use]
     pub fn tunnelled() -> (Self, watch::Receiver<Option<TunnelLife>>) {
         let (sender, lives) = watch::channel(None);

@@ -1,10 +1,10 @@
-//! Running totals of calls and costs by shard, for placement by load (P7).
+//! Running totals of the cost of calls, by shard. The leader uses them to place shards by load.
 
 use leasehold_model::{ShardCount, ShardId};
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// Any thread adds to it without a lock. A total is never reset: the leader looks only at differences.
+/// One total for each shard, to which any thread adds without a lock. A total is never reset: the leader looks only at differences.
 #[derive(Debug, Default)]
 pub struct LoadMeter(OnceLock<Box<[AtomicU64]>>);
 

@@ -1,4 +1,4 @@
-//! The holder's side of a lease: the `LeaseHolder` actor and the [`host::ShardHost`] that it serves.
+//! An executor's side of its lease: the `LeaseHolder` actor, and the [`host::ShardHost`] that works on the shards.
 
 mod change_log;
 pub mod host;

@@ -1,4 +1,7 @@
-//! What the lease has to do with a tunnel: each life's secret, and the tunnel's metrics beside the lease's.
+//! Connects the lease holder with the client of a *tunnel*, by which an executor without an open port gets its requests.
+//!
+//! The executor opens the tunnel to a gateway, and proves who it is with a secret. Each life of the executor has its own
+//! secret, whose hash it registers with the manager. This module also shows the tunnel's metrics beside those of the lease.
 
 use crate::lease_key::key_hash;
 use leasehold_model::error::CallError;
@@ -18,14 +21,14 @@ use tokio::sync::watch;
 
 /// Tells the tunnel client which life is registered. The default is for an executor without a tunnel.
 ///
-/// The `LeaseHolder` owns it, so dialling stops when the holder ends.
+/// The `LeaseHolder` owns it, so dialling stops when the lease holder ends.
 #[derive(Debug, Default)]
 pub(super) struct TunnelLives(pub(super) Option<watch::Sender<Option<TunnelLife>>>);
 
 impl TunnelLives {
-    /// The hash that `life` registers.
+    /// The hash of `life`'s tunnel secret, for its registration. `None` without a tunnel.
     pub(super) fn hash(&self, life: &Life) -> Option<SecretHash> {
-        self.0.as_ref().map(|_| key_hash(&secret(life)))
+        if self.0.is_some() { Some(key_hash(&secret(life))) } else { None }
     }
 
     /// Publishes the registered life, or that there is none.
@@ -39,15 +42,20 @@ impl TunnelLives {
         }
     }
 
-    /// Has the tunnel checked, unless `error` is a manager's answer.
+    /// Makes the tunnel client check its connection, if `error` means that no manager has answered.
     pub(super) fn note_failure(&self, error: &CallError) {
-        if let (Some(lives), CallError::Unreachable(_) | CallError::Unknown(_)) = (&self.0, error) {
-            lives.send_modify(|life| life.iter_mut().for_each(|life| life.manager_losses += 1));
+        let Some(lives) = &self.0 else { return };
+        if matches!(error, CallError::Unreachable(_) | CallError::Unknown(_)) {
+            lives.send_modify(|life| {
+                if let Some(life) = life {
+                    life.manager_losses += 1;
+                }
+            });
         }
     }
 }
 
-/// G13: a life's tunnel secret. It is as random as the lease key, and reveals neither that key nor the key's hash.
+/// A life's tunnel secret (G13). It is as random as the lease key, and reveals neither that key nor the key's hash.
 fn secret(life: &Life) -> Secret {
     LeaseKey(Sha256::new_with_prefix("leasehold tunnel secret").chain_update(life.lease_key.0).finalize().into())
 }
@@ -63,17 +71,17 @@ struct Metrics(watch::Receiver<TunnelStatus>);
 impl Collector for Metrics {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
         let TunnelStatus { gateway, opened, failed, lost, .. } = self.0.borrow().clone();
+
         let help = "1 while the newest tunnel is open";
-        ConstGauge::new(i64::from(gateway.is_some())).encode(encoder.encode_descriptor(
-            "tunnel_connected",
-            help,
-            None,
-            Gauge,
-        )?)?;
+        let connected = ConstGauge::new(i64::from(gateway.is_some()));
+        connected.encode(encoder.encode_descriptor("tunnel_connected", help, None, Gauge)?)?;
+
         let help = "Tunnels that a gateway accepted";
         ConstCounter::new(opened).encode(encoder.encode_descriptor("tunnels_opened", help, None, Counter)?)?;
+
         let help = "Tunnels that ended before another one was open";
         ConstCounter::new(lost).encode(encoder.encode_descriptor("tunnels_lost", help, None, Counter)?)?;
+
         let help = "Failed attempts to open a tunnel";
         ConstCounter::new(failed).encode(encoder.encode_descriptor("tunnel_dial_failures", help, None, Counter)?)
     }

@@ -1,4 +1,6 @@
-//! The one retry policy of agent calls, forwarded requests, reservations and calls of methods (F3).
+//! The one retry policy for agent calls, forwarded requests, reservations and calls of methods.
+//!
+//! Shards move and owners fail, so a call may need several attempts. This loop makes them:
 //!
 //! ```text
 //! locate ─▶ take a place ─▶ attempt ─▶ answer
@@ -6,7 +8,9 @@
 //!   └────────── pause ◀── may it be repeated, and is there time?
 //! ```
 //!
-//! A [`Call`] says where it goes and what it may repeat. Deadline, pauses, limits and `may_have_run` are decided here.
+//! Each kind of request implements [`Call`], which says where an attempt goes and what may be repeated. The [`Retrier`]
+//! applies the deadline and the pauses, and tracks whether the call may have run. A *place* is one unit of the limit on
+//! calls under way. An outcome is *unknown* if the attempt got no answer but may have run.
 
 mod deadline;
 mod places;
@@ -21,19 +25,19 @@ use leasehold_model::error::{CallError, Refusal};
 use std::time::Duration;
 use tokio::time::{Instant, timeout};
 
-/// The most time that is allowed for an attempt beyond the slowest refusal so far.
+/// The most slack: the time that is reserved for a last attempt, beyond what the slowest attempt so far has taken.
 const MAX_SLACK: Duration = Duration::from_millis(500);
-/// The least such time, unless that is more than a tenth of the call's.
+/// The least slack. A call whose whole time is under a second gets a tenth of that time instead.
 const MIN_SLACK: Duration = Duration::from_millis(100);
 
 /// One request of any kind.
 pub trait Call {
     /// What [`Self::attempt`] needs to reach the target.
     type Way;
-    /// What ends it.
+    /// The result of a successful attempt.
     type Answer;
 
-    /// How often it may be sent again after an unknown outcome.
+    /// How often the call may be sent again after an unknown outcome.
     fn repeats_after_unknown(&self) -> u32;
 
     /// Where the next attempt goes, or why none can be made now.
@@ -50,15 +54,15 @@ pub trait Call {
     /// Whether another attempt can help. `attempts` includes `outcome`.
     fn repeat(&mut self, outcome: &Outcome, attempts: &Attempts, remaining: Duration) -> Repeat;
 
-    /// Resolves when the next attempt would go elsewhere. That ends a pause.
+    /// Resolves when the next attempt would go to another target. A pause then ends early.
     fn rerouted(&self) -> impl Future<Output = ()>;
 
-    /// How long before its deadline it gives up, if it has surely not run.
+    /// How long before its deadline the call gives up, if it has surely not run.
     fn head_start(&self, _deadline: &Deadline) -> Duration {
         Duration::ZERO
     }
 
-    /// Another attempt follows `outcome`.
+    /// Tells the call that another attempt follows the one that ended with `outcome`.
     fn repeating(&mut self, _outcome: &Outcome) {}
 }
 
@@ -67,11 +71,11 @@ pub trait Call {
 pub enum Repeat {
     /// The outcome is final.
     Never,
-    /// Too little time is left.
+    /// Another attempt could help, but too little time is left for it.
     TooLate,
-    /// Without a pause.
+    /// Try again without a pause.
     AtOnce,
-    /// After the back-off, and no sooner than this.
+    /// Try again after the back-off, and no sooner than after this time.
     After(Duration),
 }
 
@@ -104,7 +108,7 @@ impl Unanswered {
     }
 }
 
-/// Runs the calls of one kind.
+/// Runs the calls of one kind, with their retries and a shared limit on calls under way (F3).
 pub struct Retrier {
     pub(crate) places: Places,
     first_pause: Duration,
@@ -118,16 +122,18 @@ struct History {
     head_start: Duration,
     attempts: Attempts,
     unknown_outcomes: u32,
+    /// The number of pauses since the call was last rerouted. The back-off grows with it.
     pauses: u32,
     /// How long the last attempt took.
     took: Duration,
+    /// Whether the last attempt was refused.
     was_refused: bool,
     /// The longest that an attempt took before a pause, since the call was last rerouted.
     slowest: Duration,
 }
 
 impl Retrier {
-    /// `resource` names these calls in an `OVERLOADED`.
+    /// Creates a retrier. An `OVERLOADED` refusal gives `resource` as the name of what is exhausted.
     #[must_use]
     pub fn new(resource: &'static str, settings: &RouterSettings) -> Self {
         let places = Places::new(resource, settings.calls_most, settings.waiting_most);
@@ -142,6 +148,7 @@ impl Retrier {
         let (mut target, mut way) = call.locate();
         let mut place = self.places.take(&target).map_err(|full| Unanswered::overloaded(full, Attempts::default()))?;
         let mut history = History { head_start: call.head_start(deadline), ..History::default() };
+
         loop {
             let began = Instant::now();
             let last = match async { call.attempt(way?, deadline).await }.await {
@@ -151,18 +158,28 @@ impl Retrier {
                 }
                 Err(outcome) => outcome,
             };
-            (history.took, history.was_refused) = (began.elapsed(), matches!(last, Outcome::Refused(_)));
+
+            history.took = began.elapsed();
+            history.was_refused = matches!(last, Outcome::Refused(_));
             history.unknown_outcomes += u32::from(last.may_have_run());
             history.attempts.note(target.owner.as_ref(), &last);
-            history.attempts.may_have_run &= !call.is_settled_by(&last);
+            if call.is_settled_by(&last) {
+                history.attempts.may_have_run = false;
+            }
+
             let repeat = call.repeat(&last, &history.attempts, deadline.remaining());
             if repeat == Repeat::Never || history.unknown_outcomes > call.repeats_after_unknown() {
                 return Err(Unanswered { last, out_of_time: false, attempts: history.attempts });
             }
-            // What may have run goes on without room to wait: its caller could not safely repeat it.
-            if let Some(full) = place.wait().err().filter(|_| !history.attempts.may_have_run) {
+
+            // If too many calls are waiting, this one is refused. But a call that may have run goes on anyway, because
+            // its caller could not safely repeat it.
+            if let Err(full) = place.wait()
+                && !history.attempts.may_have_run
+            {
                 return Err(Unanswered::overloaded(full, history.attempts));
             }
+
             let goes_on = match repeat {
                 Repeat::Never | Repeat::TooLate => false,
                 Repeat::AtOnce => true,
@@ -171,6 +188,7 @@ impl Retrier {
             if !goes_on || deadline.remaining().is_zero() {
                 return Err(Unanswered { last, out_of_time: true, attempts: history.attempts });
             }
+
             call.repeating(&last);
             (target, way) = call.locate();
             place.move_to(&target);
@@ -180,7 +198,7 @@ impl Retrier {
     /// Backs off. Returns whether there is time for another attempt.
     ///
     /// An attempt that the deadline cuts off would turn a sure refusal into an unknown outcome. So near the deadline, a
-    /// call that has surely not run waits only for another owner.
+    /// call that has surely not run makes another attempt only if it is rerouted.
     async fn pause(
         &self,
         rerouted: impl Future<Output = ()>,
@@ -191,20 +209,28 @@ impl Retrier {
         let back_off = policy::back_off(history.pauses, self.first_pause, self.longest_pause, rand::random());
         history.pauses = history.pauses.saturating_add(1);
         history.slowest = history.slowest.max(history.took);
+
+        // An owner that was slow to refuse has made the call wait already, and that time counts as back-off.
+        let waited = if history.was_refused { history.took } else { Duration::ZERO };
+        let wanted_pause = back_off.saturating_sub(waited).max(least);
+
+        // A call that has surely not run reserves enough time to finish its next attempt.
         let slack = history.slowest.clamp(MIN_SLACK.min(deadline.within() / 10), MAX_SLACK);
         let margin = if history.attempts.may_have_run { Duration::ZERO } else { history.slowest + slack };
-        // An owner that waited before it refused has made the pause already.
-        let waited = if history.was_refused { history.took } else { Duration::ZERO };
         let head_start = if history.attempts.may_have_run { Duration::ZERO } else { history.head_start };
-        let (wish, remaining) =
-            (back_off.saturating_sub(waited).max(least), deadline.remaining().saturating_sub(head_start));
-        let pause = policy::pause(wish, remaining.saturating_sub(margin), self.first_pause);
-        // The caller keeps the same deadline, and must still hear the refusal.
+        let remaining = deadline.remaining().saturating_sub(head_start);
+        let pause = policy::pause(wanted_pause, remaining.saturating_sub(margin), self.first_pause);
+
+        // Without time for a pause, the call only waits to be rerouted. That wait ends just before the deadline,
+        // because the caller has the same deadline and must still receive the refusal.
         let last_wait = remaining.saturating_sub(self.first_pause);
         if timeout(pause.unwrap_or(last_wait), rerouted).await.is_err() {
             return pause.is_some();
         }
-        (history.slowest, history.pauses) = (Duration::ZERO, 0);
+
+        // The call was rerouted, so what it has learned about the old target no longer applies.
+        history.slowest = Duration::ZERO;
+        history.pauses = 0;
         true
     }
 }

@@ -1,10 +1,13 @@
-//! An agent call as the retry policy sees it.
+//! Makes an agent call a [`Call`], so that the retry policy can run it.
+//!
+//! Each attempt goes to the owner in the routing table, or follows a *hint*: the owner that the last `WRONG_OWNER`
+//! refusal named. An attempt has a time limit of its own, so that a frozen owner cannot use up the whole deadline.
 
 use super::Shared;
 use super::error::{Attempts, RouterError, TUNNEL_FAILED};
 use super::policy::{self, Facts, Next, Outcome};
 use super::request::Request;
-use super::table::{Hold, Located};
+use super::table::{Located, Ownership};
 use crate::retry::{Call, Deadline, Repeat, Target, Unanswered};
 use futures::FutureExt;
 use leasehold_model::error::{CallError, Refusal};
@@ -14,7 +17,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::time::{Instant, timeout};
 
-/// Whether a call may have run, for who stops waiting for it: an attempt is under way, or one ended without an answer that says no.
+/// Tells a caller that stops waiting whether its call may have run. That is so while an attempt is under way, and after
+/// an attempt whose outcome is unknown.
 #[derive(Debug, Default)]
 pub struct MayHaveRun(AtomicBool);
 
@@ -26,11 +30,12 @@ impl MayHaveRun {
     }
 }
 
-/// Notes whether a call may have run. It is for whoever makes the attempts.
+/// Records whether a call may have run. Only the code that makes the attempts should call this.
 pub fn set_may_have_run(doubt: &MayHaveRun, may_have_run: bool) {
     doubt.0.store(may_have_run, Ordering::Release);
 }
 
+/// One invocation or deletion, and what its attempts have shown so far.
 pub(super) struct AgentCall<'r> {
     router: &'r Shared,
     request: Request,
@@ -38,36 +43,52 @@ pub(super) struct AgentCall<'r> {
     shard: Option<ShardId>,
     /// Whom the last attempt asked.
     asked: Option<ExecutorId>,
-    /// What the table said then.
-    by_table: Option<Hold>,
-    /// Whom the last refusal named.
+    /// The owner and epoch that the table named when the last attempt began.
+    by_table: Option<Ownership>,
+    /// The owner that the last refusal named.
     hint: Option<Owner>,
+    /// How many hints were followed since the last pause.
     hints: u32,
     pauses: u32,
     /// Who timed out last, and how often in a row.
     slow: Option<(ExecutorId, u32)>,
     /// Whether the last attempt went through a tunnel.
     tunnelled: bool,
-    /// The last attempt waited for a quota, and its place there is kept for a moment.
+    /// Whether the last attempt ended while it waited for a quota. The quota keeps its place in line for a moment.
     waits_for_quota: bool,
 }
 
 impl<'r> AgentCall<'r> {
     pub(super) fn new(router: &'r Shared, request: Request, doubt: &'r MayHaveRun) -> Self {
-        let (shard, asked, by_table, hint, hints, pauses, slow, tunnelled, waits_for_quota) = Default::default();
-        Self { router, request, doubt, shard, asked, by_table, hint, hints, pauses, slow, tunnelled, waits_for_quota }
+        Self {
+            router,
+            request,
+            doubt,
+            shard: None,
+            asked: None,
+            by_table: None,
+            hint: None,
+            hints: 0,
+            pauses: 0,
+            slow: None,
+            tunnelled: false,
+            waits_for_quota: false,
+        }
     }
 
     pub(super) async fn run(mut self, mut within: Duration) -> Result<InvocationAnswer, RouterError> {
         if within.is_zero() {
             return Err(self.out_of_time(within, Attempts::default()));
         }
-        let (deadline, retrier) = (Deadline::after(within), &self.router.retrier);
+
+        let deadline = Deadline::after(within);
+        let retrier = &self.router.retrier;
         let answer = retrier.run(&mut self, &deadline).await;
         answer.map_err(|Unanswered { last, out_of_time, mut attempts }| {
             match (last, &mut attempts.last_heard) {
                 (Outcome::Refused(refusal), _) if !out_of_time => return RouterError::Refused { refusal, attempts },
                 (Outcome::Unknown(_), Some((reason, _))) if self.tunnelled => {
+                    // The call ended before its deadline, so the error names the time that it really took.
                     *reason = TUNNEL_FAILED;
                     within = within.saturating_sub(deadline.remaining());
                 }
@@ -77,17 +98,24 @@ impl<'r> AgentCall<'r> {
         })
     }
 
+    /// Chooses whom the next attempt asks: the executor that the request names, else a hint, else the table's owner.
     fn owner(&mut self, located: Option<Located>) -> Result<Owner, Outcome> {
         let named = self.named_executor();
-        if let Some(owner) = self.hint.take().filter(|_| named.is_none()) {
+        let hint = self.hint.take();
+        if named.is_none()
+            && let Some(owner) = hint
+        {
             return Ok(owner);
         }
+
         let no_table = || self.router.tables.rejected.borrow().clone().map_or(Outcome::NoTable, Outcome::Refused);
         let Located { shard, owner } = located.ok_or_else(no_table)?;
         if owner.is_none() && self.router.tables.routing().is_some_and(|(it, _)| it.parked.contains(&shard)) {
             return Err(Outcome::Refused(Refusal::ShardParked { shard }));
         }
+
         let mut owner = named.or(owner.map(|(owner, _)| owner)).ok_or(Outcome::NoOwner)?;
+        // The owner's tunnel may have moved to another gateway while no manager could report that.
         if self.pauses > 0
             && self.router.tables.is_tunnelled(owner.executor)
             && let Some(gateway) = self.router.tables.gateway_to_try(&owner.address, self.pauses)
@@ -113,7 +141,7 @@ impl Call for AgentCall<'_> {
     type Way = Owner;
     type Answer = InvocationAnswer;
 
-    /// Each call has an idempotency key, which the agent checks.
+    /// There is no limit, because each call has an idempotency key, which the agent checks.
     fn repeats_after_unknown(&self) -> u32 {
         u32::MAX
     }
@@ -121,14 +149,18 @@ impl Call for AgentCall<'_> {
     fn locate(&mut self) -> (Target, Result<Owner, Outcome>) {
         let located = self.router.tables.locate(self.request.agent());
         self.shard = located.as_ref().map(|located| located.shard).or(self.shard);
-        self.by_table = located.as_ref().and_then(Located::hold);
+        self.by_table = located.as_ref().and_then(Located::ownership);
+
         let owner = self.owner(located);
         self.asked = owner.as_ref().ok().map(|owner| owner.executor);
-        (Target { shard: self.shard, owner: owner.as_ref().ok().cloned(), may_burst: true }, owner)
+        let target = Target { shard: self.shard, owner: owner.as_ref().ok().cloned(), may_burst: true };
+        (target, owner)
     }
 
     async fn attempt(&mut self, owner: Owner, deadline: &Deadline) -> Result<InvocationAnswer, Outcome> {
-        let (asked, remaining, usual) = (owner.executor, deadline.remaining(), self.router.settings.attempt_timeout);
+        let asked = owner.executor;
+        let remaining = deadline.remaining();
+        let usual = self.router.settings.attempt_timeout;
         let timeouts = self.slow.filter(|(executor, _)| *executor == asked).map_or(0, |(_, times)| times);
         self.tunnelled = self.router.tables.is_tunnelled(asked);
         let bound = if self.tunnelled {
@@ -138,55 +170,66 @@ impl Call for AgentCall<'_> {
         } else {
             policy::attempt_bound(remaining, usual, timeouts)
         };
+
         let began = Instant::now();
         self.router.metrics.attempted();
         set_may_have_run(self.doubt, true);
-        let (connections, request) = (&self.router.connections, self.request.clone());
+        let connections = &self.router.connections;
+        let request = self.request.clone();
         let call = if self.tunnelled {
             connections.send_through_tunnel(&owner, request, bound).left_future()
         } else {
             connections.send(&owner, request, bound).right_future()
         };
-        // An owner that went silent is left as soon as the table names another: its shard was taken from it.
-        let moved_away =
-            self.router.tables.owner(self.request.agent(), |hold| Some(hold) != self.by_table && hold.0 != asked);
+
+        // Stop waiting for a silent owner as soon as the table gives its shard to another executor.
+        let moved_away = self
+            .router
+            .tables
+            .wait_for_owner(self.request.agent(), |ownership| Some(ownership) != self.by_table && ownership.0 != asked);
         let ended = tokio::select! {
             biased;
             ended = timeout(bound, call) => ended,
             () = moved_away => return Err(Outcome::Moved),
         };
-        // A slow method explains a time-out, and the leader knows of a missing tunnel.
+
+        // Record whether the host was reached. A time-out does not count against it, because the method may be slow.
+        // Nor does a missing tunnel, of which the leader knows already.
         match &ended {
             _ if self.tunnelled => {}
             Ok(Ok(_) | Err(CallError::Refused(_))) => self.router.tables.hosts.get(asked).calls.answered(),
             Ok(Err(CallError::Unreachable(why))) => self.router.tables.hosts.get(asked).calls.not_connected(why),
             Ok(Err(CallError::Unknown(_))) | Err(_) => {}
         }
+
         let outcome = match ended {
             Ok(Ok(answer)) => return Ok(answer),
-            // The client has the same deadline, and may notice it first.
+            // The gRPC client has the same time limit, and may report it as an error just before ours fires.
             Ok(Err(CallError::Unknown(_))) if began.elapsed() >= bound - bound / 10 => Outcome::TimedOut,
             Ok(Err(error)) => error.into(),
             Err(_) => Outcome::TimedOut,
         };
-        self.slow = (outcome == Outcome::TimedOut).then(|| (asked, timeouts.saturating_add(1)));
+        self.slow = if outcome == Outcome::TimedOut { Some((asked, timeouts.saturating_add(1))) } else { None };
         Err(outcome)
     }
 
     fn repeat(&mut self, outcome: &Outcome, attempts: &Attempts, remaining: Duration) -> Repeat {
         set_may_have_run(self.doubt, attempts.may_have_run);
         self.waits_for_quota = outcome.waits_for_quota();
+
         let step = policy::decide(outcome, Facts { keyed: true, asked: self.asked, hints: self.hints });
         if step.refresh {
             self.router.tables.refresh();
         }
+
         match (step.next, outcome) {
             (Next::GiveUp, _) => Repeat::Never,
-            // It may have run behind the tunnel. Its caller decides whether to repeat it.
+            // The call may have run behind the tunnel. Its caller decides whether to repeat it.
             (_, Outcome::Unknown(_) | Outcome::TimedOut) if self.tunnelled => Repeat::Never,
             (Next::FollowHint, _) => {
                 if let Outcome::Refused(Refusal::WrongOwner { owner, .. }) = outcome {
-                    (self.hint, self.hints) = (owner.clone(), self.hints + 1);
+                    self.hint = owner.clone();
+                    self.hints += 1;
                 }
                 Repeat::AtOnce
             }
@@ -194,14 +237,15 @@ impl Call for AgentCall<'_> {
             (Next::Wait(_), _) if self.waits_for_quota => Repeat::AtOnce,
             (Next::Wait(_), _) if policy::is_too_late(outcome, remaining, self.tunnelled) => Repeat::TooLate,
             (Next::Wait(least), _) => {
-                (self.hints, self.pauses) = (0, self.pauses.saturating_add(1));
+                self.hints = 0;
+                self.pauses = self.pauses.saturating_add(1);
                 Repeat::After(least)
             }
         }
     }
 
     async fn rerouted(&self) {
-        self.router.tables.owner(self.request.agent(), |hold| Some(hold) != self.by_table).await;
+        self.router.tables.wait_for_owner(self.request.agent(), |ownership| Some(ownership) != self.by_table).await;
     }
 
     fn repeating(&mut self, outcome: &Outcome) {

@@ -1,4 +1,7 @@
-//! Connections to executors: dialled once per address and lane, the least recently used dropped beyond a bound.
+//! The router's cache of connections to executors and to other gateways.
+//!
+//! Each address is dialled once for each lane (see [`crate::cores`]). When the cache is full, the address that was
+//! used least recently makes room.
 
 use super::request::Request;
 use crate::cores::{LANES, lane};
@@ -30,14 +33,17 @@ where
     }
 }
 
+/// The connections to one address.
 struct Cached {
     lanes: [Option<Arc<dyn Invoker>>; LANES],
+    /// The value of `Cache::uses` when this address was last used.
     used: u64,
 }
 
 #[derive(Default)]
 struct Cache {
     by_address: BTreeMap<Address, Cached>,
+    /// Counts all look-ups. It is the clock by which the least recently used address is found.
     uses: u64,
 }
 
@@ -54,19 +60,21 @@ impl Connections {
         Self { dialer, most: most.max(1), cache: Mutex::default(), tunnels: OnceLock::new() }
     }
 
-    /// Calls `owner`, and nobody else who may have its address by now. That is dialled if it was not yet.
+    /// Calls `owner` at its address. The call names the owner, so that no other executor that has the address by now
+    /// runs it.
     pub(super) async fn send(
         &self,
         owner: &Owner,
         request: Request,
         within: Duration,
     ) -> Result<InvocationAnswer, CallError> {
-        let there = self.executor(&owner.address)?;
-        let meant = there.only(owner.executor);
-        request.send(&*meant.unwrap_or(there), within).await
+        let connection = self.executor(&owner.address)?;
+        let only_to_owner = connection.only(owner.executor);
+        request.send(&*only_to_owner.unwrap_or(connection), within).await
     }
 
-    /// Calls a tunnelled `owner`. A tunnel of this process comes first, whatever the table says; else its gateway relays.
+    /// Calls an `owner` that is behind a tunnel. A tunnel at this process is preferred, whatever the table says.
+    /// Otherwise the gateway at the owner's address relays the call.
     pub(super) async fn send_through_tunnel(
         &self,
         owner: &Owner,
@@ -82,10 +90,11 @@ impl Connections {
                 return Err(tunnels.not_here());
             }
         }
+
         let gateway = self.executor(&owner.address)?;
         let relayed = gateway.relayed(owner.executor, tunnels.map(|tunnels| &tunnels.credential));
         match request.send(&*relayed.unwrap_or(gateway), within).await {
-            // Its table may not show this gateway's membership yet.
+            // The other gateway's table may not list this one as a member yet, so the call is worth repeating.
             Err(CallError::Refused(Refusal::BadCredential(_))) if tunnels.is_some() => Err(CallError::Unreachable(
                 format!("gateway {} does not accept this gateway's credentials", owner.address),
             )),
@@ -93,10 +102,12 @@ impl Connections {
         }
     }
 
+    /// The connection to `address` in the calling thread's lane. Dials it if there is none yet.
     fn executor(&self, address: &Address) -> Result<Arc<dyn Invoker>, CallError> {
         let mut cache = self.cache.lock().unwrap_or_else(PoisonError::into_inner);
         cache.uses += 1;
         let used = cache.uses;
+
         if let Some(cached) = cache.by_address.get_mut(address) {
             cached.used = used;
             return Ok(Arc::clone(match &mut cached.lanes[lane()] {
@@ -104,6 +115,7 @@ impl Connections {
                 undialled => undialled.insert(self.dialer.dial(address)?),
             }));
         }
+
         let executor = self.dialer.dial(address)?;
         if cache.by_address.len() >= self.most {
             let oldest = cache.by_address.iter().min_by_key(|(_, cached)| cached.used);
@@ -112,7 +124,9 @@ impl Connections {
                 cache.by_address.remove(&oldest);
             }
         }
-        let lanes = std::array::from_fn(|at| (at == lane()).then(|| Arc::clone(&executor)));
+
+        let mut lanes: [Option<Arc<dyn Invoker>>; LANES] = Default::default();
+        lanes[lane()] = Some(Arc::clone(&executor));
         cache.by_address.insert(address.clone(), Cached { lanes, used });
         Ok(executor)
     }

@@ -1,4 +1,7 @@
-//! Why a routed call did not end well, and what was tried.
+//! The errors of routed calls.
+//!
+//! A failed call may have made many attempts at several owners. [`Attempts`] sums them up, so that the error can say
+//! who was tried, what each answered, and whether the call may have run.
 
 use super::policy::Outcome;
 use leasehold_model::error::{CallError, Refusal};
@@ -13,7 +16,7 @@ use std::time::Duration;
 /// The most owners told apart in one [`Attempts`]; further ones are counted together.
 pub const MAX_OWNERS_LISTED: usize = 16;
 
-/// The most characters quoted of what was heard last.
+/// The most characters that are kept of the last attempt's error text.
 const HEARD_MOST: usize = 400;
 
 /// What one owner answered to one call.
@@ -25,7 +28,7 @@ pub struct Tried {
     pub address: Option<Address>,
     /// How often it was asked.
     pub times: u32,
-    /// How often it answered what, by reason (`SHARDING_NOT_READY`, `TIMED_OUT`, `UNREACHABLE`, …).
+    /// How many attempts ended for each reason (`SHARDING_NOT_READY`, `TIMED_OUT`, `UNREACHABLE`, …).
     pub answers: BTreeMap<&'static str, u32>,
 }
 
@@ -35,14 +38,14 @@ pub(crate) const TUNNEL_FAILED: &str = "TUNNEL_FAILED";
 /// Every attempt of one call, in the order in which the owners were first asked.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize)]
 pub struct Attempts {
-    /// By owner.
+    /// The attempts, grouped by owner.
     pub tried: Vec<Tried>,
     /// Whether one of them may have run the call.
     pub may_have_run: bool,
     /// The last refusal, whose advice is the freshest.
     #[serde(skip)]
     pub last_refusal: Option<Refusal>,
-    /// The last attempt that ended with words, and not in silence: its reason and what was said.
+    /// The reason and the error text of the last attempt that had such a text. A time-out, for example, has none.
     #[serde(skip)]
     pub last_heard: Option<(&'static str, String)>,
 }
@@ -54,6 +57,7 @@ impl Attempts {
         self.tried.iter().map(|tried| tried.times).sum()
     }
 
+    /// Records an attempt at `owner` that ended with `outcome`.
     pub(crate) fn note(&mut self, owner: Option<&Owner>, outcome: &Outcome) {
         self.may_have_run = outcome.may_have_run() || (self.may_have_run && !outcome.settles());
         if let Outcome::Refused(refusal) = outcome {
@@ -62,33 +66,38 @@ impl Attempts {
         if let Some(words) = outcome.words() {
             self.last_heard = Some((outcome.reason(), words.chars().take(HEARD_MOST).collect()));
         }
+
         let tried = self.entry(owner);
         tried.times = tried.times.saturating_add(1);
         let times = tried.answers.entry(outcome.reason()).or_default();
         *times = times.saturating_add(1);
     }
 
-    /// What was heard last, to be put into a sentence: the list of reasons alone does not say what is wrong.
+    /// The last error text, as a clause for a message. The list of reasons alone does not say what is wrong.
     fn quoted(&self) -> String {
         let quoted = self.last_heard.as_ref();
         quoted.map(|(reason, words)| format!(" (last heard: {reason}, {words})")).unwrap_or_default()
     }
 
-    const fn earlier(&self) -> &'static str {
+    /// The clause that a refusal's message gets if the call may have run.
+    const fn earlier_attempt_clause(&self) -> &'static str {
         if self.may_have_run { "; an earlier attempt may have run the call" } else { "" }
     }
 
-    const fn doubt(&self) -> &'static str {
+    /// The clause that a deadline's message gets if the call may have run.
+    const fn may_have_run_clause(&self) -> &'static str {
         if self.may_have_run { ", and it may have run" } else { "" }
     }
 
+    /// Finds or adds the entry of `owner`. Attempts without an owner share one entry with the owners beyond the limit.
     fn entry(&mut self, owner: Option<&Owner>) -> &mut Tried {
         let listed = owner.filter(|owner| {
             self.tried.len() < MAX_OWNERS_LISTED
                 || self.tried.iter().any(|tried| tried.address.as_ref() == Some(&owner.address))
         });
-        let (executor, address) =
-            (listed.map(|owner| owner.name.to_string()), listed.map(|owner| owner.address.clone()));
+        let executor = listed.map(|owner| owner.name.to_string());
+        let address = listed.map(|owner| owner.address.clone());
+
         let known = self.tried.iter().position(|tried| tried.executor == executor && tried.address == address);
         let at = known.unwrap_or_else(|| {
             self.tried.push(Tried { executor, address, times: 0, answers: BTreeMap::new() });
@@ -103,6 +112,7 @@ impl fmt::Display for Attempts {
         if self.tried.is_empty() {
             return f.write_str("nobody was asked");
         }
+
         for (at, tried) in self.tried.iter().enumerate() {
             let separator = if at == 0 { "" } else { "; " };
             match (&tried.executor, &tried.address) {
@@ -123,7 +133,7 @@ impl fmt::Display for Attempts {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum RouterError {
     /// The call was refused for good: repeating it would change nothing.
-    #[error("{refusal}{}", attempts.earlier())]
+    #[error("{refusal}{}", attempts.earlier_attempt_clause())]
     Refused {
         /// By whom and why.
         refusal: Refusal,
@@ -131,7 +141,12 @@ pub enum RouterError {
         attempts: Attempts,
     },
     /// The caller's deadline passed, or a tunnel broke during the call. [`RouterError::reason`] tells which.
-    #[error("no answer from {agent} within {}{}{}: {attempts}", in_whole_millis(*within), attempts.doubt(), attempts.quoted())]
+    #[error(
+        "no answer from {agent} within {}{}{}: {attempts}",
+        in_whole_millis(*within),
+        attempts.may_have_run_clause(),
+        attempts.quoted()
+    )]
     DeadlineExceeded {
         /// Who was called.
         agent: AgentId,
@@ -177,13 +192,12 @@ impl RouterError {
 
     /// Whether the caller is told `QUOTA_EXHAUSTED`.
     pub(super) fn is_quota_exhausted(&self) -> bool {
-        let refusal = match self {
-            Self::Refused { refusal, .. } => Some(refusal),
+        match self {
+            Self::Refused { refusal, .. } => matches!(refusal, Refusal::QuotaExhausted(_)),
             Self::DeadlineExceeded { attempts, .. } => {
-                attempts.last_refusal.as_ref().filter(|_| !attempts.may_have_run)
+                !attempts.may_have_run && matches!(attempts.last_refusal, Some(Refusal::QuotaExhausted(_)))
             }
-        };
-        matches!(refusal, Some(Refusal::QuotaExhausted(_)))
+        }
     }
 
     /// What was tried.
@@ -195,7 +209,8 @@ impl RouterError {
     }
 }
 
-/// What a gateway's caller hears when the next hop refuses the gateway's own credentials. The caller's are in order.
+/// The error for a caller when the next hop refuses the gateway's own credentials. It is not `BadCredential`, because
+/// the caller's credentials are in order.
 pub(crate) fn gateway_refused() -> CallError {
     CallError::Unreachable(
         "the next hop refuses this gateway: check its cluster.join_token_file and tls.cert_file. To reach an executor \
@@ -210,14 +225,16 @@ pub(super) fn for_caller(error: RouterError) -> CallError {
     if matches!(error, CallError::Refused(Refusal::BadCredential(_))) { gateway_refused() } else { error }
 }
 
-/// For services that speak [`CallError`]: what may have run is unknown, however the last attempt ended. A deadline under which nothing can have run becomes the last refusal, or says that
-/// the owner is unreachable or that there is none.
+/// A call that may have run becomes `Unknown`, however its last attempt ended. A call that ran out of time and has
+/// surely not run becomes its last refusal. Without a refusal, the error says that the owner is unreachable, or that
+/// the shard has none.
 impl From<RouterError> for CallError {
     fn from(error: RouterError) -> Self {
         let text = error.to_string();
         if error.attempts().may_have_run {
             return Self::Unknown(text);
         }
+
         match error {
             RouterError::Refused { refusal, .. } => Self::Refused(refusal),
             RouterError::DeadlineExceeded { attempts: Attempts { last_refusal: Some(refusal), .. }, .. } => {

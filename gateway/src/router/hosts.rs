@@ -1,4 +1,7 @@
-//! What a gateway knows of each host besides its shards: whether it has failed, and whether it answers probes.
+//! What a gateway knows about each executor besides its shards: whether it has failed, and how it answers probes.
+//!
+//! A *host* is an executor, seen as the target of requests. It has *failed* when the leader reports that it crashed or
+//! that its lease lapsed. The requests that wait for it then end at once.
 
 use crate::reachability::FailedCalls;
 use http::HeaderValue;
@@ -10,35 +13,45 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, PoisonError, RwLock};
 use tokio::sync::{Notify, SetOnce};
 
+/// The record of one executor id, which requests and probes share.
 pub(crate) struct Host {
-    /// Its id, as `Leasehold-Member` has it.
+    /// The executor's id, as a value for the header `Leasehold-Member`.
     pub(crate) member: HeaderValue,
-    /// Whether it has answered a probe with its id, here or at another gateway.
+    /// Whether the host has answered a probe with its id, here or at another gateway.
     pub(crate) identifies: AtomicBool,
-    /// Set once the leader was asked about that.
+    /// Set once the leader was asked whether the host has given its id to any gateway, or the wait for that ran out.
     pub(crate) vetted: SetOnce<()>,
     /// Whether a request has waited for `vetted`.
     pub(crate) is_awaited: AtomicBool,
     pub(crate) calls: FailedCalls,
-    /// Whether something in front of its middleware answers the probes.
+    /// Whether something in front of the host's Leasehold middleware answers the probes.
     pub(crate) hides_probes: AtomicBool,
-    /// The revision of its last failure.
+    /// The revision at which the host last failed, or 0.
     failed_at: AtomicU64,
+    /// Notified at each failure.
     failing: Notify,
 }
 
 impl Host {
     pub(crate) fn new(id: ExecutorId) -> Self {
         let member = id.to_string().try_into().expect("an id is ASCII");
-        let (identifies, vetted, is_awaited, calls, hides_probes, failed_at, failing) = Default::default();
-        Self { member, identifies, vetted, is_awaited, calls, hides_probes, failed_at, failing }
+        Self {
+            member,
+            identifies: AtomicBool::new(false),
+            vetted: SetOnce::new(),
+            is_awaited: AtomicBool::new(false),
+            calls: FailedCalls::default(),
+            hides_probes: AtomicBool::new(false),
+            failed_at: AtomicU64::new(0),
+            failing: Notify::new(),
+        }
     }
 
     pub(crate) fn has_failed_since(&self, revision: Revision) -> bool {
         self.failed_at.load(Ordering::Acquire) > revision.0
     }
 
-    /// Resolves when it has lapsed or crashed after the table of `revision` was made.
+    /// Resolves once the host has lapsed or crashed after the table of `revision` was made.
     pub(crate) async fn failed_since(&self, revision: Revision) {
         loop {
             let failing = self.failing.notified();
@@ -54,6 +67,7 @@ impl Host {
 pub(super) struct Hosts(RwLock<BTreeMap<ExecutorId, Arc<Host>>>);
 
 impl Hosts {
+    /// The record of `id`, which is created on first use.
     pub(super) fn get(&self, id: ExecutorId) -> Arc<Host> {
         if let Some(host) = self.0.read().unwrap_or_else(PoisonError::into_inner).get(&id) {
             return Arc::clone(host);
@@ -62,22 +76,27 @@ impl Hosts {
         Arc::clone(self.0.write().unwrap_or_else(PoisonError::into_inner).entry(id).or_insert(host))
     }
 
+    /// Records a failure that the leader has reported, and wakes the requests that wait for that host.
     pub(super) fn note(&self, failure: Failure) {
         let host = self.get(failure.executor);
         host.failed_at.fetch_max(failure.revision.0, Ordering::AcqRel);
         host.failing.notify_waiters();
     }
 
-    /// Takes in a table that replaces `before`. Hosts that have left are forgotten once nothing uses them.
+    /// Updates the records when `table` replaces `before`. Once the records are more than twice as many as the owners,
+    /// it forgets the hosts that have left and that nothing uses.
     pub(super) fn follow(&self, before: &RoutingTable, table: &RoutingTable) {
         let mut hosts = self.0.write().unwrap_or_else(PoisonError::into_inner);
         if hosts.len() > 2 * table.owners.len() {
             let present = BTreeSet::from_iter(table.owners.iter().map(|owner| owner.executor));
             hosts.retain(|id, host| present.contains(id) || Arc::strong_count(host) > 1);
         }
-        // A store that was restored counts its revisions again.
+
+        // A restored store reuses revision numbers, so the recorded failures would look newer than its tables.
         if table.revision < before.revision {
-            hosts.values().for_each(|host| host.failed_at.store(0, Ordering::Release));
+            for host in hosts.values() {
+                host.failed_at.store(0, Ordering::Release);
+            }
         }
     }
 }

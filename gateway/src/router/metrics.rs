@@ -1,4 +1,4 @@
-//! What a router counts.
+//! The router's metrics: calls and their attempts, and the refreshes and watches of the routing table.
 
 use super::policy::Outcome;
 use prometheus_client::encoding::EncodeLabelSet;
@@ -30,6 +30,7 @@ pub struct RouterMetrics {
     refreshes: Family<Ended, Counter>,
     watches: Family<Ended, Counter>,
     revision: Gauge,
+    /// The same counts as `retries`, in a form that [`Self::retries`] can list.
     by_reason: Mutex<BTreeMap<&'static str, u64>>,
 }
 
@@ -68,7 +69,7 @@ impl RouterMetrics {
         self.attempts.get()
     }
 
-    /// How many attempts were repeated, by the reason of the first one's failure.
+    /// How many attempts were repeated, by the reason for which they failed.
     #[must_use]
     pub fn retries(&self) -> BTreeMap<&'static str, u64> {
         self.by_reason.lock().unwrap_or_else(PoisonError::into_inner).clone()

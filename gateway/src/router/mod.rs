@@ -1,4 +1,4 @@
-//! The router: from an agent to the executor that owns its shard, riding out moves within the caller's deadline.
+//! Sends each call to the executor that owns its agent's shard, and repeats the call while that shard moves.
 //!
 //! ```text
 //! call ─▶ table: agent ─▶ shard ─▶ owner ─▶ attempt ─▶ answer
@@ -6,9 +6,12 @@
 //!           └── refreshed ◀── policy::decide ◀─┘ (with the same idempotency key)
 //! ```
 //!
-//! The table is advisory, the executor decides admission; so a stale table costs time and never correctness. Every call carries
-//! an idempotency key (the caller's, or one made here), which is what makes it safe to repeat a call that may have run.
-//! A call through a tunnel is different: it gets all the time that is left, and is not sent again if the tunnel breaks.
+//! The routing table is only advice: the executor decides what it admits. So a stale table costs time and never
+//! correctness. Every call carries an idempotency key, the caller's or one made here, which makes it safe to repeat a
+//! call that may have run.
+//!
+//! An attempt through a tunnel is different: it gets all the time that is left, and is not repeated if the tunnel
+//! breaks.
 
 mod call;
 mod connections;
@@ -55,10 +58,10 @@ use tokio::time::Instant;
 /// The router's bounds. All have defaults that suit every lease profile.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RouterSettings {
-    /// The only cluster whose executors are called; `None`: that of the first table that is heard.
+    /// The only cluster whose executors are called. With `None`, it is the cluster of the first table that arrives.
     pub cluster: Option<ClusterName>,
-    /// The most one attempt may take (2 s), and never more than a third of the time left; doubled each time that one owner
-    /// times out in a row, so that slow methods come to their end.
+    /// The longest that one attempt may take (2 s), and at first no more than a third of the time left. The limit
+    /// doubles with each time-out in a row at the same owner, so that slow methods can finish.
     pub attempt_timeout: Duration,
     /// The first back-off between attempts (10 ms). It doubles each time.
     pub back_off_first: Duration,
@@ -66,27 +69,27 @@ pub struct RouterSettings {
     pub back_off_most: Duration,
     /// How long one manager may take to answer a refresh (2 s); several are asked in turn.
     pub refresh_timeout: Duration,
-    /// The least time between two refreshes (10 ms), whatever the number of waiting calls. While they bring nothing new it doubles, up
-    /// to `back_off_most`.
+    /// The least time between two refreshes (10 ms), however many calls wait. While refreshes bring nothing new, this
+    /// time doubles, up to `back_off_most`.
     pub refresh_pace: Duration,
     /// The first back-off before a watch is begun again (100 ms). It doubles each time.
     pub watch_first: Duration,
     /// The longest back-off before a watch is begun again (5 s).
     pub watch_most: Duration,
-    /// How long the table in use is kept against an older one of another manager process (5 s): longer than a leader that was
-    /// replaced may believe that it leads.
+    /// How long the router keeps its table when another manager process sends an older one (5 s). That is longer than a
+    /// replaced leader may believe that it still leads.
     pub doubt: Duration,
     /// The most calls under way (4,096); further ones are refused as `OVERLOADED`.
     pub calls_most: usize,
-    /// How many of them may be waiting for an owner that does not answer (3,072): one that died must not keep out the calls of other
-    /// shards. Calls beyond it that have surely not run are refused as `OVERLOADED` too.
+    /// How many calls may be waiting for an owner that does not answer (3,072), so that a dead owner cannot keep out
+    /// the calls of other shards. Further calls that have surely not run are refused as `OVERLOADED` too.
     pub waiting_most: usize,
     /// The most executors to which connections are kept (1,024).
     pub connections_most: usize,
 }
 
 impl RouterSettings {
-    /// With bounds for so many calls under way, of which three quarters may be waiting.
+    /// The default settings with a limit of `calls_most` calls under way, of which three quarters may be waiting.
     #[must_use]
     pub fn with_calls(calls_most: usize) -> Self {
         Self { calls_most, waiting_most: calls_most - calls_most / 4, ..Self::default() }
@@ -124,7 +127,8 @@ struct Shared {
     _tasks: table::Tasks,
 }
 
-/// Routes calls to the owners of their agents' shards. Clones share everything; the last one ends the background tasks.
+/// Routes calls to the owners of their agents' shards. Clones share everything. Dropping the last one ends the
+/// background tasks.
 #[derive(Clone)]
 pub struct Router(Arc<Shared>);
 
@@ -150,13 +154,13 @@ impl Router {
         Self(Arc::new(Shared { settings, tables, connections, metrics, retrier, _tasks: tasks }))
     }
 
-    /// Where calls of `agent` go by the table in use; `None` while no table was ever heard.
+    /// Where the table in use sends the calls of `agent`. `None` until the first table arrives.
     #[must_use]
     pub fn route(&self, agent: &AgentId) -> Option<Located> {
         self.0.tables.locate(agent)
     }
 
-    /// The table in use, now and after each change; `None` until the first is heard.
+    /// The table in use, now and after each change. It is `None` until the first table arrives.
     #[must_use]
     pub fn subscribe(&self) -> watch::Receiver<Option<Arc<RoutingTable>>> {
         self.0.tables.subscribe()
@@ -188,7 +192,7 @@ impl Router {
         self.0.tables.lacks_leader()
     }
 
-    /// Whether no leader has sent a table yet, and a stale one is in use.
+    /// Whether the table in use is a stale one, which a manager gave out before any leader had answered.
     pub(crate) fn has_stale_table(&self) -> bool {
         self.0.tables.is_stale()
     }
@@ -224,7 +228,7 @@ impl Router {
         refusal.expect("the sender lives as long as the router")
     }
 
-    /// Resolves, with the cause, when a refused certificate keeps it from getting its first routing table.
+    /// Resolves, with the cause, when a refused certificate keeps the router from getting its first routing table.
     pub async fn certificate_refused(&self) -> CallError {
         let mut refused = self.0.tables.certificate_refused.subscribe();
         let error = refused.wait_for(|error| error.is_some() && self.routing().is_none()).await;
@@ -237,12 +241,12 @@ impl Router {
         &self.0.metrics
     }
 
-    /// Runs `invocation` on its agent, wherever that lives and however often the shard moves meanwhile, within `within` (at most
-    /// [`WITHIN_MOST`]). It is run at most once: a call without an idempotency key is given one.
+    /// Runs `invocation` on its agent, however often the shard moves meanwhile. `within` is the time limit, at most
+    /// [`WITHIN_MOST`]. The invocation runs at most once: if it has no idempotency key, it is given one.
     ///
     /// # Errors
-    /// [`RouterError::Refused`] as soon as an executor refuses for good, [`RouterError::DeadlineExceeded`] when the time is up;
-    /// both say who was tried, how often, and what each answered.
+    /// [`RouterError::Refused`] as soon as an executor refuses for good, and [`RouterError::DeadlineExceeded`] when the
+    /// time is up. Both say who was tried, how often, and what each answered.
     pub async fn call(&self, invocation: Invocation, within: Duration) -> Result<InvocationAnswer, RouterError> {
         self.call_in_doubt(invocation, within, &MayHaveRun::default()).await
     }
@@ -260,8 +264,8 @@ impl Router {
         send(self, Request::invoke(invocation), within, doubt).await
     }
 
-    /// Deletes `agent`, wherever it lives. What is not there is as good as deleted, so the deletion may be repeated, here and by the
-    /// caller; but one that is repeated after somebody has called the agent again deletes what was begun since.
+    /// Deletes `agent`, wherever it lives. Deleting an agent that does not exist succeeds, so the router and the caller
+    /// may repeat a deletion. But if somebody has called the agent in between, the repeat deletes its new state too.
     ///
     /// # Errors
     /// As [`Router::call`].
@@ -270,7 +274,7 @@ impl Router {
     }
 }
 
-/// Routes a request of either kind.
+/// Routes an invocation or a deletion, and counts it in the router's metrics.
 ///
 /// # Errors
 /// As [`Router::call`].
@@ -286,7 +290,7 @@ pub async fn send(
     ended
 }
 
-/// Counts a call when it is dropped: also one whose caller has gone.
+/// Records a call in the metrics on drop, so that a call whose caller has gone is counted too.
 struct Counted<'a> {
     metrics: &'a RouterMetrics,
     began: Instant,
@@ -299,6 +303,7 @@ impl Drop for Counted<'_> {
     }
 }
 
+/// The `outcome` label of a finished call in the metrics.
 fn ended_as(ended: &Result<InvocationAnswer, RouterError>) -> &'static str {
     match ended {
         Ok(answer) if answer.replayed => "replayed",
@@ -312,7 +317,7 @@ fn ended_as(ended: &Result<InvocationAnswer, RouterError>) -> &'static str {
     }
 }
 
-/// A router stands in for all executors: that is what a gateway serves.
+/// The router offers the interface of a single executor. A gateway serves that interface to its callers.
 #[async_trait]
 impl Invoker for Router {
     async fn invoke(&self, invocation: Invocation, within: Duration) -> Result<InvocationAnswer, CallError> {

@@ -1,4 +1,7 @@
-//! What to do after an attempt: a table, and the arithmetic of waiting. Pure; the randomness comes in as an argument.
+//! Decides what follows a failed attempt, and computes how long attempts and pauses may take.
+//!
+//! Nothing here does I/O or reads a clock, and random numbers come in as arguments. A *hint* is the owner that a
+//! `WRONG_OWNER` refusal names.
 
 use leasehold_model::ExecutorId;
 use leasehold_model::backoff::{doubled, jittered};
@@ -6,14 +9,16 @@ use leasehold_model::error::{CallError, Refusal};
 use leasehold_model::refusal::{Class, OUTCOME_UNKNOWN, UNREACHABLE};
 use std::time::Duration;
 
-/// How many hints in a row one call follows before it trusts the table again: two executors that each believe the other
-/// to be the owner must not keep a call spinning.
+/// How many hints in a row one call follows before it trusts the table again. Two executors that each name the other as
+/// the owner must not keep a call spinning.
 pub const MAX_HINTS: u32 = 3;
 
-/// The least remaining time in which an unavailable application is asked again. The attempt gets a sixth of it or more.
+/// An unavailable application is asked again only if at least this much time is left. That attempt then gets a sixth of
+/// this time or more.
 const APP_RETRY_LEAST: Duration = Duration::from_millis(600);
 
-/// The least remaining time in which a call goes on waiting for a quota. An executor answers 100 ms before the deadline.
+/// A call goes on waiting for a quota only if more than this time is left. An executor ends such a wait 100 ms before
+/// the deadline.
 pub(super) const QUOTA_WAIT_LEAST: Duration = Duration::from_millis(100);
 
 /// How an attempt ended without an answer.
@@ -31,7 +36,7 @@ pub enum Outcome {
     Moved,
     /// The table knows no owner that may admit work.
     NoOwner,
-    /// No table was ever heard.
+    /// No routing table has arrived yet.
     NoTable,
 }
 
@@ -60,7 +65,7 @@ impl Outcome {
         }
     }
 
-    /// What was said, where anybody said anything.
+    /// The text of the refusal or the error, if the outcome has one.
     #[must_use]
     pub fn words(&self) -> Option<String> {
         match self {
@@ -84,8 +89,8 @@ impl Outcome {
         matches!(self, Self::Refused(Refusal::QuotaExhausted(exhausted)) if exhausted.waited)
     }
 
-    /// Whether this outcome says that no earlier attempt under the same idempotency key has run, or ever will: an agent looks its keys up
-    /// before it decides.
+    /// Whether this outcome proves that no earlier attempt under the same idempotency key has run, or ever will. An
+    /// agent's own rejection proves that, because the agent looks the key up before it decides.
     #[must_use]
     pub const fn settles(&self) -> bool {
         matches!(self, Self::Refused(Refusal::InvocationRejected { .. }))
@@ -97,7 +102,7 @@ impl Outcome {
 pub struct Facts {
     /// Whether the call carries an idempotency key.
     pub keyed: bool,
-    /// Which executor life was asked, if any.
+    /// The executor that was asked, if any.
     pub asked: Option<ExecutorId>,
     /// Hints followed in a row up to now.
     pub hints: u32,
@@ -108,13 +113,13 @@ pub struct Facts {
 pub enum Next {
     /// Ask the owner that the refusal named, at once.
     FollowHint,
-    /// Ask whom the table names, after the back-off and no sooner than this; at once when the table changes.
+    /// Ask the table's owner after the back-off, and no sooner than after this time. A new owner ends the wait early.
     Wait(Duration),
     /// The outcome is final.
     GiveUp,
 }
 
-/// A decision.
+/// What [`decide`] has decided.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Step {
     /// Whether the table is to be refreshed (without waiting for it).
@@ -139,9 +144,10 @@ fn after_refusal(refusal: &Refusal, facts: Facts) -> Step {
     if let Refusal::QuotaExhausted(exhausted) = refusal {
         return Step { refresh: false, next: if exhausted.waited { Next::Wait(Duration::ZERO) } else { Next::GiveUp } };
     }
+
     let wait = Next::Wait(refusal.retry_after().unwrap_or(Duration::ZERO));
     match (refusal, refusal.class()) {
-        // A table that is not watched would never show that it is unparked.
+        // Refresh anyway: without a watch, the table would never show that the shard was unparked.
         (Refusal::ShardParked { .. }, _) => Step { refresh: true, next: Next::GiveUp },
         (_, Class::Rejected | Class::Fatal) => Step { refresh: false, next: Next::GiveUp },
         (Refusal::WrongOwner { owner: Some(owner), .. }, Class::Retry)
@@ -149,7 +155,7 @@ fn after_refusal(refusal: &Refusal, facts: Facts) -> Step {
         {
             Step { refresh: true, next: Next::FollowHint }
         }
-        // The owner is right, it just cannot now: another table would say the same.
+        // This is the right owner, but it cannot serve the call now. A fresh table would name it again.
         (
             Refusal::Overloaded { .. } | Refusal::StoreUnavailable { .. } | Refusal::AppUnavailable { .. },
             Class::Retry,
@@ -158,22 +164,25 @@ fn after_refusal(refusal: &Refusal, facts: Facts) -> Step {
     }
 }
 
-/// Whether `outcome` is the last word although `remaining` is left. An attempt too short to ask an application would time out,
-/// and turn a sure refusal into an unknown outcome. So would a late place in a full tunnel.
+/// Whether `remaining` is too short for another attempt after `outcome`.
+///
+/// An attempt with too little time to ask an application would time out, and turn a sure refusal into an unknown
+/// outcome. So would an attempt that gets its place in a full tunnel just before the deadline.
 pub(super) fn is_too_late(outcome: &Outcome, remaining: Duration, tunnelled: bool) -> bool {
-    let full = tunnelled && matches!(outcome, Outcome::Refused(Refusal::Overloaded { .. }));
-    (full || matches!(outcome, Outcome::Refused(Refusal::AppUnavailable { .. }))) && remaining < APP_RETRY_LEAST
+    let is_tunnel_full = tunnelled && matches!(outcome, Outcome::Refused(Refusal::Overloaded { .. }));
+    let is_app_unavailable = matches!(outcome, Outcome::Refused(Refusal::AppUnavailable { .. }));
+    (is_tunnel_full || is_app_unavailable) && remaining < APP_RETRY_LEAST
 }
 
-/// The back-off before try number `tries` (from 0): doubles from `first` up to `most`, and of that a share between a half and
-/// the whole, by `draw` (any number; its uniform distribution is what spreads the callers).
+/// The back-off before retry number `tries`, counted from 0. It doubles from `first` up to `most`. `draw`, a uniformly
+/// random number, then scales it to between a half and the whole, so that callers spread out.
 #[must_use]
 pub fn back_off(tries: u32, first: Duration, most: Duration, draw: u32) -> Duration {
     jittered(doubled(first, tries, most), f64::from(draw) / f64::from(u32::MAX))
 }
 
-/// How long a call with `remaining` time pauses that would like to pause for `wish`. `None`: there is no time left for another
-/// try after any pause worth the name (`least`).
+/// Shortens the pause `wish` to half of the `remaining` time, if it is longer than that. Returns `None` if the
+/// shortened pause would be less than `least`: there is then no time for another attempt.
 #[must_use]
 pub fn pause(wish: Duration, remaining: Duration, least: Duration) -> Option<Duration> {
     if wish < remaining / 2 {
@@ -185,8 +194,10 @@ pub fn pause(wish: Duration, remaining: Duration, least: Duration) -> Option<Dur
     }
 }
 
-/// How long one attempt may take. `timeouts` counts attempts in a row that timed out at this owner: a frozen executor costs a
-/// third of the remaining time at most, but a slow method of a healthy one gets twice the time at each try.
+/// How long one attempt may take. `timeouts` is the number of attempts in a row that timed out at this owner.
+///
+/// The first attempt gets `most`, but at most a third of the remaining time, so that a frozen executor costs little.
+/// Each time-out doubles `most` and raises the share to a half and then the whole, so that a slow method can finish.
 #[must_use]
 pub fn attempt_bound(remaining: Duration, most: Duration, timeouts: u32) -> Duration {
     let share = remaining / 3_u32.saturating_sub(timeouts).max(1);

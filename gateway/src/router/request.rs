@@ -1,4 +1,4 @@
-//! What is routed: all kinds go the same way and are repeated alike.
+//! The requests that the router carries. Invocations and deletions are routed and repeated in the same way.
 
 use leasehold_model::agents::DeletionAnswer;
 use leasehold_model::error::CallError;
@@ -10,22 +10,23 @@ use std::time::Duration;
 /// Something asked of an agent that may safely be asked twice.
 #[derive(Debug, Clone)]
 pub enum Request {
-    /// To run a method. Carries an idempotency key.
+    /// Runs a method. The invocation carries an idempotency key.
     Invoke(Invocation),
-    /// The same at this executor, whichever shards it holds. Once it has left the cluster, at the agent's owner.
+    /// Runs a method at this executor, whichever shards it holds. Once the executor has left the cluster, the request
+    /// goes to the agent's owner.
     InvokeAt(ExecutorId, Invocation),
-    /// To be deleted: what is not there is as good as deleted.
+    /// Deletes the agent. That also succeeds if the agent does not exist.
     Delete(AgentId),
 }
 
 impl Request {
-    /// Gives the invocation a key if it has none: without one a repetition would not be safe.
+    /// Makes a request of `invocation`. Gives it an idempotency key if it has none, so that it is safe to repeat.
     pub fn invoke(mut invocation: Invocation) -> Self {
         invocation.idempotency_key.get_or_insert_with(fresh_key);
         Self::Invoke(invocation)
     }
 
-    /// Whom it is for.
+    /// The agent that the request is for.
     pub const fn agent(&self) -> &AgentId {
         match self {
             Self::Invoke(invocation) | Self::InvokeAt(_, invocation) => &invocation.agent,
@@ -33,7 +34,7 @@ impl Request {
         }
     }
 
-    /// Asks `api`. A deletion's answer has no payload.
+    /// Sends the request to `api`. A deletion is answered like an invocation, with an empty payload.
     pub async fn send(self, api: &dyn Invoker, within: Duration) -> Result<InvocationAnswer, CallError> {
         match self {
             Self::Invoke(invocation) | Self::InvokeAt(_, invocation) => api.invoke(invocation, within).await,
@@ -49,7 +50,7 @@ pub(crate) fn fresh_key() -> String {
     uuid::Builder::from_random_bytes(rand::random()).into_uuid().to_string()
 }
 
-/// The answer to a deletion, as [`Request::send`] gave it.
+/// Converts what [`Request::send`] returned for a deletion back into a [`DeletionAnswer`].
 pub fn deleted(answer: InvocationAnswer) -> DeletionAnswer {
     let InvocationAnswer { shard, epoch, executor, .. } = answer;
     DeletionAnswer { shard, epoch, executor }

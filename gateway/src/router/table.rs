@@ -1,10 +1,13 @@
-//! The router's copy of the routing table, and the tasks that keep it fresh.
+//! The router's copy of the routing table, and the three tasks that keep it fresh.
 //!
-//! The *refresher* asks for the table when somebody wants it: one request at a time however many calls ask, and no more often
-//! than its pace allows. The *follower* watches for changes and comes back with back-off when the watch ends. Both hand what
-//! they hear to [`Tables::accept`]. While no manager answers the last table stays: it is advisory anyway.
+//! - The *watcher* receives changes from the leader, and opens a new watch with back-off when one ends.
+//! - The *refresher* asks for the table when a call wants a fresh one. It makes one request at a time however many
+//!   calls ask, and pauses between requests.
+//! - Until a leader has answered, a third task asks all managers for the last table that they know. Such a table is
+//!   called *stale*.
 //!
-//! Until a leader has answered, a third task asks all managers for the last table that they know.
+//! The first two hand each table to [`Tables::accept`]. While no manager answers, the last table stays in use. That is
+//! safe, because the table is only advice.
 
 use super::RouterSettings;
 use super::hosts::Hosts;
@@ -29,11 +32,11 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, sleep_until};
 use tracing::{debug, info, warn};
 
-/// The least time between two warnings of another cluster's manager.
+/// The least time between two warnings that a manager of another cluster has answered.
 const WARN_EVERY: Duration = Duration::from_secs(10);
 
-/// How long managers must refuse the credentials of a router that has a table before that is final. It outlasts a
-/// failover during which another cluster's manager answers at one of our addresses.
+/// A router that has a table gives up only after the managers have refused its credentials for this long. That outlasts
+/// a failover during which another cluster's manager answers at one of our addresses.
 const REFUSAL_PATIENCE: Duration = Duration::from_secs(30);
 
 /// Where an agent's calls go, by one table.
@@ -54,17 +57,18 @@ impl Located {
         Some(Self { shard, owner: table.owner(shard).map(|(owner, epoch)| (owner.clone(), epoch)) })
     }
 
-    /// The owner's life and epoch: what changes when the shard changes hands.
-    pub(super) fn hold(&self) -> Option<Hold> {
+    /// The shard's owner and epoch, if it has an owner.
+    pub(super) fn ownership(&self) -> Option<Ownership> {
         self.owner.as_ref().map(|(owner, epoch)| (owner.executor, *epoch))
     }
 }
 
-pub(super) type Hold = (ExecutorId, ShardEpoch);
+/// An owner's id and its epoch. The pair changes whenever the shard changes hands.
+pub(super) type Ownership = (ExecutorId, ShardEpoch);
 
-/// The table in use; the tasks behind it end with it.
+/// The table in use, and the state that the router shares with the three tasks.
 pub(super) struct Tables {
-    /// One for all tasks: who leads is learned once.
+    /// All tasks use this one client, so that they find the leader only once.
     pub(super) managers: Managers,
     table: watch::Sender<Option<Arc<RoutingTable>>>,
     /// The same table with its members, and when a manager last sent it. It changes before `table` does.
@@ -74,24 +78,26 @@ pub(super) struct Tables {
     /// Why there is no first table, if a certificate is the cause.
     pub(super) certificate_refused: watch::Sender<Option<CallError>>,
     pub(super) hosts: Hosts,
+    /// Wakes the refresher.
     wanted: Notify,
-    /// Told each time that `routing` is set.
+    /// Notified each time that [`Self::accept`] sets `routing`.
     pub(super) received: Notify,
     metrics: Arc<RouterMetrics>,
-    /// Whose tables are used, if that was said.
+    /// The cluster whose tables are used, if one is configured.
     cluster: Option<ClusterName>,
+    /// How long older tables must keep arriving before one replaces the table in use.
     doubt: Duration,
-    /// Since when only older tables were heard.
-    doubted: Mutex<Option<Instant>>,
-    /// Whether no manager answered lately.
-    away: AtomicBool,
+    /// Since when only older tables have arrived.
+    only_older_since: Mutex<Option<Instant>>,
+    /// Set when a refresh fails, and cleared when a leader's table arrives.
+    lacks_leader: AtomicBool,
     /// Whether the table in use came from a manager that need not lead. It changes under the lock of `table`.
     stale: AtomicBool,
-    /// Told each time that a watch could not be opened.
+    /// Notified each time that a watch could not be opened.
     watch_failed: Notify,
     /// Whether a watch is open.
     watched: AtomicBool,
-    /// When another cluster's table was last warned of.
+    /// When the last warning about another cluster's table was logged.
     warned: Mutex<Option<Instant>>,
 }
 
@@ -105,7 +111,7 @@ impl Tables {
     }
 
     pub(super) fn lacks_leader(&self) -> bool {
-        self.away.load(Ordering::Relaxed)
+        self.lacks_leader.load(Ordering::Relaxed)
     }
 
     pub(super) fn is_stale(&self) -> bool {
@@ -118,10 +124,17 @@ impl Tables {
         routing.as_ref().is_some_and(|(routing, _)| routing.members.tunnels.contains_key(&executor))
     }
 
-    /// Without a manager the table cannot show that a tunnel moved. This then gives `named` and each other gateway in turn.
+    /// The gateway at which retry number `turn` looks for a tunnel that the table has at `named`.
+    ///
+    /// Without a manager, the table cannot show that a tunnel has moved, so the retries cycle through `named` and all
+    /// other gateways. Returns `None` while the table is kept up to date.
     pub(super) fn gateway_to_try(&self, named: &Address, turn: u32) -> Option<Address> {
-        let stale = self.lacks_leader() || !self.watched.load(Ordering::Relaxed);
-        let (routing, _) = self.routing().filter(|_| stale)?;
+        let is_up_to_date = !self.lacks_leader() && self.watched.load(Ordering::Relaxed);
+        if is_up_to_date {
+            return None;
+        }
+
+        let (routing, _) = self.routing()?;
         let others = routing.members.gateways.iter().map(|(_, it)| &it.address).filter(|other| *other != named);
         std::iter::once(named).chain(others).cycle().nth(turn as usize).cloned()
     }
@@ -137,8 +150,8 @@ impl Tables {
 
     /// Why no call can be routed yet.
     pub(super) fn not_ready(&self) -> Option<&'static str> {
-        let strangers = self.warned.lock().unwrap_or_else(PoisonError::into_inner).is_some();
-        match (self.table.borrow().is_some(), strangers) {
+        let saw_other_cluster = self.warned.lock().unwrap_or_else(PoisonError::into_inner).is_some();
+        match (self.table.borrow().is_some(), saw_other_cluster) {
             (true, _) => None,
             (false, false) => Some("no manager has answered with a routing table yet"),
             (false, true) => {
@@ -152,56 +165,63 @@ impl Tables {
         self.wanted.notify_one();
     }
 
-    /// Waits until the table names an owner of `agent` that `accepts` likes.
-    pub(super) async fn owner(&self, agent: &AgentId, accepts: impl Fn(Hold) -> bool) {
+    /// Waits until the table names an owner of `agent` for which `accepts` returns true.
+    pub(super) async fn wait_for_owner(&self, agent: &AgentId, accepts: impl Fn(Ownership) -> bool) {
         let mut table = self.subscribe();
         let named = table.wait_for(|table| {
             let located = table.as_ref().and_then(|table| Located::within(table, agent));
-            located.and_then(|located| located.hold()).is_some_and(&accepts)
+            located.and_then(|located| located.ownership()).is_some_and(&accepts)
         });
         if named.await.is_err() {
-            // The sender lives in `self`, so this cannot be; waiting for ever is what "no such owner" means.
+            // This cannot happen, because `self` owns the sender. Returning would claim that an owner was found.
             std::future::pending::<()>().await;
         }
     }
 
-    /// Takes a table that was heard. An older one of another manager process is used once nothing else was heard for the time of
-    /// doubt: so two managers that both answer cannot make the table flap, and a restored store is not held against anybody for long.
+    /// Judges a table that a leader has sent, and uses it if it is news.
+    ///
+    /// An older table from another manager process is used only once nothing else has arrived for the time `doubt`.
+    /// So two managers that both answer cannot make the table flap, and the router still follows a restored store soon.
     fn accept(&self, routing: Routing) -> Heard {
         let heard = Arc::clone(&routing.table);
-        if self.away.swap(false, Ordering::Relaxed) {
+        if self.lacks_leader.swap(false, Ordering::Relaxed) {
             info!(manager = %heard.manager, revision = heard.revision.0, "a manager answers again");
         }
-        let mut doubted = self.doubted.lock().unwrap_or_else(PoisonError::into_inner);
+
+        let mut only_older_since = self.only_older_since.lock().unwrap_or_else(PoisonError::into_inner);
         let mut judgement = Heard::Nothing;
-        let expected = self.cluster.as_ref().is_none_or(|cluster| *cluster == heard.cluster);
+        let is_our_cluster = self.cluster.as_ref().is_none_or(|cluster| *cluster == heard.cluster);
         self.table.send_if_modified(|known| {
-            judgement = if expected { judge(known.as_deref(), &heard) } else { Heard::Foreign };
+            judgement = if is_our_cluster { judge(known.as_deref(), &heard) } else { Heard::Foreign };
             let was_stale = judgement != Heard::Foreign && self.stale.swap(false, Ordering::Relaxed);
             if judgement == Heard::Older {
-                let since = *doubted.get_or_insert_with(Instant::now);
+                let since = *only_older_since.get_or_insert_with(Instant::now);
                 if was_stale || since.elapsed() >= self.doubt {
                     judgement = Heard::News;
                 }
             }
+
             if judgement == Heard::News
                 && let Some(before) = known.replace(Arc::clone(&heard))
             {
                 self.hosts.follow(&before, &heard);
             }
+
+            // An unchanged table is stored too, because the time of its arrival is the table's age.
             if !judgement.is_of_no_use() && known.as_ref().is_some_and(|known| known.revision == heard.revision) {
                 *self.routing.write().unwrap_or_else(PoisonError::into_inner) = Some((routing, Instant::now()));
                 self.received.notify_waiters();
             }
             judgement == Heard::News
         });
+
         match judgement {
             Heard::News => {
-                *doubted = None;
+                *only_older_since = None;
                 self.metrics.table(heard.revision.0);
                 debug!(manager = %heard.manager, revision = heard.revision.0, "routing table changed");
             }
-            Heard::Nothing => *doubted = None,
+            Heard::Nothing => *only_older_since = None,
             Heard::Older => {
                 info!(manager = %heard.manager, revision = heard.revision.0, "an older routing table is not used yet");
             }
@@ -210,12 +230,14 @@ impl Tables {
         judgement
     }
 
-    /// W14: takes a stale table if there is none, or an older stale one. It never replaces what a leader has sent.
+    /// Uses a stale table if the router has no table, or an older stale one. A stale table never replaces one that a
+    /// leader has sent (W14).
     fn accept_stale(&self, LastRouting { routing, age }: LastRouting) {
         let heard = Arc::clone(&routing.table);
         if self.cluster().is_some_and(|cluster| cluster != heard.cluster) {
             return self.warn_of(&heard);
         }
+
         let is_taken = self.table.send_if_modified(|known| {
             if known.as_ref().is_some_and(|known| !self.is_stale() || known.revision >= heard.revision) {
                 return false;
@@ -228,25 +250,29 @@ impl Tables {
             self.stale.store(true, Ordering::Relaxed);
             true
         });
+
         if is_taken {
             self.metrics.table(heard.revision.0);
             warn!(revision = heard.revision.0, ?age, "no leader answers; a stale routing table is used until one does");
         }
     }
 
+    /// Warns that a manager of another cluster has answered, at most once in [`WARN_EVERY`].
     fn warn_of(&self, foreign: &RoutingTable) {
         let mut warned = self.warned.lock().unwrap_or_else(PoisonError::into_inner);
         if warned.is_some_and(|at| at.elapsed() < WARN_EVERY) {
             return;
         }
         *warned = Some(Instant::now());
+
         let ours = self.cluster().map(|cluster| cluster.to_string());
-        let (cluster, manager) = (&foreign.cluster, &foreign.manager);
+        let cluster = &foreign.cluster;
+        let manager = &foreign.manager;
         warn!(%cluster, %manager, ours, "a manager of another cluster answers at an address of ours; its routing table is not used. If ours was renamed, mend cluster.name or restart this process");
     }
 }
 
-/// Ends the tasks when the router goes.
+/// Aborts the three tasks when the router is dropped.
 pub(super) struct Tasks([JoinHandle<()>; 3]);
 
 impl Drop for Tasks {
@@ -257,15 +283,15 @@ impl Drop for Tasks {
     }
 }
 
-/// Starts the tasks on the present tokio runtime.
+/// Creates the empty table, and starts its tasks on the current tokio runtime.
 pub(super) fn start(
     managers: Managers,
     settings: &RouterSettings,
     metrics: Arc<RouterMetrics>,
 ) -> (Arc<Tables>, Tasks) {
-    let each = u32::try_from(managers.count()).unwrap_or(u32::MAX);
+    let manager_count = u32::try_from(managers.count()).unwrap_or(u32::MAX);
     let tables = Arc::new(Tables {
-        managers: managers.deadline(settings.refresh_timeout.saturating_mul(each)),
+        managers: managers.deadline(settings.refresh_timeout.saturating_mul(manager_count)),
         table: watch::Sender::new(None),
         routing: RwLock::default(),
         rejected: watch::Sender::new(None),
@@ -276,20 +302,23 @@ pub(super) fn start(
         metrics,
         cluster: settings.cluster.clone(),
         doubt: settings.doubt,
-        doubted: Mutex::default(),
-        away: AtomicBool::new(false),
+        only_older_since: Mutex::default(),
+        lacks_leader: AtomicBool::new(false),
         stale: AtomicBool::new(false),
         watch_failed: Notify::new(),
         watched: AtomicBool::new(false),
         warned: Mutex::default(),
     });
+
     let refresher = Refresher { tables: Arc::clone(&tables), settings: settings.clone() };
-    let follower = Follower { tables: Arc::clone(&tables), settings: settings.clone() };
+    let watcher = Watcher { tables: Arc::clone(&tables), settings: settings.clone() };
     let without_leader = start_without_leader(Arc::clone(&tables));
-    (tables, Tasks([tokio::spawn(refresher.run()), tokio::spawn(follower.run()), tokio::spawn(without_leader)]))
+    let tasks = Tasks([tokio::spawn(refresher.run()), tokio::spawn(watcher.run()), tokio::spawn(without_leader)]);
+    (tables, tasks)
 }
 
-/// Asks for a stale table after each failed watch, whose back-off sets the pace. Ends once a leader has sent a table.
+/// Asks for a stale table after each failed watch, so the watcher's back-off sets the pace. Ends once a leader has sent
+/// a table.
 async fn start_without_leader(tables: Arc<Tables>) {
     loop {
         tables.watch_failed.notified().await;
@@ -303,6 +332,7 @@ async fn start_without_leader(tables: Arc<Tables>) {
     }
 }
 
+/// The task that asks for the table whenever a call wants a fresh one.
 struct Refresher {
     tables: Arc<Tables>,
     settings: RouterSettings,
@@ -310,19 +340,21 @@ struct Refresher {
 
 impl Refresher {
     async fn run(self) {
-        // How many refreshes in a row brought nothing new: a shard without an owner keeps its callers asking, for a lease if need be.
-        let mut vain = 0_u32;
+        // How many refreshes in a row brought nothing new. The pause grows with this number, because the callers of a
+        // shard without an owner keep asking, possibly for as long as a lease lasts.
+        let mut fruitless = 0_u32;
         loop {
-            let rested = Instant::now();
+            let idle_since = Instant::now();
             self.tables.wanted.notified().await;
             let begun = Instant::now();
-            if begun - rested >= self.settings.back_off_most {
-                vain = 0;
+            if begun - idle_since >= self.settings.back_off_most {
+                fruitless = 0;
             }
+
             match self.tables.managers.routing().await {
                 Ok(table) => {
                     let heard = self.tables.accept(table);
-                    vain = if heard == Heard::News { 0 } else { vain.saturating_add(1) };
+                    fruitless = if heard == Heard::News { 0 } else { fruitless.saturating_add(1) };
                     if heard.is_of_no_use() {
                         self.tables.managers.pass_over();
                     }
@@ -333,46 +365,50 @@ impl Refresher {
                     });
                 }
                 Err(error) => {
-                    if !self.tables.away.swap(true, Ordering::Relaxed) {
+                    if !self.tables.lacks_leader.swap(true, Ordering::Relaxed) {
                         warn!(%error, "no manager answers; the last routing table stays in use");
                     }
-                    vain = vain.saturating_add(1);
+                    fruitless = fruitless.saturating_add(1);
                     self.tables.metrics.refreshed("no_manager");
                 }
             }
+
             let RouterSettings { refresh_pace, back_off_most, .. } = self.settings;
-            sleep_until(begun + doubled(refresh_pace, vain, back_off_most).max(refresh_pace)).await;
+            sleep_until(begun + doubled(refresh_pace, fruitless, back_off_most).max(refresh_pace)).await;
         }
     }
 }
 
-struct Follower {
+/// How the managers have refused the router's credentials since the last watch that opened.
+struct Refusals {
+    since: Instant,
+    count: usize,
+}
+
+/// The task that keeps a watch of the routing table open.
+struct Watcher {
     tables: Arc<Tables>,
     settings: RouterSettings,
 }
 
-impl Follower {
+impl Watcher {
     async fn run(self) {
         let mut failures = 0_u32;
-        // Since when, and how often, the credentials were refused without a watch in between.
         let mut refused = None;
         loop {
-            match self
-                .tables
-                .managers
-                .watch_routing(Pace::AtOnce)
-                .await
-                .map(|updates| tables(self.noting_failures(updates)))
-            {
-                Ok(stream) => {
+            match self.tables.managers.watch_routing(Pace::AtOnce).await {
+                Ok(updates) => {
+                    let stream = tables(self.noting_failures(updates));
                     refused = None;
                     self.tables.rejected.send_replace(None);
                     self.tables.certificate_refused.send_replace(None);
                     self.tables.metrics.watch("begun");
                     self.tables.watched.store(true, Ordering::Relaxed);
+
                     if self.follow(stream).await {
                         failures = 0;
                     }
+
                     self.tables.metrics.watch("ended");
                     self.tables.watched.store(false, Ordering::Relaxed);
                 }
@@ -380,41 +416,50 @@ impl Follower {
                     self.tables.metrics.watch("failed");
                     self.tables.watch_failed.notify_one();
                     if let CallError::Refused(refusal @ Refusal::BadCredential(_)) = error {
-                        self.note_refusal(refusal, refused.get_or_insert((Instant::now(), 0)));
+                        let refusals = refused.get_or_insert(Refusals { since: Instant::now(), count: 0 });
+                        self.note_refusal(refusal, refusals);
                     } else if error.is_certificate_refused() && self.tables.table.borrow().is_none() {
                         self.tables.certificate_refused.send_replace(Some(error));
                     }
                 }
             }
+
             sleep(back_off(failures, self.settings.watch_first, self.settings.watch_most, rand::random())).await;
             failures = failures.saturating_add(1);
         }
     }
 
+    /// Passes `updates` on, and records the failures of executors that they report.
     fn noting_failures(&self, updates: Updates) -> Updates {
         let tables = Arc::clone(&self.tables);
         Box::pin(updates.inspect_ok(move |update| {
             if let Update::Failures(failures) = update.update() {
-                failures.iter().for_each(|failure| tables.hosts.note(*failure));
+                for failure in failures.iter() {
+                    tables.hosts.note(*failure);
+                }
             }
         }))
     }
 
-    /// Tries the next manager. The refusal is final once each has had its turn.
-    fn note_refusal(&self, refusal: Refusal, (since, times): &mut (Instant, usize)) {
-        *times += 1;
+    /// Counts a refusal of the router's credentials, and turns to the next manager. The refusal is final once each
+    /// manager has had its turn. A router that has a table also waits for [`REFUSAL_PATIENCE`].
+    fn note_refusal(&self, refusal: Refusal, refusals: &mut Refusals) {
+        refusals.count += 1;
         self.tables.managers.pass_over();
-        let patient = self.tables.table.borrow().is_some() && since.elapsed() < REFUSAL_PATIENCE;
-        if *times >= self.tables.managers.count() && !patient {
+
+        let is_patient = self.tables.table.borrow().is_some() && refusals.since.elapsed() < REFUSAL_PATIENCE;
+        if refusals.count >= self.tables.managers.count() && !is_patient {
             self.tables.rejected.send_replace(Some(refusal));
         }
     }
 
-    /// Follows one watch to its end; true if it brought anything of use. Also ends it when a refresh heard of another manager
-    /// process, and when it brings what is older than the table in use: that manager's leadership is over, whether or not it knows.
+    /// Follows one watch until it ends. Returns whether it brought usable tables, and no unusable one.
+    ///
+    /// The watch is abandoned if it brings an older or a foreign table, or if a refresh brings the table of another
+    /// manager process. The watched manager is then not our leader, whether or not it knows that.
     async fn follow(&self, mut stream: Routings) -> bool {
         let mut used = self.tables.subscribe();
-        let mut mine = None;
+        let mut watched_manager = None;
         loop {
             tokio::select! {
                 item = stream.next() => match item {
@@ -424,14 +469,14 @@ impl Follower {
                             self.tables.managers.pass_over();
                             return false;
                         }
-                        mine = Some(manager);
+                        watched_manager = Some(manager);
                     }
-                    Some(Err(_)) | None => return mine.is_some(),
+                    Some(Err(_)) | None => return watched_manager.is_some(),
                 },
                 changed = used.changed() => {
                     let current = used.borrow_and_update().as_ref().map(|table| table.manager);
-                    if changed.is_err() || (mine.is_some() && current != mine) {
-                        return mine.is_some();
+                    if changed.is_err() || (watched_manager.is_some() && current != watched_manager) {
+                        return watched_manager.is_some();
                     }
                 }
             }

@@ -1,4 +1,7 @@
-//! The tunnels that new calls may use: at most one for each executor life.
+//! The tunnels at this gateway that new calls may use.
+//!
+//! An executor numbers its tunnels, and may open a new one while the old one still carries calls. The [`Registry`]
+//! keeps only the newest tunnel of each executor id. A replaced tunnel stays open until its last call has ended.
 
 use leasehold_model::error::{CallError, Refusal};
 use leasehold_model::membership::TunnelNumber;
@@ -11,11 +14,12 @@ use tokio::sync::{Notify, oneshot};
 
 type Links = BTreeMap<ExecutorId, Arc<Link>>;
 
-/// A registered tunnel. It is not closed while somebody holds this, so hold it for one call only.
+/// A registered tunnel. A replaced tunnel stays open while anybody keeps its `Link`, so keep one for a single call.
 pub(crate) struct Link {
     pub(crate) tunnel: Tunnel,
     agents: TunnelledAgents,
     number: TunnelNumber,
+    /// Dropped with the link, which tells the tunnel's session that nobody uses it any more.
     _in_use: oneshot::Sender<()>,
 }
 
@@ -30,7 +34,7 @@ impl Link {
         }
     }
 
-    /// The agents behind it, if its executor has any.
+    /// The client for the agents behind the tunnel, if its executor runs agents.
     pub(crate) fn agents(&self) -> Result<&TunnelledAgents, Refusal> {
         self.grpc().map(|_| &self.agents)
     }
@@ -40,9 +44,10 @@ impl Link {
 pub(crate) struct Registry {
     /// This gateway's address in the routing table.
     pub(crate) address: Address,
-    /// What it shows to other gateways.
+    /// The credential that this gateway presents to other gateways.
     pub(crate) credential: PeerCredential,
     links: RwLock<Links>,
+    /// Notified when tunnels may have been removed.
     shrunk: Notify,
 }
 
@@ -61,7 +66,8 @@ impl Registry {
         CallError::Unreachable(format!("the executor has no tunnel at gateway {}", self.address))
     }
 
-    /// Registers a tunnel unless a newer one is there. The result resolves once it is neither registered nor held by a call.
+    /// Registers a tunnel, unless a newer one is registered. The returned receiver resolves once the tunnel is neither
+    /// registered nor used by a call.
     pub(crate) fn insert(&self, executor: ExecutorId, number: TunnelNumber, tunnel: Tunnel) -> oneshot::Receiver<()> {
         let (_in_use, unused) = oneshot::channel();
         let mut links = self.write();
@@ -72,7 +78,7 @@ impl Registry {
         unused
     }
 
-    /// Removes this tunnel, and never its successor.
+    /// Removes the tunnel with this number. A newer tunnel of the same executor stays.
     pub(crate) fn remove(&self, executor: ExecutorId, number: TunnelNumber) {
         let mut links = self.write();
         if links.get(&executor).is_some_and(|link| link.number == number) {

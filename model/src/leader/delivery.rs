@@ -1,4 +1,8 @@
-//! Telling executors their sets, and hearing what they hold.
+//! Tells executors which shards they should own, and learns which ones they hold.
+//!
+//! The leader always pushes an executor's whole *set* of shards, so a lost or repeated push does no harm. The executor
+//! answers with its *claim*: the shards that it holds, and the revision of the last set that it has applied. A claim
+//! shows whether the executor keeps up, and proves that it has let go of a shard that is to move.
 
 use super::{Effect, Leader};
 use crate::ids::{ExecutorId, Revision};
@@ -8,11 +12,13 @@ use crate::state::ShardState;
 use crate::time::Tick;
 
 impl Leader {
-    /// The full set of `id` as committed.
+    /// The committed set of `id`. After a failover of PostgreSQL, it has only the shards that `id` has confirmed.
     pub(super) fn set_of(&self, id: ExecutorId) -> ShardSet {
-        let (revision, shard_count) = (self.state.revision, self.state.shard_count);
-        let shards = self.reconciliation.as_ref().map_or_else(|| self.state.set_of(id), |it| it.confirmed(id));
-        ShardSet { manager: self.manager, revision, shard_count, shards }
+        let shards = match &self.reconciliation {
+            Some(reconciliation) => reconciliation.confirmed(id),
+            None => self.state.set_of(id),
+        };
+        ShardSet { manager: self.manager, revision: self.state.revision, shard_count: self.state.shard_count, shards }
     }
 
     /// The committed set of `id`, ready to be pushed. `None` if `id` is not registered, or if no set may be pushed now.
@@ -34,26 +40,36 @@ impl Leader {
 
         record.changed = self.state.revision;
         if record.lagging_since.is_none() {
-            (record.lagging_since, record.awaited) = (Some(now), record.changed);
+            record.lagging_since = Some(now);
+            record.awaited = record.changed;
         }
         out.push(Effect::Push(push));
     }
 
-    /// Takes in what an executor says it holds: proof of release (R26), delivery, life. Returns whether a pass has something to do.
+    /// Records what an executor says that it holds. Returns whether that newly proves the release of a shard (R26).
     pub(super) fn hear_claim(&mut self, now: Tick, id: ExecutorId, claim: &Claim, out: &mut Vec<Effect>) -> bool {
         let Some(record) = self.records.get_mut(id) else { return false };
         record.heard_at = Some(now);
-        // An older or foreign claim proves nothing: a delivery still in flight could be adopted after it.
+
+        // A claim that names another manager proves nothing: the executor may yet apply a set that is on its way.
         if claim.manager != self.manager {
             return false;
         }
+
         if record.lagging_since.is_some() && claim.applied >= record.awaited {
-            // Its set may change faster than its claims arrive. It keeps up, so the wait for the newest one begins now.
-            (record.lagging_since, record.awaited) =
-                if claim.applied < record.changed { (Some(now), record.changed) } else { (None, Revision(0)) };
+            if claim.applied < record.changed {
+                // The set has changed again. The executor keeps up, so the wait for the newest set begins only now.
+                record.lagging_since = Some(now);
+                record.awaited = record.changed;
+            } else {
+                record.lagging_since = None;
+                record.awaited = Revision(0);
+            }
             out.push(Effect::Delivered(id, claim.applied));
             out.push(self.served_effect(id, claim.applied));
         }
+
+        // A release is proven if the executor has applied a set without the shard, and no longer holds the shard.
         let mut proven = false;
         for shard in self.state.held_by(id).releasing.iter() {
             let state = self.state.shard(shard).map(|row| row.state);
@@ -77,9 +93,12 @@ impl Leader {
             record.reached = Some((true, now));
         }
         self.planner.wake(executor);
-        // Agents admit a shard as soon as they have applied its set.
-        let served = claim.is_some_and(|claim| self.hear_served(now, (executor, claim), None, out));
-        if claim.is_some_and(|claim| self.hear_claim(now, executor, claim, out)) || served {
+        let Some(claim) = claim else { return };
+
+        // An agent executor serves a shard as soon as it has applied the set, so its claim also says what is served.
+        let served = self.hear_served(now, executor, claim, None, out);
+        let released = self.hear_claim(now, executor, claim, out);
+        if served || released {
             self.want_pass(now, out);
         }
     }

@@ -1,4 +1,7 @@
-//! What goes into a leader's step, and what comes out.
+//! What goes into a step of the leader, and what comes out.
+//!
+//! The leader does no I/O. Its *shell*, the `Leader` actor, turns each request and each result into an [`Event`], and
+//! performs the [`Effect`]s that the step returns. The parent module explains *set*, *claim*, *life* and *follower*.
 
 use super::{GatewayCall, Note, PollId};
 use crate::command::{Changes, Command, Outcome};
@@ -18,40 +21,40 @@ use crate::witness::{Poll, PollAnswer};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Ties a reply to the request that waits for it. Minted by the shell, unique within one leadership.
+/// Ties a reply to the request that waits for it. The shell chooses it. It is unique within one leadership.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct RequestId(pub u64);
 
-/// Ties the outcome of a commit to its cause. Minted by the core.
+/// Ties the outcome of a commit to its cause. The leader chooses it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct BatchId(pub u64);
 
-/// What a commit came to.
+/// The result of a commit that has succeeded.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct Committed {
-    /// The state after it.
+    /// The state after the commit.
     pub state: Arc<ClusterState>,
-    /// What the whole write changed; shared by all batches of one write.
+    /// What the whole write changed. One write may carry several batches, and they all share this.
     pub changes: Arc<Changes>,
-    /// One per command, in order.
+    /// The result of each command of the batch, in order.
     pub results: Vec<Result<Outcome, Refusal>>,
 }
 
 /// Why a commit was not made.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub enum CommitFailure {
-    /// Provably nothing was written; it may be tried again.
+    /// Nothing was written, for certain. The commit may be tried again.
     Unavailable(String),
-    /// This process does not own the store any more, or cannot know any more.
+    /// This process no longer owns the store, or can no longer tell whether it does.
     Lost(String),
 }
 
 /// The answer of the store to "do we still lead?".
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub enum Confirmation {
-    /// Yes, as of a check that began after it was asked for.
+    /// Yes, according to a check that began after [`Effect::Confirm`].
     Leads,
-    /// No, or it could not be confirmed in time (R7).
+    /// No, or it could not be confirmed in time.
     Lost(String),
 }
 
@@ -60,45 +63,45 @@ pub enum Confirmation {
 pub enum Event {
     /// `Register` arrived.
     Register {
-        /// Who waits.
+        /// The request to answer.
         request: RequestId,
-        /// What it said.
+        /// What the executor has sent.
         registration: Box<Registration>,
-        /// Hash of its key.
+        /// The hash of its lease key.
         key_hash: LeaseKeyHash,
-        /// Unix milliseconds, for showing only.
+        /// The time in Unix milliseconds. It is only displayed.
         at_ms: i64,
     },
-    /// The address of a registering life was asked who is there (R35).
+    /// The answer to [`Effect::Probe`].
     Probed {
-        /// Whose registration waits for this.
+        /// The registration that waits for the probe.
         request: RequestId,
         /// Who answered there, if anybody did.
         answered_by: Option<ExecutorId>,
     },
     /// An answer to [`Effect::Look`].
     Looked {
-        /// For whom.
+        /// The executor that was looked for.
         executor: ExecutorId,
-        /// Whether it was there.
+        /// Whether it answered at its address.
         found: bool,
     },
     /// `RenewShardLease` arrived.
     Renew {
-        /// Who waits.
+        /// The request to answer.
         request: RequestId,
-        /// What it said.
+        /// What the executor has sent.
         renewal: Box<Renewal>,
-        /// Hash of the key that was presented.
+        /// The hash of the lease key that was presented.
         key_hash: LeaseKeyHash,
     },
     /// `Deregister` arrived.
     Deregister {
-        /// Who waits.
+        /// The request to answer.
         request: RequestId,
         /// Who leaves.
         id: ExecutorId,
-        /// Hash of the key that was presented.
+        /// The hash of the lease key that was presented.
         key_hash: LeaseKeyHash,
         /// Its final quota totals.
         quotas: Option<QuotaReport>,
@@ -109,45 +112,45 @@ pub enum Event {
     Quota(RequestId, QuotaChange),
     /// A caller opens, extends or closes a reservation.
     Reserve(RequestId, ReservationRequest),
-    /// The caller of that request has gone. It gets no answer if it was still in line.
+    /// The caller of this [`Event::Reserve`] has gone. If the request was still queued, it gets no answer.
     Withdraw(RequestId, ResourceName),
     /// The manager's configuration has these quotas. Sent once, after the first [`Event::Utc`].
     ConfigureQuotas(Definitions),
-    /// The leadership is being given up, after the writes that this causes.
+    /// The manager is about to give up its leadership. It first waits for the writes that this event causes.
     Stopping,
-    /// The UTC clock reads this, in Unix milliseconds. The periods of renewing budgets follow it. The first reading also dates
-    /// departures.
+    /// A reading of the UTC clock, in Unix milliseconds. The periods of renewing budgets follow it. The first reading
+    /// is also the basis of all other dates that the leader stores.
     Utc(i64),
-    /// An operator asks an executor to leave, or to stay.
+    /// An operator drains the executor with this name, or ends its drain.
     SetDraining {
-        /// Who waits.
+        /// The request to answer.
         request: RequestId,
         /// Which executor.
         name: ExecutorName,
-        /// To leave?
+        /// True to drain it, and false to end the drain.
         draining: bool,
     },
-    /// An operator drains this life only.
+    /// An operator drains the executor with this id. A successor of the same name is not drained.
     DrainLife(RequestId, ExecutorId),
     /// An operator moves, pins or unpins a shard, or pauses or resumes balancing.
     Steer {
-        /// Who waits.
+        /// The request to answer.
         request: RequestId,
-        /// What.
+        /// What the operator asks for.
         steer: Steer,
         /// Who asks, for the history.
         by: Option<String>,
     },
-    /// An operator says that a name left on purpose.
+    /// An operator says that an executor has left on purpose, so that it is no longer reported as missing.
     Forget {
-        /// Who waits.
+        /// The request to answer.
         request: RequestId,
-        /// Which.
+        /// The name of the executor.
         name: ExecutorName,
         /// Whether the history says that it left.
         in_history: bool,
     },
-    /// An operator retries what a host has stopped of this object.
+    /// An operator retries the work of this object that its executor has stopped.
     RetryObject(RequestId, ObjectName),
     /// An operator moves the cluster to the oplog store with this mark.
     SetOplogStore(RequestId, StoreMark),
@@ -161,19 +164,19 @@ pub enum Event {
     Reachability(RequestId, Report),
     /// A commit ended.
     CommitEnded {
-        /// Which.
+        /// The batch of that [`Effect::Commit`].
         batch: BatchId,
-        /// How.
+        /// Whether it was stored.
         result: Result<Committed, CommitFailure>,
     },
     /// An executor answered a push with its claim.
     PushAnswered {
-        /// Who.
+        /// The executor that answered.
         executor: ExecutorId,
         /// What it holds.
         claim: Option<Claim>,
     },
-    /// The process of this executor is known to exist, so its lease runs on as if it had renewed (U8).
+    /// The process of this executor is known to exist, so its lease runs on as if it had renewed.
     Vouch(ExecutorId),
     /// The time armed with [`Effect::Arm`] has come.
     Timer,
@@ -192,7 +195,7 @@ pub enum Reply {
     Beat(BeatAnswer),
     /// To [`Event::Reachability`].
     Reachability(ReportAnswer),
-    /// To the others.
+    /// To any other request that has succeeded.
     Done,
     /// Nothing was done.
     Refused(Refusal),
@@ -203,26 +206,28 @@ pub enum Reply {
 /// What should happen.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Effect {
-    /// Write these as one unit, in order; answered by [`Event::CommitEnded`].
+    /// Write these commands atomically. Answered by [`Event::CommitEnded`].
     Commit {
         /// Names the batch in the answer.
         batch: BatchId,
-        /// In order.
+        /// The commands, in the order in which to apply them.
         commands: Vec<Command>,
     },
-    /// Check that this process still leads; answered by [`Event::Confirmed`]. One at a time (R7).
+    /// Check that this process still leads; answered by [`Event::Confirmed`]. Only one runs at a time.
     Confirm,
-    /// Call a witness, once. Only an answer is reported, as [`Event::Polled`]. If this machine has slept meanwhile, that
-    /// time must be taken off the silences, because the leader's clock has not counted it.
+    /// Call a witness once. Report an answer as [`Event::Polled`], and report no failure.
+    ///
+    /// If this machine sleeps during the call, subtract that time from the silences in the answer, because the leader's
+    /// clock has not counted it.
     Poll {
         /// Names the poll in the answer.
         id: PollId,
         /// What to ask.
         poll: Poll,
-        /// Then the call is given up.
+        /// How long to wait for the answer.
         within: Duration,
     },
-    /// A standby should lead instead, for this reason (W7). The leader works on until it is stopped.
+    /// A standby should lead instead, for this reason. The leader works on until it is stopped.
     Yield(String),
     /// Answer a request.
     Reply(RequestId, Reply),
@@ -235,28 +240,30 @@ pub enum Effect {
     },
     /// See whether this executor answers at its address; answered by [`Event::Looked`] within a bounded time.
     Look(ExecutorId, Address),
-    /// An executor has entered: keep a session with it. Never for a follower.
+    /// Open a session that pushes sets to this new executor. Followers get none.
     OpenSession(ExecutorId, Address),
     /// An executor is gone: end its session.
     CloseSession(ExecutorId),
-    /// The newest set of an executor: deliver it, whatever was to be delivered before (R27).
+    /// Deliver this newest set of an executor. It replaces any set that is still undelivered.
     Push(Push),
-    /// There is news about quotas: ask an executor to renew at once, by pushing its set again. A lost hint costs only time.
+    /// There is news about quotas: ask an executor to renew at once, by pushing its set again. A lost hint costs only
+    /// time.
     Hint(Push),
-    /// The same for new advice.
+    /// There is new advice or a retry for an executor: ask it to renew at once, in the same way as [`Effect::Hint`].
     Prompt(Push),
-    /// For the history: an executor serves what it was granted up to this revision, except the shards that it is loading.
+    /// For the history: an executor serves what it was granted up to this revision, except the shards that it is
+    /// loading.
     Served {
-        /// Who.
+        /// The executor that serves.
         executor: ExecutorId,
         /// The revision that it has applied.
         applied: Revision,
-        /// Ascending.
+        /// The shards that it is still loading, in ascending order.
         loading: Vec<ShardId>,
     },
-    /// The executor has been seen to have applied this revision: nothing older need be repeated.
+    /// The executor has applied this revision, so no older set needs to be pushed again.
     Delivered(ExecutorId, Revision),
-    /// Send [`Event::Timer`] at this time; replaces an earlier one.
+    /// Send [`Event::Timer`] at this time. This replaces the time that was armed before.
     Arm(Tick),
     /// A new committed state, with what changed: publish and log it.
     Publish(Arc<ClusterState>, Arc<Changes>),

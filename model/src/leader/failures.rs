@@ -1,4 +1,7 @@
-//! The executors that lost shards without a hand-over. Gateways close their connections to them (F6).
+//! Lists the executors that have crashed, or have lost shards without a hand-over.
+//!
+//! Such an executor may never answer the requests that are open to it. Gateways get this list with the routing table,
+//! and close their connections to the executors in it.
 
 use super::records::Records;
 use crate::command::{Cause, Changes};
@@ -8,7 +11,7 @@ use std::collections::{BTreeSet, VecDeque};
 use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 
-/// How many failures are kept for gateways that have to watch anew.
+/// How many failures are kept, for gateways that reconnect and have missed some.
 const MAX_KEPT: usize = 4096;
 
 /// The latest failures under this leader, oldest first. Cheap to clone.
@@ -21,7 +24,7 @@ impl Hash for Failures {
 }
 
 impl Failures {
-    /// Those that were committed after `revision`.
+    /// The failures that were committed after `revision`.
     #[must_use]
     pub fn since(&self, revision: Revision) -> Vec<Failure> {
         self.0.range(self.0.partition_point(|it| it.revision <= revision)..).copied().collect()
@@ -35,19 +38,27 @@ impl Failures {
         kept.push_back(failure);
     }
 
-    /// Takes in a commit, while the executors that it removes still have their records.
+    /// Adds the failures in a commit. `records` must still have the executors that the commit removes.
     pub(super) fn record(&mut self, records: &Records, revision: Revision, changes: &Changes) {
-        let progress = |id: ExecutorId| records.get(id)?.progress.as_deref();
-        let lost_shards = changes.moves.iter().filter_map(|step| {
-            let holder = step.from.state.executor()?;
-            let is_gone =
-                matches!(step.cause, Cause::Reaped | Cause::Replaced) || records.reachability.is_emptied(holder);
-            (is_gone || progress(holder).is_some_and(|it| it.failed)).then_some(holder)
-        });
-        let crashed = changes.removed.iter().filter(|id| {
-            progress(**id).is_some_and(|it| it.failed) || records.get(**id).is_some_and(|it| it.stops() == Some(false))
-        });
-        for executor in BTreeSet::from_iter(lost_shards.chain(crashed.copied())) {
+        let reports_failure =
+            |id: ExecutorId| records.get(id).and_then(|it| it.progress.as_deref()).is_some_and(|it| it.failed);
+        let mut failed = BTreeSet::new();
+
+        for step in changes.moves.iter() {
+            let Some(id) = step.from.state.executor() else { continue };
+            let is_gone = matches!(step.cause, Cause::Reaped | Cause::Replaced) || records.reachability.is_emptied(id);
+            if is_gone || reports_failure(id) {
+                failed.insert(id);
+            }
+        }
+        for id in changes.removed.iter() {
+            let has_crashed = records.get(*id).is_some_and(|it| it.stops() == Some(false));
+            if has_crashed || reports_failure(*id) {
+                failed.insert(*id);
+            }
+        }
+
+        for executor in failed {
             self.push(Failure { executor, revision });
         }
     }

@@ -1,4 +1,7 @@
-//! What follows from the state and the executors' records at one instant. Placement and views both read it.
+//! Answers questions about the executors at one instant, such as whether one renews or may take shards.
+//!
+//! The answers combine the stored state, the leader's records and the leases. The planner and `status` both ask here,
+//! so they judge an executor alike.
 
 use super::Settings;
 use super::leases::{self, Lease};
@@ -12,6 +15,7 @@ use crate::state::ClusterState;
 use crate::time::Tick;
 use std::time::Duration;
 
+/// All executors, as the leader knows them at `now`.
 #[derive(Clone, Copy)]
 pub(super) struct Fleet<'a> {
     pub now: Tick,
@@ -22,10 +26,12 @@ pub(super) struct Fleet<'a> {
 }
 
 impl Hosts for Fleet<'_> {
-    /// R44. If nobody is found at its address, the fault is the manager's.
+    /// Why `id` should be given no shard, going by its connections and its renewals.
     fn objection(&self, id: ExecutorId) -> Option<Objection> {
         let Some(record) = self.records.get(id) else { return Some(Objection::Unregistered) };
+        // If the leader finds no executor at all at its address, the fault is its own and counts against none of them.
         let some_are_found = || self.records.iter().any(|(_, other)| other.is_found() == Some(true));
+
         if self.state.lacks_tunnel(id) {
             Some(if self.records.gone.contains(&id) { Objection::Gone } else { Objection::NoTunnel })
         } else if self.records.reachability.is_emptied(id) {
@@ -77,29 +83,29 @@ impl Fleet<'_> {
         Some(self.leases.get(id)?.unheard_for(self.now)).filter(|unheard| *unheard > self.half_lease(id))
     }
 
-    /// Whether `id` is heard as often as one that renews its lease, and may renew.
+    /// Whether `id` is not superseded, and was heard within half a lease, as an executor that renews on time is.
     pub fn renews(self, id: ExecutorId) -> bool {
         self.state.executor(id).is_some_and(|row| !row.superseded)
             && self.records.get(id).is_some_and(|record| record.talks(self.now, self.half_lease(id)))
     }
 
-    /// How long grants to `id` have gone unheard, if that is trouble and it has asked for more since (R46).
+    /// How long grants to `id` have gone unheard, if that is over half a lease and it has kept asking for more.
     pub fn deaf_for(self, id: ExecutorId) -> Option<Duration> {
         let asks_again =
             self.records.get(id)?.talks(self.now, self.half_lease(id)) && self.leases.get(id)?.missed_a_grant();
-        self.unheard_for(id).filter(|_| asks_again)
+        if asks_again { self.unheard_for(id) } else { None }
     }
 
     fn has_refused(self, id: ExecutorId, shard: ShardId) -> bool {
         self.report(id).is_some_and(|report| report.refusals.contains_key(&shard))
     }
 
-    /// For questions that involve no pin, and so no calendar.
+    /// The planner's input without the date. Only pins need the date, so this must not be used to ask about them.
     fn input(&self) -> Input<'_> {
         Input { state: self.state, hosts: self, now: self.now, now_ms: 0 }
     }
 
-    /// Whether some executor stays, is heard, and is reachable.
+    /// Whether some executor could take shards: it is not leaving or unfit, is heard, and is reachable.
     pub fn has_taker(self) -> bool {
         let takes = |id| self.objection(id).or_else(|| Health::against_keeping(&self.input(), id)).is_none();
         self.state.executors().any(|(id, _)| takes(id))
@@ -114,17 +120,20 @@ impl Fleet<'_> {
         self.input().is_accepted(shard)
     }
 
-    /// The shards that nobody serves because every taker has refused them, also while one of them tries again.
+    /// The shards that nobody serves because every executor that takes shards has refused them. A shard stays in this
+    /// list while one of those executors tries it again.
     pub fn refused_by_all(self, health: &Health) -> Vec<ShardId> {
         let input = self.input();
         let takes = |id| Health::against_keeping(&input, id).is_none() && health.takers(&input).may_gain(id);
-        let one = self.records.reports().find(|(id, _)| takes(*id));
-        let shards = one.into_iter().flat_map(|(_, report)| report.refusals.keys().copied());
-        let mut unserved: Vec<_> = shards
-            .filter(|it| {
-                self.state.shard(*it).is_some() && !self.is_accepted(*it) && !health.is_parked(self.state, *it)
-            })
-            .collect();
+
+        // Start with the refusals of any one such executor.
+        let Some((_, report)) = self.records.reports().find(|(id, _)| takes(*id)) else { return Vec::new() };
+        let is_unserved = |shard: &ShardId| {
+            self.state.shard(*shard).is_some() && !self.is_accepted(*shard) && !health.is_parked(self.state, *shard)
+        };
+        let mut unserved: Vec<_> = report.refusals.keys().copied().filter(is_unserved).collect();
+
+        // Keep those that all the others have refused too.
         let mut takers = self.records.iter().map(|(id, _)| id).filter(|id| takes(*id));
         while !unserved.is_empty()
             && let Some(id) = takers.next()

@@ -1,4 +1,7 @@
-//! Followers: their streams, and how one takes over a name without being dialled.
+//! What is special about *followers*: executors that the leader never dials, such as library hosts.
+//!
+//! A follower opens a stream to the leader, and gets its sets of shards over that. The leader cannot probe a follower's
+//! address either, so a follower that takes over a name shows that it is alive by asking twice.
 
 use super::Leader;
 use crate::error::Refusal;
@@ -30,18 +33,20 @@ impl Leader {
         Ok(Push { executor, key_hash, set: self.set_of(executor) })
     }
 
-    /// Notes that a stream has taken the set of `executor` at `revision`. This is no event, because it has no effects and
-    /// happens while effects are performed.
+    /// Records that the set of `executor` at `revision` was sent on its stream.
+    ///
+    /// This is a method and not an event, because it has no effects, and the shell calls it while it performs effects.
     pub fn note_streamed(&mut self, executor: ExecutorId, revision: Revision) {
         self.planner.note_sent(executor, revision);
     }
 
-    /// R35 for a follower that asks for the name of `predecessor`: it must show that it is alive.
+    /// Makes a follower that asks for the name of `predecessor` show that it is alive.
     ///
-    /// The late registration of a dead process must not displace its successor. So the first request is refused, and a live
-    /// follower asks again with a higher report `number`. Copies of one request have the same number.
+    /// The late registration of a dead process must not displace its successor. So the first request is refused, and a
+    /// live follower asks again with a higher report `number`. Duplicates of one request have the same number.
     pub(super) fn challenge(&mut self, registration: &Registration, predecessor: ExecutorId) -> Result<(), Refusal> {
-        let (id, number) = (registration.executor, registration.report.number);
+        let id = registration.executor;
+        let number = registration.report.number;
         if self.records.get(predecessor).is_some() && number > self.registrations.challenge(predecessor, id, number) {
             return Ok(());
         }

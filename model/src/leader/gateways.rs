@@ -1,4 +1,8 @@
-//! The changes to the stored members that the calls of gateways and the passing of time bring.
+//! Handles the gateways that accept tunnels: their joins, heartbeats and departures.
+//!
+//! An executor with a tunnel is reached through the gateway that holds the tunnel, so the store lists those gateways
+//! and their tunnels. A heartbeat, or *beat*, renews the gateway's lease in memory, and causes a write only if it
+//! brings news. A periodic check removes the gateways whose lease has ended, and the records of long-closed tunnels.
 
 use super::{Effect, Leader, Note, Purpose, Reply, RequestId, millis};
 use crate::command::Command;
@@ -19,7 +23,7 @@ pub enum GatewayCall {
     Join(Join),
     /// `BeatGateway`.
     Beat {
-        /// Whose.
+        /// The gateway that sends the beat.
         from: MembershipId,
         /// Whether it is stopping.
         leaving: bool,
@@ -34,7 +38,7 @@ pub enum GatewayCall {
 #[derive(Debug, Clone, Hash)]
 pub(super) enum Answer {
     Joined(GatewayId),
-    /// With the executors whose notices were not heeded.
+    /// Lists the executors whose notices were ignored, because they match no tunnel record.
     Beat(Vec<ExecutorId>),
     Left,
 }
@@ -42,9 +46,9 @@ pub(super) enum Answer {
 /// What a leader remembers of its gateways. None of it is stored.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Gateways {
-    /// Set by the first reading of the wall clock.
+    /// Converts the leader's clock to dates. The first reading of the wall clock sets it.
     pub calendar: Option<Calendar>,
-    /// When leases and departures are looked at next. `None` in a cluster without tunnels.
+    /// When `check_gateways` is next due. `None` in a cluster without tunnels.
     next_check: Option<Tick>,
     /// Whether the write of the last check is under way.
     expiring: bool,
@@ -68,7 +72,7 @@ impl Gateways {
 }
 
 impl Leader {
-    /// Takes in the members of a committed state.
+    /// Starts and drops the leases of gateways, according to the committed state.
     pub(super) fn observe_gateways(&mut self, now: Tick) {
         self.leases.gateways_mut().observe(now, self.state.members());
         if self.gateways.next_check.is_none() {
@@ -78,19 +82,21 @@ impl Leader {
 
     fn schedule_gateway_check(&mut self, now: Tick) {
         let next = self.leases.gateways().next_end(now).min(now.plus(self.settings.membership.liveness / 6));
-        self.gateways.next_check = (!self.state.members().is_empty()).then_some(next);
+        self.gateways.next_check = if self.state.members().is_empty() { None } else { Some(next) };
     }
 
+    /// Answers a gateway's call. If the call changes the store, the answer waits for that write.
     pub(super) fn on_gateway(
         &mut self,
         now: Tick,
         request: RequestId,
-        (call, key_hash): (GatewayCall, SecretHash),
+        call: GatewayCall,
+        key_hash: SecretHash,
         out: &mut Vec<Effect>,
     ) {
         let decided = match call {
             GatewayCall::Join(join) => self.join(join, key_hash),
-            GatewayCall::Beat { from, leaving, notices } => self.beat(now, (from, key_hash), leaving, notices),
+            GatewayCall::Beat { from, leaving, notices } => self.beat(now, from, key_hash, leaving, notices),
             GatewayCall::Leave(membership) => self.leave_gateway(now, membership, key_hash),
         };
         match decided {
@@ -102,38 +108,44 @@ impl Leader {
         }
     }
 
-    /// G1.
+    /// Admits a gateway, unless it names another cluster (G1).
     fn join(&self, join: Join, key_hash: SecretHash) -> Result<(Option<Change>, Answer), Refusal> {
         let Join { cluster, gateway, address, peer_hash, .. } = join;
         if let Some(other) = cluster.filter(|cluster| *cluster != self.state.cluster) {
-            let (expected, actual) = (self.state.cluster.to_string(), other.to_string());
+            let expected = self.state.cluster.to_string();
+            let actual = other.to_string();
             return Err(Refusal::Mismatch { what: Mismatch::Cluster, expected, actual });
         }
-        let (membership, liveness) = (self.state.revision, self.liveness());
+        let membership = self.state.revision;
+        let liveness = self.liveness();
         let row = Gateway { address, membership, key_hash, peer_hash, liveness, leaving: false };
         Ok((Some(Change::Join(gateway, row)), Answer::Joined(gateway)))
     }
 
-    /// Renews the lease at once, so that a slow store reaps nobody.
+    /// Renews a gateway's lease without waiting for a write, so that a slow store costs no gateway its lease.
     fn beat(
         &mut self,
         now: Tick,
-        (from, key_hash): (MembershipId, SecretHash),
+        from: MembershipId,
+        key_hash: SecretHash,
         leaving: bool,
         notices: Vec<Notice<SecretHash>>,
     ) -> Result<(Option<Change>, Answer), Refusal> {
-        let (members, liveness) = (self.state.members(), self.liveness());
+        let members = self.state.members();
         let row = members.member(from)?;
         check_key(row.key_hash, key_hash)?;
+
+        let liveness = self.liveness();
         let (notices, unknown): (Vec<_>, Vec<_>) = notices.into_iter().partition(|it| members.record_for(it).is_some());
         let has_news = !notices.is_empty() || (leaving && !row.leaving) || liveness > row.liveness;
-        let change =
-            has_news.then_some(Change::Beat { from, leaving, liveness, notices, at_ms: self.gateways.unix_ms(now) });
+        let at_ms = self.gateways.unix_ms(now);
+        let change = has_news.then_some(Change::Beat { from, leaving, liveness, notices, at_ms });
+
         self.leases.gateways_mut().renew(now, from);
         Ok((change, Answer::Beat(unknown.iter().map(|notice| notice.executor).collect())))
     }
 
-    /// A membership that has ended already needs no write.
+    /// Removes a gateway at its own request. One that is gone already needs no write.
     fn leave_gateway(
         &self,
         now: Tick,
@@ -153,7 +165,7 @@ impl Leader {
                     self.leases.gateways_mut().renew(now, (gateway, membership));
                     Reply::Joined(Joined { membership, heartbeat })
                 }
-                // The same write ended the membership.
+                // The write that stored the gateway has also removed it again.
                 None => Reply::Refused(Refusal::UnknownExecutor),
             },
             Answer::Beat(unknown) => Reply::Beat(BeatAnswer { unknown, revision: self.state.revision, heartbeat }),
@@ -166,33 +178,42 @@ impl Leader {
         Ttl::from_ms(millis(self.settings.membership.liveness).clamp(1, Ttl::MAX_MS)).expect("clamped to the range")
     }
 
-    /// G3, G7: reaps silent gateways and purges old records. What is not committed is found again by the next check.
+    /// Removes silent gateways and old tunnel records (G3, G7). If the write fails, the next check finds them again.
     pub(super) fn check_gateways(&mut self, now: Tick, out: &mut Vec<Effect>) {
-        if self.guard.is_outranked() {
-            // Their beats are refused, so their silence says nothing.
-            return self.schedule_gateway_check(now);
-        }
         self.schedule_gateway_check(now);
+        if self.guard.is_outranked() {
+            // This leader refuses all beats, so the silence of a gateway says nothing.
+            return;
+        }
         self.set_gone(now, self.gone(now), out);
         if self.gateways.expiring {
             return;
         }
-        let (gateways, now_ms) = (&self.gateways, self.gateways.unix_ms(now));
-        let lapsed = || self.leases.gateways().ended(now);
+
+        let mut commands = Vec::new();
+        let mut reaped = Vec::new();
+        for (membership, lease) in self.leases.gateways().ended(now) {
+            let (gateway, _) = *membership;
+            commands.push(Command::Members(Change::Remove(*membership, self.gateways.unix_ms(lease.heard_at))));
+            reaped.extend(address_of(self.state.members(), gateway));
+        }
+
+        let now_ms = self.gateways.unix_ms(now);
+        if self.state.held_for_nobody().next().is_some() {
+            commands.push(Command::Members(Change::EndUnregistered(now_ms)));
+        }
         let until_ms = now_ms.saturating_sub_unsigned(millis(self.settings.membership.retention()));
-        let commands: Vec<_> = (lapsed().map(|(id, lease)| Change::Remove(*id, gateways.unix_ms(lease.heard_at))))
-            .chain(self.state.held_for_nobody().next().map(|_| Change::EndUnregistered(now_ms)))
-            .chain(self.state.purgeable(until_ms).next().map(|_| Change::Purge(until_ms)))
-            .map(Command::Members)
-            .collect();
+        if self.state.purgeable(until_ms).next().is_some() {
+            commands.push(Command::Members(Change::Purge(until_ms)));
+        }
+
         if !commands.is_empty() {
-            let reaped = lapsed().filter_map(|((id, _), _)| address_of(self.state.members(), *id)).collect();
             self.gateways.expiring = true;
             self.commit(Purpose::Expiry(reaped), commands, out);
         }
     }
 
-    /// The write of [`Self::check_gateways`] has ended.
+    /// Records how the write of [`Self::check_gateways`] has ended.
     pub(super) fn expired(&mut self, outcome: Result<Vec<(GatewayId, Address)>, Refusal>, out: &mut Vec<Effect>) {
         self.gateways.expiring = false;
         match outcome {
@@ -203,7 +224,8 @@ impl Leader {
 
     /// The registered executors that have had no tunnel for the reconnect grace.
     fn gone(&self, now: Tick) -> OrdSet<ExecutorId> {
-        let (now_ms, grace) = (self.gateways.unix_ms(now), self.settings.membership.reconnect_grace);
+        let now_ms = self.gateways.unix_ms(now);
+        let grace = self.settings.membership.reconnect_grace;
         let departed = self.state.members().tunnels.iter().filter(|(_, record)| record.holder().is_none());
         let gone = departed.filter(|(_, record)| matches!(record.presence(now_ms, grace), Presence::Gone { .. }));
         gone.map(|(id, _)| *id).filter(|id| self.state.executor(*id).is_some()).collect()

@@ -1,4 +1,6 @@
-//! How long hand-overs took, so that `explain` can say whom a shard waited for.
+//! Remembers slow hand-overs, so that `explain` can say which executor a shard has waited for.
+//!
+//! A hand-over is timed from the commit that tells the owner to release the shard, to the commit that ends the release.
 
 use crate::command::Move;
 use crate::ids::{ExecutorName, ShardId};
@@ -14,7 +16,9 @@ const SLOW: Duration = Duration::from_millis(250);
 /// Hand-overs that began under this leader: at most one entry for each shard.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Handovers {
+    /// When each running hand-over began.
     began: BTreeMap<ShardId, Tick>,
+    /// For each shard whose last hand-over was slow: its former owner, and the time that it took.
     slow: BTreeMap<ShardId, (ExecutorName, Duration)>,
 }
 
@@ -24,7 +28,7 @@ impl Hash for Handovers {
 }
 
 impl Handovers {
-    /// Takes in the `moves` that were committed on top of `before`.
+    /// Records the `moves` that were committed on top of `before`.
     pub fn record(&mut self, now: Tick, before: &ClusterState, moves: &[Move]) {
         for Move { shard, from, to, .. } in moves.iter().filter(|step| step.from.state != step.to.state) {
             match from.state {
@@ -35,8 +39,11 @@ impl Handovers {
                     }
                 }
                 ShardState::Releasing { from, .. } => {
-                    let took = self.began.remove(shard).map(|began| now.since(began)).filter(|took| *took >= SLOW);
-                    if let Some((took, row)) = took.zip(before.executor(from)) {
+                    let Some(began) = self.began.remove(shard) else { continue };
+                    let took = now.since(began);
+                    if took >= SLOW
+                        && let Some(row) = before.executor(from)
+                    {
                         self.slow.insert(*shard, (row.name.clone(), took));
                     }
                 }

@@ -1,7 +1,21 @@
-//! What the leading manager decides: grants, passes, releases, who is gone.
+//! What the leading manager decides: who has a lease, who owns each shard, and who is gone.
 //!
-//! [`Leader::step`] takes one [`Event`] and says what should happen as [`Effect`]s. The shell (the
-//! `Leader` actor) performs them and brings results back as events. docs/internals/architecture.md maps the modules to the parts.
+//! A shard must never have two owners, although messages get lost and leaders get replaced. So the leader announces
+//! only what is stored, grants a lease only after the store has confirmed that it still leads, and gives a shard away
+//! only after its owner has let go or its lease has ended.
+//!
+//! [`Leader::step`] takes one [`Event`] and says what should happen as [`Effect`]s. The *shell* (the `Leader` actor)
+//! performs them and brings results back as events. docs/internals/architecture.md maps the modules to the parts.
+//!
+//! # Words
+//!
+//! - A *set* lists the shards that one executor should own. The leader *pushes* it, and repeats it in each grant.
+//! - A *claim* is an executor's list of the shards that it holds.
+//! - A *grant* is the answer to a registration or a renewal. It starts or renews a lease.
+//! - A *pass* is one round of removing lapsed executors, planning moves and storing the result.
+//! - To *reap* an executor is to remove it because its lease has ended.
+//! - A *life* is one registration of an executor. Each life has its own id, and the name stays.
+//! - A *follower* gets its sets over a stream that it opens itself. Other executors are *dialled* by the leader.
 
 mod delivery;
 mod event;
@@ -65,19 +79,19 @@ use timelines::TimelineGuard;
 /// What an operator can set of a leader's behaviour.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct Settings {
-    /// How long a lease without witnesses lasts (R1). The pauses of placement follow it.
+    /// How long a lease without witnesses lasts. The pauses in placement are derived from it.
     pub lease: Ttl,
     /// `None` without witnesses.
     pub witnesses: Option<witness::Settings>,
-    /// How long a cold cluster waits after its first registration (R33); at most 10 s.
+    /// How long a cluster in which no shard has an owner waits for more executors after the first. At most 10 s.
     pub settle: Duration,
-    /// How many shards may be on their way at a time (R28).
+    /// How many shards may be moving at a time.
     pub max_moves: u32,
     /// What placement evens out, and when loading is a problem.
     pub placement: plan::Settings,
     /// This manager's version, and `cluster.service`.
     pub program: Program,
-    /// For gateways that take tunnels.
+    /// The settings for gateways that accept tunnels.
     pub membership: membership::Settings,
 }
 
@@ -86,40 +100,45 @@ impl Settings {
         self.witnesses.as_ref().map_or(self.lease, |witnesses| witnesses.terms.lease.min(self.lease)).as_duration()
     }
 
-    /// How often a pass runs at least (R30): a third of a lease.
+    /// The longest time between two passes: a third of the shortest lease.
     #[must_use]
     pub fn pass_interval(&self) -> Duration {
         self.shortest_lease() / 3
     }
 
-    /// After this long without an answer to a push, or past its usual renewal, an executor is given nothing new.
+    /// An executor that has not acknowledged its set for this long is given no new shards.
     #[must_use]
     pub fn lag_after(&self) -> Duration {
         self.lease.as_duration() / 6
     }
 
-    /// A shard that loads for this long is shown as trouble (P1).
+    /// A shard that loads for this long is shown as trouble.
     #[must_use]
     pub fn load_warning(&self) -> Duration {
         self.placement.load_warning.unwrap_or(self.lease.as_duration())
     }
 
     fn rules(&self) -> Rules {
-        let (lease, load_warning) = (self.lease.as_duration(), self.load_warning());
-        Rules { max_moves: self.max_moves, lease, by: self.placement.by, load_warning }
+        Rules {
+            max_moves: self.max_moves,
+            lease: self.lease.as_duration(),
+            by: self.placement.by,
+            load_warning: self.load_warning(),
+        }
     }
 
-    /// An invocation that has been running for this long is shown as trouble (case 35): a sixth of a lease, at least 5 s.
+    /// An invocation that has been running for this long is shown as trouble: a sixth of a lease, and at least 5 s.
     #[must_use]
     pub fn wedged_after(&self) -> Duration {
         (self.lease.as_duration() / 6).max(Duration::from_secs(5))
     }
 }
 
-/// Why a batch was committed: what to do when it ends.
+/// Why a batch of commands is being written. This decides what the leader does when the write ends.
 #[derive(Debug, Clone, Hash)]
 enum Purpose {
     Register(RequestId, Box<Registration>),
+    /// The request needs no answer but "done".
     Answer(RequestId),
     Steer(RequestId, Box<steering::Request>),
     Gateway(RequestId, gateways::Answer),
@@ -135,7 +154,7 @@ enum Purpose {
 }
 
 impl Purpose {
-    /// Who waits for its outcome.
+    /// The request that waits for the outcome of the write, if any.
     const fn request(&self) -> Option<RequestId> {
         match self {
             Self::Register(request, _)
@@ -148,16 +167,17 @@ impl Purpose {
     }
 }
 
-/// The leader's memory.
+/// The state of one leadership.
 #[derive(Debug, Clone, Hash)]
 pub struct Leader {
     settings: Settings,
     manager: ManagerId,
     began: Tick,
-    /// When it last took a step.
+    /// When the leader last took a step. During a step, this is `now`.
     active: Tick,
-    /// When it took over, or last woke after having stood still.
+    /// When the leader took over, or last resumed after its process was paused.
     woke: Tick,
+    /// The last committed state.
     state: Arc<ClusterState>,
     leases: Leases,
     guard: TimelineGuard,
@@ -169,22 +189,27 @@ pub struct Leader {
     noted: moves::Noted,
     missing: missing::Missing,
     registrations: registration::Registrations,
+    /// The writes that are under way.
     batches: BTreeMap<BatchId, Purpose>,
     next_batch: u64,
     pass: pass::Pass,
     handovers: handovers::Handovers,
     failures: Failures,
     quotas: Allocator,
-    /// When leases and passes need the timer.
+    /// When leases and passes next need the timer.
     due: Tick,
     /// When the timer fires: at `due`, or earlier for quotas, gateways or witnesses.
     armed: Tick,
     search: search::Search,
+    /// Whether the leadership has ended.
     over: bool,
 }
 
 impl Leader {
-    /// R39: takes over `state`, read linearizably. Every stored lease runs in full from now; every executor is pushed its set; nobody is waited for.
+    /// Takes over `state`, which must come from a linearizable read (R39).
+    ///
+    /// Every stored lease runs in full from now, because the previous leader may have just renewed it. Every executor
+    /// is pushed its set, and the leader waits for none of them.
     pub fn take_over(
         settings: Settings,
         manager: ManagerId,
@@ -194,8 +219,11 @@ impl Leader {
     ) -> Self {
         let timeline = TimelineGuard::timeline_of(&settings, &state);
         let reconciliation = Reconciliation::begin(&settings, &state, timeline, now);
-        out.extend(reconciliation.iter().map(|it| Effect::Note(Note::Reconciling(it.describe(now)))));
+        if let Some(reconciliation) = &reconciliation {
+            out.push(Effect::Note(Note::Reconciling(reconciliation.describe(now))));
+        }
         let grants_from = reconciliation.as_ref().map_or(now, Reconciliation::grants_from);
+
         let mut leader = Self {
             leases: Leases::take_over(&settings, &state, grants_from),
             guard: TimelineGuard::new(&settings, timeline, grants_from),
@@ -224,11 +252,18 @@ impl Leader {
             over: false,
         };
         leader.records.reachability = Reachability::take_over(now, &state);
-        // A session and a push for each. Growing in steps would leave megabytes of freed memory in the process.
+
+        // Each executor gets a session and a push. Growing `out` in steps would leave megabytes of freed memory in
+        // the process.
         out.reserve(2 * state.executors().len() + 16);
         out.push(Effect::Publish(Arc::clone(&state), Arc::default()));
-        state.executors().for_each(|(id, row)| leader.enter(id, row, now, out));
-        state.executors().for_each(|(id, _)| leader.push_set(id, now, out));
+        for (id, row) in state.executors() {
+            leader.enter(id, row, now, out);
+        }
+        for (id, _) in state.executors() {
+            leader.push_set(id, now, out);
+        }
+
         leader.arm(now.plus(leader.settings.pass_interval()), out);
         leader.observe_gateways(now);
         leader.poll(now, out);
@@ -237,27 +272,30 @@ impl Leader {
         leader
     }
 
-    /// Takes one fact at `now` and says what should happen.
+    /// Handles one event at `now`, and appends what should happen to `out`.
     pub fn step(&mut self, now: Tick, event: Event, out: &mut Vec<Effect>) {
         if self.over {
             return Self::decline(event, out);
         }
         self.notice_standstill(now, out);
+
+        // On a database that has gone back to an earlier timeline, the state is outdated and nothing may be granted.
         if let Event::Reserve(request, _) | Event::Gateway(request, ..) = event
             && self.guard.is_outranked()
             && let Some(refusal) = self.timeline_refusal()
         {
             return Self::refuse(request, refusal, out);
         }
+
         match event {
             Event::Register { request, registration, key_hash, at_ms } => {
-                self.on_register(request, registration, (key_hash, at_ms), out);
+                self.on_register(request, registration, key_hash, at_ms, out);
             }
             Event::Probed { request, answered_by } => self.on_probed(request, answered_by, out),
             Event::Looked { executor, found } => self.on_looked(now, executor, found, out),
-            Event::Renew { request, renewal, key_hash } => self.on_renew(now, request, (*renewal, key_hash), out),
+            Event::Renew { request, renewal, key_hash } => self.on_renew(now, request, *renewal, key_hash, out),
             Event::Deregister { request, id, key_hash, quotas, ending } => {
-                self.on_deregister(request, (id, key_hash), (quotas, ending), out)
+                self.on_deregister(request, id, key_hash, quotas, ending, out)
             }
             Event::Quota(request, change) => self.change_quota(now, request, change, out),
             Event::Reserve(request, asked) => self.on_reserve(now, request, asked, out),
@@ -272,21 +310,22 @@ impl Leader {
                 self.commit(Purpose::Answer(request), vec![Command::SetDraining(name, draining)], out);
             }
             Event::DrainLife(request, id) => self.commit(Purpose::Answer(request), vec![Command::DrainLife(id)], out),
-            Event::Steer { request, steer, by } => self.steer(now, request, (steer, by), out),
+            Event::Steer { request, steer, by } => self.steer(now, request, steer, by, out),
             Event::Forget { request, name, in_history } => self.forget(request, name, in_history, out),
             Event::RetryObject(request, object) => self.retry_object(request, &object, out),
             Event::SetOplogStore(request, mark) => {
                 self.commit(Purpose::Answer(request), vec![Command::SetOplogStore(mark)], out);
             }
             Event::Confirmed(confirmation) => self.on_confirmed(now, confirmation, out),
-            Event::Polled(id, witness, answer) => self.on_polled(now, (id, witness), &answer, out),
-            Event::Gateway(request, call, key_hash) => self.on_gateway(now, request, (call, key_hash), out),
+            Event::Polled(id, witness, answer) => self.on_polled(now, id, witness, &answer, out),
+            Event::Gateway(request, call, key_hash) => self.on_gateway(now, request, call, key_hash, out),
             Event::Reachability(request, report) => self.on_reachability(now, request, report, out),
             Event::CommitEnded { batch, result } => self.on_commit_ended(now, batch, result, out),
             Event::PushAnswered { executor, claim } => self.on_push_answered(now, executor, claim.as_ref(), out),
             Event::Vouch(id) => self.leases.vouch(now, id),
             Event::Timer => self.on_timer(now, out),
         }
+
         if !self.over {
             self.plan_quotas(now, out);
             self.poll(now, out);
@@ -295,7 +334,7 @@ impl Leader {
         }
     }
 
-    /// After the end of a leadership nobody is left waiting.
+    /// Refuses any request that arrives after the leadership has ended, so that no caller is left waiting.
     fn decline(event: Event, out: &mut Vec<Effect>) {
         match event {
             Event::Register { request, .. }
@@ -332,7 +371,7 @@ impl Leader {
         out.push(Effect::Reply(request, Reply::Refused(refusal)));
     }
 
-    /// The row of `id` if it is registered and `key_hash` is its key's (R36).
+    /// The row of `id`, if it is registered and `key_hash` is the hash of its lease key (R36).
     fn authenticated(&self, id: ExecutorId, key_hash: LeaseKeyHash) -> Result<&Arc<Executor>, Refusal> {
         let row = self.state.executor(id).ok_or(Refusal::UnknownExecutor)?;
         if row.key_hash == key_hash {
@@ -345,18 +384,18 @@ impl Leader {
     fn on_deregister(
         &mut self,
         request: RequestId,
-        (id, key_hash): (ExecutorId, LeaseKeyHash),
-        (quotas, ending): (Option<QuotaReport>, Ending),
+        id: ExecutorId,
+        key_hash: LeaseKeyHash,
+        quotas: Option<QuotaReport>,
+        ending: Ending,
         out: &mut Vec<Effect>,
     ) {
-        match self.authenticated(id, key_hash) {
-            Ok(_) => {
-                self.hear_ending(self.active, id, &ending);
-                let totals = self.quotas.close(id, quotas).into_iter().map(Command::Quota);
-                self.commit(Purpose::Answer(request), totals.chain([Command::Deregister(id)]).collect(), out);
-            }
-            Err(refusal) => Self::refuse(request, refusal, out),
+        if let Err(refusal) = self.authenticated(id, key_hash) {
+            return Self::refuse(request, refusal, out);
         }
+        self.hear_ending(self.active, id, &ending);
+        let totals = self.quotas.close(id, quotas).into_iter().map(Command::Quota);
+        self.commit(Purpose::Answer(request), totals.chain([Command::Deregister(id)]).collect(), out);
     }
 
     fn on_timer(&mut self, now: Tick, out: &mut Vec<Effect>) {
@@ -365,27 +404,33 @@ impl Leader {
         if gateways_due {
             self.check_gateways(now, out);
         }
-        // Gateways, polls and callers that wait for a quota, need the timer often. That must not cost a pass each time.
-        if (gateways_due || self.quotas.next_wake().min(self.next_poll()) <= now) && now < self.due {
+
+        // Gateways, polls and callers that wait for a quota need the timer often. That must not cost a pass each time.
+        let others_due = gateways_due || self.quotas.next_wake().min(self.next_poll()) <= now;
+        if others_due && now < self.due {
             return self.set_timer(self.due, out);
         }
+
         self.due = Tick::NEVER;
-        // Also while nobody renews: a leadership that is over must not be noticed by chance.
+        // Confirm the leadership even while nobody renews, or a replaced leader might never find out.
         self.leases.confirm(now, out);
         self.leases.review_hearing(now);
-        self.look_around(now, out);
+        self.check_addresses(now, out);
         self.quotas.review_all();
         self.planner.wake_all();
         self.want_pass(now, out);
+
         let next = self.leases.executors().next_end(now).min(now.plus(self.settings.pass_interval()));
         self.arm(next, out);
     }
 
+    /// Makes sure that leases are checked, and a pass runs, by `at`.
     fn arm(&mut self, at: Tick, out: &mut Vec<Effect>) {
         self.due = self.due.min(at);
         self.set_timer(at, out);
     }
 
+    /// Makes sure that the timer fires by `at`. Unlike [`Self::arm`], this asks for no pass.
     fn set_timer(&mut self, at: Tick, out: &mut Vec<Effect>) {
         let earliest = at.min(self.armed);
         if earliest != self.armed {
@@ -394,6 +439,7 @@ impl Leader {
         }
     }
 
+    /// Asks the shell to write `commands`. The outcome comes back to [`Self::on_commit_ended`].
     fn commit(&mut self, purpose: Purpose, commands: Vec<Command>, out: &mut Vec<Effect>) {
         let batch = BatchId(self.next_batch);
         self.next_batch += 1;
@@ -412,6 +458,7 @@ impl Leader {
         if let Purpose::Register(_, registration) = &purpose {
             self.registrations.written(registration);
         }
+
         match result {
             Ok(committed) => {
                 self.pass.refused = None;
@@ -420,12 +467,14 @@ impl Leader {
             }
             Err(CommitFailure::Unavailable(why)) => self.after_failure(now, purpose, why, out),
             Err(CommitFailure::Lost(why)) => {
+                // Put the batch back, so that its caller is told that the outcome is unknown.
                 self.batches.insert(batch, purpose);
                 self.end(why, out);
             }
         }
     }
 
+    /// Continues with whatever caused a write that has succeeded. The state may still have refused one of its commands.
     fn after_commit(
         &mut self,
         now: Tick,
@@ -469,7 +518,9 @@ impl Leader {
                 self.want_pass(now, out);
             }
             (Purpose::Quota(name), refusal) => {
-                out.extend(refusal.map(|refusal| Effect::Note(Note::QuotaRefused(name.clone(), refusal))));
+                if let Some(refusal) = refusal {
+                    out.push(Effect::Note(Note::QuotaRefused(name.clone(), refusal)));
+                }
                 self.quota_written(now, name, None, out);
             }
             (Purpose::Reservation(request, name, id), None) => {
@@ -481,6 +532,7 @@ impl Leader {
         }
     }
 
+    /// Continues with whatever caused a write that has failed, and has certainly not been stored.
     fn after_failure(&mut self, now: Tick, purpose: Purpose, why: String, out: &mut Vec<Effect>) {
         match purpose {
             Purpose::Register(request, ..)
@@ -488,7 +540,7 @@ impl Leader {
             | Purpose::Steer(request, _)
             | Purpose::Gateway(request, _)
             | Purpose::Reservation(request, ..) => {
-                // Who asked was told that it was not done, and repeats it; the manager must not.
+                // The caller is told that nothing was done, so only the caller may repeat the request.
                 self.pass.refused = Some((now, why.clone()));
                 Self::refuse(request, Refusal::StoreUnavailable { why }, out);
             }
@@ -508,40 +560,53 @@ impl Leader {
         }
     }
 
-    /// Takes in a newer committed state: who came, who went, whose set changed. Only from here are sets told (S4).
+    /// Moves to a newer committed state, and tells the executors whose sets it has changed.
+    ///
+    /// A changed set is announced only from here, so no executor hears of an assignment that is not stored (S4).
     fn adopt(&mut self, now: Tick, committed: &Committed, out: &mut Vec<Effect>) {
         if committed.state.revision <= self.state.revision {
             return;
         }
+
+        // These parts compare the new state with the old one.
         self.track_missing(now, &committed.state, &committed.changes);
         self.failures.record(&self.records, committed.state.revision, &committed.changes);
         self.handovers.record(now, &self.state, &committed.changes.moves);
         self.quotas.adopt(now, &self.state, &committed.state, &committed.changes.removed);
         self.with_planner(now, None, |planner, input| planner.committed(input, &committed.state, &committed.changes));
-        let (before, changes) = (std::mem::replace(&mut self.state, Arc::clone(&committed.state)), &committed.changes);
+
+        let before = std::mem::replace(&mut self.state, Arc::clone(&committed.state));
+        let changes = &committed.changes;
         self.pass.observe(changes);
-        if self.reconciliation.take_if(|it| self.state.has_stored(it.timeline())).is_some() {
+        if self.reconciliation.as_ref().is_some_and(|it| self.state.has_stored(it.timeline())) {
+            self.reconciliation = None;
             out.push(Effect::Note(Note::Reconciled));
         }
         self.note_moving(out);
+
         for (id, ..) in self.state.members().tunnels.changes_since(&before.members().tunnels) {
             self.planner.touch(*id);
             if !self.state.lacks_tunnel(*id) {
                 self.records.gone.remove(id);
             }
         }
-        changes.removed.iter().for_each(|id| self.leave(*id, out));
+        for id in changes.removed.iter() {
+            self.leave(*id, out);
+        }
         for (id, row) in changes.executors.iter() {
             self.enter(*id, row, now, out);
         }
         self.observe_gateways(now);
+
         out.push(Effect::Publish(Arc::clone(&self.state), Arc::clone(changes)));
         if !changes.shards.is_empty() {
-            changes.touched.iter().for_each(|id| self.push_set(*id, now, out));
+            for id in changes.touched.iter() {
+                self.push_set(*id, now, out);
+            }
         }
     }
 
-    /// A new executor gets a record, a lease and a session.
+    /// Gives a stored executor a record, a lease and, if it is dialled, a session. Does nothing if it has them.
     fn enter(&mut self, id: ExecutorId, row: &Executor, now: Tick, out: &mut Vec<Effect>) {
         if self.records.get(id).is_some() {
             return;
@@ -556,6 +621,7 @@ impl Leader {
         self.arm(deadline, out);
     }
 
+    /// Forgets an executor that has been removed from the store, and refuses its waiting renewals.
     fn leave(&mut self, id: ExecutorId, out: &mut Vec<Effect>) {
         if self.records.remove(id).is_some() {
             out.push(Effect::CloseSession(id));
@@ -563,13 +629,17 @@ impl Leader {
                 Self::refuse(request, Refusal::UnknownExecutor, out);
             }
         }
+
         self.search.forget(id);
         self.records.reachability.leave(id);
         self.registrations.depart(id);
     }
 
+    /// Ends the leadership, and answers every request that still waits.
     fn end(&mut self, why: String, out: &mut Vec<Effect>) {
         self.over = true;
+
+        // A write that is under way may yet be stored.
         let unknown = Reply::Unknown(format!("the leadership ended in the middle of the write: {why}"));
         let writing: Vec<RequestId> = std::mem::take(&mut self.batches)
             .into_values()
@@ -578,9 +648,12 @@ impl Leader {
             .collect();
         quotas::reply_to_all(self.quotas.dismiss_waiting(), out);
         out.extend(writing.into_iter().map(|request| Effect::Reply(request, unknown.clone())));
+
+        // Nothing was done for the other requests.
         let requests = self.leases.abandon().into_iter().chain(self.registrations.take_probing());
         let not_leader = Reply::Refused(Refusal::NotLeader { leader: None });
         out.extend(requests.map(|request| Effect::Reply(request, not_leader.clone())));
+
         out.push(Effect::EndLeadership(why));
     }
 }

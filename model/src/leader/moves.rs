@@ -1,4 +1,8 @@
-//! The leader's side of moves: it hears the reports and the progress of hosts, advises them, and takes the operator's requests.
+//! Connects the planner, which decides where shards go, with executors and operators.
+//!
+//! An executor tells the leader two things about moves. Its *report* says whether it is unfit and which shards it
+//! refuses. Its *progress* says what it is loading or preparing, and whether it is stopping. This module passes both to
+//! the planner, sends the planner's *advice* back, and takes the operator's requests to move or pin shards.
 
 use super::fleet::Fleet;
 use super::{Effect, Leader, Note, Purpose, RequestId};
@@ -19,7 +23,7 @@ use crate::steering::{Request, Steer};
 use crate::time::Tick;
 use imbl::OrdSet;
 
-/// The totals that were last noted for the gauges.
+/// The totals that were last sent to the metrics. A [`Note`] is sent only when they change.
 #[derive(Debug, Clone, Hash, Default)]
 pub(super) struct Noted {
     moving: (usize, usize),
@@ -47,7 +51,7 @@ impl Leader {
         }
     }
 
-    /// Takes in a report, unless a newer one is known. Returns whether a pass should see it.
+    /// Records a report, unless it is not newer than the known one. Returns whether a pass should see it.
     pub(super) fn hear_report(&mut self, id: ExecutorId, report: HostReport, out: &mut Vec<Effect>) -> bool {
         let Some(record) = self.records.get(id) else { return false };
         let known = record.report();
@@ -55,19 +59,24 @@ impl Leader {
         if !is_news {
             return false;
         }
+
         let summary = |report: &HostReport| (report.unfit.clone(), report.refusals.len());
         if known.map(summary).unwrap_or_default() != summary(&report) {
             let (unfit, refusals) = summary(&report);
             out.push(Effect::Note(Note::Reported { executor: id, unfit, refusals }));
         }
+
         self.records.set_report(id, report);
         self.planner.touch(id);
         true
     }
 
+    /// Replaces the set of executors that have had no tunnel for the reconnect grace.
     pub(super) fn set_gone(&mut self, now: Tick, gone: OrdSet<ExecutorId>, out: &mut Vec<Effect>) {
         if self.records.gone != gone {
-            self.records.gone.iter().chain(&gone).for_each(|id| self.planner.touch(*id));
+            for id in self.records.gone.iter().chain(&gone) {
+                self.planner.touch(*id);
+            }
             self.records.gone = gone;
             self.want_pass(now, out);
         }
@@ -78,7 +87,8 @@ impl Leader {
         self.gateways.calendar.map_or(0, |calendar| calendar.unix_ms(now))
     }
 
-    /// Lends the planner what it must know of `state` and of the executors at `now`.
+    /// Calls `work` with the planner and its input at `now`. The input has `state`, or the committed state if that is
+    /// `None`.
     pub(super) fn with_planner<T>(
         &mut self,
         now: Tick,
@@ -96,42 +106,51 @@ impl Leader {
         work(&mut self.planner, &Input { state: state.unwrap_or(&self.state), hosts: &fleet, now, now_ms })
     }
 
-    /// Takes in the progress of a registration or a renewal, unless a newer one is known. Returns whether a pass should see it.
+    /// Records the progress in a registration or a renewal, unless it is not newer than the known one. Returns whether
+    /// a pass should see it.
     pub(super) fn hear_progress(
         &mut self,
         now: Tick,
-        (id, claim): (ExecutorId, Option<&Claim>),
+        id: ExecutorId,
+        claim: Option<&Claim>,
         progress: Option<Progress>,
         out: &mut Vec<Effect>,
     ) -> bool {
         let Some(progress) = progress else { return false };
-        let (known, number) = self.records.get(id).map_or((None, 0), |it| (it.progress.as_deref(), it.progress_number));
-        if known.is_some() && number >= progress.number {
+        let record = self.records.get(id);
+        let known = record.and_then(|it| it.progress.as_deref());
+        if known.is_some() && record.is_some_and(|it| it.progress_number >= progress.number) {
             return false;
         }
+
         let is_first = known.is_none();
         let differs = known.is_none_or(|it| {
-            (it.stopping, it.failed, &it.preparations) != (progress.stopping, progress.failed, &progress.preparations)
+            it.stopping != progress.stopping || it.failed != progress.failed || it.preparations != progress.preparations
         });
+        // After a change of leader, every executor sends its first progress. One without moves needs no pass.
+        let needs_plan = differs && !(is_first && progress.is_at_rest());
+
         let awaited = self.with_planner(now, None, |planner, input| planner.hear_life(input, id, &progress));
-        let served = claim.is_some_and(|claim| self.hear_served(now, (id, claim), Some(&progress), out));
-        // After a change of leader, most hosts have nothing to say that a plan needs.
-        let is_plain = progress.is_at_rest();
+        let served = match claim {
+            Some(claim) => self.hear_served(now, id, claim, Some(&progress), out),
+            None => false,
+        };
         self.records.set_progress(id, progress);
-        let first = self.records.get(id).filter(|_| is_first).and_then(|record| record.progress.clone());
-        if let Some(progress) = first {
+
+        if is_first && let Some(progress) = self.records.get(id).and_then(|record| record.progress.clone()) {
             self.with_planner(now, None, |planner, input| planner.meet(input, id, &progress));
         }
         if differs {
             self.planner.touch(id);
         }
         self.arm_planner(out);
-        awaited || served || (differs && !(is_first && is_plain))
+        awaited || served || needs_plan
     }
 
-    /// `id` is being deregistered.
+    /// Records whether `id`, which deregisters, has stopped or crashed. A crash counts against the shards that it was
+    /// loading.
     pub(super) fn hear_ending(&mut self, now: Tick, id: ExecutorId, ending: &Ending) {
-        // Of an older host, a stop cannot be told from a crash.
+        // An executor of an older release sends no progress, and does not say whether it has stopped or crashed.
         let Some(record) = self.records.get_mut(id).filter(|record| record.progress.is_some()) else { return };
         record.stopped = Some(*ending == Ending::Stop);
         if let Ending::Crash { interrupted } = ending {
@@ -142,11 +161,12 @@ impl Leader {
         }
     }
 
-    /// Takes in which shards `id` admits (P1). Returns whether any has come into service.
+    /// Records which shards `id` serves. Returns whether any has come into service.
     pub(super) fn hear_served(
         &mut self,
         now: Tick,
-        (id, claim): (ExecutorId, &Claim),
+        id: ExecutorId,
+        claim: &Claim,
         progress: Option<&Progress>,
         out: &mut Vec<Effect>,
     ) -> bool {
@@ -159,6 +179,8 @@ impl Leader {
             return false;
         }
         out.push(self.served_effect(id, applied));
+
+        // For the history: the shards that are back in service after a lapse of the lease.
         let lapsed = || served.iter().filter(|(_, arrival)| arrival.lapsed);
         if let Some(since) = lapsed().map(|(_, arrival)| arrival.since).min() {
             let shards = lapsed().map(|(shard, _)| *shard).collect();
@@ -172,11 +194,12 @@ impl Leader {
         Effect::Served { executor, applied, loading }
     }
 
+    /// The planner's advice for `id`. `None` if it has sent no progress, as older releases do not.
     pub(super) fn advice_for(&self, id: ExecutorId) -> Option<Advice> {
         self.records.get(id)?.progress.as_ref().map(|_| self.planner.advice(id))
     }
 
-    /// Plans for `state`. Asks those whose advice that changes to renew, and so to fetch it.
+    /// Plans moves for `state`. Executors whose advice has changed are asked to renew, because grants carry the advice.
     pub(super) fn place(&mut self, now: Tick, state: &ClusterState, out: &mut Vec<Effect>) -> Plan {
         let Placement { plan, advised, findings, alarm } = self.with_planner(now, Some(state), Planner::plan);
         for executor in advised {
@@ -184,6 +207,7 @@ impl Leader {
                 out.push(Effect::Prompt(Push { executor, key_hash: row.key_hash, set: self.set_of(executor) }));
             }
         }
+
         out.extend(findings.into_iter().map(|finding| Effect::Note(Note::Found(finding))));
         self.note_moving(out);
         self.note_unable(now, out);
@@ -192,20 +216,25 @@ impl Leader {
         plan
     }
 
+    /// Updates the metrics of unfit executors, and of refused, parked and bad shards.
     fn note_unable(&mut self, now: Tick, out: &mut Vec<Effect>) {
         let health = self.planner.health();
         let unfit = self.records.reports().filter(|(_, report)| report.unfit.is_some()).count();
         let refused = self.fleet(now).refused_by_all(health).len();
-        if std::mem::replace(&mut self.noted.unable, (unfit, refused)) != (unfit, refused) {
+        if self.noted.unable != (unfit, refused) {
+            self.noted.unable = (unfit, refused);
             out.push(Effect::Note(Note::Unable { unfit, refused }));
         }
-        let (parked, bad) = (health.parked(&self.state).count(), health.bad().len());
-        if std::mem::replace(&mut self.noted.set_aside, (parked, bad)) != (parked, bad) {
+
+        let parked = health.parked(&self.state).count();
+        let bad = health.bad().len();
+        if self.noted.set_aside != (parked, bad) {
+            self.noted.set_aside = (parked, bad);
             out.push(Effect::Note(Note::SetAside { parked, bad }));
         }
     }
 
-    /// An alarm that has passed is seen by the plan that is due anyway.
+    /// Arms the timer for the planner's next alarm. An alarm in the past needs no timer, because a pass is due anyway.
     fn arm_planner(&mut self, out: &mut Vec<Effect>) {
         let alarm = self.planner.next_alarm();
         if self.active < alarm {
@@ -213,19 +242,26 @@ impl Leader {
         }
     }
 
+    /// Updates the metrics of the shards that are being loaded or prepared.
     pub(super) fn note_moving(&mut self, out: &mut Vec<Effect>) {
-        let (loading, preparing) = (self.planner.loading().total(), self.planner.count_preparing());
-        if std::mem::replace(&mut self.noted.moving, (loading, preparing)) != (loading, preparing) {
+        let loading = self.planner.loading().total();
+        let preparing = self.planner.count_preparing();
+        if self.noted.moving != (loading, preparing) {
+            self.noted.moving = (loading, preparing);
             out.push(Effect::Note(Note::Moving { loading, preparing }));
         }
     }
 
-    /// P9. A move to an executor that cannot take the shard is refused, where a pin would yield.
+    /// Checks an operator's request, and stores it in the history (P9).
+    ///
+    /// A move to an executor that cannot take the shard is refused. A pin to such an executor is accepted, and has no
+    /// effect for that time.
     pub(super) fn steer(
         &mut self,
         now: Tick,
         request: RequestId,
-        (steer, by): (Steer, Option<String>),
+        steer: Steer,
+        by: Option<String>,
         out: &mut Vec<Effect>,
     ) {
         if let Steer::Move(shard, to) = &steer
@@ -236,6 +272,7 @@ impl Leader {
             let accepted = format!("an executor that takes shards; this one {objection}");
             return Self::refuse(request, Refusal::InvalidField(InvalidValue::new("to", to, accepted)), out);
         }
+
         let mut commands = Vec::new();
         if let Steer::AcceptTimeline(number) = steer {
             match self.guard.accept(number) {
@@ -243,13 +280,16 @@ impl Leader {
                 Err(refusal) => return Self::refuse(request, refusal, out),
             }
         }
+
         let asked = Request { steer, by, at_ms: self.unix_ms(now) };
         commands.push(Command::Steer(asked.clone()));
         self.commit(Purpose::Steer(request, Box::new(asked)), commands, out);
     }
 
-    /// The request is in the history. A move begins only now, so that a refused one has no effect.
-    pub(super) fn steered(&mut self, now: Tick, Request { steer, by, .. }: Request, out: &mut Vec<Effect>) {
+    /// Acts on an operator's request that has been stored. A move begins only now, so that a failed request has no
+    /// effect.
+    pub(super) fn steered(&mut self, now: Tick, request: Request, out: &mut Vec<Effect>) {
+        let Request { steer, by, .. } = request;
         if let Steer::Move(shard, to) = steer {
             self.planner.wish(now, shard, to, by);
         } else if let Steer::Unpark(shard) = steer {

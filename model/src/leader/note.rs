@@ -1,4 +1,4 @@
-//! What the leader has to say to logs and metrics.
+//! Facts for logs and metrics. The leader cannot log, so it returns a [`Note`] as an effect, and its actor records it.
 
 use crate::error::Refusal;
 use crate::health::Finding;
@@ -10,73 +10,73 @@ use std::time::Duration;
 /// A fact for logs and metrics.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Note {
-    /// A claim was not what the executor should hold: pushes to it are not landing (R15).
+    /// This executor does not hold the shards that it should, so pushes do not seem to reach it.
     ClaimMismatch(ExecutorId),
     /// These leases have ended.
     Lapsed(Vec<ExecutorId>),
-    /// This executor reaches the witnesses but not the leader. They are told to refuse it (W6).
+    /// This executor reaches the witnesses but not the leader. The witnesses are told to stop extending its lease.
     StaysAway(ExecutorId),
-    /// PostgreSQL has failed over. Says what follows (W9).
+    /// PostgreSQL has failed over. The text says what is suspended, and for how long.
     Reconciling(String),
-    /// Shards move again after that.
+    /// The wait after a failover of PostgreSQL has ended, and shards move again.
     Reconciled,
-    /// PostgreSQL has gone back to an earlier timeline, and nothing is granted. Says what to do (W11).
+    /// PostgreSQL has gone back to an earlier timeline, and nothing is granted. The text tells the operator what to do.
     Outranked(String),
-    /// The same without a demotion time: the leader grants all the same.
+    /// PostgreSQL has gone back to an earlier timeline. No demotion time is set, so the leader goes on granting.
     WentBack(String),
-    /// A pass ended: shards released and granted by its plan.
+    /// A pass has committed its plan.
     Passed {
-        /// Taken out of a set.
+        /// How many shards their owners must release.
         released: usize,
-        /// Given away.
+        /// How many shards got a new owner.
         granted: usize,
     },
     /// A pass could not commit and is tried again.
     PassFailed(String),
-    /// An executor reported an epoch floor that cannot be minted above.
+    /// An executor asked for an epoch above this one, which is too high to allow that.
     FloorRefused(ExecutorId, ShardId, ShardEpoch),
-    /// These two keep their agents' oplogs in different stores: whatever moves between them loses its state.
+    /// These two executors keep oplogs in different stores. An agent that moves between them loses its state.
     StoresDiffer(ExecutorId, ExecutorId),
     /// A silent gateway was removed.
     GatewayReaped(crate::ids::GatewayId, Address),
-    /// Silent gateways or old departures could not be removed.
+    /// The write that removes silent gateways and old tunnel records has failed.
     ExpiryFailed(Refusal),
-    /// The first runs and is superseded: the process at this address has its name.
+    /// This executor still runs, but a newer process at this address has taken its name.
     Displaced(ExecutorId, Address),
     /// This executor came in under a name that is drained, and is given no shards.
     StaysDrained(ExecutorId),
-    /// This executor renews, and does not answer at the address that it gave: neither pushes nor callers reach it.
+    /// This executor renews, but does not answer at the address that it gave. Neither pushes nor callers reach it.
     NotFound(ExecutorId),
     /// The number of executors that some gateway cannot reach has changed.
     Unreachable(usize),
     /// No gateway reaches this executor, so it gives up its shards.
     Emptied(ExecutorId),
-    /// Grants to this executor have gone unheard for a whole lease (R46).
+    /// This executor keeps renewing, but has not received the answers for a whole lease.
     Unheard(ExecutorId),
     /// A host's fitness has changed, or the number of shards that it refuses.
     Reported {
-        /// Whose host.
+        /// The executor that has reported.
         executor: ExecutorId,
         /// Why it is unfit, if it is.
         unfit: Option<String>,
         /// How many shards it refuses.
         refusals: usize,
     },
-    /// One of these totals has changed.
+    /// The number of unfit executors, or of shards that nobody accepts, has changed.
     Unable {
         /// Executors that are unfit.
         unfit: usize,
         /// Shards that every executor that could take them has refused.
         refused: usize,
     },
-    /// One of these totals has changed.
+    /// The number of shards that are being loaded or prepared has changed.
     Moving {
         /// Shards that have an owner and are not served yet.
         loading: usize,
         /// Shards that their next owner prepares.
         preparing: usize,
     },
-    /// One of these totals has changed.
+    /// The number of parked or bad shards has changed.
     SetAside {
         /// Shards that nobody may load.
         parked: usize,
@@ -89,13 +89,14 @@ pub enum Note {
     Found(Finding),
     /// The configured definition of this resource cannot be applied.
     QuotaRefused(ResourceName, Refusal),
-    /// A cold cluster waits for more executors (R33).
+    /// No shard has an owner yet, and the leader waits for more executors before it assigns any.
     Settling,
-    /// This leader took no step for so long that it cannot know who was silent meanwhile: no lease ended by that.
+    /// The leader's process was paused, so it could not hear renewals. It has extended all leases.
     StoodStill {
         /// How long ago its last step was.
         span: Duration,
-        /// How many executors have their lease in full from now; the others were not heard since it last stood still.
+        /// How many executors got a full lease from now. The others have been silent since the previous pause, and got
+        /// only the lost time.
         in_full: usize,
     },
 }

@@ -1,4 +1,8 @@
-//! A pass (R30, R31): reap lapsed leases in a commit of their own; plan; commit; sets go to sessions as they are committed.
+//! Runs *passes*: the rounds in which the leader removes lapsed executors and moves shards.
+//!
+//! Many events can call for a move, and each plan must build on what is stored. So events only ask for a pass, and one
+//! pass runs at a time. It first removes the executors whose lease has ended, in a commit of its own. Then it plans,
+//! and commits the plan together with whatever else waits to be stored.
 
 use super::{Effect, Leader, Note, Purpose};
 use crate::command::{Changes, Command, Draft};
@@ -13,31 +17,31 @@ use std::time::Duration;
 /// How long after a failed commit a pass is tried again.
 pub(super) const RETRY_AFTER: Duration = Duration::from_millis(500);
 
-/// Where a pass is, and what waits for the next one.
+/// The state of the running pass, and what waits for the next one.
 #[derive(Debug, Clone, Hash, Default)]
 pub(super) struct Pass {
-    /// A commit of a pass is under way.
+    /// Whether a commit of a pass is under way.
     running: bool,
-    /// Something happened meanwhile that another pass must see.
+    /// Whether a pass was asked for while none could begin.
     again: bool,
-    /// Until when a cold cluster waits (R33).
+    /// Until when a cluster without owners waits for more executors.
     pub settle_until: Option<Tick>,
-    /// Not before this, after a failure.
+    /// After a failed commit, no pass begins before this.
     not_before: Tick,
-    /// Epochs recorded by storage, to be minted above (R40).
+    /// For each shard, an epoch that is already used. The shard's next epoch must be higher.
     floors: BTreeMap<ShardId, ShardEpoch>,
-    /// Shards that their holders have proven to have let go, each with the revision that the claim named (R26).
+    /// The shards whose release is proven, each with its executor and the revision in the claim that proved it.
     let_go: BTreeMap<ShardId, (ExecutorId, Revision)>,
-    /// Lapses that have ended and are not in the history yet.
+    /// Times in which an executor did not serve because its lease had lapsed. They wait to be stored in the history.
     pub lapses: Vec<Lapse>,
-    /// What the store said when the last pass failed; `None` when it did not.
+    /// The store's error, if the last pass has failed.
     pub trouble: Option<String>,
-    /// What the store said when it last refused a write that somebody had asked for, and when; `None` once it took one.
+    /// When and why a write outside a pass last failed. `None` once any write has succeeded.
     pub refused: Option<(Tick, String)>,
 }
 
 impl Pass {
-    /// Notes a floor until the shard's epoch is above it.
+    /// Remembers that `shard` needs an epoch above `floor`.
     pub fn floor(&mut self, shard: ShardId, floor: ShardEpoch) {
         let greatest = self.floors.entry(shard).or_default();
         *greatest = floor.max(*greatest);
@@ -48,14 +52,14 @@ impl Pass {
         self.let_go.insert(shard, (id, applied)).is_none()
     }
 
-    /// A proof is about one release. It ends when its shard changes hands.
+    /// Drops the proofs for shards whose state has changed, because a proof holds for one release only.
     pub fn observe(&mut self, changes: &Changes) {
         for step in changes.moves.iter().filter(|step| step.from.state != step.to.state) {
             self.let_go.remove(&step.shard);
         }
     }
 
-    /// R26: the releases that are proven, by executor and by the revision that its claim named.
+    /// The commands that store the proven releases: one for each executor and revision.
     fn confirmed_releases(&self) -> impl Iterator<Item = Command> + use<> {
         let mut by_claim: BTreeMap<_, Vec<ShardId>> = BTreeMap::new();
         for (shard, claim) in &self.let_go {
@@ -66,7 +70,7 @@ impl Pass {
 }
 
 impl Leader {
-    /// Something happened that a pass should see.
+    /// Begins a pass, now or as soon as one may begin.
     pub(super) fn want_pass(&mut self, now: Tick, out: &mut Vec<Effect>) {
         if self.pass.running || !self.guard.is_open() {
             self.pass.again = true;
@@ -77,7 +81,7 @@ impl Leader {
         }
     }
 
-    /// R31: lapsed leases first, in a commit of their own.
+    /// Removes the executors whose lease has ended, in a commit of their own, and plans afterwards (R31).
     fn begin_pass(&mut self, now: Tick, out: &mut Vec<Effect>) {
         self.pass.again = false;
         let lapsed = self.leases.begin_reaping(now, &self.state, out);
@@ -89,34 +93,46 @@ impl Leader {
         self.commit(Purpose::Reap(lapsed), commands, out);
     }
 
+    /// The second half of a pass: plans moves, and commits them with all else that waits to be stored.
     pub(super) fn plan(&mut self, now: Tick, out: &mut Vec<Effect>) {
-        let mut commands = self.leases.lengths_to_store(now, &self.state);
-        if let Some(reconciliation) = &self.reconciliation {
-            commands.extend(reconciliation.finish(now, &self.state));
-        } else {
-            commands.extend(self.guard.unstored(&self.state));
-            commands.extend(self.floors());
-        }
-        commands.extend(self.pass.confirmed_releases());
-        commands.extend(self.pass.lapses.drain(..).map(Command::RecordLapse));
-        self.review_reachability(now, out);
-        commands.extend(self.records.reachability.unstored(&self.state));
-        let (mut released, mut granted) = (0, 0);
-        if self.reconciliation.is_none() && self.settled(now, out) {
+        let mut commands = self.pending_commands(now, out);
+
+        let mut released = 0;
+        let mut granted = 0;
+        if self.reconciliation.is_none() && self.has_settled(now, out) {
             let plan = self.place_after(now, &commands, out);
-            (released, granted) = (plan.releases.len(), plan.grants.len());
+            released = plan.releases.len();
+            granted = plan.grants.len();
             if released + granted > 0 {
                 commands.push(Command::Plan(plan));
             }
         }
         commands.extend(self.planner.parkings(self.unix_ms(now)));
-        // R32: nothing is written for nothing, except the very first write of a store.
+
+        // An empty write is skipped, except on an empty store: standbys check their shard count against it (R32).
         if commands.is_empty() && self.state.revision != Revision(0) {
             self.pass.running = false;
-            return self.pass_over(now, out);
+            return self.finish_pass(now, out);
         }
         self.pass.running = true;
         self.commit(Purpose::Pass { released, granted }, commands, out);
+    }
+
+    /// What waits to be stored by a pass, apart from the plan.
+    fn pending_commands(&mut self, now: Tick, out: &mut Vec<Effect>) -> Vec<Command> {
+        let mut commands = self.leases.lengths_to_store(now, &self.state);
+        if let Some(reconciliation) = &self.reconciliation {
+            commands.extend(reconciliation.finish(now, &self.state));
+        } else {
+            commands.extend(self.guard.unstored(&self.state));
+            commands.extend(self.epochs_to_raise());
+        }
+        commands.extend(self.pass.confirmed_releases());
+        commands.extend(self.pass.lapses.drain(..).map(Command::RecordLapse));
+
+        self.review_reachability(now, out);
+        commands.extend(self.records.reachability.unstored(&self.state));
+        commands
     }
 
     /// Plans on the state that `commands` will leave, so that one write both frees and grants a shard.
@@ -124,26 +140,29 @@ impl Leader {
         if commands.is_empty() {
             return self.place(now, &Arc::clone(&self.state), out);
         }
+
         let mut draft = Draft::on(&self.state);
         for command in commands {
-            // A refused command is refused again, and reported, when the batch is applied for good.
+            // A refusal can be ignored here. It recurs, and is reported, when the batch is committed.
             let _ = draft.apply(command);
         }
+
         self.planner.observe(draft.changes());
         let plan = self.place(now, draft.state(), out);
-        // The write may fail, and then the planner must read these again.
+        // Mark the changed rows once more: if the write fails, the planner must read them again.
         self.planner.observe(draft.changes());
         plan
     }
 
-    fn floors(&mut self) -> Vec<Command> {
+    /// The commands that raise epochs above their floors. Forgets the floors that are already exceeded.
+    fn epochs_to_raise(&mut self) -> Vec<Command> {
         let state = &self.state;
         self.pass.floors.retain(|shard, floor| state.shard(*shard).is_some_and(|row| row.epoch <= *floor));
         let raise = |(shard, above): (&ShardId, &ShardEpoch)| Command::RaiseEpoch { shard: *shard, above: *above };
         self.pass.floors.iter().map(raise).collect()
     }
 
-    /// R33: a cold cluster waits, so that the first executor is not given everything.
+    /// If no shard has an owner, delays placement, so that the first executor is not given every shard (R33).
     pub(super) fn settle_if_cold(&mut self, now: Tick, out: &mut Vec<Effect>) {
         if self.pass.settle_until.is_some() || self.settings.settle.is_zero() {
             return;
@@ -156,32 +175,33 @@ impl Leader {
         }
     }
 
-    fn settled(&mut self, now: Tick, out: &mut Vec<Effect>) -> bool {
-        match self.pass.settle_until {
-            Some(until) if now < until => {
-                self.arm(until, out);
-                false
-            }
-            Some(_) | None => {
-                self.pass.settle_until = None;
-                true
-            }
+    /// Whether the delay of [`Self::settle_if_cold`] is over. If it is not, arms the timer for its end.
+    fn has_settled(&mut self, now: Tick, out: &mut Vec<Effect>) -> bool {
+        if let Some(until) = self.pass.settle_until
+            && now < until
+        {
+            self.arm(until, out);
+            return false;
         }
+        self.pass.settle_until = None;
+        true
     }
 
+    /// Ends a pass whose commit has succeeded.
     pub(super) fn passed(&mut self, now: Tick, released: usize, granted: usize, out: &mut Vec<Effect>) {
         self.pass.running = false;
         out.push(Effect::Note(Note::Passed { released, granted }));
-        self.pass_over(now, out);
+        self.finish_pass(now, out);
     }
 
-    fn pass_over(&mut self, now: Tick, out: &mut Vec<Effect>) {
+    fn finish_pass(&mut self, now: Tick, out: &mut Vec<Effect>) {
         self.pass.trouble = None;
         if self.pass.again {
             self.want_pass(now, out);
         }
     }
 
+    /// Ends a pass whose commit has failed, and schedules another.
     pub(super) fn retry_pass(&mut self, now: Tick, why: String, out: &mut Vec<Effect>) {
         self.pass.running = false;
         self.pass.trouble = Some(why.clone());

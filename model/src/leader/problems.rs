@@ -1,4 +1,7 @@
-//! Keeps the problems that hosts report, and passes an operator's retry on to them.
+//! Keeps the problems that executors report, such as a stopped message, and passes an operator's retry back to them.
+//!
+//! Each renewal lists all of its executor's present problems, so the leader stores none of them. A retry travels in the
+//! grants to that executor, until the executor no longer lists the problem.
 
 use super::records::Records;
 use super::{Effect, Leader, Note, Reply, RequestId};
@@ -15,15 +18,15 @@ use std::time::Duration;
 /// While there are problems, their metric is brought up to date this often.
 const NOTED_EVERY: Duration = Duration::from_secs(1);
 
-/// What one host has reported last.
+/// The problems that one executor has last reported.
 #[derive(Debug, Clone)]
 pub(super) struct ReportedProblems {
     pub problems: Problems,
-    /// The numbers of those that an operator has retried. Each grant repeats them, until the host withdraws the problem.
+    /// The numbers of the problems that an operator has retried.
     pub retries: BTreeSet<u64>,
 }
 
-/// At most [`MAX_LISTED`](crate::problem::MAX_LISTED), with those that are being retried first.
+/// The problems to show: at most [`MAX_LISTED`](crate::problem::MAX_LISTED), with those that are being retried first.
 pub(super) fn listed(records: &Records, state: &ClusterState) -> Vec<ProblemStatus> {
     let mut all = Vec::new();
     for (id, reported) in &records.problems {
@@ -31,6 +34,7 @@ pub(super) fn listed(records: &Records, state: &ClusterState) -> Vec<ProblemStat
         let listed = reported.problems.listed.iter();
         all.extend(listed.map(|(number, problem)| (reported.retries.contains(number), &row.name, problem)));
     }
+
     all.sort_by_key(|(retrying, name, _)| (!retrying, *name));
     let first = first_of_each_sort(all, |(retrying, _, problem)| (!retrying).then_some(&problem.what));
     first
@@ -40,21 +44,24 @@ pub(super) fn listed(records: &Records, state: &ClusterState) -> Vec<ProblemStat
 }
 
 impl Leader {
-    /// Tells the metric of the listed problems. The renewals that repeat them bring further steps.
+    /// Updates the metric of problems, if that is due. This needs no timer, because renewals keep causing steps.
     pub(super) fn note_problems(&mut self, now: Tick, out: &mut Vec<Effect>) {
+        let has_problems = !self.records.problems.is_empty();
         let is_due = match self.noted.problems_at {
-            Some(at) => self.records.problems.is_empty() || now.since(at) >= NOTED_EVERY,
-            None => !self.records.problems.is_empty(),
+            Some(at) => !has_problems || now.since(at) >= NOTED_EVERY,
+            None => has_problems,
         };
         if is_due {
-            self.noted.problems_at = (!self.records.problems.is_empty()).then_some(now);
+            self.noted.problems_at = if has_problems { Some(now) } else { None };
             out.push(Effect::Note(Note::Problems(listed(&self.records, &self.state))));
         }
     }
 
-    /// Ignores a renewal that was overtaken, so it must come before the renewal's progress is taken in.
+    /// Records the problems in a renewal, unless a newer renewal has overtaken it. The numbers of their progress tell
+    /// that, so call this before recording the renewal's progress.
     pub(super) fn hear_problems(&mut self, renewal: &Renewal) {
-        let (id, problems) = (renewal.executor, &renewal.problems);
+        let id = renewal.executor;
+        let problems = &renewal.problems;
         if problems.listed.is_empty() && !self.records.problems.contains_key(&id) {
             return;
         }
@@ -62,6 +69,7 @@ impl Leader {
         if renewal.progress.as_ref().is_some_and(|progress| progress.number < known) {
             return;
         }
+
         let mut retries = self.records.problems.remove(&id).map(|it| it.retries).unwrap_or_default();
         if !problems.listed.is_empty() {
             retries.retain(|retried| problems.listed.iter().any(|(number, _)| number == retried));
@@ -73,7 +81,8 @@ impl Leader {
         self.records.problems.get(&id).into_iter().flat_map(|it| it.retries.iter().copied()).collect()
     }
 
-    /// Refuses an object that no host reports. The host is asked to renew, and so to fetch the retry.
+    /// Marks the problems of `object` as retried, and asks their executors to renew, since grants carry the retry.
+    /// Refuses an object for which no executor offers a retry.
     pub(super) fn retry_object(&mut self, request: RequestId, object: &ObjectName, out: &mut Vec<Effect>) {
         let mut found = Vec::new();
         for (id, reported) in &self.records.problems {
@@ -85,8 +94,11 @@ impl Leader {
             let unknown = InvalidValue::new("key", object, "an object that `shard-manager status` offers to retry");
             return Self::refuse(request, Refusal::InvalidField(unknown), out);
         }
+
         for (executor, number) in found {
-            self.records.problems.get_mut(&executor).map(|reported| reported.retries.insert(number));
+            if let Some(reported) = self.records.problems.get_mut(&executor) {
+                reported.retries.insert(number);
+            }
             if let Some(row) = self.state.executor(executor) {
                 out.push(Effect::Prompt(Push { executor, key_hash: row.key_hash, set: self.set_of(executor) }));
             }

@@ -1,4 +1,7 @@
 //! Connects the leader to the quota allocator.
+//!
+//! The allocator decides who gets how much of each quota. This module passes requests and renewals to it, and turns its
+//! decisions into replies and writes.
 
 use super::{Effect, Leader, Purpose, Reply, RequestId};
 use crate::command::Command;
@@ -10,13 +13,13 @@ use crate::quota::{QuotaChange, QuotaCommand, ReservationRequest, ResourceName, 
 use crate::time::Tick;
 
 impl Leader {
-    /// Every resource that is not removed, without its holders.
+    /// Every resource that is not removed, without the list of who holds how much.
     #[must_use]
     pub fn list_quotas(&self, now: Tick) -> Vec<ResourceStatus> {
         self.quotas.list(now, &self.state)
     }
 
-    /// One resource with its holders.
+    /// One resource, with the list of who holds how much.
     ///
     /// # Errors
     /// If no resource has that name.
@@ -56,7 +59,7 @@ impl Leader {
         reply_to_all(self.quotas.written(now, &self.state, name, failure), out);
     }
 
-    /// Returns the version of the executor's catalog, if it supports quotas.
+    /// Passes on the quota report in a renewal, if it has one. Returns the version of the executor's catalog of quotas.
     pub(super) fn hear_quotas(&mut self, now: Tick, renewal: &Renewal) -> Option<u64> {
         let report = renewal.quotas.as_ref()?;
         let follows = renewal.claim.manager == self.manager;
@@ -64,12 +67,14 @@ impl Leader {
         Some(report.catalog_version)
     }
 
-    /// The batch for a `removal` of `executors`. It first stores what they reported.
+    /// The commands for a `removal` of `executors`, preceded by those that store the quota totals that they last
+    /// reported.
     pub(super) fn after_last_totals(&self, executors: &[ExecutorId], removal: Command) -> Vec<Command> {
         self.quotas.last_totals(executors).into_iter().map(Command::Quota).chain([removal]).collect()
     }
 
-    /// Leaves the buckets and those who wait to the next leader.
+    /// Before the leadership is given up: sends the waiting callers away, and stores the state of rates for the next
+    /// leader.
     pub(super) fn hand_over_quotas(&mut self, now: Tick, out: &mut Vec<Effect>) {
         reply_to_all(self.quotas.dismiss_waiting(), out);
         for (name, command) in self.quotas.stop(now) {
@@ -77,7 +82,7 @@ impl Leader {
         }
     }
 
-    /// Last in every step.
+    /// Carries out the allocator's decisions. Runs at the end of every step.
     pub(super) fn plan_quotas(&mut self, now: Tick, out: &mut Vec<Effect>) {
         let actions = self.quotas.plan(now, &self.state);
         reply_to_all(actions.replies, out);

@@ -1,4 +1,7 @@
-//! Connects the gateways' reports with passes. [`crate::health::Reachability`] decides.
+//! Takes the gateways' reports on which executors they can reach.
+//!
+//! [`crate::health::Reachability`] judges the reports. This module feeds it, and starts a pass when a verdict changes,
+//! so that shards leave an executor that no gateway reaches.
 
 use super::{Effect, Leader, Note, Reply, RequestId};
 use crate::reachability::Report;
@@ -13,17 +16,23 @@ impl Leader {
         }
     }
 
-    /// Returns whether a verdict has changed.
+    /// Judges anew which executors are unreachable. Returns whether a verdict has changed.
     pub(super) fn review_reachability(&mut self, now: Tick, out: &mut Vec<Effect>) -> bool {
         let has_taker = self.records.reachability.is_probing() && self.fleet(now).has_taker();
         let reachability = &mut self.records.reachability;
         let before = reachability.count_suspects();
         let changed = reachability.review(now, &self.state, has_taker);
-        let (suspects, next) = (reachability.count_suspects(), reachability.next_review());
-        out.extend((suspects != before).then_some(Effect::Note(Note::Unreachable(suspects))));
+        let suspects = reachability.count_suspects();
+        let next = reachability.next_review();
+
+        if suspects != before {
+            out.push(Effect::Note(Note::Unreachable(suspects)));
+        }
         for id in &changed {
             self.planner.touch(*id);
-            out.extend(reachability.is_emptied(*id).then_some(Effect::Note(Note::Emptied(*id))));
+            if reachability.is_emptied(*id) {
+                out.push(Effect::Note(Note::Emptied(*id)));
+            }
         }
         self.arm(next, out);
         !changed.is_empty()

@@ -1,9 +1,15 @@
-//! W9: after a failover of PostgreSQL, executors may hold shards by commits that the new primary lacks.
+//! Makes the store and the executors agree again after a failover of PostgreSQL (W9).
 //!
-//! The leader first grants nothing, until the former primary has stopped committing. Then it confirms only the shards on
-//! which the store and their owner agree, and gives out nothing. Meanwhile the witnesses refuse the executors that the
-//! store does not know. When every lease of the lost history is over, one write stores the timeline and gives the other shards
-//! new epochs. A leader that takes over before that write begins anew.
+//! The new primary may lack the last commits of the old one: the *lost history*. Executors may hold shards by those
+//! commits, and some executors may be missing from the store altogether. So the leader proceeds in steps:
+//!
+//! 1. It grants nothing until the old primary must have stopped committing.
+//! 2. It grants leases, but only for the shards on which the store and their owner agree, and moves no shard.
+//!    Meanwhile it tells the witnesses to refuse the executors that the store does not know.
+//! 3. When every lease of the lost history has ended, one write stores the new timeline, and gives new epochs to the
+//!    shards that their owners have not confirmed.
+//!
+//! A leader that takes over before that write starts again at the first step.
 
 use super::timelines::TimelineGuard;
 use super::{PollId, Settings, millis};
@@ -21,46 +27,53 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Cheap to clone.
+/// The progress of one reconciliation. Cheap to clone.
 #[derive(Debug, Clone, Hash)]
 pub(super) struct Reconciliation {
     timeline: Timeline,
-    /// Otherwise an operator has gone back to an earlier timeline.
+    /// True after a failover. False if an operator has chosen to go back to an earlier timeline.
     is_failover: bool,
     grants_from: Tick,
     earliest_end: Tick,
-    /// What each executor that has renewed owns in the store, and has admitted all along.
+    /// For each executor that has renewed: the shards that it owns in the store, and has served without a break.
     confirmed: OrdMap<ExecutorId, Holdings>,
     /// The stored executors that may still hold a set of the lost history.
     awaited: OrdSet<ExecutorId>,
     terms: Vec<Terms>,
-    /// The executors that were stored at the take-over. `None` once all others have lapsed, or if a poll cannot list them.
+    /// The executors that were stored at the take-over. Any other is *unknown*. `None` once all unknown executors have
+    /// lapsed, or if there are too many stored ones to list in a poll.
     known: Option<Arc<BTreeSet<LeaseKeyHash>>>,
-    /// For each recent poll, how long each witness had been silent towards all others when it began.
+    /// For each recent poll, how long each witness had extended no unknown executor when the poll began.
     silences: BTreeMap<PollId, BTreeMap<Address, Duration>>,
-    /// When the leases of all others have ended, with their extensions.
+    /// When the leases of all unknown executors have ended, including extensions.
     unknown_end: Tick,
 }
 
 /// Why nothing is granted, if the timeline is the reason.
 pub(super) fn obstacle(guard: &TimelineGuard, reconciliation: Option<&Reconciliation>, now: Tick) -> Option<String> {
-    let waiting = reconciliation.filter(|it| now < it.grants_from && !guard.is_outranked());
-    waiting.map(|it| it.describe(now)).or_else(|| guard.obstacle())
+    match reconciliation {
+        Some(reconciliation) if now < reconciliation.grants_from && !guard.is_outranked() => {
+            Some(reconciliation.describe(now))
+        }
+        Some(_) | None => guard.obstacle(),
+    }
 }
 
 impl Reconciliation {
-    /// `None` unless `timeline` is later than the stored one.
+    /// Begins a reconciliation if `state` may lack commits, and witnesses with a demotion time are configured.
     pub fn begin(settings: &Settings, state: &ClusterState, timeline: Option<Timeline>, now: Tick) -> Option<Self> {
-        let (witnesses, timeline) =
-            settings.witnesses.as_ref().zip(timeline.filter(|it| state.may_lack_commits(it)))?;
+        let witnesses = settings.witnesses.as_ref()?;
+        let timeline = timeline.filter(|it| state.may_lack_commits(it))?;
         let grants_from = now.plus(witnesses.demotion_time?);
+
         let stored_terms = state.executors().flat_map(|(id, _)| state.witness_terms(id));
         let terms = BTreeSet::from_iter(stored_terms.chain([&witnesses.terms]));
         let longest =
             |length: fn(&Terms) -> Ttl| terms.iter().map(|it| length(it).as_duration()).max().unwrap_or_default();
-        // Stored executors are awaited one by one. These times are for those whose registration was lost.
+        // Stored executors are awaited one by one. These two times cover those whose registration was lost.
         let earliest_end = grants_from.plus((longest(|it| it.lease) * 2).max(settings.lease.as_duration()));
         let unknown_end = grants_from.plus(longest(|it| it.ride_through));
+
         let known = BTreeSet::from_iter(state.executors().map(|(_, row)| row.key_hash));
         Some(Self {
             timeline,
@@ -95,20 +108,28 @@ impl Reconciliation {
         self.known.as_ref()
     }
 
-    /// W3 for all executors that the store does not know. Returns whether this answer shows that they have lapsed.
-    pub fn hear_witness(&mut self, now: Tick, (id, witness): &(PollId, Address), answer: &PollAnswer) -> bool {
-        let is_awaited = self.known.is_some() && self.earliest_end <= id.0;
-        let Some(silence) = answer.silence_towards_unknown.filter(|_| is_awaited) else { return false };
+    /// Records a witness's answer to the poll `id`. Returns whether it shows that all unknown executors have lapsed.
+    ///
+    /// They have once a majority of each list of witnesses has extended none of them for a whole lease.
+    pub fn hear_witness(&mut self, now: Tick, id: PollId, witness: &Address, answer: &PollAnswer) -> bool {
+        // A poll counts only if it began after all grants of the lost history had ended.
+        if self.known.is_none() || id.0 < self.earliest_end {
+            return false;
+        }
+        let Some(silence) = answer.silence_towards_unknown else { return false };
+
         self.silences.retain(|poll, _| self.terms.iter().any(|terms| now.since(poll.0) < terms.lease.as_duration()));
-        let silences = self.silences.entry(*id).or_default();
+        let silences = self.silences.entry(id).or_default();
         silences.insert(witness.clone(), silence.saturating_sub(id.elapsed(now)));
+
         let has_majority = |terms: &Terms| {
             let answers = terms.managers.addresses().iter().filter_map(|witness| silences.get(witness));
             answers.filter(|silence| **silence >= terms.lease.as_duration()).count() >= terms.managers.majority()
         };
         let have_lapsed = self.terms.iter().all(has_majority);
         if have_lapsed {
-            (self.known, self.unknown_end) = (None, self.unknown_end.min(now));
+            self.known = None;
+            self.unknown_end = self.unknown_end.min(now);
         }
         have_lapsed
     }
@@ -118,22 +139,23 @@ impl Reconciliation {
         self.grants_from
     }
 
-    /// Takes in a renewal. `follows` means that its executor has applied a set of this leader.
+    /// Narrows the confirmed shards of an executor to those that its renewal shows it to serve. `follows` means that
+    /// the executor has applied a set of this leader.
     pub fn hear(&mut self, state: &ClusterState, renewal: &Renewal, follows: bool) {
         let id = renewal.executor;
-        let admits = |(shard, epoch): &(ShardId, ShardEpoch)| {
+        let serves = |(shard, epoch): &(ShardId, ShardEpoch)| {
             renewal.claim.shards.epoch_of(*shard) == Some(*epoch)
                 && renewal.progress.as_ref().is_some_and(|it| !it.lapsed && !it.loading.contains_key(shard))
         };
         let before = self.confirmed.get(&id).cloned().unwrap_or_else(|| state.set_of(id));
-        let kept = Holdings::new(before.iter().filter(admits).collect()).expect("a part of a set is a set");
+        let kept = Holdings::new(before.iter().filter(serves).collect()).expect("a part of a set is a set");
         self.confirmed.insert(id, kept);
         if follows {
             self.awaited.remove(&id);
         }
     }
 
-    /// The set that `id` is told.
+    /// The shards that `id` has confirmed. Its grants list only these.
     pub fn confirmed(&self, id: ExecutorId) -> Holdings {
         self.confirmed.get(&id).cloned().unwrap_or_default()
     }
@@ -148,15 +170,16 @@ impl Reconciliation {
 
     /// The write that ends the reconciliation. Empty until that is safe.
     pub fn finish(&self, now: Tick, state: &ClusterState) -> Vec<Command> {
-        if now < self.earliest_end.max(self.unknown_end) || self.awaited.iter().any(|id| state.executor(*id).is_some())
-        {
+        let awaits_executor = self.awaited.iter().any(|id| state.executor(*id).is_some());
+        if now < self.earliest_end.max(self.unknown_end) || awaits_executor {
             return Vec::new();
         }
+
         let new_epochs = self.withheld(state).map(|(shard, above)| Command::RaiseEpoch { shard, above });
         [Command::SetTimeline(self.timeline)].into_iter().chain(new_epochs).collect()
     }
 
-    /// What is going on, and for how much longer.
+    /// Tells the operator what is suspended, and for how much longer.
     pub fn describe(&self, now: Tick) -> String {
         let left = |end: Tick| span(millis(end.since(now)));
         let outlook = if now < self.grants_from {
@@ -176,6 +199,7 @@ impl Reconciliation {
         } else {
             "no shard moves until every executor has renewed or lapsed".to_owned()
         };
+
         let event = if self.is_failover { "has failed over" } else { "has gone back" };
         format!("PostgreSQL {event} to timeline {} and may have lost commits: {outlook}", self.timeline.server.number)
     }

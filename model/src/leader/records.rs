@@ -1,4 +1,7 @@
-//! What the leader remembers of each executor. None of it is stored, and a snapshot costs nothing.
+//! What the leader remembers of each executor: when it was last heard, how far it lags, and what it has reported.
+//!
+//! None of this is stored. A new leader learns it again from renewals. The maps are persistent, so a snapshot costs
+//! nothing, and a few indexes spare the leader a scan of all executors.
 
 use super::problems::ReportedProblems;
 use crate::follow::ExecutorKind;
@@ -18,36 +21,37 @@ use std::time::Duration;
 #[derive(Debug, Clone, Hash, Default)]
 pub(super) struct ExecutorRecord {
     pub kind: ExecutorKind,
-    /// When it last said anything; `None` until it did under this leadership.
+    /// When the executor last sent anything. `None` if this leader has not heard from it.
     pub heard_at: Option<Tick>,
-    /// Whether it was found at its address, and when that was known last: callers look for it there.
+    /// Whether the executor answered at its address the last time that the leader called it, and when that was.
     pub reached: Option<(bool, Tick)>,
-    /// Whether its last answer to a push said that it follows another manager: it is going to renew, and follow this one.
+    /// Whether its last answer to a push named another manager. Then it is about to renew, and to follow this one.
     pub follows_soon: bool,
     /// The revision at which its set last changed.
     pub changed: Revision,
-    /// The revision that it has to apply for `lagging_since` to move on; 0 while it does not lag.
+    /// The revision that the leader has been waiting for it to apply since `lagging_since`. Zero while it does not lag.
     pub awaited: Revision,
-    /// Since when it has not been seen to have applied `awaited`.
+    /// Since when the leader has waited for it to apply `awaited`.
     pub lagging_since: Option<Tick>,
     condition: Condition,
     report: Option<Box<HostReport>>,
     /// Its service and version. `None` until it has registered or renewed with this leader.
     pub program: Option<Box<Program>>,
-    /// What it last said of its moves, without `number`, `loading` and `totals`. `None` for a host of an earlier release.
+    /// What it last reported of its moves, without `number`, `loading` and `totals`. `None` if its release sends none.
     pub progress: Option<Arc<Progress>>,
+    /// The `number` of that report, by which an older one is recognised.
     pub progress_number: u64,
-    /// Whether its deregistration tells of a stop, and not of a crash.
+    /// Once it has deregistered: true for a clean stop, and false for a crash.
     pub stopped: Option<bool>,
 }
 
 impl ExecutorRecord {
-    /// Whether it leaves in order. `None` for an older host, which does not say.
+    /// Whether the executor is stopping cleanly, or has done so. `None` for an older release, which does not say.
     pub fn stops(&self) -> Option<bool> {
         self.stopped.or(self.progress.as_ref().map(|progress| progress.stopping))
     }
 
-    /// How it said it is doing.
+    /// The condition that its last renewal reported.
     pub const fn condition(&self) -> Condition {
         self.condition
     }
@@ -67,7 +71,7 @@ impl ExecutorRecord {
         self.heard_at.is_some_and(|at| now.since(at) <= span)
     }
 
-    /// Whether it was found at its address when it was last looked for; `None`: nobody has yet.
+    /// Whether it answered at its address the last time that the leader called it. `None` before the first call.
     pub fn is_found(&self) -> Option<bool> {
         self.reached.map(|(found, _)| found)
     }
@@ -82,25 +86,25 @@ impl ExecutorRecord {
 #[derive(Debug, Clone, Default)]
 pub(super) struct Records {
     by_id: OrdMap<ExecutorId, Arc<ExecutorRecord>>,
-    /// Those that keep oplogs, by the store that they name.
+    /// The executors that keep oplogs, by the store that they name.
     by_oplog_store: OrdSet<(u64, ExecutorId)>,
-    /// Those that are unfit or refuse a shard.
+    /// The executors that are unfit or refuse a shard.
     restricted: OrdSet<ExecutorId>,
-    /// How many are dialled by managers: all but followers.
+    /// How many executors the leader dials: all but followers.
     dialled: usize,
-    /// The followers that have sent no report.
+    /// How many followers have sent no report.
     unreported: usize,
-    /// Most hosts at rest say the same, and share this copy.
+    /// Most executors without moves report the same progress. Their records share this value, to save memory.
     usual_progress: Arc<Progress>,
-    /// Those that have had no tunnel for the reconnect grace.
+    /// The executors that have had no tunnel for the reconnect grace.
     pub gone: OrdSet<ExecutorId>,
-    /// What the gateways say of them. It only chooses among safe moves, so it is not hashed.
+    /// Which executors the gateways reach. This only chooses among safe moves, so it is not hashed.
     pub reachability: Reachability,
-    /// Of those that have any. No decision depends on them, so they are not hashed.
+    /// The problems that executors report. No decision depends on them, so they are not hashed.
     pub problems: OrdMap<ExecutorId, ReportedProblems>,
 }
 
-/// The indexes follow from the records.
+/// The indexes are derived from the records, so they are not hashed.
 impl Hash for Records {
     fn hash<H: Hasher>(&self, state: &mut H) {
         (self.by_id.len(), &self.by_id, self.gone.len(), &self.gone).hash(state);
@@ -116,7 +120,7 @@ impl Records {
         self.by_id.get_mut(&id).map(Arc::make_mut)
     }
 
-    /// Ascending by id.
+    /// Keeps the parts of `progress` that are needed later.
     pub fn set_progress(&mut self, id: ExecutorId, progress: Progress) {
         let Some(record) = self.by_id.get_mut(&id).map(Arc::make_mut) else { return };
         record.progress_number = progress.number;
@@ -131,11 +135,12 @@ impl Records {
         }
     }
 
+    /// All records, ascending by id.
     pub fn iter(&self) -> impl Iterator<Item = (ExecutorId, &ExecutorRecord)> {
         self.by_id.iter().map(|(id, record)| (*id, record.as_ref()))
     }
 
-    /// Those that managers dial, ascending. In a cluster of followers it reads no record.
+    /// The executors that the leader dials, ascending by id. If there are none, this reads no record.
     pub fn dialled(&self) -> impl Iterator<Item = (ExecutorId, &ExecutorRecord)> {
         self.iter().filter(|(_, record)| record.kind == ExecutorKind::Dialled).take(self.dialled)
     }
@@ -156,21 +161,32 @@ impl Records {
         Some(record)
     }
 
-    /// Returns whether it names another oplog store than before.
+    /// Records an executor's condition. Returns whether it names another oplog store than before.
     pub fn set_condition(&mut self, id: ExecutorId, condition: Condition) -> bool {
         let Some(record) = self.get_mut(id) else { return false };
-        let (before, store) = (std::mem::replace(&mut record.condition, condition).oplog_store, condition.oplog_store);
-        if before != store {
-            self.by_oplog_store.remove(&(before, id));
-            self.by_oplog_store.extend((store != 0).then_some((store, id)));
+        let store_before = record.condition.oplog_store;
+        let store = condition.oplog_store;
+        record.condition = condition;
+        if store == store_before {
+            return false;
         }
-        before != store
+
+        self.by_oplog_store.remove(&(store_before, id));
+        if store != 0 {
+            self.by_oplog_store.insert((store, id));
+        }
+        true
     }
 
-    /// Somebody who keeps its agents' oplogs elsewhere than in `store`.
+    /// An executor that keeps its oplogs in another store than `store`. Zero stands for no store, and conflicts with
+    /// none.
     pub fn with_another_store(&self, store: u64) -> Option<ExecutorId> {
+        if store == 0 {
+            return None;
+        }
+        // The index is sorted by store, so if any entry differs, the first or the last one does.
         let ends = [self.by_oplog_store.get_min(), self.by_oplog_store.get_max()];
-        ends.into_iter().flatten().find(|(other, _)| store != 0 && *other != store).map(|(_, id)| *id)
+        ends.into_iter().flatten().find(|(other, _)| *other != store).map(|(_, id)| *id)
     }
 
     pub fn set_report(&mut self, id: ExecutorId, report: HostReport) {
@@ -180,13 +196,13 @@ impl Records {
         record.report = Some(Box::new(report));
         self.unreported -= usize::from(was_unreported);
         if is_clear {
-            self.restricted.remove(&id)
+            self.restricted.remove(&id);
         } else {
-            self.restricted.insert(id)
-        };
+            self.restricted.insert(id);
+        }
     }
 
-    /// The reports that restrict placement.
+    /// The reports of the executors that are unfit or refuse a shard.
     pub fn reports(&self) -> impl Iterator<Item = (ExecutorId, &HostReport)> {
         self.restricted.iter().filter_map(|id| Some((*id, self.get(*id)?.report()?)))
     }

@@ -1,4 +1,9 @@
-//! Registering: who may come in, and what becomes of a predecessor of the same name (R34, R35).
+//! Decides whether an executor may register, and what becomes of a *predecessor* that has the same name.
+//!
+//! An executor keeps its name across restarts, and gets a new id for each registration, or *life*. Usually a new life
+//! takes the name over. But the registration of a process that has since died can arrive late, and must not displace
+//! its live successor. So an applicant for a name that is taken must first show that it is alive. The leader probes the
+//! address of one that it can dial. A follower, which is never dialled, has to ask a second time.
 
 use super::leases::Lease;
 use super::{Effect, Leader, Purpose, RequestId};
@@ -23,32 +28,35 @@ struct Applicant {
     row: Executor,
 }
 
-/// Who has the name that an applicant asks for, or is about to.
+/// The executor that has the name that an applicant asks for, or whose registration under that name is being written.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 struct Predecessor {
     id: ExecutorId,
     kind: ExecutorKind,
 }
 
-/// How many departed lives are remembered. A copy of a registration that is older than that many departures is not expected.
+/// How many departed lives are remembered. No duplicate of a registration is expected to outlast so many departures.
 const REMEMBERED_DEPARTURES: usize = 4096;
 
 /// The registrations under way, and the lives that must not register again.
 #[derive(Debug, Clone, Hash, Default)]
 pub(super) struct Registrations {
+    /// The applicants whose address is being probed.
     probing: BTreeMap<RequestId, (Applicant, Predecessor)>,
-    /// Those that are on their way into the store, by name, oldest first.
+    /// The registrations that are being written, by name, oldest first.
     entering: BTreeMap<ExecutorName, Vec<Predecessor>>,
-    /// Lives that left under this leadership: a late copy of their registration must not bring them back.
+    /// The lives that have left under this leader. A late duplicate of their registration must not bring them back.
     departed: BTreeSet<ExecutorId>,
     departure_order: VecDeque<ExecutorId>,
-    /// For a registered executor, the follower that last asked for its name, and the number of that registration's report.
+    /// For a registered executor, the follower that last asked for its name, and the number of that registration's
+    /// report.
     challengers: BTreeMap<ExecutorId, (ExecutorId, u64)>,
 }
 
 impl Registrations {
-    /// The write of a registration has ended.
-    pub fn written(&mut self, Registration { executor, name, .. }: &Registration) {
+    /// Records that the write of `registration` has ended, whether or not it has succeeded.
+    pub fn written(&mut self, registration: &Registration) {
+        let Registration { executor, name, .. } = registration;
         let Some(lives) = self.entering.get_mut(name) else { return };
         if let Some(at) = lives.iter().position(|life| life.id == *executor) {
             lives.remove(at);
@@ -70,34 +78,41 @@ impl Registrations {
         }
     }
 
-    /// Notes that `id` asks for the name of `holder` with this report `number`. Returns the number of its first request.
-    pub fn challenge(&mut self, holder: ExecutorId, id: ExecutorId, number: u64) -> u64 {
-        let challenger = self.challengers.entry(holder).or_insert((id, number));
-        if challenger.0 != id {
-            *challenger = (id, number);
+    /// Records that `id` asks for the name of `predecessor`, in a request with the report `number`. Returns the number
+    /// in its first such request.
+    pub fn challenge(&mut self, predecessor: ExecutorId, id: ExecutorId, number: u64) -> u64 {
+        let (challenger, first_number) = self.challengers.entry(predecessor).or_insert((id, number));
+        if *challenger != id {
+            *challenger = id;
+            *first_number = number;
         }
-        challenger.1
+        *first_number
     }
 
-    /// Gives up on those that wait for a probe.
+    /// Removes and returns the requests that wait for a probe.
     pub fn take_probing(&mut self) -> impl Iterator<Item = RequestId> + use<> {
         std::mem::take(&mut self.probing).into_keys()
     }
 }
 
 impl Leader {
-    /// R34, R35: a life that was here before and left stays gone; whoever takes over a name is called first.
+    /// Checks a registration, and stores it unless the applicant must first show that it is alive (R34).
     pub(super) fn on_register(
         &mut self,
         request: RequestId,
         registration: Box<Registration>,
-        (key_hash, registered_at_ms): (LeaseKeyHash, i64),
+        key_hash: LeaseKeyHash,
+        registered_at_ms: i64,
         out: &mut Vec<Effect>,
     ) {
-        let screened = self.screen(&registration).map(|()| self.hear_timeline(registration.timeline, out));
-        if let Some(refusal) = screened.err().or_else(|| self.timeline_refusal()) {
+        if let Err(refusal) = self.screen(&registration) {
             return Self::refuse(request, refusal, out);
         }
+        self.hear_timeline(registration.timeline, out);
+        if let Some(refusal) = self.timeline_refusal() {
+            return Self::refuse(request, refusal, out);
+        }
+
         let terms = self.leases.terms_for(registration.asks_witnesses);
         let row = Executor {
             name: registration.name.clone(),
@@ -114,11 +129,12 @@ impl Leader {
         if self.state.executor(applicant.registration.executor).is_some() {
             return self.register_again(applicant, out);
         }
+
         match (self.predecessor(&applicant.registration), applicant.registration.kind) {
             (Some(predecessor), ExecutorKind::Follower) => {
                 let returning = self.screen_returning(&applicant.registration, None);
                 match returning.and_then(|()| self.challenge(&applicant.registration, predecessor.id)) {
-                    // Nothing proves that the predecessor is gone: it is superseded and keeps its lease.
+                    // Nothing proves that the predecessor is gone, so it loses the name but keeps its lease.
                     Ok(()) => self.admit(applicant, None, out),
                     Err(refusal) => Self::refuse(request, refusal, out),
                 }
@@ -131,10 +147,10 @@ impl Leader {
         }
     }
 
-    /// Two clusters, two services or two hash schemes must never mix. The oplog store is checked by the write.
+    /// Refuses an executor that does not fit this cluster. Its oplog store is checked later, by the write.
     fn screen(&self, registration: &Registration) -> Result<(), Refusal> {
         let differs = |what, expected: String, actual: String| Err(Refusal::Mismatch { what, expected, actual });
-        let (cluster, count) = (&self.state.cluster, self.state.shard_count);
+        let cluster = &self.state.cluster;
         if registration.cluster != *cluster {
             return differs(Mismatch::Cluster, cluster.to_string(), registration.cluster.to_string());
         }
@@ -142,52 +158,68 @@ impl Leader {
             return differs(Mismatch::HashScheme, HASH_SCHEME.to_owned(), registration.hash_scheme.clone());
         }
         self.settings.program.accept(&registration.program)?;
+
         if registration.tunnel_hash.is_some() && registration.kind == ExecutorKind::Dialled {
             let accepted = "the id of a follower, because no set is pushed through a tunnel";
             return Err(Refusal::InvalidField(InvalidValue::new("executor_id", registration.executor, accepted)));
         }
+
+        let count = self.state.shard_count;
         match registration.shard_count {
             Some(other) if other != count => differs(Mismatch::ShardCount, count.to_string(), other.to_string()),
             Some(_) | None => Ok(()),
         }
     }
 
-    fn predecessor(&self, Registration { executor, name, .. }: &Registration) -> Option<Predecessor> {
-        let entering = self.registrations.entering.get(name).into_iter().flatten();
-        entering.rev().copied().find(|other| other.id != *executor).or_else(|| {
-            let (id, _) = self.state.named(name)?;
-            Some(Predecessor { id, kind: self.records.get(id)?.kind })
-        })
+    /// The executor that has the name in `registration`. One that is still being written goes before the stored one.
+    fn predecessor(&self, registration: &Registration) -> Option<Predecessor> {
+        let entering = self.registrations.entering.get(&registration.name).into_iter().flatten();
+        if let Some(latest) = entering.rev().find(|other| other.id != registration.executor) {
+            return Some(*latest);
+        }
+        let (id, _) = self.state.named(&registration.name)?;
+        Some(Predecessor { id, kind: self.records.get(id)?.kind })
     }
 
-    /// Its row is not written again, so a late copy cannot bring back a life whose removal is being written.
+    /// Answers a repeated registration of an executor that is stored.
+    ///
+    /// Its row is not written again, so a late duplicate cannot bring back a life whose removal is being written.
     fn register_again(&mut self, applicant: Applicant, out: &mut Vec<Effect>) {
-        let (request, id) = (applicant.request, applicant.registration.executor);
+        let request = applicant.request;
+        let id = applicant.registration.executor;
+
         // A leader may have died between storing the executor and storing its tunnel record.
-        if let Some(command) = applicant.await_tunnel().filter(|_| !self.state.members().tunnels.contains_key(&id)) {
+        if let Some(command) = applicant.await_tunnel()
+            && !self.state.members().tunnels.contains_key(&id)
+        {
             return self.store_registration(request, applicant.registration, vec![command], out);
         }
+
         match self.authenticated(id, applicant.row.key_hash) {
             Ok(_) => self.await_first_grant(request, id, applicant.registration.asks_witnesses, out),
             Err(refusal) => Self::refuse(request, refusal, out),
         }
     }
 
-    /// An earlier leader may have stored the executor without witnesses. The next pass stores them.
+    /// Queues the registration of a stored executor for its grant.
     fn await_first_grant(&mut self, request: RequestId, id: ExecutorId, asks_witnesses: bool, out: &mut Vec<Effect>) {
-        self.leases.hear_witness_support(self.active, (&self.state, id), asks_witnesses, false);
+        // An earlier leader may have stored the executor without witnesses. Then the next pass stores them.
+        self.leases.hear_witness_support(self.active, &self.state, id, asks_witnesses, false);
         self.await_confirmation(request, id, Some(0), out);
     }
 
-    /// R35: a port is bound once. So if the new process itself answers, its predecessor at that address is gone; and if it does not, it is
-    /// not there: most likely it is the one that died, and its registration was late.
+    /// Decides on an applicant for a taken name, by who has answered at its address (R35).
+    ///
+    /// Only one process can listen on a port. So if the applicant itself answers, a predecessor at the same address is
+    /// gone. If it does not answer, it has most likely died, and its registration has arrived late.
     pub(super) fn on_probed(&mut self, request: RequestId, answered_by: Option<ExecutorId>, out: &mut Vec<Effect>) {
         let Some((applicant, predecessor)) = self.registrations.probing.remove(&request) else { return };
         let Registration { executor: id, name, address, .. } = &*applicant.registration;
         if self.state.executor(*id).is_some() {
-            // Another copy of this registration was quicker.
+            // A duplicate of this registration has been stored meanwhile.
             return self.register_again(applicant, out);
         }
+
         // A follower need not have bound its address, so another process there does not prove that it is gone.
         let replaces = (predecessor.kind == ExecutorKind::Dialled).then_some(predecessor.id);
         let same_address = self.state.executor(predecessor.id).is_some_and(|earlier| earlier.address == *address);
@@ -195,6 +227,7 @@ impl Leader {
         if let Err(refusal) = self.screen_returning(&applicant.registration, gone) {
             return Self::refuse(request, refusal, out);
         }
+
         if answered_by != Some(*id) && self.predecessor(&applicant.registration).is_some() {
             let who = answered_by.map_or_else(|| "nobody".to_owned(), |other| format!("executor {other}"));
             let why = format!("{who} answered the manager at {address} in its place");
@@ -203,31 +236,36 @@ impl Leader {
         self.admit(applicant, replaces, out);
     }
 
-    /// A process that lost its registration is no newcomer: it takes the name only from its own previous life, or from one that is
-    /// `gone` from the same address. It is superseded once the name's holder is seen to run, and waits until then: the holder may have died, or be a row of a
-    /// restored backup.
+    /// Checks a process that registers anew because it has lost its registration.
+    ///
+    /// Another process may have taken its name meanwhile, and must keep it. So the returning process may take the name
+    /// only from its own previous life, or from a predecessor that is `gone` from the same address.
     fn screen_returning(&self, registration: &Registration, gone: Option<ExecutorId>) -> Result<(), Refusal> {
-        let holder = self.predecessor(registration).map(|predecessor| predecessor.id);
-        let (Some(previous), Some(holder)) = (registration.previous_life, holder) else { return Ok(()) };
-        if holder == previous || Some(holder) == gone {
+        let Some(previous_life) = registration.previous_life else { return Ok(()) };
+        let Some(Predecessor { id: other, .. }) = self.predecessor(registration) else { return Ok(()) };
+        if other == previous_life || Some(other) == gone {
             return Ok(());
         }
-        // A registration alone is no sign of life: it may arrive after its process has died.
-        let seen = self.records.get(holder).is_some_and(|it| it.is_found() == Some(true))
-            || self.leases.executors().get(holder).is_some_and(Lease::was_renewed);
-        if seen && self.fleet(self.active).renews(holder) {
+
+        // The refusal is final only if the other executor is seen to run. Its row alone does not show that: its
+        // registration may have arrived after it died, or the row may come from a restored backup.
+        let was_seen = self.records.get(other).is_some_and(|it| it.is_found() == Some(true))
+            || self.leases.executors().get(other).is_some_and(Lease::was_renewed);
+        if was_seen && self.fleet(self.active).renews(other) {
             return Err(Refusal::Superseded);
         }
-        let why = format!("executor {holder} has it until its lease ends");
+        let why = format!("executor {other} has it until its lease ends");
         Err(Refusal::NameTaken { name: registration.name.to_string(), why })
     }
 
+    /// Writes the registration. `replaces` names a predecessor that the write removes if it has the same address.
     fn admit(&mut self, applicant: Applicant, replaces: Option<ExecutorId>, out: &mut Vec<Effect>) {
         let tunnel = applicant.await_tunnel();
         let Applicant { request, registration, row } = applicant;
         if self.registrations.departed.contains(&registration.executor) {
             return Self::refuse(request, Refusal::UnknownExecutor, out);
         }
+
         let mut command = Command::Register { id: registration.executor, executor: row, replaces };
         if let Some(store) = registration.oplog_store.clone() {
             command = Command::WithOplogStore(store, Box::new(command));
@@ -241,7 +279,7 @@ impl Leader {
         self.store_registration(request, registration, commands, out);
     }
 
-    /// The registration is stored.
+    /// Continues with a registration that has been stored: records what it reports, and queues it for its grant.
     pub(super) fn registered(
         &mut self,
         now: Tick,
@@ -255,7 +293,8 @@ impl Leader {
         }
         self.hear_program(id, &registration.program);
         self.hear_report(id, registration.report, out);
-        self.hear_progress(now, (id, None), registration.progress, out);
+        self.hear_progress(now, id, None, registration.progress, out);
+
         self.settle_if_cold(now, out);
         self.await_first_grant(request, id, registration.asks_witnesses, out);
         self.want_pass(now, out);
@@ -275,9 +314,10 @@ impl Leader {
 }
 
 impl Applicant {
-    /// G13: the command that stores the hash of its tunnel secret, if it has one.
+    /// The command that stores the hash of the applicant's tunnel secret, if it uses a tunnel.
     fn await_tunnel(&self) -> Option<Command> {
-        let (executor, secret_hash) = (self.registration.executor, self.registration.tunnel_hash?);
+        let executor = self.registration.executor;
+        let secret_hash = self.registration.tunnel_hash?;
         Some(Command::Members(Change::AwaitTunnel { executor, key_hash: self.row.key_hash, secret_hash }))
     }
 }

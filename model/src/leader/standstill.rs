@@ -1,35 +1,37 @@
-//! A leader that stood still: its process was stopped, its virtual machine paused, its memory swapped out.
+//! Extends leases after the leader's own process was paused, for example by a signal, a frozen VM or swapping.
 //!
-//! It cannot tell the silence of executors from its own deafness. So what came to pass for those who found no leader comes to pass
-//! here (R6, R39): leases are taken as running in full from now. A deadline only ever gets later by this (S1, S5).
+//! A paused leader hears no renewals, so on waking it would take every executor for dead. Instead it acts much like a
+//! new leader, and lets the leases run in full from now. That is safe, because it only makes deadlines later.
 
 use super::{Effect, Leader, Note, Settings};
 use crate::time::Tick;
 use std::time::Duration;
 
 impl Settings {
-    /// A leader that took no step for longer than this stood still: half a lease.
+    /// A leader that has taken no step for longer than this was paused: half of the shortest lease.
     ///
-    /// Its timer comes every third (R30), so none that runs is so late. And what is shorter costs nobody a lease: whoever renews
-    /// after a third (R11), in an attempt of at most a sixth (R13), has half of it left.
+    /// A running leader is never so late, because its timer fires every third of a lease. A shorter pause ends no
+    /// lease: an executor renews after a third of its lease, and an attempt takes at most a sixth, so half is left.
     #[must_use]
     pub fn stands_still_after(&self) -> Duration {
         self.shortest_lease() / 2
     }
 }
 
-/// The end of a time in which the leader took no step.
+/// A time in which the leader took no step.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Pause {
     pub end: Tick,
-    /// For how long its timer was overdue: then it stood still for certain.
+    /// For how long the leader's timer was overdue. For that long it was certainly paused, and not just idle.
     pub late: Duration,
 }
 
 impl Pause {
-    /// The one rule for executors and gateways. A member that was `heard` since the leader last woke gets its `lease` in full,
-    /// so as to have time to come back. One that was not has had that, and gets only the lost time: however often the leader
-    /// pauses, whoever is gone is reaped within two leases of the time in which it ran (L1).
+    /// The new deadline of an executor or a gateway after this pause.
+    ///
+    /// One that was `heard` since the previous pause gets its `lease` in full, so that it has time to renew. Any other
+    /// has had that chance, and gets only the lost time. So however often the leader pauses, a dead member is removed
+    /// within two leases of running time.
     pub fn extend(self, deadline: Tick, heard: bool, lease: Duration) -> Tick {
         let later = deadline.plus(self.late);
         if heard { later.max(self.end.plus(lease)) } else { later }
@@ -37,23 +39,29 @@ impl Pause {
 }
 
 impl Leader {
-    /// First in every step, because any event may come before the timer that is late.
+    /// Extends all leases if the leader has been paused. Runs first in every step, because after a pause any event may
+    /// arrive before the overdue timer.
     pub(super) fn notice_standstill(&mut self, now: Tick, out: &mut Vec<Effect>) {
         let last_step = std::mem::replace(&mut self.active, now);
-        let (span, pause) = (now.since(last_step), Pause { end: now, late: now.since(self.armed.max(last_step)) });
+        let span = now.since(last_step);
+        let pause = Pause { end: now, late: now.since(self.armed.max(last_step)) };
         self.leases.gateways_mut().excuse(pause);
         if span <= self.settings.stands_still_after() {
             return;
         }
+
         let mut in_full = 0;
         for (id, _) in self.state.executors() {
             let Some(record) = self.records.get_mut(id) else { continue };
-            // The time in which the leader was paused is not held against it.
-            record.lagging_since = record.lagging_since.map(|_| now);
+            // The pause does not count as lag of the executor.
+            if record.lagging_since.is_some() {
+                record.lagging_since = Some(now);
+            }
             let heard = record.heard_at.is_some_and(|at| at >= self.woke);
             in_full += usize::from(heard);
             self.leases.excuse(pause, &self.state, id, heard);
         }
+
         self.quotas.restart_ttls(now, &self.state);
         self.woke = now;
         out.push(Effect::Note(Note::StoodStill { span, in_full }));

@@ -1,8 +1,13 @@
-//! W11: a leader grants on a timeline of PostgreSQL only once a majority of the witnesses has noted it, and never after it
-//! has heard of a later one.
+//! Keeps a leader from granting on a PostgreSQL server that has been superseded (W11).
+//!
+//! Each failover starts a new *timeline*. If the old primary comes back, a leader on it sees an outdated state, and
+//! could give a shard a second owner. So a leader grants only after a majority of the witnesses has noted its timeline,
+//! and stops when it hears of a later one, which *outranks* its own. A timeline is *binding* if these rules apply to
+//! it, which takes witnesses with a demotion time.
 //!
 //! Witnesses keep timelines in memory only. One that restarts learns them again from the other witnesses, and from
-//! executors that ride through. So its answer counts only after a lease: by then each such executor has asked.
+//! executors that ask it for extensions. So its answer counts only after it has run for a lease: by then each such
+//! executor has asked.
 
 use super::{Effect, Leader, Note, PollId, Settings};
 use crate::command::Command;
@@ -18,18 +23,18 @@ use std::sync::Arc;
 /// How many polls about timelines begin within one lease.
 const POLLS_PER_LEASE: u32 = 6;
 
-/// Whether the timeline lets this leader grant.
+/// Decides whether this leader may grant on its timeline. The guard is *open* while it may.
 #[derive(Debug, Clone, Hash)]
 pub(super) struct TimelineGuard {
-    /// `None` if the store has no timelines.
+    /// This leader's timeline. `None` if the store has no timelines.
     own: Option<Timeline>,
-    /// The witnesses that must note it. `None` if it is not binding.
+    /// The witnesses that must note the timeline. `None` if it is not binding.
     terms: Option<Terms>,
-    /// Those whose answer counts.
+    /// The witnesses that have noted the timeline.
     answered: BTreeSet<Address>,
-    /// The latest timeline that outranks its own.
+    /// The latest timeline that outranks this leader's.
     later: Option<Timeline>,
-    /// When a majority had answered.
+    /// When a majority had noted the timeline. Set from the start if no witness needs to.
     noted_at: Option<Tick>,
     next_poll: Tick,
 }
@@ -39,11 +44,15 @@ impl TimelineGuard {
         state.timeline(settings.witnesses.as_ref().is_some_and(|it| it.demotion_time.is_some()))
     }
 
-    /// Nothing is noted before `grants_from`, so a promotion that is given up before then binds nobody.
+    /// The witnesses are first polled at `grants_from`. So a failover that is abandoned before then leaves no trace in
+    /// them.
     pub fn new(settings: &Settings, own: Option<Timeline>, grants_from: Tick) -> Self {
-        let witnesses = settings.witnesses.as_ref().filter(|_| own.is_some_and(|own| own.is_binding));
-        let terms = witnesses.map(|witnesses| witnesses.terms.clone());
-        let noted_at = terms.is_none().then_some(grants_from);
+        let is_binding = own.is_some_and(|own| own.is_binding);
+        let terms = match &settings.witnesses {
+            Some(witnesses) if is_binding => Some(witnesses.terms.clone()),
+            Some(_) | None => None,
+        };
+        let noted_at = if terms.is_none() { Some(grants_from) } else { None };
         Self { own, terms, answered: BTreeSet::new(), later: None, noted_at, next_poll: grants_from }
     }
 
@@ -57,7 +66,7 @@ impl TimelineGuard {
 
     /// Since when the leader may grant. `None` while it may not.
     pub fn open_since(&self) -> Option<Tick> {
-        self.noted_at.filter(|_| !self.is_outranked())
+        if self.is_outranked() { None } else { self.noted_at }
     }
 
     pub fn is_open(&self) -> bool {
@@ -69,28 +78,45 @@ impl TimelineGuard {
         self.own.filter(|own| own.is_binding && !state.has_stored(own)).map(Command::SetTimeline)
     }
 
-    /// Takes in a timeline on which a leader has granted. Returns whether it is the first that outranks this leader's.
+    /// Records a timeline on which a leader has granted. Returns whether it is the first that outranks this leader's.
     fn hear(&mut self, other: Timeline) -> bool {
-        if !self.own.is_some_and(|own| other.outranks(&own) && (other.is_binding || !own.is_binding)) {
+        let Some(own) = self.own else { return false };
+        // A binding timeline gives way only to another binding one.
+        if !other.outranks(&own) || (own.is_binding && !other.is_binding) {
             return false;
         }
-        self.later.replace(self.later.map_or(other, |later| later.merge(other))).is_none()
+
+        let is_first = self.later.is_none();
+        self.later = Some(self.later.map_or(other, |later| later.merge(other)));
+        is_first
     }
 
-    /// A witness of an older release notes nothing. It counts all the same, or no upgrade could get past the first manager.
+    /// Counts a witness's answer towards the majority that must note this leader's timeline.
     fn count(&mut self, now: Tick, witness: &Address, answer: &PollAnswer) {
-        let Some(Terms { managers, lease, .. }) = self.terms.as_ref().filter(|_| self.noted_at.is_none()) else {
+        if self.noted_at.is_some() {
             return;
-        };
-        if managers.addresses().contains(witness) && answer.remembers_for.is_none_or(|it| it >= lease.as_duration()) {
+        }
+        let Some(Terms { managers, lease, .. }) = &self.terms else { return };
+
+        // A witness of an older release notes no timelines, and sends no `remembers_for`. It still counts, or the first
+        // upgraded manager could never grant.
+        let has_run_long_enough = answer.remembers_for.is_none_or(|it| it >= lease.as_duration());
+        if managers.addresses().contains(witness) && has_run_long_enough {
             self.answered.insert(witness.clone());
         }
-        self.noted_at = (self.answered.len() >= managers.majority()).then_some(now);
+        if self.answered.len() >= managers.majority() {
+            self.noted_at = Some(now);
+        }
     }
 
     /// Why nothing is granted, while the guard is not open.
     pub fn obstacle(&self) -> Option<String> {
-        let (own, terms) = self.own.zip(self.terms.as_ref()).filter(|_| !self.is_open())?;
+        if self.is_open() {
+            return None;
+        }
+        let own = self.own?;
+        let terms = self.terms.as_ref()?;
+
         let Some(later) = self.later else {
             let missing = terms.managers.addresses().iter().filter(|it| !self.answered.contains(it));
             let missing = Vec::from_iter(missing.map(Address::as_str)).join(", ");
@@ -106,20 +132,26 @@ impl TimelineGuard {
         ))
     }
 
-    /// Says that the database has gone back, if the leader grants all the same.
+    /// A warning that the database has gone back, if the timeline is not binding and so the leader goes on granting.
     pub fn warning(&self) -> Option<String> {
-        let (own, later) = self.own.zip(self.later).filter(|(own, _)| !own.is_binding)?;
+        let own = self.own.filter(|own| !own.is_binding)?;
+        let later = self.later?;
         Some(format!(
             "PostgreSQL has gone back from {later} to {own}, so epochs may repeat and a shard may have two owners; witnesses \
              with leadership.demotion_time prevent that"
         ))
     }
 
-    /// The era that an operator begins by accepting the timeline with this `number`.
+    /// Checks an operator's decision to go on with the earlier timeline `number`. Returns the era to store, which
+    /// outranks all timelines that this leader has heard of.
     pub fn accept(&self, number: u32) -> Result<Era, Refusal> {
         let invalid = |accepted: String| Err(Refusal::InvalidField(InvalidValue::new("timeline", number, accepted)));
-        let Some((own, later)) = self.own.zip(self.later).filter(|_| self.is_outranked()) else {
-            return invalid("one that `status` says PostgreSQL has gone back to; the leader knows of none".to_owned());
+        let (own, later) = match (self.own, self.later) {
+            (Some(own), Some(later)) if self.is_outranked() => (own, later),
+            _ => {
+                let accepted = "one that `status` says PostgreSQL has gone back to; the leader knows of none";
+                return invalid(accepted.to_owned());
+            }
         };
         if number != own.server.number {
             return invalid(format!("{}, the timeline of the leader's server", own.server.number));
@@ -141,16 +173,17 @@ impl Leader {
         Some(Refusal::LeadershipUnconfirmed { why })
     }
 
-    /// Takes in the timeline of an executor's last grant, or one that a witness has noted.
+    /// Records the timeline of an executor's last grant, or one that a witness has noted.
     pub(super) fn hear_timeline(&mut self, timeline: Option<Timeline>, out: &mut Vec<Effect>) {
-        if timeline.is_some_and(|timeline| self.guard.hear(timeline)) {
+        let Some(timeline) = timeline else { return };
+        if self.guard.hear(timeline) {
             out.extend(self.guard.obstacle().map(|why| Effect::Note(Note::Outranked(why))));
             out.extend(self.guard.warning().map(|why| Effect::Note(Note::WentBack(why))));
             out.push(Effect::Publish(Arc::clone(&self.state), Arc::default()));
         }
     }
 
-    /// When the next poll of either kind is due.
+    /// When the next poll of the witnesses is due, whether about leases or about the timeline.
     pub(super) fn next_poll(&self) -> Tick {
         let about_leases = if self.guard.is_open() { self.leases.next_poll() } else { Tick::NEVER };
         about_leases.min(self.next_timeline_poll())
@@ -165,32 +198,60 @@ impl Leader {
     /// Begins the polls that are due.
     pub(super) fn poll(&mut self, now: Tick, out: &mut Vec<Effect>) {
         if self.guard.is_open() {
-            self.leases.poll(now, (&self.state, self.guard.own), out);
+            self.leases.poll(now, &self.state, self.guard.own, out);
         }
-        let Some(terms) = self.guard.terms.as_ref().filter(|_| self.next_timeline_poll() <= now) else { return };
-        let (lease, reconciliation) = (terms.lease, self.reconciliation.as_ref());
+        if self.next_timeline_poll() <= now {
+            self.poll_about_timeline(now, out);
+        }
+    }
+
+    /// Tells the witnesses this leader's timeline and, after a failover, which executors the store knows.
+    fn poll_about_timeline(&mut self, now: Tick, out: &mut Vec<Effect>) {
+        let Some(terms) = &self.guard.terms else { return };
+        let lease = terms.lease;
+        let reconciliation = self.reconciliation.as_ref();
+
         let lists = reconciliation.map_or(std::slice::from_ref(terms), |it| it.terms());
         for witness in BTreeSet::from_iter(lists.iter().flat_map(|terms| terms.managers.addresses())) {
             let known = reconciliation.and_then(|it| it.known_executors()).cloned();
             let poll = Poll { timeline: self.guard.own, known, ..Poll::empty(witness.clone(), lease) };
             out.push(Effect::Poll { id: PollId(now), poll, within: lease.as_duration() / 2 });
         }
-        let decisive = reconciliation.map(|it| it.earliest_end()).filter(|end| now < *end).unwrap_or(Tick::NEVER);
-        self.guard.next_poll = now.plus(lease.as_duration() / POLLS_PER_LEASE).min(decisive);
+
+        // Only a poll from `earliest_end` on can end a reconciliation, so one is due at that very instant.
+        let earliest_end = reconciliation.map(|it| it.earliest_end()).filter(|end| now < *end).unwrap_or(Tick::NEVER);
+        self.guard.next_poll = now.plus(lease.as_duration() / POLLS_PER_LEASE).min(earliest_end);
     }
 
-    pub(super) fn on_polled(&mut self, now: Tick, from: (PollId, Address), answer: &PollAnswer, out: &mut Vec<Effect>) {
+    /// Passes a witness's answer to the poll `id` on to the guard, the reconciliation and the leases.
+    pub(super) fn on_polled(
+        &mut self,
+        now: Tick,
+        id: PollId,
+        witness: Address,
+        answer: &PollAnswer,
+        out: &mut Vec<Effect>,
+    ) {
         let was_open = self.guard.is_open();
-        answer.timelines.iter().for_each(|timeline| self.hear_timeline(Some(*timeline), out));
-        self.guard.count(now, &from.1, answer);
+        for timeline in answer.timelines.iter() {
+            self.hear_timeline(Some(*timeline), out);
+        }
+        self.guard.count(now, &witness, answer);
+
+        // While the guard was closed, gateways and executors were told nothing.
         let has_opened = !was_open && self.guard.is_open();
         if has_opened {
             self.leases.unable_until(now);
-            out.push(Effect::Publish(Arc::clone(&self.state), Arc::default()));
-            Arc::clone(&self.state).executors().for_each(|(id, _)| self.push_set(id, now, out));
+            let state = Arc::clone(&self.state);
+            out.push(Effect::Publish(Arc::clone(&state), Arc::default()));
+            for (executor, _) in state.executors() {
+                self.push_set(executor, now, out);
+            }
         }
-        let unknown_lapsed = self.reconciliation.as_mut().is_some_and(|it| it.hear_witness(now, &from, answer));
-        if self.leases.hear_witness(now, &self.state, from, answer) || has_opened || unknown_lapsed {
+
+        let unknown_lapsed = self.reconciliation.as_mut().is_some_and(|it| it.hear_witness(now, id, &witness, answer));
+        let lease_ended = self.leases.hear_witness(now, &self.state, id, witness, answer);
+        if has_opened || unknown_lapsed || lease_ended {
             self.want_pass(now, out);
         }
     }

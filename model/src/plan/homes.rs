@@ -1,4 +1,8 @@
-//! Where shards were before their owner left, and how long each has been where it is (P6).
+//! Remembers where shards were before their owner left, so that a restarted executor gets the same shards back.
+//!
+//! A shard's *home* is the name of the last executor that lost it by leaving. This module also knows how long each
+//! shard has
+//! been with its owner, since balancing moves the longest-staying shard first.
 
 use crate::deadlines::Deadlines;
 use crate::ids::{ExecutorName, Revision, ShardCount, ShardId};
@@ -9,7 +13,7 @@ use std::time::Duration;
 /// A name that returns within this time gets its shards back.
 const AWAITED: Duration = Duration::from_secs(600);
 
-/// A shard has one home at most: the last name that left it.
+/// The home of each shard that has one, and the age of each grant.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Homes {
     of_shard: BTreeMap<ShardId, ExecutorName>,
@@ -17,7 +21,7 @@ pub(super) struct Homes {
     awaited_until: Deadlines<ExecutorName>,
     /// When a name last lost a shard by leaving.
     last_departure: Tick,
-    /// For each shard, the low bits of the revision that granted it. Empty until this leader has granted one.
+    /// For each shard, the low 32 bits of the revision that granted it. Empty until this leader has granted a shard.
     granted: Vec<u32>,
 }
 
@@ -26,11 +30,12 @@ impl Homes {
         self.of_shard.get(&shard)
     }
 
+    /// Whether some shard has `name` as its home.
     pub fn awaits(&self, name: &ExecutorName) -> bool {
         self.by_name.contains_key(name)
     }
 
-    /// The first shard of `name` above `after`.
+    /// The first shard above `after` whose home is `name`.
     pub fn next(&self, name: &ExecutorName, after: Option<ShardId>) -> Option<ShardId> {
         self.by_name.get(name)?.range(ShardId(after.map_or(0, |shard| shard.0 + 1))..).next().copied()
     }
@@ -40,6 +45,7 @@ impl Homes {
         !self.by_name.is_empty() && now.since(self.last_departure) < span
     }
 
+    /// Makes `name` the home of `shard`.
     pub fn remember(&mut self, now: Tick, shard: ShardId, name: &ExecutorName) {
         self.forget(shard);
         self.of_shard.insert(shard, name.clone());
@@ -50,12 +56,14 @@ impl Homes {
 
     pub fn forget(&mut self, shard: ShardId) {
         let Some(name) = self.of_shard.remove(&shard) else { return };
-        if self.by_name.get_mut(&name).is_some_and(|shards| shards.remove(&shard) && shards.is_empty()) {
+        let Some(shards) = self.by_name.get_mut(&name) else { return };
+        if shards.remove(&shard) && shards.is_empty() {
             self.by_name.remove(&name);
             self.awaited_until.remove(&name);
         }
     }
 
+    /// Forgets the homes whose names have not returned in time.
     pub fn forget_old(&mut self, now: Tick) {
         let shards = self.awaited_until.due(now).flat_map(|name| &self.by_name[name]);
         for shard in Vec::from_iter(shards.copied()) {
@@ -68,7 +76,7 @@ impl Homes {
         self.granted[shard.index()] = revision.0 as u32;
     }
 
-    /// Least for the shard that has stayed longest.
+    /// A sort key that is least for the shard that has been with its owner longest.
     pub fn seniority(&self, shard: ShardId) -> impl Ord + use<> {
         (self.granted.get(shard.index()).copied().unwrap_or(0), shard)
     }

@@ -1,6 +1,7 @@
-//! The shards that have an owner and are not served yet (P1). Placement, views and the history all read this one fact.
+//! The shards that have an owner but are not served yet, because the owner is still loading them.
 //!
-//! It covers the hosts that report their progress. A shard of an older host counts as served once it is granted.
+//! Placement, the views and the history all take this fact from here, so that they agree. Only hosts that report their
+//! progress are tracked. With an older host, a shard counts as served as soon as it is granted.
 
 use crate::ids::{ExecutorId, Revision, ShardId};
 use crate::progress::Progress;
@@ -12,19 +13,20 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// One shard that its owner does not admit.
+/// One shard that its owner does not serve yet.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Arrival {
+    /// When the load began.
     pub since: Tick,
-    /// The commit that granted it. 0 if this leader knows of it from the host.
+    /// The commit that granted it. 0 if this leader learnt of the load from the host's report.
     granted: Revision,
-    /// It was served under this epoch, until the owner's lease lapsed.
+    /// Whether it was served under this epoch already, until the owner's lease lapsed.
     pub lapsed: bool,
     /// Whether the owner may know of the grant. `false` is a promise.
     pub is_sent: bool,
 }
 
-/// By owner. A copy shares all of it.
+/// The loading shards, by owner. Cloning is cheap.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Loading {
     by_owner: OrdMap<ExecutorId, Arc<BTreeMap<ShardId, Arrival>>>,
@@ -48,14 +50,16 @@ impl Loading {
         self.by_owner.keys().copied()
     }
 
-    /// Ascending by shard.
+    /// The shards that `owner` loads, ascending.
     pub fn at(&self, owner: ExecutorId) -> impl Iterator<Item = (ShardId, Arrival)> {
         self.by_owner.get(&owner).into_iter().flat_map(|shards| shards.iter()).map(|(shard, it)| (*shard, *it))
     }
 
-    /// Those of `shards` that `owner` loads. It costs nothing if there are no `shards`.
+    /// Those of `shards` that `owner` loads.
     pub fn among(&self, owner: ExecutorId, shards: &OrdSet<ShardId>) -> impl Iterator<Item = ShardId> {
-        self.at(owner).take_while(|_| !shards.is_empty()).map(|(shard, _)| shard).filter(|it| shards.contains(it))
+        // `shards` is usually empty, and then the owner's loads need no scan.
+        let owner = if shards.is_empty() { None } else { Some(owner) };
+        owner.into_iter().flat_map(|owner| self.at(owner)).map(|(shard, _)| shard).filter(|it| shards.contains(it))
     }
 
     /// When the longest load at `owner` began.
@@ -63,24 +67,36 @@ impl Loading {
         self.at(owner).filter(|(_, it)| !it.lapsed).map(|(_, it)| it.since).min()
     }
 
+    /// Notes that the commit `granted` has given `shard` to `owner`.
     pub(super) fn grant(&mut self, now: Tick, owner: ExecutorId, shard: ShardId, granted: Revision) {
         self.insert(owner, shard, Arrival { since: now, granted, lapsed: false, is_sent: !owner.is_follower() });
     }
 
+    /// Notes that `owner` may know of all grants up to `revision`.
     pub(super) fn note_sent(&mut self, owner: ExecutorId, revision: Revision) {
         let is_new = |arrival: &Arrival| !arrival.is_sent && arrival.granted <= revision;
-        if self.at(owner).any(|(_, arrival)| is_new(&arrival)) {
-            Arc::make_mut(&mut self.by_owner[&owner]).values_mut().for_each(|it| it.is_sent |= is_new(it));
+        // Look first, because `make_mut` copies a map that a snapshot shares.
+        if !self.at(owner).any(|(_, arrival)| is_new(&arrival)) {
+            return;
+        }
+        for arrival in Arc::make_mut(&mut self.by_owner[&owner]).values_mut() {
+            if is_new(arrival) {
+                arrival.is_sent = true;
+            }
         }
     }
 
     fn insert(&mut self, owner: ExecutorId, shard: ShardId, arrival: Arrival) {
         let shards = Arc::make_mut(self.by_owner.entry(owner).or_default());
-        self.total += usize::from(shards.insert(shard, arrival).is_none());
+        if shards.insert(shard, arrival).is_none() {
+            self.total += 1;
+        }
     }
 
     pub(super) fn remove(&mut self, owner: ExecutorId, shard: ShardId) -> Option<Arrival> {
+        // Look first, because `make_mut` copies a map that a snapshot shares.
         self.get(owner, shard)?;
+
         let shards = Arc::make_mut(self.by_owner.get_mut(&owner)?);
         let arrival = shards.remove(&shard);
         if shards.is_empty() {
@@ -90,7 +106,7 @@ impl Loading {
         arrival
     }
 
-    /// Adds the shards that `owner` says it does not admit. Returns whether any is new.
+    /// Adds the shards that `owner` reports as loading. Returns whether any is new.
     pub(super) fn add(&mut self, now: Tick, state: &ClusterState, owner: ExecutorId, progress: &Progress) -> bool {
         let before = self.total;
         for (&shard, &for_ms) in &progress.loading {
@@ -103,8 +119,10 @@ impl Loading {
         self.total > before
     }
 
-    /// Removes and returns the shards that `claim` shows as served. A claim without `progress` answers a push, and so
-    /// speaks only of what was granted.
+    /// Removes and returns the shards that `claim` shows as served.
+    ///
+    /// A claim without `progress` is the answer to a push. It ends only the loads that began with a grant by this
+    /// leader.
     pub(super) fn take_served(
         &mut self,
         state: &ClusterState,

@@ -1,16 +1,23 @@
-//! Who should own what, with the least movement.
+//! Decides which executor should own which shard, with the least movement.
 //!
-//! Each executor that takes shards has a *share*: the shard count in proportion to its weight. At rest it owns its share,
-//! rounded down or up. A shard without an owner goes to whoever is furthest below its share. A shard moves only from an
-//! executor above its share to one below it, and only if one of the two is off by a whole shard or would have none.
+//! A *taker* is an executor (a *host*) that may keep shards. Each taker has a *share*: its part of the shard count, in
+//! proportion to its weight. At rest it owns its share, rounded down or up. A shard without an owner goes to whoever is
+//! furthest below its share. A shard moves only from an executor above its share to one below it, and only if one of
+//! the two
+//! is off by a whole shard or would have none.
 //!
 //! An executor may be unable to fill its share, because it is silent or refuses shards. The others then even out among
-//! themselves: a shard moves if its owner is left with at least as much for its weight as the receiver then has.
+//! themselves: a shard moves if its owner is left with at least as much for its weight as the receiver then has. With
+//! [`By::Load`], load takes the place of counts.
 //!
-//! A move has a target, and lasts until the target serves: planned, preparing, releasing, loading. Each target has a window
-//! that starts at one shard. With [`By::Load`], load takes the place of counts.
+//! A move has a *target*, and lasts until the target serves the shard. Its stages are planned, preparing, releasing and
+//! loading. A target's *window* limits how many shards may be out of service on their way to it. The window starts at
+//! one
+//! shard and grows as moves succeed, so that a broken executor harms few shards.
 //!
-//! The leader keeps one `Planner`, whose cost follows what has changed. [`plan`] asks a new one once.
+//! The leader keeps one `Planner`, which reads only what has changed since its last plan. [`plan`] makes a single plan
+//! with a
+//! new planner.
 
 mod backlogs;
 mod homes;
@@ -72,20 +79,26 @@ impl std::str::FromStr for By {
 pub struct Settings {
     /// What is evened out.
     pub by: By,
-    /// A shard that loads for longer is a problem. `None`: one lease.
+    /// `status` reports a shard that loads for longer than this. `None` means the length of a lease.
     pub load_warning: Option<Duration>,
 }
 
 /// Why a shard that has an owner moves, from the most urgent down.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Reason {
+    /// An operator has moved it.
     Moved,
+    /// An operator has pinned it elsewhere.
     Pinned,
+    /// Its owner is leaving.
     Drain,
     /// It waits to load at a busy host.
     Waiting,
+    /// Its former owner has returned.
     Home,
+    /// The move evens out the counts of shards.
     Count,
+    /// The move evens out load.
     Load,
     /// It joins other shards of its partition.
     Grouping,
@@ -106,20 +119,20 @@ impl Reason {
         }
     }
 
-    /// Whether the pause stops it.
+    /// Whether such a move is mere balancing, which an operator's pause stops.
     const fn is_balancing(self) -> bool {
         matches!(self, Self::Home | Self::Count | Self::Load | Self::Grouping)
     }
 }
 
-/// What placement wants done. Data: printable, comparable, and checked again against the state when it is carried out.
+/// The changes of ownership that placement wants. Each is checked against the state again when it is carried out.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Default)]
 pub struct Plan {
     /// The revision of the state it was made from.
     pub revision: Revision,
-    /// Shards to take out of an owner's set (R25, first commit), ascending by shard.
+    /// Shards to take out of their owners' sets, as the first commit of a hand-over. Ascending by shard.
     pub releases: Vec<(ShardId, ExecutorId)>,
-    /// Unassigned shards to give away (R28), ascending by shard.
+    /// Unassigned shards to give to new owners, ascending by shard.
     pub grants: Vec<(ShardId, ExecutorId)>,
 }
 
@@ -131,38 +144,43 @@ impl Plan {
     }
 }
 
-/// What a planner must know of executors that is not stored.
+/// What a planner must know about executors beyond the stored state.
 pub(crate) trait Hosts {
-    /// The strongest objection that follows from how it is heard and reached. Only [`crate::health`] has the whole answer.
+    /// The strongest objection to the executor that follows from its lease, its reports and whether it is reached.
+    /// [`crate::health`] adds the other objections.
     fn objection(&self, id: ExecutorId) -> Option<Objection>;
 
-    /// When it last said anything, if that is known.
+    /// When the leader last heard from the executor, if that is known.
     fn heard_at(&self, _: ExecutorId) -> Option<Tick> {
         None
     }
 
-    /// What it has said that it cannot serve (E4).
+    /// What the executor has reported that it cannot serve.
     fn report(&self, id: ExecutorId) -> Option<&HostReport>;
 
-    /// What it last said of its moves, without `loading` and `totals`. `None` for a host of an earlier release.
+    /// The executor's last report of its moves, without `loading` and `totals`. `None` for a host of an earlier
+    /// release.
     fn progress(&self, id: ExecutorId) -> Option<&Progress>;
 
-    /// Whether nobody can reach it. It gives up everything while another can take it.
+    /// Whether the executor may not keep its shards, as when nobody can reach it. It loses them if another can take
+    /// them.
     fn is_gone(&self, id: ExecutorId) -> bool {
         self.objection(id).is_some_and(|it| it.bar() == Bar::Keeping)
     }
 
-    /// Whether every report is known. Until then nobody knows who has a share, so shares are no reason to move a shard (L2).
+    /// Whether every executor has reported to this leader. Until then the shares are unknown, and are no reason to move
+    /// a shard.
     fn all_reported(&self) -> bool;
 }
 
 /// What limits a plan.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Limits {
-    /// How many shards may be released by this plan (R28); shards already being released count against it.
+    /// How many shards this plan may release. Shards that are already being released count against the limit.
     pub max_moves: u32,
-    /// Executors that may keep what they have but are given nothing now: unreachable, lagging or unheard. The others share the rest,
-    /// and take what is above the share of these as far as they lack theirs.
+    /// Executors that are given nothing now, because they are unreachable, lagging or unheard. Each keeps its shards up
+    /// to its
+    /// share. What it has beyond that goes to others that are below their shares.
     pub keep_only: BTreeSet<ExecutorId>,
 }
 
@@ -176,7 +194,7 @@ impl Limits {
 
 impl Hosts for Limits {
     fn objection(&self, id: ExecutorId) -> Option<Objection> {
-        self.keep_only.contains(&id).then_some(Objection::Silent)
+        if self.keep_only.contains(&id) { Some(Objection::Silent) } else { None }
     }
 
     fn report(&self, _: ExecutorId) -> Option<&HostReport> {
@@ -195,8 +213,9 @@ impl Hosts for Limits {
 /// Plans for `state`, as if no host were unfit or refused a shard. Deterministic.
 ///
 /// Executors that leave ([`crate::state::Executor::takes_shards`]) give up everything, but only while somebody can take it.
-/// Unassigned shards all go out at once (R28). A shard whose epochs are exhausted is neither given away nor taken: nobody
-/// could own it after.
+/// All unassigned shards are granted at once. A shard whose epochs are exhausted is neither granted nor released,
+/// because it
+/// could never have another owner.
 #[must_use]
 pub fn plan(state: &ClusterState, limits: &Limits) -> Plan {
     let rules = Rules { max_moves: limits.max_moves, ..Rules::default() };

@@ -1,4 +1,7 @@
-//! `rebalance plan` (P9): what placement would do, without doing it.
+//! `rebalance plan`: shows what placement would do, without doing it.
+//!
+//! A copy of the leader's planner plans on a draft of the state, with no limit on moves. Its moves are reported, and
+//! dropped.
 
 use super::{By, Hosts, Input, Planner};
 use crate::command::{Command, Draft, Outcome};
@@ -14,12 +17,12 @@ use std::collections::BTreeMap;
 /// The most moves for load that a preview looks for.
 const MOST_FOR_LOAD: usize = 1024;
 
-/// What to suppose.
+/// The assumptions of a preview.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Question {
-    /// `None`: as the manager is configured.
+    /// What to even out. `None` uses the manager's setting.
     pub by: Option<By>,
-    /// An executor is drained (`true`) or undrained first.
+    /// Assume that this executor is drained (`true`) or undrained (`false`).
     pub draining: Option<(ExecutorName, bool)>,
 }
 
@@ -28,7 +31,7 @@ pub struct Question {
 pub struct Preview {
     /// What was evened out.
     pub by: By,
-    /// Whether there is load to speak of. Without it, counts decide.
+    /// Whether there is enough load to place shards by. Otherwise, counts decide.
     pub has_load: bool,
     /// The moves, grouped.
     pub moves: Vec<PlannedMoves>,
@@ -49,7 +52,7 @@ pub struct PlannedMoves {
     pub to: ExecutorName,
     /// Why, for people.
     pub why: String,
-    /// Ascending.
+    /// The shards, ascending.
     pub shards: Vec<ShardId>,
 }
 
@@ -64,7 +67,8 @@ pub struct Evenness {
     pub busiest_to_mean: Option<f64>,
 }
 
-/// Hosts to which every move can begin at once.
+/// Hides the hosts' progress, so that the planner does not pace moves. That of a stopping host stays, since it asks for
+/// a drain.
 struct Unpaced<'a>(&'a dyn Hosts);
 
 impl Hosts for Unpaced<'_> {
@@ -86,7 +90,7 @@ impl Hosts for Unpaced<'_> {
 }
 
 impl Planner {
-    /// Uses up this copy of the leader's planner. `configured` is what the leader places by.
+    /// Answers `question` with this copy of the leader's planner. `configured` is what the leader places by.
     pub(crate) fn preview(
         mut self,
         input: &Input<'_>,
@@ -99,28 +103,23 @@ impl Planner {
             let unknown = |_| Refusal::InvalidField(InvalidValue::new("executor", name, "a registered executor"));
             let _: Outcome = draft.apply(&Command::SetDraining(name.clone(), *draining)).map_err(unknown)?;
         }
+
         let supposed = Input { state: draft.state(), hosts: &Unpaced(input.hosts), ..*input };
         let by = question.by.unwrap_or(configured);
         self.plan_everything(&supposed, by, MOST_FOR_LOAD);
-        let (targets, mut groups) = (self.moves(), BTreeMap::<_, Vec<_>>::new());
-        let name = |id| input.state.executor(id).map(|row| &row.name);
-        for (shard, (to, why)) in &targets {
-            let from = input.state.shard(*shard).and_then(|row| row.state.executor()).and_then(name);
-            groups.entry((from, name(*to), *why)).or_default().push(*shard);
-        }
-        let moves = groups.into_iter().filter_map(|((from, to, why), shards)| {
-            Some(PlannedMoves { from: from.cloned(), to: to?.clone(), why: why.to_owned(), shards })
-        });
+        let targets = self.moves();
+
         Ok(Preview {
             by,
             has_load: self.snapshot().estimates.is_significant(input.state.executors().len()),
-            moves: moves.collect(),
+            moves: group_moves(input, &targets),
             objections: Vec::new(),
             before: self.evenness(input, |_| None),
             after: self.evenness(&supposed, |shard| targets.get(&shard).map(|(to, _)| *to)),
         })
     }
 
+    /// How even the spread would be if each shard for which `target` names an executor were there.
     fn evenness(&self, input: &Input<'_>, target: impl Fn(ShardId) -> Option<ExecutorId>) -> Evenness {
         let estimates = self.snapshot().estimates;
         let takers = input.state.executors().filter(|(_, row)| row.takes_shards());
@@ -128,9 +127,11 @@ impl Planner {
         for (shard, row) in input.state.shards() {
             if let Some(id) = target(shard).or(row.state.executor()) {
                 let (count, load) = sums.entry(id).or_default();
-                (*count, *load) = (*count + 1, *load + estimates.share(shard).mean);
+                *count += 1;
+                *load += estimates.share(shard).mean;
             }
         }
+
         let weight = |id| input.state.executor(id).map_or(1.0, |row| f64::from(row.weight.get()));
         let mean = sums.values().map(|(_, load)| load).sum::<f64>() / sums.keys().map(|id| weight(*id)).sum::<f64>();
         let busiest = sums.iter().map(|(id, (_, load))| load / weight(*id)).fold(0.0, f64::max);
@@ -138,7 +139,23 @@ impl Planner {
         Evenness {
             fewest_shards: counts().min().unwrap_or(0),
             most_shards: counts().max().unwrap_or(0),
-            busiest_to_mean: (mean > 0.0).then(|| busiest / mean),
+            busiest_to_mean: if mean > 0.0 { Some(busiest / mean) } else { None },
         }
     }
+}
+
+/// Groups the planner's moves by owner, target and reason.
+fn group_moves(input: &Input<'_>, targets: &BTreeMap<ShardId, (ExecutorId, &'static str)>) -> Vec<PlannedMoves> {
+    let mut groups = BTreeMap::<_, Vec<ShardId>>::new();
+    for (shard, (to, why)) in targets {
+        let Some(to) = input.name(*to) else { continue };
+        let from = input.state.shard(*shard).and_then(|row| row.state.executor()).and_then(|id| input.name(id));
+        groups.entry((from, to, *why)).or_default().push(*shard);
+    }
+
+    let mut moves = Vec::new();
+    for ((from, to, why), shards) in groups {
+        moves.push(PlannedMoves { from: from.cloned(), to: to.clone(), why: why.to_owned(), shards });
+    }
+    moves
 }

@@ -1,4 +1,8 @@
-//! Moves that are decided and have not taken their shard out of service: they wait for their turn, or their target prepares.
+//! The moves that are decided, but whose shards are still served by their owners.
+//!
+//! Such a move waits for its turn, or for its target to prepare the shard. The queue is indexed by shard, by target and
+//! by
+//! owner, so that the planner never has to scan it.
 
 use super::Reason;
 use crate::ids::{ExecutorId, ShardId};
@@ -23,25 +27,26 @@ pub(super) enum Stage {
     Planned,
     /// Its target prepares the shard, until this time at most.
     Preparing(Tick),
-    /// Preparing took too long. It waits for its turn to move cold.
+    /// Preparing took too long. The move waits for its turn, and then goes on unprepared.
     Late,
 }
 
 /// The moves to one executor.
 #[derive(Debug, Clone, Default)]
 struct Inbox {
-    /// The most urgent first.
+    /// The moves that are not being prepared, the most urgent first.
     waiting: BTreeSet<(Reason, ShardId)>,
     preparing: BTreeSet<ShardId>,
 }
 
-/// See the module.
+/// The queued moves, at most one for each shard.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Queue {
     intents: BTreeMap<ShardId, Intent>,
     by_target: BTreeMap<ExecutorId, Inbox>,
+    /// How many moves take a shard from each owner.
     leaving: BTreeMap<ExecutorId, usize>,
-    /// Who prepares which shard. Views take copies.
+    /// Who prepares which shard. It is a persistent map, so that views can copy it cheaply.
     pub preparing: OrdMap<ShardId, ExecutorId>,
 }
 
@@ -68,13 +73,13 @@ impl Queue {
         self.by_target.get(&id).map_or(0, |inbox| inbox.waiting.len() + inbox.preparing.len())
     }
 
-    /// The first target above `after`.
+    /// The first executor above `after` to which a move goes.
     pub fn next_target(&self, after: Option<ExecutorId>) -> Option<ExecutorId> {
         let above = after.map_or(Bound::Unbounded, Bound::Excluded);
         self.by_target.range((above, Bound::Unbounded)).next().map(|(id, _)| *id)
     }
 
-    /// The most urgent first.
+    /// The moves to the executor `to` that are not being prepared, the most urgent first.
     pub fn waiting_for(&self, to: ExecutorId) -> impl Iterator<Item = (ShardId, Intent)> {
         let shards = self.by_target.get(&to).into_iter().flat_map(|inbox| &inbox.waiting);
         shards.map(|(_, shard)| (*shard, self.intents[shard]))
@@ -101,11 +106,13 @@ impl Queue {
 
     pub fn remove(&mut self, shard: ShardId) -> Option<Intent> {
         let intent = self.intents.remove(&shard)?;
+
         let leaving = self.leaving.get_mut(&intent.from).expect("a move is counted at its owner");
         *leaving -= 1;
         if *leaving == 0 {
             self.leaving.remove(&intent.from);
         }
+
         let inbox = self.by_target.get_mut(&intent.to).expect("a move is listed at its target");
         if inbox.preparing.remove(&shard) {
             self.preparing.remove(&shard);

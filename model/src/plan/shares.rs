@@ -1,4 +1,10 @@
-//! The executors that take shards, in the order of their counts, and the rule that compares two of them.
+//! Evens out the counts of shards: finds the executor that needs a shard most, and the one that can best spare it.
+//!
+//! A *taker* is an executor that may keep shards. Its *share* is its part of all shards, in proportion to its weight.
+//! Shares
+//! are rarely whole numbers, so takers are compared by their [`Entitlement`] to one more shard, or to their last one. A
+//! shard
+//! that is on its way counts at its target.
 
 use crate::health::Takers;
 use crate::ids::ExecutorId;
@@ -8,14 +14,14 @@ use std::collections::{BTreeMap, BTreeSet};
 #[derive(Debug, Clone, Copy)]
 struct Taker {
     weight: u32,
-    /// The shards that it owns and has not refused.
+    /// How many shards it owns, without those that it refuses or is about to give away.
     owned: u32,
-    /// The shards that are on their way to it.
+    /// How many shards are on their way to it.
     incoming: u32,
     availability: Availability,
 }
 
-/// Whether a taker can be given shards now, from the most able down.
+/// Whether a taker can be given shards now, from the most available to the least.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Availability {
     /// A move to it can begin.
@@ -24,33 +30,37 @@ pub(super) enum Availability {
     Busy,
     /// It has failed lately, or a load takes too long. It gets only shards that nobody serves, and only as a last resort.
     Held,
-    /// It was found unable to gain shards, and has not been woken since.
+    /// It was found unable to gain shards. Choices skip it until the planner reads it again.
     Waiting,
 }
 
-/// The takers of one availability and weight, by count.
+/// The takers of one availability and weight, sorted by their counts of shards.
 type Class = BTreeSet<(u32, ExecutorId)>;
 
-/// A choice looks at one end of each class, so its cost grows with the number of different weights and not of executors.
+/// The takers and their counts.
+///
+/// A choice looks only at one end of each [`Class`], so its cost grows with the number of different weights, not of
+/// executors.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Shares {
     takers: BTreeMap<ExecutorId, Taker>,
     classes: BTreeMap<(Availability, u32), Class>,
     total_weight: i64,
-    /// The shards that are shared out.
+    /// How many shards are shared out.
     pub pool: u32,
 }
 
-/// One taker against its share.
+/// One taker's count of shards, compared with its share.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Load {
     pub id: ExecutorId,
     count: u32,
     weight: u32,
-    /// It cannot fill its share now.
+    /// Whether it is unable to fill its share now.
     waiting: bool,
-    /// Its count less its share, in units of which `one` make a shard. `None` while the shares are not known.
+    /// Its count minus its share, multiplied by `one` to make it an integer. `None` while the shares are not known.
     surplus: Option<i64>,
+    /// One shard, in the units of `surplus`.
     one: i64,
 }
 
@@ -61,19 +71,20 @@ enum Entitlement {
     None,
     /// The shard rounds its share up.
     RoundsUp,
-    /// The same, and it would have none without.
+    /// The shard rounds its share up, and is the only one that it has.
     OnlyShard,
     /// The shard is within its share, rounded down.
     Due,
 }
 
 impl Load {
-    /// Shards per weight after `change`, in fixed point. 32 bits tell any two fractions of weights apart.
+    /// Its shards per weight after gaining `change` shards, in fixed point. 32 fractional bits keep all different
+    /// ratios apart.
     fn level_after(self, change: i32) -> u64 {
         (u64::from(self.count.saturating_add_signed(change)) << 32) / u64::from(self.weight)
     }
 
-    /// Its entitlement to the last shard that it has after `change`.
+    /// Its entitlement to its last shard, after gaining `change` shards.
     fn entitlement_after(self, change: i32) -> Entitlement {
         match self.surplus.map(|surplus| surplus + i64::from(change) * self.one) {
             Some(..=0) => Entitlement::Due,
@@ -83,18 +94,18 @@ impl Load {
         }
     }
 
-    /// Greatest for the taker that needs a shard most.
+    /// A sort key that is greatest for the taker that needs a shard most.
     fn need(self) -> impl Ord {
         let lacks = self.surplus.map(|surplus| -surplus).filter(|lacks| *lacks > 0);
         (self.entitlement_after(1), lacks, Reverse(self.level_after(1)), Reverse(self.id))
     }
 
-    /// Greatest for the taker that can best spare a shard.
+    /// A sort key that is greatest for the taker that can best spare a shard.
     fn excess(self) -> impl Ord {
         (Reverse(self.entitlement_after(0)), self.level_after(-1), self.id)
     }
 
-    /// Whether it must get its next shard before `other` does. Otherwise a shard could move twice (L3).
+    /// Whether it must get its next shard before `other` does, because a shard could otherwise move twice.
     pub fn comes_before(self, other: Self) -> bool {
         match (self.entitlement_after(1), other.entitlement_after(1)) {
             (Entitlement::None, Entitlement::None) => self.level_after(1) < other.level_after(1),
@@ -107,14 +118,17 @@ impl Load {
         self.entitlement_after(1) != Entitlement::None
     }
 
-    /// Whether a shard can move from here `to` another without making the counts less even.
+    /// Whether a shard can move from this taker to the taker `to` without making the counts less even.
     pub fn can_give(self, to: Self) -> bool {
         let here = self.entitlement_after(0);
         to.has_room() && here != Entitlement::Due && here <= to.entitlement_after(1)
     }
 
-    /// L3: whether a shard should move from here `to` another. It moves to a stronger entitlement, or evens out two takers that have
-    /// none. So nothing moves back and forth. A taker that waits keeps all that it is entitled to.
+    /// Whether a shard should move from this taker to the taker `to` (L3).
+    ///
+    /// A shard moves to a stronger entitlement, or evens out two takers that have none, so it never moves back. A taker
+    /// that
+    /// cannot gain shards now keeps all that it is entitled to.
     fn should_give(self, to: Self) -> bool {
         match (self.entitlement_after(0), to.entitlement_after(1)) {
             (Entitlement::None, Entitlement::None) => !self.waiting && self.level_after(-1) >= to.level_after(1),
@@ -133,12 +147,12 @@ impl Shares {
         self.takers.len()
     }
 
-    /// Every taker with its weight, ascending.
+    /// Every taker with its weight, ascending by id.
     pub fn weights(&self) -> impl Iterator<Item = (ExecutorId, u32)> {
         self.takers.iter().map(|(id, taker)| (*id, taker.weight))
     }
 
-    /// `None` if it is no taker.
+    /// The availability of `id`, or `None` if it is no taker.
     pub fn availability(&self, id: ExecutorId) -> Option<Availability> {
         self.takers.get(&id).map(|taker| taker.availability)
     }
@@ -153,8 +167,9 @@ impl Shares {
         self.takers.get(&id).map_or(0, |taker| taker.incoming as usize)
     }
 
-    /// Asked for each renewal. Usually nobody waits, which is quicker to see.
+    /// Whether `id` is [`Availability::Waiting`].
     pub fn is_waiting(&self, id: ExecutorId) -> bool {
+        // Each renewal asks this. Usually nobody waits, which is quicker to check than looking `id` up.
         self.waiting().next().is_some() && self.availability(id) == Some(Availability::Waiting)
     }
 
@@ -162,13 +177,13 @@ impl Shares {
         self.classes.range((Availability::Waiting, 0)..).flat_map(|(_, class)| class).map(|(_, id)| *id)
     }
 
-    /// Adds or updates a taker, and ends its waiting.
+    /// Adds or updates a taker, and makes it [`Availability::Open`].
     pub fn set(&mut self, id: ExecutorId, weight: u32, owned: u32) {
         let incoming = self.remove(id).unwrap_or(0);
         self.insert(id, Taker { weight, owned, incoming, availability: Availability::Open });
     }
 
-    /// Returns how many shards were on their way to it, if it was a taker.
+    /// Removes a taker, and returns how many shards were on their way to it.
     pub fn remove(&mut self, id: ExecutorId) -> Option<u32> {
         let taker = self.takers.remove(&id)?;
         let key = (taker.availability, taker.weight);
@@ -187,6 +202,7 @@ impl Shares {
         self.takers.insert(id, taker);
     }
 
+    /// Changes a taker, and moves it to its new place in the classes.
     fn change(&mut self, id: ExecutorId, change: impl FnOnce(&mut Taker)) {
         if let Some(mut taker) = self.takers.get(&id).copied() {
             self.remove(id);
@@ -195,17 +211,17 @@ impl Shares {
         }
     }
 
-    /// A shard more, or one less, is on its way to `id`.
+    /// Adds `change` to the count of shards that are on their way to `id`.
     pub fn add_incoming(&mut self, id: ExecutorId, change: i32) {
         self.change(id, |taker| taker.incoming = taker.incoming.saturating_add_signed(change));
     }
 
-    /// A shard more, or one less, stays with `id`.
+    /// Adds `change` to the count of shards that stay with `id`.
     pub fn add_owned(&mut self, id: ExecutorId, change: i32) {
         self.change(id, |taker| taker.owned = taker.owned.saturating_add_signed(change));
     }
 
-    /// Whether `id` may be given shards. If not, it waits and no later choice asks about it again.
+    /// Whether `id` may be given shards. If not, it becomes [`Availability::Waiting`], so that later choices skip it.
     pub fn may_gain(&mut self, hosts: Takers<'_>, id: ExecutorId) -> bool {
         let may_gain = self.contains(id) && hosts.may_gain(id);
         if !may_gain {
@@ -214,21 +230,17 @@ impl Shares {
         may_gain
     }
 
-    fn load(
-        &self,
-        hosts: Takers<'_>,
-        (availability, weight): (Availability, u32),
-        (count, id): (u32, ExecutorId),
-    ) -> Load {
+    fn load(&self, hosts: Takers<'_>, id: ExecutorId, availability: Availability, weight: u32, count: u32) -> Load {
         let waiting = availability >= Availability::Held;
         let surplus = i64::from(count) * self.total_weight - i64::from(self.pool) * i64::from(weight);
-        Load { id, count, weight, waiting, surplus: hosts.all_reported().then_some(surplus), one: self.total_weight }
+        let surplus = if hosts.all_reported() { Some(surplus) } else { None };
+        Load { id, count, weight, waiting, surplus, one: self.total_weight }
     }
 
-    /// `None` if it is no taker.
+    /// How `id` compares with its share, or `None` if it is no taker.
     pub fn load_of(&self, hosts: Takers<'_>, id: ExecutorId) -> Option<Load> {
         let taker = self.takers.get(&id)?;
-        Some(self.load(hosts, (taker.availability, taker.weight), (taker.owned + taker.incoming, id)))
+        Some(self.load(hosts, id, taker.availability, taker.weight, taker.owned + taker.incoming))
     }
 
     /// The `willing` taker that needs a shard most, of those whose availability is `worst` or better.
@@ -238,9 +250,11 @@ impl Shares {
         worst: Availability,
         willing: impl Fn(ExecutorId) -> bool,
     ) -> Option<Load> {
+        // A candidate that may not gain becomes `Waiting`, so the next pass of the loop finds another.
         loop {
-            let lightest = self.classes.range(..=(worst, u32::MAX)).filter_map(|(key, class)| {
-                class.iter().find(|(_, id)| willing(*id)).map(|entry| self.load(hosts, *key, *entry))
+            let lightest = self.classes.range(..=(worst, u32::MAX)).filter_map(|(&(availability, weight), class)| {
+                let &(count, id) = class.iter().find(|(_, id)| willing(*id))?;
+                Some(self.load(hosts, id, availability, weight, count))
             });
             let best = lightest.max_by_key(|load| load.need())?;
             if self.may_gain(hosts, best.id) {
@@ -251,9 +265,10 @@ impl Shares {
 
     /// The taker that can best spare a shard for `to`, of those that should give one and are `able` to.
     pub fn giver(&mut self, hosts: Takers<'_>, to: Load, able: impl Fn(ExecutorId) -> bool) -> Option<ExecutorId> {
+        // A candidate that may not gain becomes `Waiting`, and then gives less readily. So the choice is made again.
         loop {
-            let heaviest = self.classes.iter().filter_map(|(key, class)| {
-                let loads = class.iter().rev().map(|entry| self.load(hosts, *key, *entry));
+            let heaviest = self.classes.iter().filter_map(|(&(availability, weight), class)| {
+                let loads = class.iter().rev().map(|&(count, id)| self.load(hosts, id, availability, weight, count));
                 loads.take_while(|load| load.should_give(to)).find(|load| able(load.id))
             });
             let best = heaviest.max_by_key(|load| load.excess())?;

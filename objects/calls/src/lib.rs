@@ -1,18 +1,25 @@
 //! Calls, messages and tasks of objects, which `leasehold-objects` and the holder share. It is not a public API.
 //!
+//! Any process can ask for a method of any object, but only the owner of the object's key may run it. The `client`
+//! module takes a request to that owner, and the `owner` module carries it out. The `outbox` module sends the stored
+//! messages and timers that are due. The user's code runs behind the [`Runner`] trait.
+//!
 //! ```text
 //! call, query ─▶ client ─┬─ this process has the shard ──────────────▶ owner ─▶ Runner: the method, then Calls::commit
 //!        outbox ─▶ ┘     └─ HTTP ─▶ the owner's middleware ─▶ serve ─▶ ┘  └───▶ reads
 //! ```
 //!
-//! | An attempt ends | A call | A message |
+//! | An attempt to reach the owner ends | A call | A message |
 //! | --- | --- | --- |
-//! | not sent, or "not here" | is repeated until its deadline | the same; then it has failed |
-//! | without an answer | is repeated once, under its id | has failed |
-//! | with another refusal | has not run, unless an attempt went unanswered | has failed |
-//! | with the method's error | ends | has failed |
+//! | not sent, or "not here" | is repeated until its deadline | is repeated until its deadline, and has then failed |
+//! | without an answer | is repeated once, under the same id | has failed |
+//! | with another refusal | has not run, unless an earlier attempt went unanswered | has failed |
+//! | with the method's error | ends with that error | has failed |
 //!
-//! A message that has failed stays in the database, and comes again after a pause.
+//! A message that has failed stays in the database, and is delivered again after a pause.
+//!
+//! A *turn* is one run of user code that has an object to itself. An *outcome* is the result or error of a method, as
+//! JSON text. The *reserved path* is the HTTP path at which an owner takes the requests of other processes.
 
 mod client;
 mod metrics;
@@ -53,7 +60,7 @@ use std::sync::atomic::Ordering;
 use std::time::SystemTime;
 use tokio::time::Instant;
 
-/// The calls and messages of one membership.
+/// The calls, messages and tasks of one executor.
 pub struct Calls {
     storage: Arc<Storage>,
     secret: Arc<Secret>,
@@ -67,23 +74,32 @@ impl Calls {
     /// Begins to deliver the messages of `shards`, until the process leaves the cluster. Call it once for a storage.
     #[must_use]
     pub fn start(storage: &Arc<Storage>, shards: &AnyShards) -> Arc<Self> {
-        let (metrics, secret) = (Metrics::default(), Arc::new(Secret::of_executor(storage.store())));
+        let metrics = Metrics::default();
+        let (store, namespace) = storage.store();
+        let secret = Arc::new(Secret::of_executor(store, namespace));
         if storage.makes_secret() {
             tokio::spawn(Arc::clone(&secret).make());
         }
         metrics.register(&mut shards.metrics());
+
         let owner = Arc::new(Owner::new(storage, shards.clone(), &metrics));
         let client = Client::new(Some(Arc::clone(&owner)), shards.reach(), Arc::clone(&secret), metrics.clone());
         let tasks = Tasks::start(storage, shards, client.clone(), &owner, metrics.clone());
-        let outbox = Outbox::new(storage, client.clone(), (Arc::clone(&tasks), &owner.watches), metrics);
+        let outbox = Outbox::new(storage, client.clone(), Arc::clone(&tasks), &owner.watches, metrics);
+
+        // The background work ends when the process leaves the cluster.
         let listen = Arc::clone(&owner.watches).listen();
         let work = futures::future::join3(Arc::clone(&outbox).run(), Arc::clone(&owner).wake_after_restores(), listen);
         tokio::spawn(futures::future::select(work.boxed(), shards.left()));
-        tokio::spawn(futures::future::select(split::look(Arc::clone(storage), shards.clone()).boxed(), shards.left()));
+        tokio::spawn(futures::future::select(
+            split::report_other_store(Arc::clone(storage), shards.clone()).boxed(),
+            shards.left(),
+        ));
+
         Arc::new(Self { storage: Arc::clone(storage), secret, owner, client, outbox, tasks })
     }
 
-    /// Calls and reads any object of the cluster.
+    /// The client that calls and reads any object of the cluster.
     #[must_use]
     pub const fn client(&self) -> &Client {
         &self.client
@@ -95,23 +111,27 @@ impl Calls {
         &self.tasks
     }
 
-    /// Says who runs methods from now on. Without a runner, callers wait. The runs of the last one end as unknown.
+    /// Sets who runs methods from now on. Without a runner, callers wait. The open runs of the previous runner end with
+    /// an unknown outcome.
     pub fn set_runner(&self, runner: Option<Arc<dyn Runner>>) {
         self.tasks.set_runner(runner.clone());
         self.owner.runs.set_runner(runner);
     }
 
-    /// Whether a call is refused if its idempotency key was used with other arguments. Otherwise that is logged.
+    /// Sets whether a call is refused if its idempotency key was used with other arguments. If not, the reuse is only
+    /// logged.
     pub fn set_strict_idempotency(&self, is_strict: bool) {
         self.owner.arguments.is_strict.store(is_strict, Ordering::Relaxed);
     }
 
-    /// Ends a run: with its outcome as JSON text, which is durable if it was committed, or with why it has stored nothing.
+    /// Ends the run `number`. `ended` is its outcome as JSON text, or the reason why it has stored nothing. If the run
+    /// has a commit, call this only once that commit is durable.
     pub fn ran(&self, number: u64, ended: Result<Arc<str>, Error>) {
         self.ran_since(None, number, ended);
     }
 
-    /// The same, with when its method began. The metrics count the time before that as its wait.
+    /// Like [`ran`](Self::ran), with the time at which the method began. The metrics count the time before it as
+    /// waiting.
     pub fn ran_since(&self, began: Option<Instant>, number: u64, ended: Result<Arc<str>, Error>) {
         self.owner.runs.end(number, ended, began);
     }
@@ -127,8 +147,10 @@ impl Calls {
         self.owner.runs.end_peek(number, state);
     }
 
-    /// Adds to `commit` what its turns have drafted, and the outcome of each run that it completes. A run's further outcomes
-    /// are those of its [successors](Run::successors).
+    /// Adds to `commit` what its turns have drafted, and the outcome of each run that it completes.
+    ///
+    /// `runs` pairs the number of a run with an outcome. If a number occurs again, the further outcomes belong to that
+    /// run's [successors](Run::successors).
     ///
     /// # Errors
     /// The draft is invalid, or a run is not open.
@@ -136,11 +158,16 @@ impl Calls {
         if draft.is_empty() && runs.is_empty() {
             return Ok(commit);
         }
+
+        // A change of entries raises the row's version, even if the state stays the same.
         if commit.change == Change::Keep && !draft.entries.is_empty() {
             commit.change = Change::Save { state: None, alarm: None };
         }
         let mut effects = self.owner.effects_of(draft)?;
         self.owner.runs.complete(&commit, runs, &mut effects)?;
+
+        // If the commit gets no answer, its receipt shows whether it was stored. A call's outcome can serve as that
+        // receipt, provided that it does not expire before the lookup.
         if matches!(commit.change, Change::Save { .. }) {
             let needed_until = unix_ms(SystemTime::now() + self.storage.timeout() + wire::CLOCK_MARGIN / 2);
             let lasts = |expiry| match expiry {
@@ -149,10 +176,12 @@ impl Calls {
             };
             effects.receipt_outcome = effects.outcomes.last().filter(|it| lasts(it.expiry)).map(|it| it.id.clone());
         }
+
         Ok(Commit { effects: Some(Arc::new(effects)), ..commit })
     }
 
-    /// As [`Storage::commit`], and then tells those who wait for it. Every commit of a turn goes through here.
+    /// Stores a commit with [`Storage::commit`], and then tells the waiting readers, the running tasks and the outbox.
+    /// Every commit of a turn goes through here.
     ///
     /// # Errors
     /// As [`Storage::commit`].
@@ -165,28 +194,28 @@ impl Calls {
         committed
     }
 
-    /// Carries out the operation that a [`Runner`] was given as `number`, and returns the row after it. Run it to its end, in
-    /// the object's turn.
+    /// Carries out the operation that a [`Runner`] was given as `number`, and returns the row after it. Call this in
+    /// the object's turn, and do not drop the future before it ends.
     ///
     /// # Errors
-    /// The row may have changed nevertheless, so it must be loaded again.
+    /// The row may have changed despite an error, so it must be loaded again.
     pub async fn operate(&self, number: u64, lease: &Lease, id: &ObjectId, deadline: Instant) -> Result<Row, Error> {
-        self.owner.carry_out(self, number, (lease, id), deadline).await
+        self.owner.carry_out(self, number, lease, id, deadline).await
     }
 
-    /// Replaces what is known of long turns. Call it once a second while there are any, and once more after the last.
+    /// Replaces the list of long turns. Call it once a second while there are any, and once more after the last has
+    /// ended.
     pub fn note_long_turns(&self, turns: Vec<LongTurn>) {
         self.owner.note_long_turns(turns);
     }
 
     /// Answers a POST of the reserved path, whose header `Leasehold-Proof` is `proof`.
     pub async fn serve(&self, proof: &str, body: &[u8]) -> (StatusCode, String) {
-        match async {
+        let answer = async {
             self.secret.check(proof, body).await?;
             self.owner.respond(body).await
-        }
-        .await
-        {
+        };
+        match answer.await {
             Ok(response) => (StatusCode::OK, response),
             Err(error) => {
                 let status = if matches!(error, Error::BadSecret(_)) { StatusCode::FORBIDDEN } else { error.status() };
@@ -198,7 +227,7 @@ impl Calls {
     /// For a test: whether a message or a timer is being delivered or may be due, or a task is beginning or ending.
     #[must_use]
     pub fn has_due_messages(&self) -> bool {
-        // Work passes between the two, and another thread may do that meanwhile.
+        // The tasks are asked twice, because another thread may pass work from the outbox to them between two checks.
         self.tasks.is_busy() || self.outbox.is_busy() || self.tasks.is_busy()
     }
 }

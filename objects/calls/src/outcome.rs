@@ -1,13 +1,15 @@
-//! How a method has ended. It travels, and is stored, as JSON text.
+//! How a method has ended. The same JSON text is stored with the commit and sent to the caller, so a repeated call can
+//! get the stored outcome.
 
 use leasehold_objects_storage::Error;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-/// A method that requires its object, and finds none, ends as rejected with this code. So callers of 0.1.3 can read it.
+/// The code with which a method is rejected if it requires its object and finds none. This is a rejection, and not a
+/// variant of its own, so that callers of 0.1.3 can read it.
 pub const NOT_FOUND_CODE: &str = "LEASEHOLD_NOT_FOUND";
 
-/// See the module.
+/// How a method, or the function of a task, has ended.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Outcome<R> {
@@ -15,9 +17,9 @@ pub enum Outcome<R> {
     Result(R),
     /// It has refused on purpose.
     Rejected {
-        /// Its own name for the reason.
+        /// The method's own name for the reason.
         code: String,
-        /// For people.
+        /// The reason, for people to read.
         message: String,
     },
     /// It has failed.
@@ -26,10 +28,12 @@ pub enum Outcome<R> {
         name: String,
         /// Its text.
         message: String,
-        /// From the outermost to the root cause. Only tasks and messages have them, since no caller reads those outcomes.
+        /// The error's causes, from the outermost to the root. Only tasks and messages have them, since no caller reads
+        /// those outcomes.
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         causes: Vec<String>,
-        /// A task's further causes, which its code did not name as causes. They may hold secrets, so only operators see them.
+        /// Further errors that led to a task's error, but that its code did not name as causes. They may hold secrets,
+        /// so only operators see them.
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         context: Vec<String>,
         /// Where it was raised. Only tasks and messages have it.
@@ -39,7 +43,7 @@ pub enum Outcome<R> {
 }
 
 impl<R> Outcome<R> {
-    /// What the caller gets.
+    /// Converts the outcome into what the caller gets.
     ///
     /// # Errors
     /// The method has not returned a result.
@@ -53,7 +57,8 @@ impl<R> Outcome<R> {
     }
 }
 
-/// The result of one of the methods that every kind has for its migration.
+/// Reads the result of `#migrate` or `#would_migrate`, the two built-in methods of every kind, from the text of its
+/// outcome.
 pub(crate) fn of_migration<T: DeserializeOwned>(text: &str) -> Result<T, Error> {
     let outcome =
         serde_json::from_str::<Outcome<T>>(text).map_err(|why| Error::InvalidState(format!("outcome: {why}")))?;

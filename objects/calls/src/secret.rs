@@ -1,10 +1,14 @@
-//! The namespace's secret, and the proof that a request comes from a process that knows it (M4).
+//! Keeps strangers from calling methods at the reserved path.
+//!
+//! All processes of a namespace share one *secret*, which is stored in the database of objects. Each request carries a
+//! *proof*: the HMAC of its body under that secret. An operator can replace the secret, so both sides read it again
+//! when a proof does not fit.
 
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD as BASE64, Engine};
 use leasehold_objects_storage::{Error, Settings, limits, lock};
 use leasehold_persistence::objects::{Error as StoreError, ObjectStore, SecretChange};
 use ring::hmac::{self, HMAC_SHA256, Key};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::time::{Instant, timeout};
@@ -13,9 +17,9 @@ use tokio::time::{Instant, timeout};
 const FRESH: Duration = Duration::from_secs(5);
 /// The least time between two reads, however many proofs are wrong.
 const READ_PAUSE: Duration = Duration::from_millis(200);
-/// How long a request waits for the database while there is an older secret.
+/// How long a request waits for the database if it can fall back on a secret that was read earlier.
 const PATIENCE: Duration = Duration::from_secs(1);
-/// The same while there is none.
+/// How long a request waits for the database if no secret was read yet.
 const FIRST_PATIENCE: Duration = Duration::from_secs(5);
 const MIN_BYTES: usize = 16;
 const MAX_FILE_BYTES: u64 = 4096;
@@ -32,19 +36,20 @@ pub enum SecretSource {
 
 enum Source {
     Executor(Arc<dyn ObjectStore>, Arc<str>),
-    /// With the cluster's name.
+    /// The string is the cluster's name, which is the default namespace.
     Worker(SecretSource, String),
 }
 
 pub(crate) struct Secret {
     source: Source,
-    /// What the last read has given, and when. A key stays through a read that fails.
+    /// The result of the last read, and its time. If the database is unavailable, the earlier key is kept.
     known: Mutex<Option<(Result<Key, Error>, Instant)>>,
+    /// Held during a read, so that concurrent requests share it.
     reading: tokio::sync::Mutex<()>,
 }
 
 impl Secret {
-    pub fn of_executor((store, namespace): (&Arc<dyn ObjectStore>, &Arc<str>)) -> Self {
+    pub fn of_executor(store: &Arc<dyn ObjectStore>, namespace: &Arc<str>) -> Self {
         Self::new(Source::Executor(Arc::clone(store), namespace.clone()))
     }
 
@@ -56,13 +61,17 @@ impl Secret {
         Self { source, known: Mutex::default(), reading: tokio::sync::Mutex::default() }
     }
 
-    /// The key for proofs. The secret is made if there is none. `is_doubted` says that an owner has refused a proof.
-    pub async fn key(&self, is_doubted: bool) -> Result<Key, Error> {
-        let fresh = if matches!(self.source, Source::Executor(..)) { FRESH } else { Duration::MAX };
-        self.key_within(if is_doubted { READ_PAUSE } else { fresh }, true).await
+    /// The key with which to sign requests. Creates the secret if there is none. Pass `was_refused` after an owner has
+    /// refused a proof, to have the secret read again.
+    pub async fn key(&self, was_refused: bool) -> Result<Key, Error> {
+        if was_refused {
+            return self.key_within(READ_PAUSE, true).await;
+        }
+        let max_age = if matches!(self.source, Source::Executor(..)) { FRESH } else { Duration::MAX };
+        self.key_within(max_age, true).await
     }
 
-    /// Makes the secret unless there is one. If that fails, the first call makes it.
+    /// Creates the secret unless there is one. If that fails, the first call of a method creates it.
     pub async fn make(self: Arc<Self>) {
         if let Err(error) = self.key(false).await {
             tracing::info!(%error, "the secret of calls was not made, so `objects show` may not see running turns");
@@ -73,38 +82,51 @@ impl Secret {
         BASE64.encode(hmac::sign(key, body))
     }
 
-    /// Anybody can cause this, so it makes no secret and no table.
+    /// Checks the proof of a request (M4). Anybody can send a request, so this never creates the secret or its table.
     pub async fn check(&self, proof: &str, body: &[u8]) -> Result<(), Error> {
         let proof = BASE64.decode(proof).unwrap_or_default();
+
+        // If the proof does not fit the cached secret, the secret may have been replaced. So try again with a newer
+        // one.
         for age in [FRESH, READ_PAUSE] {
             match self.key_within(age, false).await {
                 Ok(key) if hmac::verify(&key, body, &proof).is_ok() => return Ok(()),
                 Ok(_) | Err(Error::BadSecret(_)) => {}
-                // The reason may name the database, and nothing is known of who asks.
+                // The error may name the database and the sender is not authenticated, so only the log gets the error.
                 Err(error) => {
                     tracing::debug!(%error, "a proof cannot be checked");
                     return Err(Error::Unreachable("the owner cannot read the namespace's secret".to_owned()));
                 }
             }
         }
-        Err(wrong())
+        Err(wrong_secret())
     }
 
-    async fn key_within(&self, age: Duration, creates: bool) -> Result<Key, Error> {
-        let known = || lock(&self.known).clone();
-        let recent = || {
-            let (key, at) = known()?;
-            let is_missing = creates && matches!(key, Err(Error::BadSecret(_)));
-            (!is_missing && at.elapsed() < if key.is_ok() { age } else { READ_PAUSE }).then_some(key)
-        };
-        if let Some(key) = recent() {
+    /// The result of the last read, if it can still be used. A failed read is used for [`READ_PAUSE`] only.
+    fn cached_key(&self, max_age: Duration, creates: bool) -> Option<Result<Key, Error>> {
+        let (key, read_at) = lock(&self.known).clone()?;
+        if creates && matches!(key, Err(Error::BadSecret(_))) {
+            // The last read has found no secret, and this caller is to create it.
+            return None;
+        }
+
+        let max_age = if key.is_ok() { max_age } else { READ_PAUSE };
+        if read_at.elapsed() < max_age { Some(key) } else { None }
+    }
+
+    /// The key, which is read again if it is older than `max_age`. With `creates`, a missing secret is created.
+    async fn key_within(&self, max_age: Duration, creates: bool) -> Result<Key, Error> {
+        if let Some(key) = self.cached_key(max_age, creates) {
             return key;
         }
+
+        // Another request may have read the secret while this one waited for the lock.
         let _reading = self.reading.lock().await;
-        if let Some(key) = recent() {
+        if let Some(key) = self.cached_key(max_age, creates) {
             return key;
         }
-        let older = known().and_then(|(key, _)| key.ok());
+
+        let older = lock(&self.known).clone().and_then(|(key, _)| key.ok());
         let patience = if older.is_some() { PATIENCE } else { FIRST_PATIENCE };
         let silent =
             |_| Err(Error::StoreUnavailable(format!("secret: the database has not answered within {patience:?}")));
@@ -112,6 +134,7 @@ impl Secret {
             (Err(Error::StoreUnavailable(_)), Some(older)) => Ok(older),
             (read, _) => read.map(|secret| Key::new(HMAC_SHA256, secret.as_bytes())),
         };
+
         *lock(&self.known) = Some((key.clone(), Instant::now()));
         key
     }
@@ -120,61 +143,63 @@ impl Secret {
         match &self.source {
             Source::Executor(store, namespace) => match read_stored(&**store, namespace, SecretChange::None).await {
                 Err(Error::BadSecret(_)) if creates => {
-                    read_stored(&**store, namespace, SecretChange::Create(&new()?)).await
+                    read_stored(&**store, namespace, SecretChange::Create(&random_secret()?)).await
                 }
                 read => read,
             },
             Source::Worker(SecretSource::Store(settings), cluster) => {
-                stored_secret(settings.clone(), settings.namespace.as_deref().unwrap_or(cluster), false)
-                    .await
-                    .map(|(_, secret)| secret)
+                let namespace = settings.namespace.as_deref().unwrap_or(cluster);
+                let (_, secret) = stored_secret(settings.clone(), namespace, false).await?;
+                Ok(secret)
             }
             Source::Worker(SecretSource::Given(secret), _) => Ok(secret.clone()),
-            Source::Worker(SecretSource::File(path), _) => {
-                let invalid = |why: &dyn std::fmt::Display| {
-                    Error::InvalidField(format!("secret_file: {}: {why}", path.display()))
-                };
-                let text = std::fs::File::open(path)
-                    .and_then(|file| std::io::read_to_string(std::io::Read::take(file, MAX_FILE_BYTES)));
-                let text = text.map_err(|why| invalid(&why))?;
-                let secret = text.trim_start_matches('\u{feff}').trim();
-                let is_secret = secret.len() >= MIN_BYTES && secret.bytes().all(|byte| byte.is_ascii_graphic());
-                is_secret
-                    .then(|| secret.to_owned())
-                    .ok_or_else(|| invalid(&"expected what `shard-manager objects secret` prints"))
-            }
+            Source::Worker(SecretSource::File(path), _) => read_file(path),
         }
     }
 }
 
-fn wrong() -> Error {
+fn wrong_secret() -> Error {
     Error::BadSecret("the owner has another secret; check the caller's store, namespace or secret_file".to_owned())
 }
 
-fn new() -> Result<String, Error> {
+fn random_secret() -> Result<String, Error> {
     let bytes = ring::rand::generate::<[u8; 32]>(&ring::rand::SystemRandom::new());
-    Ok(BASE64.encode(
-        bytes.map_err(|_| Error::InvalidState("secret: the system has no random numbers".to_owned()))?.expose(),
-    ))
+    let bytes = bytes.map_err(|_| Error::InvalidState("secret: the system has no random numbers".to_owned()))?;
+    Ok(BASE64.encode(bytes.expose()))
+}
+
+fn read_file(path: &Path) -> Result<String, Error> {
+    let invalid = |why: &dyn std::fmt::Display| Error::InvalidField(format!("secret_file: {}: {why}", path.display()));
+    let file = std::fs::File::open(path).map_err(|why| invalid(&why))?;
+    let text = std::io::read_to_string(std::io::Read::take(file, MAX_FILE_BYTES)).map_err(|why| invalid(&why))?;
+
+    // A byte order mark and surrounding white space are not part of the secret.
+    let secret = text.trim_start_matches('\u{feff}').trim();
+    if secret.len() < MIN_BYTES || !secret.bytes().all(|byte| byte.is_ascii_graphic()) {
+        return Err(invalid(&"expected what `shard-manager objects secret` prints"));
+    }
+    Ok(secret.to_owned())
 }
 
 async fn read_stored(store: &dyn ObjectStore, namespace: &str, change: SecretChange<'_>) -> Result<String, Error> {
     match store.secret(namespace, change).await {
-        Ok(secret) => secret.ok_or_else(wrong),
+        Ok(secret) => secret.ok_or_else(wrong_secret),
         Err(StoreError::Invalid(why)) => Err(Error::InvalidState(format!("secret: {why}"))),
         Err(error) => Err(Error::StoreUnavailable(format!("secret: {error}"))),
     }
 }
 
-/// Connects to the database, and returns the secret of `namespace`. It makes one if there is none, or to `replace` it,
-/// and says whether it has.
+/// Connects to the database, and reads the secret of `namespace`. Stores a new secret first if there is none, or if
+/// `replace` is set. Returns whether the secret is new, and the secret.
 ///
 /// # Errors
-/// A setting is wrong, or the database is away.
+/// A setting is wrong, or the database is unavailable.
 pub async fn stored_secret(mut settings: Settings, namespace: &str, replace: bool) -> Result<(bool, String), Error> {
     limits::check_name("namespace", namespace)?;
     settings.connect_timeout = FIRST_PATIENCE - PATIENCE;
-    let (database, new) = (settings.connect().await?, new()?);
+    let database = settings.connect().await?;
+
+    let new = random_secret()?;
     let change = if replace { SecretChange::Replace(&new) } else { SecretChange::Create(&new) };
     read_stored(&**database.store(), namespace, change).await.map(|secret| (secret == new, secret))
 }

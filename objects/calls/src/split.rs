@@ -1,7 +1,12 @@
 //! Keeps the executors of one cluster from storing their objects in different databases, which would split the data.
 //!
-//! An owner records the epoch of each shard before it serves that. One without any record in our database writes elsewhere, or
-//! is still loading, or has no objects. A newcomer asks it which. Executors that start together can only be reported later.
+//! An owner records the epoch of each shard in its database before it serves that shard. An executor is *unrecorded* if
+//! our database has no such record for any of its shards. It then uses another database, or is still loading, or has no
+//! objects.
+//!
+//! A *newcomer*, an executor that is starting, finds out which by sending the unrecorded owners a read. Executors that
+//! start together have no shards to check yet, so each also checks the others in its first minutes, and logs what it
+//! finds.
 
 use crate::client::{Client, key_of_each_owner};
 use crate::metrics::Metrics;
@@ -21,15 +26,18 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
-/// The pause before each look. An executor must be unrecorded at two looks in a row.
+/// The pause before each of the checks in the first minutes. An executor is reported if two checks in a row find it
+/// unrecorded.
 const PAUSES: [Duration; 4] =
     [Duration::from_secs(5), Duration::from_secs(15), Duration::from_secs(40), Duration::from_secs(120)];
 
-/// How long a newcomer waits for the leader, and for the owners that it asks.
+/// How long a newcomer waits for the leader's routing table.
 const LEADER_PATIENCE: Duration = Duration::from_secs(1);
+/// How long a newcomer waits for an owner to answer a read.
 const OWNER_PATIENCE: Duration = Duration::from_secs(3);
+/// How long a newcomer waits for the records of executors that have only just started.
 const RECORD_PATIENCE: Duration = Duration::from_millis(100);
-/// So many keys are read, because the shards of some may be on their way to the newcomer.
+/// How many keys a newcomer reads. One is not enough, because its shard may be moving to the newcomer.
 const ASKED_KEYS: u32 = 16;
 const REMEDY: &str =
     "Give all executors the same `store`; a SQLite file serves one machine, and needs an absolute path";
@@ -37,7 +45,8 @@ const REMEDY: &str =
 /// Checks a newcomer's `database` against the owners in `cluster`. `own` is its id, once it has joined.
 ///
 /// # Errors
-/// Only if it is proven that they use another. What cannot be reached proves nothing, and other log lines tell of it.
+/// It is proven that the owners use another database. A leader, owner or database that cannot be reached proves
+/// nothing, and is logged elsewhere.
 pub async fn refuse_other_store(
     database: &Database,
     cluster: Option<Reach>,
@@ -52,26 +61,36 @@ pub async fn refuse_other_store(
     )))
 }
 
+/// The name of an owner that is proven to keep its objects in another database or namespace.
 async fn owner_elsewhere(
     database: &Database,
     namespace: &Arc<str>,
     reach: Reach,
     own: Option<ExecutorId>,
 ) -> Option<String> {
-    let (store, managers) = (database.store(), Managers::dial(reach.managers.0.clone(), &reach.managers.1));
+    let store = database.store();
+    let managers = Managers::dial(reach.managers.0.clone(), &reach.managers.1);
     let table = timeout(LEADER_PATIENCE, managers.routing()).await.ok()?.ok()?.table;
     let mut others = key_of_each_owner(&table);
     others.retain(|executor, _| Some(*executor) != own);
+
     let none_is_recorded = || async {
-        let found = unrecorded(&table, &recorded_epochs(store, namespace).await.ok()?.into_iter().collect());
-        others.keys().all(|executor| found.contains_key(executor)).then_some(())
+        let Ok(epochs) = recorded_epochs(store, namespace).await else { return false };
+        let found = unrecorded(&table, &epochs.into_iter().collect());
+        others.keys().all(|executor| found.contains_key(executor))
     };
-    others.first_key_value()?;
-    none_is_recorded().await?;
-    // Executors that start together record their shards in a moment.
+    if others.is_empty() || !none_is_recorded().await {
+        return None;
+    }
+
+    // Executors that have only just started record their shards in a moment.
     sleep(RECORD_PATIENCE).await;
-    none_is_recorded().await?;
-    let client = &Client::new(None, Some(reach), Arc::new(Secret::of_executor((store, namespace))), Metrics::default());
+    if !none_is_recorded().await {
+        return None;
+    }
+
+    // An owner must record a shard before it answers a read of it.
+    let client = &Client::new(None, Some(reach), Arc::new(Secret::of_executor(store, namespace)), Metrics::default());
     let mut answers = FuturesUnordered::new();
     let count = ShardCount::new(u32::try_from(table.routes.len()).ok()?).ok()?;
     for key in (0..ASKED_KEYS).map(|number| Arc::from(number.to_string())).chain(others.values().take(1).cloned()) {
@@ -82,28 +101,38 @@ async fn owner_elsewhere(
             (executor, client.query(object, Query::State { seen: None, cached: false }, OWNER_PATIENCE).await)
         });
     }
+
     while let Some((executor, answer)) = answers.next().await {
-        // Another database has another secret. A copy has ours, but the read has made the owner record its shard.
+        // An owner with an unrelated database refuses our secret. An owner with a copy of our database answers, but
+        // records its shard in that copy. Either way, our database still has no record.
         if matches!(answer, Ok(_) | Err(Error::BadSecret(_))) {
-            none_is_recorded().await?;
+            if !none_is_recorded().await {
+                return None;
+            }
             return table.owners.iter().find(|it| it.executor == executor).map(|it| it.name.to_string());
         }
     }
     None
 }
 
-/// Logs the first executor that stays without a record in the first minutes of this one, and then returns.
-pub(crate) async fn look(storage: Arc<Storage>, shards: AnyShards) {
+/// Checks the other executors during this executor's first minutes. Logs the first one that stays unrecorded, and then
+/// returns.
+pub(crate) async fn report_other_store(storage: Arc<Storage>, shards: AnyShards) {
     let Some(reach) = shards.reach() else { return };
-    let ((store, namespace), (dialer, addresses)) = (storage.store(), reach.managers);
+    let (store, namespace) = storage.store();
+    let (dialer, addresses) = reach.managers;
+
     let mut earlier = BTreeMap::new();
     for pause in PAUSES {
         sleep(pause).await;
-        // The table is read first, so that the records are not older. Other log lines tell of a manager or a database that is away.
+
+        // The routing table is read first, so that the records are at least as new as the table. A manager or a
+        // database that does not answer is logged elsewhere.
         let Ok(routing) = Managers::dial(dialer.clone(), &addresses).routing().await else { continue };
         let Ok(epochs) = recorded_epochs(store, namespace).await else { continue };
         let mut found = unrecorded(&routing.table, &epochs.into_iter().collect());
         found.remove(&shards.executor());
+
         let lasting = routing
             .table
             .owners
@@ -111,7 +140,7 @@ pub(crate) async fn look(storage: Arc<Storage>, shards: AnyShards) {
             .find(|it| found.contains_key(&it.executor) && earlier.contains_key(&it.executor));
         if let Some(owner) = lasting {
             let (shard, epoch) = found[&owner.executor];
-            return tracing::error!(
+            tracing::error!(
                 executor = %owner.name,
                 shard,
                 epoch,
@@ -120,6 +149,7 @@ pub(crate) async fn look(storage: Arc<Storage>, shards: AnyShards) {
                  cannot reach the database, its `store` or `namespace` differs, and objects lose their state when they move. \
                  {REMEDY}"
             );
+            return;
         }
         earlier = found;
     }

@@ -1,6 +1,9 @@
-//! What a process and an owner say to each other at the reserved path. Processes of different releases must understand it.
+//! The JSON that a caller and an owner exchange at the reserved path. During a rollout they may be of different
+//! releases, so each must understand what the other sends.
 //!
-//! A body is one [`Request`], or a bundle: an array of them, which gets an array of responses.
+//! An HTTP body is one [`Request`], or a *bundle*: an array of requests, which gets an array of responses. A *delivery*
+//! is a request to run a stored message. Its *successors* are the next messages from the same sender to the same
+//! receiver.
 
 use crate::MethodStatistics;
 use base64::prelude::{BASE64_STANDARD, Engine};
@@ -13,37 +16,40 @@ use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-/// Of requests and answers. It is not JSON's, so that a framework's body parser leaves it alone.
+/// The content type of requests and responses. It is not `application/json`, so that a framework's body parser leaves
+/// the body alone.
 pub const CONTENT_TYPE: &str = "application/x-leasehold";
-/// The body of a request. Arguments fit, however they are escaped.
+/// The largest body of a request. The largest arguments fit, however they are escaped.
 pub const MAX_REQUEST_BYTES: usize = 4 << 20;
-/// The same for a state or a page.
+/// The largest body of a response. The largest state or page fits, however it is escaped.
 pub(crate) const MAX_RESPONSE_BYTES: usize = 24 << 20;
-/// The requests of one bundle.
+/// The most requests in one bundle.
 pub(crate) const MAX_BUNDLED: usize = 64;
 /// How far the clocks of a caller, an owner and the database may differ.
 pub(crate) const CLOCK_MARGIN: Duration = Duration::from_secs(300);
-/// The longest that an owner holds a request back, until there is something new.
+/// The longest that an owner delays its answer to a query that waits for a change.
 pub(crate) const LONG_POLL: Duration = Duration::from_secs(20);
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct Request {
-    /// Random, and the same in each attempt. The answer names it.
+    /// A random id, which is the same in each attempt. The response repeats it.
     pub id: Arc<str>,
-    /// In Unix milliseconds. Afterwards its proof is void, and it cannot be committed under `id`.
+    /// In Unix milliseconds. After this time, owners refuse the request, and the database refuses a commit under `id`.
     pub expires: i64,
-    /// After this long, its caller has gone.
+    /// How long the caller waits for the answer to this attempt.
     pub within_ms: u64,
     pub kind: Arc<str>,
     pub key: Arc<str>,
     pub wants: Wants,
-    /// How many of the pair's next messages a delivery may consume too. Owners before 0.1.4 take none.
+    /// How many successors a delivery may consume too. Owners before 0.1.4 take none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub successors: Option<u32>,
-    /// The shard that has the row of a delivery. Senders before 0.1.4 do not say it, and know no partitions.
+    /// For a delivery: the shard that has the message's row. Senders before 0.1.4 do not give it, and do not support
+    /// partitions.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sender_shard: Option<u32>,
-    /// Set if a task calls: the owner measures the method under this random number. Owners before 0.1.5 do not.
+    /// Set if the caller is a task. The owner then measures the method's time, and keeps it under this random number.
+    /// Owners before 0.1.5 do not.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub timing: Option<u64>,
     /// Whether the sender of a delivery can read [`Answer::Failed`]. Those before 0.1.5 cannot.
@@ -51,6 +57,7 @@ pub(crate) struct Request {
     pub takes_evidence: bool,
 }
 
+/// What a request asks the owner to do.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Wants {
@@ -60,10 +67,12 @@ pub(crate) enum Wants {
         idempotency_key: Option<Arc<str>>,
         /// Whether an earlier attempt has gone unanswered.
         is_repeat: bool,
+        /// Whether the caller holds a shard. See [`Call::holds`](crate::Call::holds).
         holds: bool,
         trace: Option<Arc<str>>,
     },
-    /// A call by an attempt of a task. It is no field of `Call`, because 0.1.3 would ignore that and run it unchecked.
+    /// A call by an attempt of a task. The attempt is not a field of `Call`, because an owner of 0.1.3 would ignore
+    /// that field, and run the call without checking that the attempt is still the current one.
     AttemptCall {
         attempt: AttemptId,
         method: Arc<str>,
@@ -74,41 +83,42 @@ pub(crate) enum Wants {
     Emit(Emit),
     /// How long the method of the call with this [`Request::timing`] has run so far.
     MethodTime(u64),
-    /// The attempt lives.
+    /// Tells the owner that the attempt is still running.
     Heartbeat(AttemptId),
-    /// The attempt has stored its end.
+    /// Tells the owner that the attempt has stored its end.
     AttemptEnd {
         attempt: AttemptId,
         remainder: Remainder,
     },
-    /// The message with this id, which the owner reads from the database.
+    /// Runs the message with this id, which the owner reads from the database.
     Delivery(i64),
-    /// The response that a bundle has left for later, under this number.
+    /// Fetches the response that a bundle has left for later under this number. See [`Response::later`].
     Collect(u64),
     Query(Query),
     Operation(Operation),
-    /// Which of these states the kind's `migrate` would change. The key only leads to an executor.
+    /// Asks which of these states the kind's `migrate` would change. The request's key only selects an executor.
     WouldMigrate(Arc<[String]>),
-    /// The turn that has the object, if that is a long one.
+    /// Asks for the turn that has the object now, if that turn is a long one.
     Turn,
-    /// The numbers of each method. The object only leads to an executor.
+    /// Asks for the statistics of each method. The request's object only selects an executor.
     Statistics,
-    /// An operator's retry of a method of the kind, or of its alarms. The key only leads to an executor.
+    /// An operator's retry of a method of the kind, or of its alarms if `method` is `None`. The request's key only
+    /// selects an executor.
     Retry {
         method: Option<Arc<str>>,
-        /// Whether it ends the pauses of that executor's failing messages, or else the pause of a hold.
+        /// `true` ends the pauses of that executor's failing messages. `false` ends the pause of the circuit breaker.
         messages: bool,
     },
 }
 
-/// Names an attempt in the cluster.
+/// Identifies one attempt of a task in the whole cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct AttemptId {
     pub task: i64,
     pub token: i64,
 }
 
-/// Items for the output of a task. They have fixed places, so it may be repeated.
+/// Items for the output of a task. `after` fixes their positions, so a repeated request stores nothing twice.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct Emit {
     pub attempt: AttemptId,
@@ -116,12 +126,13 @@ pub(crate) struct Emit {
     pub items: Arc<[Arc<str>]>,
 }
 
-/// What an attempt has left for the owner: its task, or the timer with its result.
+/// The work that is left when an attempt has ended: the task itself if it runs again, or the timer that delivers its
+/// result.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 pub(crate) struct Remainder {
-    /// It is due no earlier. `None` if nothing is left.
+    /// The earliest time at which that work is due, in Unix milliseconds. `None` if nothing is left.
     pub time: Option<i64>,
-    /// Whether `status` may have to show it.
+    /// Whether that work may be failing, so that `status` has to show it.
     pub may_fail: bool,
 }
 
@@ -130,13 +141,13 @@ impl Remainder {
         Self { time: change.time(), may_fail: matches!(change, TaskChange::Record { failures: 1.., .. }) }
     }
 
-    /// Anything may be left, from `time` on.
+    /// For when it is not known what is left. Any work may be due from `time` on.
     pub const fn unknown(time: i64) -> Self {
         Self { time: Some(time), may_fail: true }
     }
 }
 
-/// An operator's change of an object (U9).
+/// An operator's change of an object.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Operation {
@@ -157,12 +168,12 @@ pub enum Operation {
 /// A turn that has run for a second or more.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RunningTurn {
-    /// For how long.
+    /// How long it has run, in milliseconds.
     pub ms: u64,
     /// How many turns wait for it.
     #[serde(default)]
     pub waiting: u64,
-    /// Its method. A block has none.
+    /// Its method. `None` if the turn is a block of the user's code.
     pub method: Option<Arc<str>>,
 }
 
@@ -172,9 +183,9 @@ pub struct RunningTurn {
 pub enum Query {
     /// Its state.
     State {
-        /// With the tag of an earlier answer, it waits a while for another.
+        /// The [tag](State::tag) of an earlier answer. If it is given, the owner waits a while for the state to change.
         seen: Option<String>,
-        /// Whether the owner's memory will do. Owners before 0.1.4 read the database.
+        /// Whether the owner may answer from its memory. Owners before 0.1.4 always read the database.
         #[serde(default)]
         cached: bool,
     },
@@ -184,7 +195,7 @@ pub enum Query {
     Follow(Follow),
     /// What was added to the output of one of its tasks.
     Output(OutputRead),
-    /// Keys of its kind. Its own key only leads to an executor.
+    /// Keys of its kind. The object's own key only selects an executor.
     Keys {
         /// The last key of the page before.
         after: Option<Arc<str>>,
@@ -200,23 +211,23 @@ pub struct Follow {
     pub log: Arc<str>,
     /// What the follower has seen.
     pub cursor: Option<String>,
-    /// Without a cursor, it begins with so many of the last entries. `None`: with the oldest.
+    /// Without a cursor: how many of the last entries to begin with. `None` begins with the oldest entry.
     pub last: Option<u32>,
-    /// Whether it waits a while for an entry.
+    /// Whether the owner waits a while for an entry if there is no new one.
     pub wait: bool,
 }
 
 /// See [`Query::Output`].
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct OutputRead {
-    /// The task. A cursor has its own, which counts before a name.
+    /// The task. If it is given by name and there is a cursor, the cursor's task is read instead.
     pub task: WhichTask,
     /// The name of the reader's definition. `None` reads the output of any. Owners before 0.1.6 ignore it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub definition: Option<Arc<str>>,
     /// What the reader has seen. `None`: it begins with the latest attempt.
     pub cursor: Option<String>,
-    /// Whether it waits a while for an event.
+    /// Whether the owner waits a while for an event if there is no new one.
     pub wait: bool,
 }
 
@@ -234,40 +245,40 @@ pub enum WhichTask {
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Answer {
-    /// Of a call: the text of an [`Outcome`](crate::Outcome).
+    /// Answers a call with the text of an [`Outcome`](crate::Outcome).
     Outcome(Arc<str>),
-    /// Of a task's call: the same, with the time of the method itself.
+    /// Answers a task's call with the text of its outcome, and the time that the method itself took.
     TimedOutcome(Arc<str>, Duration),
-    /// That time, of a call that is under way.
+    /// How long the method of a task's call has run so far.
     MethodTime(Duration),
     /// The message has been consumed, now or earlier.
     Delivered,
-    /// So have its successors, which were sent at these times.
+    /// The message has been consumed, and so have successors that were sent at these times.
     DeliveredWith(Vec<i64>),
     /// The message has failed in the executor of this name, and stays.
     Failed(String, Box<ErrorReport>),
-    /// Of [`Query::State`].
+    /// Answers [`Query::State`].
     State(State),
-    /// Of [`Query::Page`].
+    /// Answers [`Query::Page`].
     Entries(Listing),
-    /// Of [`Query::Follow`], and of [`Query::Output`], where events other than items have the number 0.
+    /// Answers [`Query::Follow`] and [`Query::Output`]. In an output, events other than items have the number 0.
     Appended(Appended),
-    /// Of [`Query::Keys`].
+    /// Answers [`Query::Keys`].
     Keys(Vec<Arc<str>>),
-    /// Of the heartbeat, the items or the end of an attempt.
+    /// Confirms the heartbeat, the items or the end of an attempt.
     Heard,
-    /// Of an [`Operation`]: whether the row, the alarm or the message was there.
+    /// Answers an [`Operation`]: whether the row, the alarm or the message existed.
     Operated(bool),
     /// The object's long turn, if it has one.
     Turn(Option<RunningTurn>),
-    /// Its executor, and the numbers of each method that it has run.
+    /// The executor that answers, and the statistics of each method that it has run.
     Statistics(ExecutorId, Vec<MethodStatistics>),
 }
 
-/// A committed state. It has neither form if the object has no row.
+/// A committed state, as JSON or as bytes. Both are absent if the object has no row.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct State {
-    /// Differs for a state that differs.
+    /// A hash of the state, by which a reader notices a change.
     pub tag: String,
     #[serde(skip_serializing_if = "Option::is_none")]
     json: Option<Arc<str>>,
@@ -278,9 +289,10 @@ pub struct State {
 
 impl State {
     pub(crate) fn new(state: Option<Encoded>) -> Self {
-        let tag = state
-            .as_ref()
-            .map_or_else(|| "none".to_owned(), |it| format!("{:x}", xxhash_rust::xxh3::xxh3_128(it.as_bytes())));
+        let tag = match &state {
+            Some(state) => format!("{:x}", xxhash_rust::xxh3::xxh3_128(state.as_bytes())),
+            None => "none".to_owned(),
+        };
         match state {
             Some(Encoded::Json(json)) => Self { tag, json: Some(json), bytes: None },
             Some(Encoded::Bytes(bytes)) => Self { tag, json: None, bytes: Some(BASE64_STANDARD.encode(bytes)) },
@@ -295,21 +307,24 @@ impl State {
     pub fn encoded(&self) -> Result<Option<Encoded>, Error> {
         let bytes = self.bytes.as_ref().map(|it| BASE64_STANDARD.decode(it)).transpose();
         let bytes = bytes.map_err(|why| Error::InvalidState(format!("state: it is not Base64: {why}")))?;
-        Ok(self.json.clone().map(Encoded::Json).or_else(|| Some(Encoded::Bytes(bytes?.into()))))
+        match &self.json {
+            Some(json) => Ok(Some(Encoded::Json(json.clone()))),
+            None => Ok(bytes.map(|bytes| Encoded::Bytes(bytes.into()))),
+        }
     }
 }
 
 /// The next entries of a log.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Appended {
-    /// Where to go on.
+    /// The cursor for the next read.
     pub cursor: String,
-    /// Each with its cursor and its number, as JSON text.
+    /// The cursor, the number and the JSON text of each entry.
     pub entries: Vec<(String, u64, Arc<str>)>,
 }
 
 impl Query {
-    /// Whether the owner may hold it back.
+    /// Whether this is a long poll: the owner may delay its answer until there is something new.
     pub(crate) const fn waits(&self) -> bool {
         matches!(
             self,
@@ -321,9 +336,11 @@ impl Query {
 }
 
 impl Request {
-    /// The first attempt of a request that has `timeout`.
+    /// A request with a new id, whose attempts may take `timeout` in all.
     pub fn new(ObjectId { kind, key }: ObjectId, wants: Wants, timeout: Duration) -> Self {
-        let (id, expires) = (format!("{:032x}", rand::random::<u128>()), SystemTime::now() + timeout + CLOCK_MARGIN);
+        let id = format!("{:032x}", rand::random::<u128>());
+        let expires = SystemTime::now() + timeout + CLOCK_MARGIN;
+
         Self {
             id: id.into(),
             expires: unix_ms(expires),
@@ -338,11 +355,12 @@ impl Request {
         }
     }
 
+    /// Parses a request, and refuses one that has expired.
     pub fn read(body: &[u8]) -> Result<Self, Error> {
         let unknown = |why| Error::UnknownMethod(format!("the owner's release does not understand the request: {why}"));
         let request: Self = serde_json::from_slice(body).map_err(unknown)?;
         if request.expires < unix_ms(SystemTime::now()) {
-            // Callers of every release answer this with 503, and do not repeat it.
+            // This error is chosen because callers of every release turn it into 503, and do not repeat the request.
             return Err(Error::StoreUnavailable(
                 "the request has expired by the owner's clock; set the clocks right".to_owned(),
             ));
@@ -357,13 +375,14 @@ impl Request {
 
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct Response {
-    /// The id of the request. `None` if that was not read, and so nothing has run.
+    /// The id of the request. `None` if the owner has not read the request, and so has run nothing.
     pub answers: Option<Arc<str>>,
     pub with: Result<Answer, Refusal>,
     /// Whether the owner takes bundles.
     #[serde(default)]
     pub bundles: bool,
-    /// In a bundle: the real response must be collected under this number.
+    /// Set in a bundle if this response is only a placeholder. The caller fetches the real one with [`Wants::Collect`]
+    /// and this number.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub later: Option<u64>,
 }

@@ -1,4 +1,7 @@
-//! How long a request that the layer has entered may go on (F5).
+//! Decides how long a request may go on after the layer has entered its shard.
+//!
+//! A running request delays a hand-over, and must not answer after the lease has ended. So the layer *cuts* it, which
+//! means that it ends the request early, for one of the reasons in [`Cut`].
 
 use crate::{Lease, lock};
 use std::future::poll_fn;
@@ -8,6 +11,7 @@ use std::task::Poll;
 use std::time::Duration;
 use tokio::time::{Instant, sleep_until};
 
+/// The upper bound of [`silence_limit`].
 const MAX_SILENCE: Duration = Duration::from_secs(1);
 
 /// How long a hand-over waits for a caller that sends nothing.
@@ -31,6 +35,7 @@ pub(super) struct Admission {
     pub(super) lease: Lease,
     /// Since when the service has been waiting for the next part of the upload.
     waiting_since: Mutex<Option<Instant>>,
+    /// Why the request was cut, once it has been.
     cut: OnceLock<Cut>,
 }
 
@@ -39,7 +44,7 @@ impl Admission {
         Self { lease, waiting_since: Mutex::default(), cut: OnceLock::new() }
     }
 
-    /// Whether the request may go on. It reads the clock, and once it has failed it always does.
+    /// Checks that the request may go on, which reads the clock. After one failure, every later check fails too.
     pub(super) fn check(&self) -> Result<(), Cut> {
         match self.cut.get() {
             Some(why) => Err(*why),
@@ -48,7 +53,7 @@ impl Admission {
         }
     }
 
-    /// Runs `work` until the request is cut. It is not polled after the lease.
+    /// Runs `work` until the request is cut (F5). `work` is never polled after the lease has ended.
     pub(super) async fn run<T>(&self, work: impl Future<Output = T>) -> Result<T, Cut> {
         let mut work = pin!(work);
         let checked = poll_fn(|cx| match self.check() {
@@ -71,29 +76,40 @@ impl Admission {
         })
     }
 
+    /// Records whether the service is waiting for the caller to send more. A wait that goes on keeps its start.
     pub(super) fn set_waiting_for_upload(&self, is_waiting: bool) {
         let mut since = lock(&self.waiting_since);
-        *since = is_waiting.then(|| since.unwrap_or_else(Instant::now));
+        if !is_waiting {
+            *since = None;
+        } else if since.is_none() {
+            *since = Some(Instant::now());
+        }
     }
 
+    /// Waits until a hand-over has begun, and can wait no longer for this request.
     async fn hand_over_limit(&self) -> Cut {
-        let (until, grace) = (*self.lease.0.revoked.wait().await, self.lease.0.grace);
-        // The last quarter is for `on_revoked`. A trait does not show whether a handler has its own.
-        let (began, latest) = (until - grace, until - grace / 4);
+        let grace_ends = *self.lease.0.revoked.wait().await;
+        let grace = self.lease.0.grace;
+        let hand_over_began = grace_ends - grace;
+        // The last quarter of the grace is kept for `on_revoked`. That holds for every handler, because nothing shows
+        // whether one implements that callback.
+        let latest = grace_ends - grace / 4;
+
         loop {
             let now = Instant::now();
-            let stalled_at =
-                lock(&self.waiting_since).map_or(now, |since| since.max(began)) + silence_limit(&self.lease);
+            let silent_since = lock(&self.waiting_since).map_or(now, |since| since.max(hand_over_began));
+            let stalled_at = silent_since + silence_limit(&self.lease);
             if now >= latest {
                 return Cut::GraceOver;
-            } else if now >= stalled_at {
+            }
+            if now >= stalled_at {
                 return Cut::UploadStalled;
             }
             sleep_until(stalled_at.min(latest)).await;
         }
     }
 
-    /// The first cause counts.
+    /// Marks the request as cut, and returns the cause. If it was cut already, the earlier cause stays.
     fn cut(&self, why: Cut) -> Cut {
         *self.cut.get_or_init(|| {
             tracing::warn!(shard = self.lease.shard(), epoch = self.lease.epoch(), %why, "a request is cut");

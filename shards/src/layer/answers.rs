@@ -1,4 +1,4 @@
-//! The answers that the layer gives itself.
+//! The HTTP answers that the layer gives itself, in place of the service's.
 
 use super::Answer;
 use super::admission::Cut;
@@ -9,23 +9,27 @@ use leasehold_rpc::problem;
 use leasehold_rpc::status::details;
 use serde_json::json;
 
+/// 204, for a gateway that checks whether it reaches this process.
 pub(super) fn probe() -> Answer {
     let mut answer = Response::new(String::new().into());
     *answer.status_mut() = StatusCode::NO_CONTENT;
     answer
 }
 
+/// 421, for a request that a gateway meant for another registration than `id`.
 pub(super) fn wrong_member(id: &str) -> Answer {
     let detail = format!("this is member {id}, and the request is meant for another");
     problem::response(StatusCode::MISDIRECTED_REQUEST, "WRONG_MEMBER", &detail, json!({})).map(Into::into)
 }
 
+/// 400, for a request whose key cannot be used.
 pub(super) fn invalid_key(invalid: InvalidValue) -> Answer {
     let refusal = Refusal::InvalidField(invalid);
     let fields = json!(details(&refusal));
     problem::response(StatusCode::BAD_REQUEST, refusal.reason(), &refusal.to_string(), fields).map(Into::into)
 }
 
+/// 500, in place of a refusal that would falsely promise that nothing has run.
 pub(super) fn refused_late(shard: &str) -> Answer {
     failure(&format!("the request had entered a shard when it was refused shard {shard}; a part of it may have run"))
 }
@@ -38,6 +42,7 @@ pub(super) fn failure(why: &str) -> Answer {
     answer
 }
 
+/// 504 `OUTCOME_UNKNOWN`, for a request that was cut and may or may not have taken effect.
 pub(super) fn unknown(why: Cut) -> Answer {
     problem::unknown(why).map(Into::into)
 }

@@ -1,4 +1,7 @@
-//! The answer's body of a request that the layer has entered.
+//! The body of the answer to a request whose shard the layer has entered.
+//!
+//! The service may still use the shard's state while it streams the body. So the body keeps the request's entry, and a
+//! hand-over waits for it. To bound that wait, the body is ended early when the shard goes, as its [`Kind`] says.
 
 use super::ResponseBody;
 use super::admission::Admission;
@@ -11,29 +14,33 @@ use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, Waker, ready};
 use tokio::task::JoinHandle;
 
+/// What a poll of a body yields: a frame, an error, or `None` at the end.
 type Next = Option<io::Result<Frame<Bytes>>>;
 
+/// How a body ends when its shard goes.
 #[derive(Clone, Copy)]
 pub(super) enum Kind {
-    /// It ends cleanly when a hand-over begins, and its client connects again.
+    /// An event stream. It ends cleanly when a hand-over begins, and its client connects again.
     Subscription,
-    /// It is complete, or it ends with an error.
+    /// Any other body. If it is cut, it ends with an error, so that nobody takes a part for the whole.
     Result,
 }
 
 /// Keeps the request's entry until the body has ended or is cut.
 pub(super) struct Download {
-    /// `None` once it has ended.
+    /// The service's body and the entry. `None` once the body has ended or is cut.
     open: Arc<Mutex<Option<Open>>>,
     admission: Arc<Admission>,
     kind: Kind,
     is_complete: bool,
-    /// A server does not poll a body whose caller reads nothing, so a task of its own keeps the time.
+    /// The task that drops `open` when the body is due to end. `poll_frame` alone could not, because a server does not
+    /// poll a body whose caller reads nothing.
     timer: JoinHandle<()>,
 }
 
 struct Open {
     body: ResponseBody,
+    /// Wakes the task that polled the body last.
     reader: Waker,
     _entry: Arc<dyn Send + Sync>,
 }
@@ -49,17 +56,23 @@ impl Download {
     fn early_end(&self) -> Option<Next> {
         let lease = &self.admission.lease;
         match self.kind {
-            Kind::Subscription => (!lease.admits() || !lease.is_valid()).then_some(None),
-            Kind::Result => self.admission.check().err().map(|why| Some(Err(io::Error::other(why)))),
+            Kind::Subscription if lease.admits() && lease.is_valid() => None,
+            Kind::Subscription => Some(None),
+            Kind::Result => match self.admission.check() {
+                Ok(()) => None,
+                Err(why) => Some(Some(Err(io::Error::other(why)))),
+            },
         }
     }
 
+    /// Drops the service's body and the entry, so that a hand-over can go on.
     fn release(&self) {
         self.timer.abort();
         *lock(&self.open) = None;
     }
 }
 
+/// Waits until the body has to end, drops it with its entry, and wakes its reader.
 async fn close_when_due(open: Arc<Mutex<Option<Open>>>, admission: Arc<Admission>, kind: Kind) {
     match kind {
         Kind::Subscription => admission.lease.ending().await,
@@ -78,17 +91,21 @@ impl Body for Download {
         if self.is_complete {
             return Poll::Ready(None);
         }
+
         let (next, is_last) = {
             let mut open = lock(&self.open);
             match (self.early_end(), open.as_mut()) {
                 (None, Some(open)) => {
                     open.reader.clone_from(cx.waker());
-                    (ready!(Pin::new(&mut open.body).poll_frame(cx)), open.body.is_end_stream())
+                    let next = ready!(Pin::new(&mut open.body).poll_frame(cx));
+                    (next, open.body.is_end_stream())
                 }
                 (Some(_), _) | (_, None) => (None, true),
             }
         };
-        // Any frame may hold the last bytes, and the lease may have ended while it was made.
+
+        // Check again: the lease may have ended while the frame was made, and any frame may be the one that completes
+        // the answer for the caller.
         let next = self.early_end().unwrap_or(next);
         self.is_complete = next.as_ref().is_none_or(|frame| frame.is_ok() && is_last);
         if self.is_complete {
@@ -103,7 +120,7 @@ impl Body for Download {
 
     fn size_hint(&self) -> SizeHint {
         match self.kind {
-            // With a known length, an early end would not be clean.
+            // A subscription promises no length, because its early end would then look like an error.
             Kind::Subscription => SizeHint::default(),
             Kind::Result => lock(&self.open).as_ref().map(|open| open.body.size_hint()).unwrap_or_default(),
         }

@@ -1,4 +1,7 @@
-//! One request within the shard of its key, from the entry to the answer's head.
+//! Serves one request whose shard the layer has entered.
+//!
+//! The service's future, the request's body and the answer's body must all stop when the shard goes. This module ties
+//! them to one [`Admission`], and passes the entry on to whatever outlives the answer's head: a body or a WebSocket.
 
 use super::admission::Admission;
 use super::download::{Download, Kind};
@@ -21,25 +24,35 @@ where
     S: Send + Sync + 'static,
     F: Future<Output = Result<Answer, E>>,
 {
-    let (admission, entry) = (Arc::new(Admission::new(entry.lease().clone())), Arc::new(entry));
+    let admission = Arc::new(Admission::new(entry.lease().clone()));
+    let entry = Arc::new(entry);
+
     let (mut head, body) = request.into_parts();
     head.extensions.insert(Offered(Arc::downgrade(&entry)));
-    let (method, relay) = (head.method.clone(), Relay::intercept(&mut head).await);
+    let method = head.method.clone();
+    let relay = Relay::intercept(&mut head).await;
     let body = RequestBody::new(Upload { body, admission: Arc::clone(&admission) });
+
     let answer = match admission.run(call(Request::from_parts(head, body))).await {
         Ok(answer) => answer?,
         Err(why) => return Ok(answers::unknown(why)),
     };
+
     let status = answer.status();
     if let Err(why) = admission.check() {
-        // A failure acknowledges nothing, and may say more: that storage refused the write, for example.
-        return Ok(if status.is_client_error() || status.is_server_error() { answer } else { answers::unknown(why) });
+        // The request was cut, so it must not report success. An error may pass: it acknowledges nothing, and may
+        // say more, such as that storage refused the write.
+        let is_error = status.is_client_error() || status.is_server_error();
+        return Ok(if is_error { answer } else { answers::unknown(why) });
     }
+
+    // HTTP/1 accepts a WebSocket with 101, and HTTP/2 with a successful CONNECT.
     let upgrades = status == StatusCode::SWITCHING_PROTOCOLS || (method == Method::CONNECT && status.is_success());
-    if let Some(relay) = relay.filter(|_| upgrades) {
+    if upgrades && let Some(relay) = relay {
         relay.spawn(entry);
         return Ok(answer);
     }
+
     if answer.body().is_end_stream() {
         return Ok(answer);
     }

@@ -1,10 +1,13 @@
-//! How a handler gets the entry that the layer has made.
+//! How a route's handler gets the entry that the layer has made.
+//!
+//! The layer puts the entry into the request's extensions. [`Entry::of`] and the axum extractors read it from there.
 
 use crate::Entry;
 use http::Extensions;
 use std::sync::Weak;
 
-/// In a request's extensions. It is weak, so that a copy of them delays no hand-over.
+/// The entry, as it is stored in a request's extensions. It is weak, so that a copy of the extensions delays no
+/// hand-over.
 pub(super) struct Offered<S>(pub(super) Weak<Entry<S>>);
 
 impl<S> Clone for Offered<S> {
@@ -52,6 +55,7 @@ mod axum {
 
         async fn from_request_parts(head: &mut Parts, _: &T) -> Result<Option<Self>, Self::Rejection> {
             match Self::of(&head.extensions) {
+                // The request had an entry, but its lease has ended since.
                 None if head.extensions.get::<Offered<S>>().is_some() => Err(answers::unknown(Cut::LeaseOver)),
                 entry => Ok(entry),
             }

@@ -1,4 +1,11 @@
-//! The tower layer: it checks whom a request is meant for, enters its shard, and keeps refusals true.
+//! The tower layer that goes around a service's HTTP routes.
+//!
+//! A request passes three steps, each a method of [`ShardLayer`]:
+//!
+//! 1. `serve` refuses a request that a gateway meant for another process, and answers probes.
+//! 2. `enter` reads the request's key, enters that key's shard, and calls the service.
+//! 3. `check_refusal` checks the answer. A *refusal* ([`NotMine`]) promises that nothing has run, so callers repeat the
+//!    request. It must not get out if the request has entered a shard.
 
 mod admission;
 mod answers;
@@ -32,10 +39,12 @@ use std::time::Duration;
 use tower::{BoxError, Layer, Service, ServiceExt};
 
 const DEFAULT_PATIENCE: Duration = Duration::from_secs(2);
-/// A gateway asks again by itself. It must hear a refusal before its deadline, and while it holds back a long body.
+/// The longest wait for a shard if the request came from a gateway, which retries by itself. The gateway must hear a
+/// refusal before its deadline, and while it still holds back a long body.
 const MAX_GATEWAY_PATIENCE: Duration = Duration::from_millis(500);
 
 type Answer = Response<ResponseBody>;
+/// Reads the key from one place in a request. `None` if the request has nothing there.
 type KeyReader = Arc<dyn Fn(&Parts) -> Option<Result<String, InvalidValue>> + Send + Sync>;
 
 /// Middleware for axum, hyper and any other tower service. [`Shards::layer`] makes it. Put it around all routes.
@@ -69,7 +78,8 @@ impl<H: Handler> ShardLayer<H> {
     /// Adds a place that holds the key, written and decoded as the gateway's `route.key`: `path:/rooms/{key}`,
     /// `header:Leasehold-Key`, `query:room` or `cookie:sid`.
     ///
-    /// The first place that a request has counts. A request with none enters nothing, and an empty value is none.
+    /// The first place that has a value gives the key, and an empty value does not count. A request without a key
+    /// enters no shard.
     /// A malformed key gets 400, as does a request that a gateway has routed by another key.
     ///
     /// Inside a nested router the layer sees the path without the prefix, so leave that out of the pattern there.
@@ -94,7 +104,7 @@ impl<H: Handler> ShardLayer<H> {
         Self { patience, ..self }
     }
 
-    /// Serves a request that is meant for this member or names none, and marks the answer (F7).
+    /// Serves a request, unless it names another member, and adds this member's id to the answer (F7).
     async fn serve<E, F>(
         self: Arc<Self>,
         request: Request<RequestBody>,
@@ -115,6 +125,7 @@ impl<H: Handler> ShardLayer<H> {
             let answer = CURRENT.scope(Some(Arc::clone(&scope)), self.enter(request, call)).await?;
             self.check_refusal(&scope, began, answer).map(|body| body.within(scope))
         };
+
         answer.headers_mut().insert(MEMBER, HeaderValue::try_from(id).expect("a UUID is printable ASCII"));
         Ok(answer)
     }
@@ -129,19 +140,18 @@ impl<H: Handler> ShardLayer<H> {
         F: Future<Output = Result<Answer, E>>,
     {
         let (mut head, body) = request.into_parts();
-        let (forwarded, host) = (gateway_headers::take(&mut head), &self.shards.host);
+        let forwarded = gateway_headers::take(&mut head);
+
+        // A request without a key may call `new_key`, which fails if this process serves no shard. Refuse a long upload
+        // for that now: a gateway can send its body elsewhere only before it is read.
+        let host = &self.shards.host;
         let is_keyless_upload = forwarded.is_some_and(|it| it.expects) && !head.headers.contains_key(KEY);
-        // A gateway can send a long body elsewhere only before it is read, so do not let `new_key` refuse it later.
         if is_keyless_upload && host.entries().next().is_none() {
             return Ok(self.shards.noted(NotMine::no_shard(&host.member)).into());
         }
+
         let patience = if forwarded.is_some() { self.patience.min(MAX_GATEWAY_PATIENCE) } else { self.patience };
-        // A call of an object's method names its key in its body.
-        let is_call = head.method == Method::POST && head.uri.path() == CALL_PATH && head.headers.contains_key(PROOF);
-        let key = match self.keys.iter().filter(|_| !is_call).find_map(|read| read(&head)) {
-            Some(Ok(key)) if forwarded.is_some() => Some(gateway_headers::check_routed_by(key, &head)),
-            key => key,
-        };
+        let key = self.key_of(&head, forwarded.is_some());
         let request = Request::from_parts(head, body);
         match key {
             None => call(request).await,
@@ -153,12 +163,31 @@ impl<H: Handler> ShardLayer<H> {
         }
     }
 
-    /// Lets a refusal out only if nothing was entered, whoever has built it (F1).
+    /// The key of a request. `None` if the layer enters no shard for it.
+    fn key_of(&self, head: &Parts, is_from_gateway: bool) -> Option<Result<String, InvalidValue>> {
+        // A call of an object's method names its key in its body, so the layer leaves it alone.
+        let is_call = head.method == Method::POST && head.uri.path() == CALL_PATH && head.headers.contains_key(PROOF);
+        if is_call {
+            return None;
+        }
+
+        match self.keys.iter().find_map(|read| read(head)) {
+            Some(Ok(key)) if is_from_gateway => Some(gateway_headers::check_routed_by(key, head)),
+            key => key,
+        }
+    }
+
+    /// Replaces a refusal by a 500 if the request has entered a shard (F1). A refusal is known by its status and
+    /// header, so it does not matter which code has built it.
     fn check_refusal(&self, scope: &Scope, began: Began, answer: Answer) -> Answer {
-        let refuses = matches!(answer.status(), StatusCode::MISDIRECTED_REQUEST | StatusCode::SERVICE_UNAVAILABLE);
-        let Some(shard) = answer.headers().get(SHARD).filter(|_| refuses) else { return answer };
+        if !matches!(answer.status(), StatusCode::MISDIRECTED_REQUEST | StatusCode::SERVICE_UNAVAILABLE) {
+            return answer;
+        }
+        let Some(shard) = answer.headers().get(SHARD) else { return answer };
         let shard = String::from_utf8_lossy(shard.as_bytes());
-        // The refusal may have come from a task that works for all requests, with a handle that belongs to none.
+
+        // A refusal that was not made in this scope may come from a task that works for all requests. No scope records
+        // what such a task enters.
         let may_have_entered = !scope.was_refused() && self.shards.host.member.strays.entered_and_refused_since(began);
         if scope.has_entered() || may_have_entered {
             tracing::error!(
@@ -167,6 +196,8 @@ impl<H: Handler> ShardLayer<H> {
             );
             answers::refused_late(&shard)
         } else if shard.parse().is_ok_and(|shard| scope.has_new_key(ShardId(shard))) {
+            // The shard of a key that this request has invented has moved. A repeated request invents another key, so
+            // the refusal names no shard.
             NotMine::no_shard(&self.shards.host.member).into()
         } else {
             answer
@@ -211,7 +242,8 @@ where
     type Error = S::Error;
     type Future = BoxFuture<'static, Result<Self::Response, S::Error>>;
 
-    /// Always ready. Each request waits for the inner service itself, so that probes and refusals do not.
+    /// Always ready. Each request waits by itself until the inner service is ready, so probes and refusals need not
+    /// wait for that.
     fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), S::Error>> {
         Poll::Ready(Ok(()))
     }
@@ -221,13 +253,17 @@ where
         let call = |request| async move {
             match inner.oneshot(request).await {
                 Ok(answer) => Ok(answer.map(ResponseBody::new)),
-                Err(error) => as_not_mine(&error).cloned().map(Into::into).ok_or(error),
+                Err(error) => match as_not_mine(&error).cloned() {
+                    Some(not_mine) => Ok(not_mine.into()),
+                    None => Err(error),
+                },
             }
         };
         Box::pin(Arc::clone(&self.layer).serve(request.map(RequestBody::new), call))
     }
 }
 
+/// The [`NotMine`] that `error` is, boxed or not.
 fn as_not_mine(error: &dyn Any) -> Option<&NotMine> {
     error.downcast_ref().or_else(|| error.downcast_ref::<BoxError>()?.downcast_ref())
 }

@@ -1,4 +1,7 @@
 //! The body type of the layer's answers.
+//!
+//! It hides the type of the service's body. It also polls that body in its request's scope, because the code that
+//! streams an answer may enter shards too.
 
 use crate::scope::{CURRENT, Scope};
 use bytes::Bytes;

@@ -1,4 +1,7 @@
-//! The body of a request that the layer has entered.
+//! The body of a request whose shard the layer has entered.
+//!
+//! A caller that stops sending must not hold up a hand-over. So this wrapper tells the [`Admission`] when the service
+//! is waiting for the caller.
 
 use super::admission::Admission;
 use crate::RequestBody;
@@ -9,7 +12,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
-/// Reports when the service waits for it. It fails once the request is cut, also if another task reads it.
+/// A request's body that fails once the request is cut, even if another task reads it.
 pub(super) struct Upload {
     pub(super) body: RequestBody,
     pub(super) admission: Arc<Admission>,

@@ -1,6 +1,8 @@
-//! Closes a WebSocket with 1012 when its shard goes, whichever library serves it.
+//! Closes a WebSocket with code 1012 when its shard goes, whichever library serves it.
 //!
-//! The service upgrades a pipe in memory instead of the caller's connection. A task copies between the two.
+//! The layer cannot ask an unknown library to send a close frame. So it gives the service a pipe in memory to upgrade,
+//! in place of the caller's connection. A [`Relay`] copies between the two, and can insert the close frame between two
+//! of the service's frames.
 
 use super::admission::silence_limit;
 use crate::scope::{CURRENT, Scope};
@@ -24,8 +26,11 @@ const BUFFER_BYTES: usize = 8 * 1024;
 /// A close frame with code 1012, "service restart".
 const RESTART: &[u8] = b"\x88\x15\x03\xf4the shard is moving";
 
+/// The two connections of one WebSocket.
 pub(super) struct Relay {
+    /// The caller's connection, once it is upgraded.
     caller: OnUpgrade,
+    /// The relay's end of the pipe to the service.
     service: DuplexStream,
 }
 
@@ -37,6 +42,7 @@ impl Relay {
         if !protocol.eq_ignore_ascii_case(b"websocket") {
             return None;
         }
+
         let caller = head.extensions.remove()?;
         let (upgrade, service) = Box::pin(upgraded_pipe()).await.expect("a constant handshake in memory succeeds");
         head.extensions.insert(upgrade);
@@ -49,13 +55,15 @@ impl Relay {
     }
 
     async fn run<S>(self, entry: Arc<Entry<S>>) {
-        let (lease, one_side_ended) = (entry.lease().clone(), Notify::new());
+        let lease = entry.lease().clone();
+        let one_side_ended = Notify::new();
         let ended = |result: io::Result<()>| {
             one_side_ended.notify_one();
             if let Err(error) = result {
                 tracing::debug!(%error, "a WebSocket broke");
             }
         };
+
         let both_ways = async {
             let (from_caller, to_caller) = match self.caller.await {
                 Ok(connection) => split(TokioIo::new(connection)),
@@ -68,6 +76,8 @@ impl Relay {
             };
             join(sending, async { ended(receive(from_caller, to_service, &lease).await) }).await;
         };
+
+        // Once the shard goes or one direction has ended, the rest gets only a short time to close in order.
         let overdue = async {
             tokio::select! {
                 () = lease.ending() => {}
@@ -89,7 +99,11 @@ async fn send(
     mut caller: impl AsyncWrite + Unpin,
     lease: &Lease,
 ) -> io::Result<()> {
-    let (mut buffer, mut frames, mut is_closing) = (vec![0; BUFFER_BYTES], Frames::default(), false);
+    let mut buffer = vec![0; BUFFER_BYTES];
+    // Tracks where the frames end, because the close frame must not land inside another.
+    let mut frames = Frames::default();
+    let mut is_closing = false;
+
     while !(is_closing && frames.is_between()) {
         let mut length = tokio::select! {
             biased;
@@ -97,7 +111,9 @@ async fn send(
             () = lease.ending(), if frames.is_between() => 0,
         };
         let is_last = length == 0;
-        // What waits in the pipe when a hand-over begins is still sent. After the lease, no new frame is.
+
+        // When a hand-over begins, one more read of the pipe is passed on. Once the lease has ended, only the frame
+        // that is under way is finished.
         is_closing |= !lease.is_valid();
         if is_closing {
             length = frames.finish(&buffer[..length]);
@@ -105,21 +121,25 @@ async fn send(
             frames.pass(&buffer[..length]);
             is_closing = !lease.admits();
         }
+
         if is_last {
             break;
         }
         caller.write_all(&buffer[..length]).await?;
         caller.flush().await?;
     }
+
     if is_closing && frames.may_close() {
         caller.write_all(RESTART).await?;
         caller.flush().await?;
     }
+
+    // Discard what the service still writes, until it closes its end.
     copy(&mut service, &mut sink()).await?;
     caller.shutdown().await
 }
 
-/// Passes on what the caller sends while the lease lasts, up to its answer to the close frame.
+/// Passes on what the caller sends while the lease lasts. That includes the caller's answer to the close frame.
 async fn receive(
     mut caller: impl AsyncRead + Unpin,
     mut service: impl AsyncWrite + Unpin,
@@ -129,10 +149,15 @@ async fn receive(
     service.shutdown().await?;
     // Closing a socket with unread bytes resets it, and the caller might miss the close frame.
     copy(&mut caller, &mut sink()).await?;
-    copied.map_or(Ok(()), |result| result.map(drop))
+    match copied {
+        Ok(Err(error)) => Err(error),
+        // The end of the lease is no failure of the connection.
+        Ok(Ok(_)) | Err(_) => Ok(()),
+    }
 }
 
-/// The two ends of a pipe. Only hyper can make an `OnUpgrade`, so its client is taken through a handshake.
+/// Makes a pipe, with the service's end as an `OnUpgrade`. Only hyper can make one of those, so this takes a hyper
+/// client through an upgrade in memory.
 async fn upgraded_pipe() -> io::Result<(OnUpgrade, DuplexStream)> {
     let (mut ours, theirs) = duplex(BUFFER_BYTES);
     let handshake = hyper::client::conn::http1::handshake(TokioIo::new(theirs));

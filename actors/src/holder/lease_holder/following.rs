@@ -1,6 +1,8 @@
-//! A follower's `FollowShards` stream. A grant opens it, so it goes to the manager that granted last.
+//! Receives new sets of shards for a *follower*, which is an executor that managers never dial.
 //!
-//! The stream only saves time: each renewal brings the same set. So it is not retried before the next grant.
+//! A follower opens the stream `FollowShards` itself, after a grant, so the stream goes to the manager that granted last.
+//! The stream only saves time, because each renewal brings the same set. So a failed stream is not retried before the next
+//! grant.
 
 use super::{LeaseHolder, timed};
 use actix::{ActorFutureExt, ActorStreamExt, AsyncContext, Context, SpawnHandle, WrapStream};
@@ -20,18 +22,25 @@ pub(super) struct OpenStream {
 }
 
 impl LeaseHolder {
-    /// Keeps the stream in step with the `answer` to a registration or renewal. A failed call closes the stream, because its
-    /// connection may be dead too, or its life over.
+    /// Opens or closes the stream after the `answer` to a registration or renewal.
+    ///
+    /// A failed call closes the stream, because the stream's connection may be dead too, or the executor's life may be over.
     pub(super) fn follow(&mut self, answer: &Result<Grant, CallError>, within: Duration, ctx: &mut Context<Self>) {
         if let Err(error) = answer {
             self.tunnel.note_failure(error);
         }
+
         let granter = answer.as_ref().ok().map(|grant| grant.set.manager);
         if let Some(stale) = self.stream.take_if(|stream| Some(stream.manager) != granter) {
             ctx.cancel_future(stale.task);
         }
-        if self.stream.is_none() && self.core.life().kind == ExecutorKind::Follower {
-            self.stream = granter.map(|manager| OpenStream { manager, task: self.open_stream(within, ctx) });
+
+        if self.stream.is_none()
+            && self.core.life().kind == ExecutorKind::Follower
+            && let Some(manager) = granter
+        {
+            let task = self.open_stream(within, ctx);
+            self.stream = Some(OpenStream { manager, task });
         }
     }
 
@@ -39,19 +48,27 @@ impl LeaseHolder {
         let Life { executor, lease_key, .. } = self.core.life().clone();
         let manager = Arc::clone(&self.manager);
         let opened = timed(within, async move { manager.follow_shards(Subscription { executor, lease_key }).await });
-        let ended = opened.try_flatten_stream().into_actor(self).fold(false, move |worked, item, holder, ctx| {
-            let worked = worked || item.is_ok();
+
+        // Apply each set as it comes. The fold's value says whether the stream has delivered any.
+        let ended = opened.try_flatten_stream().into_actor(self).fold(false, move |has_delivered, item, holder, ctx| {
+            let has_delivered = has_delivered || item.is_ok();
             if let Err(error) = item.and_then(|push| holder.receive(push, ctx)) {
                 holder.tunnel.note_failure(&error);
                 tracing::warn!(%executor, %error, "the stream of shard sets failed; until it is back, renewals bring them");
             }
-            actix::fut::ready(worked)
+            actix::fut::ready(has_delivered)
         });
-        ctx.spawn(ended.map(|worked, holder, ctx| {
+
+        ctx.spawn(ended.map(|has_delivered, holder, ctx| {
             // A cancelled stream may still end here, after its successor was opened.
-            let current = holder.stream.take_if(|stream| stream.task == ctx.handle()).is_some();
+            let is_current = holder.stream.as_ref().is_some_and(|stream| stream.task == ctx.handle());
+            if !is_current {
+                return;
+            }
+            holder.stream = None;
+
             // A stream that never opened says nothing about who leads, and must not speed up renewals.
-            if current && worked {
+            if has_delivered {
                 holder.step(Event::StreamEnded, ctx);
             }
         }))

@@ -1,4 +1,6 @@
-//! Turns the core's notes into log lines and metrics.
+//! Turns the core's notes into log lines and metrics. A *note* says what has happened, since the core itself cannot log.
+//!
+//! The notes about the lease also reach the host, and a lapse is kept for the next report to the leader.
 
 use super::{LeaseHolder, reporting};
 use crate::holder::change_log::Change;
@@ -62,7 +64,8 @@ impl LeaseHolder {
             }
             Note::AttemptFailed { failures, next, error } => {
                 self.host.leader_missing();
-                let (left_ms, pause_ms) = (self.left_ms(self.core.deadline()), self.left_ms(*next));
+                let left_ms = self.left_ms(self.core.deadline());
+                let pause_ms = self.left_ms(*next);
                 let managers = self.core.settings().managers.as_str();
                 tracing::warn!(%executor, managers, failures, left_ms, pause_ms, %error, "a call to the manager failed");
             }

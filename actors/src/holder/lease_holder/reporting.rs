@@ -1,4 +1,7 @@
-//! The progress that goes with each registration and renewal, and the early renewal when it has changed.
+//! Tells the leader which shards this executor really serves.
+//!
+//! An executor's *claim* lists the shards that it holds, but one of them may still be loading, or be closed after a lapse.
+//! So each registration and renewal carries a [`Progress`]. When that changes, the lease holder renews early.
 
 use super::LeaseHolder;
 use actix::{AsyncContext, Context, Handler, Message};
@@ -17,64 +20,78 @@ pub struct Progressed;
 #[derive(Debug)]
 pub(super) struct Lapse {
     pub at: Tick,
-    /// They leave the claim once they are swept.
+    /// The shards that were held at the lapse. They are kept here because they leave the claim once they are swept.
     pub shards: Holdings,
-    /// The grant that ends a lapse can answer a call from before it, which did not tell.
+    /// Whether a call has reported the lapse. The grant that ends a lapse may answer an earlier call, which did not.
     pub told: bool,
 }
 
 #[derive(Debug, Default)]
 pub(super) struct Reporting {
-    /// A renewal with the news is due already. So many shards that load together cost one step.
-    due: bool,
-    /// Kept until there is a lease again and the leader was told.
+    /// Whether an early renewal has been asked for already. With this flag, many shards that load together cost one step.
+    is_renewal_due: bool,
+    /// The last lapse. It is kept until there is a lease again and the leader has been told.
     pub lapse: Option<Lapse>,
     /// Whether the host was told that the process leaves.
     pub told_leaving: bool,
 }
 
 impl LeaseHolder {
-    /// The progress at this instant, to go with a claim of these shards.
+    /// The progress at this instant, for a call that claims the shards `claimed`.
     pub(super) fn progress(&mut self, attempt: Attempt, claimed: &Holdings, ctx: &mut Context<Self>) -> Progress {
-        self.reporting.due = false;
-        let (now, fence) = (self.clock.now(), self.keeper.fence());
+        self.reporting.is_renewal_due = false;
+        let now = self.clock.now();
+        let fence = self.keeper.fence();
+
+        // A shard counts as loading if the fence does not admit it, or if it was closed by the last lapse.
         let lapse = self.reporting.lapse.as_ref();
-        let lapsed_for = lapse.map(|lapse| u64::try_from(now.since(lapse.at).as_millis()).unwrap_or(u64::MAX));
+        let lapsed_for_ms = lapse.map(|lapse| u64::try_from(now.since(lapse.at).as_millis()).unwrap_or(u64::MAX));
         let closed = claimed.iter().filter(|(shard, _)| fence.admit(now, *shard).is_err());
         let closed = closed.chain(lapse.into_iter().flat_map(|lapse| lapse.shards.iter()));
         let mut progress = Progress {
             number: attempt.number,
-            loading: closed.map(|(shard, _)| (shard, lapsed_for.unwrap_or(0))).collect(),
-            lapsed: lapsed_for.is_some(),
+            loading: closed.map(|(shard, _)| (shard, lapsed_for_ms.unwrap_or(0))).collect(),
+            lapsed: lapsed_for_ms.is_some(),
             stopping: self.core.is_stopping() || self.core.is_leaving(),
             ..Progress::default()
         };
         self.host.add_progress(claimed, &mut progress);
-        self.reporting.lapse.iter_mut().for_each(|lapse| lapse.told = true);
-        if self.reporting.lapse.take_if(|_| now < fence.deadline()).is_some() {
-            // The next renewal says which of these shards are served again.
-            ctx.notify(Progressed);
+
+        if let Some(lapse) = &mut self.reporting.lapse {
+            lapse.told = true;
+            if now < fence.deadline() {
+                // The lapse is over. Renew again soon, to say which of its shards are served again.
+                self.reporting.lapse = None;
+                ctx.notify(Progressed);
+            }
         }
         progress
     }
 
-    /// Takes out of `open` what the host is still loading, and everything if its application has failed.
+    /// Removes from `open` the shards that the host is still loading, or all shards if the host's application has failed.
     pub(super) fn keep_served(&self, open: &mut Vec<ShardId>) {
+        let claimed = self.core.claim().map(|claim| claim.shards).unwrap_or_default();
         let mut progress = Progress::default();
-        self.host.add_progress(&self.core.claim().map(|claim| claim.shards).unwrap_or_default(), &mut progress);
+        self.host.add_progress(&claimed, &mut progress);
         open.retain(|shard| !progress.failed && !progress.loading.contains_key(shard));
     }
 
-    /// A process whose application has failed leaves as a crashed one. No renewal may have said so yet.
+    /// How this process ends, for its deregistration. It has crashed if its application has failed, which the leader may not
+    /// have heard yet.
     pub(super) fn ending(&self) -> Ending {
         let mut progress = Progress::default();
         self.host.add_progress(&Holdings::default(), &mut progress);
         if progress.failed { Ending::Crash { interrupted: progress.interrupted } } else { Ending::Stop }
     }
 
-    /// The event that brings an early renewal about, unless one is due or the leader would not listen.
+    /// Returns the event that causes an early renewal, unless one is due already or the leader would ignore the progress.
     pub(super) fn report_soon(&mut self) -> Option<Event> {
-        (self.core.advice().is_some() && !std::mem::replace(&mut self.reporting.due, true)).then_some(Event::RenewNow)
+        // An older manager gives no advice, and reads no progress.
+        if self.core.advice().is_none() || self.reporting.is_renewal_due {
+            return None;
+        }
+        self.reporting.is_renewal_due = true;
+        Some(Event::RenewNow)
     }
 }
 

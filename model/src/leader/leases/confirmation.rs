@@ -1,4 +1,8 @@
-//! R7: a grant waits for a confirmation that begins after its request arrived. One serves all that waited when it began.
+//! Makes each grant wait until the store has confirmed that this manager still leads (R7).
+//!
+//! A replaced leader must not renew leases, because its successor may already be counting them down. Only a
+//! confirmation that begins after a request has arrived rules that out. One confirmation runs at a time, and serves all
+//! the requests that were waiting when it began.
 
 use super::Leases;
 use crate::ids::ExecutorId;
@@ -11,7 +15,7 @@ pub(in crate::leader) struct Waiting {
     pub request: RequestId,
     pub executor: ExecutorId,
     pub since: Tick,
-    /// The version of its quota catalog, if it is to be told of quotas.
+    /// The version of the quota catalog that the executor has. `None` if the grant is to say nothing of quotas.
     pub catalog: Option<u64>,
 }
 
@@ -39,21 +43,25 @@ impl Leases {
     pub fn confirm(&mut self, now: Tick, out: &mut Vec<Effect>) {
         if self.confirmations.running.is_none() {
             self.confirmations.running = Some(std::mem::take(&mut self.confirmations.next));
-            self.polls.iter_mut().for_each(|polls| polls.confirmation_began(now));
+            if let Some(polls) = &mut self.polls {
+                polls.confirmation_began(now);
+            }
             out.push(Effect::Confirm);
         }
     }
 
-    /// The same, if any request waits.
+    /// Begins a confirmation if a request waits for one, and none is under way.
     pub fn confirm_if_awaited(&mut self, now: Tick, out: &mut Vec<Effect>) {
         if !self.confirmations.next.is_empty() {
             self.confirm(now, out);
         }
     }
 
-    /// The store has answered. Returns the requests that its answer decides.
+    /// Records that the store has answered. Returns the requests that its answer decides.
     pub fn end_confirmation(&mut self, now: Tick) -> Vec<Waiting> {
-        self.polls.iter_mut().for_each(|polls| polls.confirmation_ended(now));
+        if let Some(polls) = &mut self.polls {
+            polls.confirmation_ended(now);
+        }
         self.confirmations.running.take().unwrap_or_default()
     }
 }

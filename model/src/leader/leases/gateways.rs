@@ -1,4 +1,7 @@
-//! The leases of gateways that are members.
+//! The leases of the gateways that accept tunnels.
+//!
+//! Such a gateway renews its lease with each heartbeat, or *beat*. If it is silent for the *liveness* time, its lease
+//! ends, and the leader removes it.
 
 use crate::leader::standstill::Pause;
 use crate::membership::{Members, MembershipId};
@@ -9,9 +12,9 @@ use std::time::Duration;
 
 #[derive(Debug, Clone, Copy, Hash)]
 pub(in crate::leader) struct GatewayLease {
-    /// Its join or the take-over.
+    /// When the gateway joined, or when this leader took over if that was later.
     pub since: Tick,
-    /// Its last beat; before the first, `since`.
+    /// When its last beat came. Until the first, this is `since`.
     pub heard_at: Tick,
     pub deadline: Tick,
 }
@@ -20,11 +23,11 @@ pub(in crate::leader) struct GatewayLease {
 pub(in crate::leader) struct GatewayLeases {
     liveness: Duration,
     leases: BTreeMap<MembershipId, GatewayLease>,
-    /// When the leader last woke from a pause that was long for a gateway.
+    /// When the leader last resumed from a pause for which it extended these leases.
     woke: Tick,
 }
 
-/// Pauses must not multiply the model checker's states in a cluster without gateways.
+/// `woke` is not hashed, so that pauses do not multiply the model checker's states in a cluster without gateways.
 impl Hash for GatewayLeases {
     fn hash<H: Hasher>(&self, state: &mut H) {
         self.leases.hash(state);
@@ -40,7 +43,7 @@ impl GatewayLeases {
         self.leases.get(&membership)
     }
 
-    /// Takes in the members of a committed state. A new one's lease runs in full from now.
+    /// Follows the gateways in a committed state. A new gateway's lease runs in full from now.
     pub fn observe(&mut self, now: Tick, members: &Members) {
         self.leases.retain(|membership, _| members.member(*membership).is_ok());
         for (id, row) in members.gateways.iter() {
@@ -56,7 +59,9 @@ impl GatewayLeases {
         }
     }
 
-    /// A gateway's lease may be shorter than an executor's, so a shorter pause counts: a sixth of it.
+    /// Extends all leases after a pause of the leader that is longer than a sixth of the liveness time.
+    ///
+    /// Gateways have their own threshold, because their leases may be shorter than those of executors.
     pub fn excuse(&mut self, pause: Pause) {
         if pause.late <= self.liveness / 6 {
             return;
@@ -67,7 +72,7 @@ impl GatewayLeases {
         self.woke = pause.end;
     }
 
-    /// Those whose lease has ended.
+    /// The leases that have ended.
     pub fn ended(&self, now: Tick) -> impl Iterator<Item = (&MembershipId, &GatewayLease)> {
         self.leases.iter().filter(move |(_, lease)| lease.deadline <= now)
     }

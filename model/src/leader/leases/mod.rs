@@ -1,6 +1,11 @@
-//! The leases that a leader has granted to executors and gateways. Deadlines live only here (R6).
+//! The leases that a leader has granted to executors and gateways.
 //!
-//! The rest of the leader asks for grants and asks who has lapsed. It changes no deadline.
+//! A shard may be taken from its owner only after the owner's lease has ended. So the leader's deadline for a lease
+//! must never be earlier than the executor's own. Deadlines are kept only here, in memory, so a renewal needs no write.
+//! The rest of the leader asks for grants and asks who has lapsed, and changes no deadline itself.
+//!
+//! A *plain* lease ends at its deadline. A *witnessed* lease is one that witnesses may extend beyond that, under the
+//! *terms* that its grant names. An executor that lives on such extensions *rides through*.
 
 mod confirmation;
 mod gateways;
@@ -39,6 +44,7 @@ pub(super) enum Withheld {
     Superseded,
     /// The request waits for the outcome of the write that reaps its executor.
     Reaping,
+    /// The executor has not been receiving its grants.
     Unheard,
 }
 
@@ -46,6 +52,7 @@ pub(super) enum Withheld {
 pub(super) struct Leases {
     /// The length of a lease without witnesses.
     plain: Ttl,
+    /// The terms of the witnessed leases that this leader grants. `None` if it has no witnesses.
     terms: Option<Terms>,
     executors: Table,
     gateways: GatewayLeases,
@@ -56,12 +63,13 @@ pub(super) struct Leases {
     unstored: Deadlines<ExecutorId>,
     /// `None` if no executor can have witnesses.
     polls: Option<Polls>,
-    /// When most executors last missed their grants.
+    /// When most executors were last found to be missing their grants.
     mostly_unheard_at: Tick,
 }
 
 impl Leases {
-    /// R39: every stored lease runs in full from `from`, the last instant at which an earlier leader may grant.
+    /// Lets every stored lease run in full from `from`, the last instant at which an earlier leader may have granted
+    /// it.
     pub fn take_over(settings: &Settings, state: &ClusterState, from: Tick) -> Self {
         let terms = settings.witnesses.as_ref().map(|witnesses| witnesses.terms.clone());
         let stored = &state.records.witnessed_leases;
@@ -77,6 +85,7 @@ impl Leases {
             reaping: BTreeMap::new(),
             unstored: Deadlines::default(),
         };
+
         for (id, row) in state.executors() {
             let longest_grant = state.longest_grant(id).unwrap_or(row.lease_length);
             let mut lease = leases.new_lease(state, id, |_| from.plus(longest_grant.as_duration()));
@@ -86,7 +95,8 @@ impl Leases {
             leases.executors.add(id, lease);
             leases.review_lengths(state, id);
         }
-        // An older manager removes executors and leaves their records.
+
+        // A manager of an older release removes an executor but not its witnessed lease. A pass cleans those up.
         for (id, _) in stored.iter().filter(|(id, _)| state.executor(**id).is_none()) {
             leases.unstored.set(*id, Tick::ZERO);
         }
@@ -124,42 +134,54 @@ impl Leases {
         lease
     }
 
-    /// The terms for an executor that can ask witnesses.
+    /// The terms to grant to an executor. `None` if it does not ask witnesses, or this leader has none.
     pub fn terms_for(&self, asks_witnesses: bool) -> Option<&Terms> {
-        self.terms.as_ref().filter(|_| asks_witnesses)
+        if asks_witnesses { self.terms.as_ref() } else { None }
     }
 
-    /// An executor has left the store. Returns the requests that waited for that.
+    /// Drops the lease of an executor that was removed from the store. Returns the requests that waited for that write.
     pub fn remove(&mut self, id: ExecutorId) -> Vec<Waiting> {
         self.executors.remove(id);
         self.reaping.remove(&id).unwrap_or_default()
     }
 
-    /// Takes in a renewal. `heard` is the last grant of this leader that the executor has heard.
+    /// Records a renewal. `heard` is the last grant of this leader that the executor has received.
     pub fn hear(&mut self, now: Tick, id: ExecutorId, heard: GrantSeq, reports_lapse: bool) {
         let Some(lease) = self.executors.get_mut(id) else { return };
-        lease.unheard.take_if(|(seq, _)| heard >= *seq);
+        if lease.unheard.is_some_and(|(seq, _)| heard >= seq) {
+            lease.unheard = None;
+        }
+
+        // The rest matters only in a cluster with witnesses.
         if self.polls.is_none() {
             return;
         }
         lease.reports_lapse = reports_lapse;
-        // An executor that rode through a cut has missed one grant. It was not deaf for all that time.
-        let away = lease.asked_at.replace(now).map(|before| now.since(before).saturating_sub(lease.length()));
-        if let Some((away, (_, given))) = away.zip(lease.unheard.as_mut()).filter(|_| lease.is_witnessed) {
+        let Some(asked_before) = lease.asked_at.replace(now) else { return };
+
+        // An executor that was cut off from the leader has missed one grant, and could not ask for more. The time in
+        // which it was away does not count as time in which it did not hear.
+        let away = now.since(asked_before).saturating_sub(lease.length());
+        if lease.is_witnessed
+            && let Some((_, given)) = &mut lease.unheard
+        {
             *given = given.plus(away);
         }
     }
 
-    /// R46. A refusal would cost an executor that rides through its shards. So that one has as long as a plain lease, and the
-    /// time does not count in which most executors missed their grants.
+    /// Whether an executor keeps renewing but has not received the answers for a whole lease (R46). Such an executor
+    /// serves nothing, so it is granted no more, and its lease ends.
     fn is_deaf(&self, now: Tick, lease: &Lease, ttl: Ttl) -> bool {
+        // An executor that witnesses keep alive still serves, and a refusal would cost it its shards. So it gets at
+        // least as long as a plain lease, counted from when most executors last missed their grants.
         if lease.is_witnessed && !lease.reports_lapse {
-            return lease.unheard_for(now).min(now.since(self.mostly_unheard_at)) >= ttl.max(self.plain).as_duration();
+            let unheard_for = lease.unheard_for(now).min(now.since(self.mostly_unheard_at));
+            return unheard_for >= ttl.max(self.plain).as_duration();
         }
         lease.unheard_for(now) >= ttl.as_duration()
     }
 
-    /// Looks whether most of the executors that ask miss their grants. Then the leader is too slow, and nobody is deaf.
+    /// Checks whether most of the executors that renew miss their grants. Then the fault is a slow leader, not theirs.
     pub fn review_hearing(&mut self, now: Tick) {
         if self.terms.is_none() {
             return;
@@ -172,7 +194,9 @@ impl Leases {
         }
     }
 
-    /// R6: never longer than what is stored.
+    /// The lease of `id` and the length to grant, or why nothing is granted.
+    ///
+    /// The length never exceeds the stored one, because the next leader waits only for that long (R6).
     fn grantable(&self, now: Tick, state: &ClusterState, id: ExecutorId) -> Result<(&Lease, Ttl), Withheld> {
         let (row, lease) = state.executor(id).zip(self.executors.get(id)).ok_or(Withheld::Unknown)?;
         let ttl = lease.length.min(state.longest_grant(id).unwrap_or(row.lease_length));
@@ -187,7 +211,9 @@ impl Leases {
         }
     }
 
-    /// R5: the deadline is moved, never back, before the answer leaves. For requests that a confirmation has served.
+    /// Grants a lease to a request for which the store has confirmed the leadership.
+    ///
+    /// The leader's deadline moves before the answer is sent, and never moves back (R5).
     pub fn grant(&mut self, now: Tick, state: &ClusterState, waiting: Waiting) -> Result<Granted, Withheld> {
         let id = waiting.executor;
         let (lease, ttl) = match self.grantable(now, state, id) {
@@ -197,6 +223,7 @@ impl Leases {
             }
             grantable => grantable?,
         };
+
         let terms = self.terms_for(lease.is_witnessed).filter(|terms| lengths::covers(state, id, terms)).cloned();
         let deadline = granter_deadline(lease.deadline(), now, ttl);
         self.executors.set_deadline(id, deadline);
@@ -204,41 +231,49 @@ impl Leases {
         if let Some(terms) = &terms {
             lease.ceiling = granter_deadline(lease.ceiling, now, terms.ride_through);
         }
+
         lease.granted = lease.granted.next();
         if now.since(waiting.since) >= lease.length() / 6 {
-            // Its caller has most likely given up. That nobody hears this grant says nothing, nor do the earlier ones (L2).
-            lease.unheard = lease.unheard.map(|(seq, _)| (seq, now));
+            // The answer is so late that the executor has most likely stopped waiting for it. It is not to blame for
+            // missing this grant or earlier ones, so the time for which it has not heard starts again.
+            lease.restart_unheard(now);
         } else {
             lease.unheard.get_or_insert((lease.granted, now));
         }
+
         Ok(Granted { ttl, seq: lease.granted, witnessing: terms.map_or(Witnessing::Off, Witnessing::On), deadline })
     }
 
-    /// Who has asked for a grant and lacks only the store's answer. One that would be refused is left out: it could put
-    /// its end off by asking (L1).
+    /// The executors whose renewal waits only for the store's confirmation.
+    ///
+    /// One that would be refused is left out. Otherwise it could postpone its removal for ever by renewing.
     pub fn asking(&self, now: Tick, state: &ClusterState) -> BTreeSet<ExecutorId> {
         let waiting = self.confirmations.iter().map(|waiting| waiting.executor);
         waiting.filter(|id| self.grantable(now, state, *id).is_ok()).collect()
     }
 
-    /// Returns those whose lease has ended, and grants them nothing until the write that removes them has ended. Skips
-    /// executors whose renewal awaits the store's confirmation (L2).
+    /// Returns the executors whose lease has ended, and grants them nothing until the write that removes them has
+    /// ended. Skips executors whose renewal awaits the store's confirmation.
     pub fn begin_reaping(&mut self, now: Tick, state: &ClusterState, out: &mut Vec<Effect>) -> Vec<ExecutorId> {
         let ended = self.executors.overdue(now).filter(|(_, lease)| lease.has_ended(now));
         let ended: BTreeSet<_> = ended.map(|(id, _)| id).collect();
         if ended.is_empty() {
             return Vec::new();
         }
+
         let lapsed: Vec<_> = ended.difference(&self.asking(now, state)).copied().collect();
-        let mut news = Vec::new();
+        let mut newly_lapsed = Vec::new();
         for id in &lapsed {
             self.reaping.entry(*id).or_default();
-            if self.executors.get_mut(*id).is_some_and(|lease| !std::mem::replace(&mut lease.end_noted, true)) {
-                news.push(*id);
+            if let Some(lease) = self.executors.get_mut(*id)
+                && !lease.end_noted
+            {
+                lease.end_noted = true;
+                newly_lapsed.push(*id);
             }
         }
-        if !news.is_empty() {
-            out.push(Effect::Note(Note::Lapsed(news)));
+        if !newly_lapsed.is_empty() {
+            out.push(Effect::Note(Note::Lapsed(newly_lapsed)));
         }
         lapsed
     }
@@ -247,7 +282,7 @@ impl Leases {
         self.reaping.contains_key(&id)
     }
 
-    /// The write that reaps has failed. Renewals that came meanwhile are decided after all.
+    /// Records that the write that removes `ids` has failed. Their renewals that came meanwhile are queued for a grant.
     pub fn cancel_reaping(&mut self, now: Tick, ids: &[ExecutorId], out: &mut Vec<Effect>) {
         for id in ids {
             for waiting in self.reaping.remove(id).unwrap_or_default() {
@@ -256,7 +291,8 @@ impl Leases {
         }
     }
 
-    /// Extends an executor's deadline by a pause of the leader. `heard` says whether it has spoken since the last one.
+    /// Extends an executor's deadline after a pause of the leader. `heard` says whether the executor has sent anything
+    /// since the previous pause.
     pub fn excuse(&mut self, pause: Pause, state: &ClusterState, id: ExecutorId, heard: bool) {
         let Some((row, lease)) = state.executor(id).zip(self.executors.get_mut(id)) else { return };
         lease.unheard = lease.unheard.map(|(seq, given)| (seq, given.plus(pause.late)));
@@ -266,17 +302,18 @@ impl Leases {
         self.unable_until(pause.end);
     }
 
-    /// Lets an executor's lease run in full from `now`. A later deadline is always safe (S1).
+    /// Lets an executor's lease run in full from `now`. That is always safe, since it can only make the deadline later.
     pub fn vouch(&mut self, now: Tick, id: ExecutorId) {
         let Some(lease) = self.executors.get_mut(id) else { return };
-        lease.unheard = lease.unheard.map(|(seq, _)| (seq, now));
+        lease.restart_unheard(now);
         let deadline = granter_deadline(lease.deadline(), now, lease.length);
         self.executors.set_deadline(id, deadline);
     }
 
-    /// The leadership is over. Returns every request that still waits.
+    /// Removes and returns every request that still waits, when the leadership ends.
     pub fn abandon(&mut self) -> Vec<RequestId> {
-        let (confirmations, reaping) = (std::mem::take(&mut self.confirmations), std::mem::take(&mut self.reaping));
+        let confirmations = std::mem::take(&mut self.confirmations);
+        let reaping = std::mem::take(&mut self.reaping);
         confirmations.iter().chain(reaping.values().flatten()).map(|waiting| waiting.request).collect()
     }
 }

@@ -1,4 +1,9 @@
-//! The lease of each executor. A snapshot costs nothing.
+//! The lease of each executor, indexed by deadline.
+//!
+//! A lease has two ends. Its *deadline* is when the leader's grants run out. Witnesses may extend it beyond that, but
+//! never beyond its *ceiling*. Between the two, it ends only if a poll of the witnesses shows that it has lapsed.
+//!
+//! The maps are persistent, so a snapshot costs nothing.
 
 use crate::ids::{ExecutorId, GrantSeq};
 use crate::time::{Tick, Ttl};
@@ -10,18 +15,18 @@ use std::time::Duration;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) enum Evidence {
     None,
-    /// One of them extended its lease at this instant.
+    /// A witness extended the lease at this instant.
     Extended(Tick),
-    /// A poll has shown that it has lapsed.
+    /// A poll has shown that the lease has lapsed.
     Lapsed,
 }
 
 /// One executor's lease, on the leader's clock.
 #[derive(Debug, Clone, Hash)]
 pub(in crate::leader) struct Lease {
-    /// When all grants have ended (R5). Only [`Table`] changes it, to keep its index.
+    /// When all grants have ended. Only [`Table`] changes this, because it keeps an index of it.
     deadline: Tick,
-    /// When all extensions have ended too. Zero if there can be none.
+    /// When all extensions by witnesses have ended too. Zero if there can be none.
     pub(super) ceiling: Tick,
     pub(super) evidence: Evidence,
     /// The length that this leader means to grant.
@@ -30,15 +35,16 @@ pub(in crate::leader) struct Lease {
     pub(super) is_witnessed: bool,
     /// Whether the executor has heard a grant of this leader, and so has dropped the terms of earlier ones.
     pub(super) follows: bool,
-    /// Whether the executor says that its copy has lapsed.
+    /// Whether the executor says that the lease has lapsed by its own clock.
     pub(super) reports_lapse: bool,
-    /// When it last asked for a grant. Kept only in a cluster with witnesses.
+    /// When the executor last renewed. Kept only in a cluster with witnesses.
     pub(super) asked_at: Option<Tick>,
-    /// The last grant given to it; 0 if none by this leader.
+    /// The number of the last grant. Zero if this leader has given none.
     pub(super) granted: GrantSeq,
-    /// The oldest grant that it has not been seen to hear, and when that was given (R46).
+    /// The oldest grant that the executor has not acknowledged, and when it was given.
     pub(super) unheard: Option<(GrantSeq, Tick)>,
-    /// Whether its end was noted: once, however often the store refuses the write that removes it.
+    /// Whether the end of the lease has been logged. That happens once, even if removing the executor takes several
+    /// writes.
     pub(super) end_noted: bool,
 }
 
@@ -59,7 +65,7 @@ impl Lease {
         }
     }
 
-    /// W3: the one answer to "has this lease ended?".
+    /// Whether the lease has ended (W3). No other code decides that.
     pub fn has_ended(&self, now: Tick) -> bool {
         self.deadline <= now && (self.ceiling <= now || self.evidence == Evidence::Lapsed)
     }
@@ -94,6 +100,13 @@ impl Lease {
         self.unheard.map_or(Duration::ZERO, |(_, given)| now.since(given))
     }
 
+    /// Counts the time for which a grant has gone unheard from `now`.
+    pub(super) fn restart_unheard(&mut self, now: Tick) {
+        if let Some((_, given)) = &mut self.unheard {
+            *given = now;
+        }
+    }
+
     /// Whether the executor has asked again without having heard a grant.
     pub fn missed_a_grant(&self) -> bool {
         self.unheard.is_some_and(|(seq, _)| self.granted > seq)
@@ -107,7 +120,7 @@ pub(in crate::leader) struct Table {
     by_deadline: OrdSet<(Tick, ExecutorId)>,
 }
 
-/// The index follows from the leases.
+/// The index is derived from the leases, so it is not hashed.
 impl Hash for Table {
     fn hash<H: Hasher>(&self, state: &mut H) {
         (self.by_id.len(), &self.by_id).hash(state);
@@ -138,15 +151,17 @@ impl Table {
         }
     }
 
-    /// Another deadline voids what witnesses have said.
+    /// Changes a deadline. What witnesses have said was about the old one, so it is dropped.
     pub(super) fn set_deadline(&mut self, id: ExecutorId, deadline: Tick) {
         let Some(lease) = self.by_id.get_mut(&id).filter(|lease| lease.deadline != deadline) else { return };
         self.by_deadline.remove(&(lease.deadline, id));
         self.by_deadline.insert((deadline, id));
-        (lease.deadline, lease.evidence, lease.end_noted) = (deadline, Evidence::None, false);
+        lease.deadline = deadline;
+        lease.evidence = Evidence::None;
+        lease.end_noted = false;
     }
 
-    /// Those whose deadline has passed at `now`, the earliest first.
+    /// The leases whose deadline has passed at `now`, the earliest first.
     pub(super) fn overdue(&self, now: Tick) -> impl Iterator<Item = (ExecutorId, &Lease)> {
         let overdue = self.by_deadline.iter().take_while(move |(deadline, _)| *deadline <= now);
         overdue.filter_map(|(_, id)| Some((*id, self.get(*id)?)))
@@ -158,8 +173,9 @@ impl Table {
 
     /// The first instant after `now` at which a lease can end by the clock.
     pub fn next_end(&self, now: Tick) -> Tick {
-        let later = (now.plus(Duration::from_nanos(1)), ExecutorId::from_u128(0));
-        let deadline = self.by_deadline.get_next(&later).map_or(Tick::NEVER, |(deadline, _)| *deadline);
-        self.overdue(now).map(|(_, lease)| lease.ceiling).filter(|ceiling| now < *ceiling).fold(deadline, Tick::min)
+        let first_later_key = (now.plus(Duration::from_nanos(1)), ExecutorId::from_u128(0));
+        let next_deadline = self.by_deadline.get_next(&first_later_key).map_or(Tick::NEVER, |(deadline, _)| *deadline);
+        let ceilings = self.overdue(now).map(|(_, lease)| lease.ceiling);
+        ceilings.filter(|ceiling| now < *ceiling).fold(next_deadline, Tick::min)
     }
 }

@@ -1,4 +1,8 @@
-//! Load by shard (P7): running totals from hosts become estimates, round by round. Nothing of it is stored.
+//! Measures the load of each shard, for placement by load.
+//!
+//! With each renewal, a host reports a running total of calls for each of its shards. At the end of each *round*, the
+//! differences between these readings become rates, which update the [`Estimates`]. [`Spread`] places shards by those
+//! estimates. Nothing of this is stored.
 
 mod estimates;
 mod spread;
@@ -26,7 +30,23 @@ struct Meter {
     last: Reading,
 }
 
-/// Takes no memory until a host has counted a call.
+impl Meter {
+    /// Uses up the readings, and returns the calls a second between them.
+    ///
+    /// Readings that span less than a quarter of a `round` say little, so they are left for the next round.
+    fn take_rate(&mut self, round: Duration) -> Option<f32> {
+        let span = self.last.at.since(self.first.at);
+        let calls = self.last.total - self.first.total;
+        if span.is_zero() || span < round / 4 {
+            return None;
+        }
+
+        self.first = self.last;
+        Some((calls as f64 / span.as_secs_f64()) as f32)
+    }
+}
+
+/// The readings and estimates of all shards. It allocates nothing until a host has counted a call.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Loads {
     meters: Vec<Meter>,
@@ -35,26 +55,31 @@ pub(super) struct Loads {
 }
 
 impl Loads {
-    /// Notes the total of a shard from the host that serves it.
+    /// Notes the running total of a shard, as the host that serves it reports it.
     pub fn read(&mut self, now: Tick, count: ShardCount, shard: ShardId, total: u64) {
         if self.meters.is_empty() && total > 0 {
-            (self.meters, self.last_round) = (vec![Meter::default(); count.get() as usize], now);
+            self.meters = vec![Meter::default(); count.get() as usize];
+            self.last_round = now;
         }
+
         let Some(meter) = self.meters.get_mut(shard.index()) else { return };
         let reading = Reading { total, at: now };
+        // A total that has fallen belongs to a counter that has started again.
         if meter.last.at == Tick::ZERO || total < meter.last.total {
             meter.first = reading;
         }
         meter.last = reading;
     }
 
-    /// The shard has another owner, with totals of its own. The estimate stays: load belongs to the shard.
+    /// Drops the readings of a shard whose owner changes, since the next owner counts anew. The shard keeps its
+    /// estimate.
     pub fn restart(&mut self, shard: ShardId) {
         if let Some(meter) = self.meters.get_mut(shard.index()) {
             *meter = Meter::default();
         }
     }
 
+    /// When the present round ends, if rounds have this `length`.
     pub fn next_round(&self, length: Duration) -> Tick {
         if self.meters.is_empty() { Tick::NEVER } else { self.last_round.plus(length) }
     }
@@ -65,16 +90,8 @@ impl Loads {
             return false;
         }
         self.last_round = now;
-        // A short span says little, so it is left to the next round.
-        let rate = |meter: &mut Meter| {
-            let span = meter.last.at.since(meter.first.at);
-            let calls = meter.last.total - meter.first.total;
-            (!span.is_zero() && span >= length / 4).then(|| {
-                meter.first = meter.last;
-                (calls as f64 / span.as_secs_f64()) as f32
-            })
-        };
-        let rates: Vec<_> = self.meters.iter_mut().map(rate).collect();
+
+        let rates: Vec<_> = self.meters.iter_mut().map(|meter| meter.take_rate(length)).collect();
         Arc::make_mut(&mut self.estimates).update(&rates, length);
         true
     }

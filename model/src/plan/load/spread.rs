@@ -1,7 +1,16 @@
-//! The rule that places shards by load (P8): move only when a gap is wider than noise explains, then finish the job.
+//! Chooses the moves that even out load (P8).
 //!
-//! It lowers the sum of the squared loads, each divided by its weight. Every move lowers that sum, so none is undone
-//! while the estimates stand.
+//! A move costs service, and estimates of load are noisy. So the first move of a round needs a gap between two
+//! executors that
+//! noise cannot explain. After it the margins shrink, so that the round evens the load out well.
+//!
+//! Each move lowers the sum of the executors' squared loads, each divided by its weight. So no move is undone while the
+//! estimates stay the same. These words are used here:
+//!
+//! - A *bin* is an executor with its shards. Its *level* is its load divided by its weight.
+//! - A *fair share* is the mean load of an executor. A shard is *hot* if it has more load than that by itself.
+//! - The *bound* is the lowest level that the busiest executor could reach: a fair share, or that of the hottest shard.
+//! - The *gain* of a move is half of the amount by which it lowers the sum.
 
 use super::Estimates;
 use super::estimates::Share;
@@ -10,10 +19,11 @@ use crate::ids::{ExecutorId, ShardId};
 /// A gap must be wider than this many standard deviations, plus [`LEAST_GAP`] of a fair share.
 const DEVIATIONS: f64 = 4.0;
 const LEAST_GAP: f64 = 0.02;
-/// A move must gain this part of what an average shard gains across a gap of a whole fair share.
+/// A move must gain at least this part of what an average shard would gain by crossing a gap as wide as the bound.
 const LEAST_GAIN: f64 = 0.01;
-/// Once a round has begun to move, these margins shrink to this part, and givers may be [`FINISH_FROM`] of the bound.
+/// After the first move of a round, the margins above shrink to this part.
 const FINISHING: f64 = 0.15;
+/// After the first move of a round, an executor gives shards if its level is at least this part of the bound.
 const FINISH_FROM: f64 = 0.9;
 /// Nobody is given more than this many times its share of the shards.
 const MAX_CROWDING: f64 = 4.0;
@@ -30,21 +40,36 @@ pub(crate) struct Bin {
     pub shards: Vec<ShardId>,
 }
 
+/// A bin, with the sums of its shards' estimates.
 #[derive(Debug)]
 struct Filled {
     bin: Bin,
     load: f64,
     variance: f64,
     /// No shard of it has more load.
-    greatest: f64,
+    /// An upper bound on the load of any one of its shards.
     /// The load of each shard while they are sorted by it, and empty otherwise.
     loads: Vec<f64>,
     most_shards: usize,
-    /// It is kept for this hot shard.
+    /// The hot shard that is to have this executor to itself.
     reserved_for: Option<ShardId>,
 }
 
 impl Filled {
+    /// Sums up the estimates of the shards in `bin`.
+    fn new(bin: Bin, most_shards: usize, estimates: &Estimates) -> Self {
+        let mut load = 0.0;
+        let mut variance = 0.0;
+        let mut greatest = 0.0_f64;
+        for shard in &bin.shards {
+            let share = estimates.share(*shard);
+            load += share.mean;
+            variance += share.variance;
+            greatest = greatest.max(share.mean);
+        }
+        Self { bin, load, variance, greatest, loads: Vec::new(), most_shards, reserved_for: None }
+    }
+
     fn level(&self) -> f64 {
         self.load / self.bin.weight
     }
@@ -54,16 +79,17 @@ impl Filled {
     }
 
     fn add(&mut self, share: Share) {
-        (self.load, self.variance) = (self.load + share.mean, self.variance + share.variance);
+        self.load += share.mean;
+        self.variance += share.variance;
         self.greatest = self.greatest.max(share.mean);
         self.loads.clear();
     }
 
-    /// The lightest first.
+    /// Sorts the shards by ascending load and fills `loads`, unless that is done already.
     fn sort(&mut self, estimates: &Estimates) {
         if self.loads.is_empty() {
             let load = |shard: &ShardId| estimates.share(*shard).mean;
-            // Loads are not negative, so their bits are in the same order.
+            // Floats are not `Ord`. But loads are never negative, so their bits sort in the same order as they do.
             self.bin.shards.sort_by_cached_key(|shard| load(shard).to_bits());
             self.loads.extend(self.bin.shards.iter().map(load));
         }
@@ -75,61 +101,78 @@ impl Filled {
             self.loads.remove(at);
         }
         let share = estimates.share(shard);
-        (self.load, self.variance) = (self.load - share.mean, (self.variance - share.variance).max(0.0));
+        self.load -= share.mean;
+        self.variance = (self.variance - share.variance).max(0.0);
         (shard, share)
     }
 }
 
-/// The shard, its owner and its target.
+/// A chosen move: the shard, its owner and its target.
 pub(crate) type Chosen = (ShardId, ExecutorId, ExecutorId);
 
-/// A shard moves once in a round at most.
-fn is_free(chosen: &[Chosen], shard: ShardId) -> bool {
+/// Whether `shard` has not been chosen yet. A shard moves at most once in a round.
+fn is_unmoved(chosen: &[Chosen], shard: ShardId) -> bool {
     chosen.iter().all(|(other, ..)| *other != shard)
 }
 
-/// The load of all takers. Weights are scaled so that their mean is 1.
+/// What a move must exceed to be worth making.
+#[derive(Debug, Clone, Copy)]
+struct Margins {
+    /// The part of the allowance for noise that is subtracted from a gap.
+    caution: f64,
+    /// The level from which an executor gives shards.
+    least_level: f64,
+    least_gain: f64,
+}
+
+/// How the load is spread over the executors that take shards. Their weights are scaled so that the mean weight is 1.
 #[derive(Debug)]
 pub(crate) struct Spread<'a> {
     estimates: &'a Estimates,
     bins: Vec<Filled>,
-    /// The mean load of an executor, and of a shard.
+    /// The mean load of an executor.
     fair: f64,
+    /// The mean load of a shard.
     usual: f64,
     chosen: Vec<Chosen>,
 }
 
 impl<'a> Spread<'a> {
     pub fn new(estimates: &'a Estimates, bins: Vec<Bin>, shard_count: u32) -> Self {
-        let (executors, shards) = (bins.len() as f64, f64::from(shard_count));
+        let executors = bins.len() as f64;
+        let shards = f64::from(shard_count);
         let mean_weight = bins.iter().map(|bin| bin.weight).sum::<f64>() / executors;
         let fill = |mut bin: Bin| {
             bin.weight /= mean_weight;
             let most_shards = ((MAX_CROWDING * bin.weight * shards / executors) as usize).max(1);
-            let (mut load, mut variance, mut greatest) = (0.0, 0.0, 0.0_f64);
-            for share in bin.shards.iter().map(|shard| estimates.share(*shard)) {
-                (load, variance, greatest) = (load + share.mean, variance + share.variance, greatest.max(share.mean));
-            }
-            Filled { bin, load, variance, greatest, loads: Vec::new(), most_shards, reserved_for: None }
+            Filled::new(bin, most_shards, estimates)
         };
         let mut bins: Vec<_> = bins.into_iter().map(fill).collect();
+
         let total: f64 = bins.iter().map(|bin| bin.load).sum();
         let fair = total / executors;
-        for it in bins.iter_mut().filter(|it| it.greatest > fair * it.bin.weight) {
+
+        // A hot shard gets its executor to itself.
+        for filled in &mut bins {
+            let fair_load = fair * filled.bin.weight;
             let is_hot = |shard: &ShardId| {
                 let Share { mean, variance, age } = estimates.share(*shard);
-                age >= HOT_FOR && mean - DEVIATIONS * variance.sqrt() > fair * it.bin.weight
+                age >= HOT_FOR && mean - DEVIATIONS * variance.sqrt() > fair_load
             };
-            it.reserved_for = it.bin.shards.iter().copied().find(is_hot);
+            if filled.greatest > fair_load {
+                filled.reserved_for = filled.bin.shards.iter().copied().find(is_hot);
+            }
         }
+
         Self { estimates, bins, fair, usual: total / shards, chosen: Vec::new() }
     }
 
-    /// Gives a shard that is in no bin to whoever has least load with it.
+    /// Gives a shard that is in no bin to the executor whose level would then be lowest, of those that accept it.
     pub fn place(&mut self, shard: ShardId, accepts: impl Fn(ExecutorId) -> bool) -> Option<ExecutorId> {
         let share = self.estimates.share(shard);
-        // Idle shards are spread too.
+        // An idle shard counts as a quarter of an average one. Otherwise all idle shards would go to the same executor.
         let share = Share { mean: share.mean.max(self.usual / 4.0), ..share };
+
         let level = |it: &Filled| (it.load + share.mean) / it.bin.weight;
         let open = self.bins.iter_mut().filter(|it| it.has_room() && accepts(it.bin.id));
         let best = open.min_by(|one, other| level(one).total_cmp(&level(other)))?;
@@ -138,7 +181,9 @@ impl<'a> Spread<'a> {
         Some(best.bin.id)
     }
 
-    /// At most `limit` moves. With a `newcomer`, everybody above a fair share gives. `may_move` says whether a shard can go to an executor.
+    /// Chooses at most `limit` moves. `may_move` says whether a shard can go to an executor.
+    ///
+    /// If there is a `newcomer` to fill, every executor above a fair share gives shards, not only those near the bound.
     pub fn rebalance(
         mut self,
         limit: usize,
@@ -146,87 +191,122 @@ impl<'a> Spread<'a> {
         may_move: impl Fn(ShardId, ExecutorId) -> bool,
     ) -> Vec<Chosen> {
         // The busiest executor cannot get below its hottest shard.
-        let heaviest = self.bins.iter().map(|it| it.bin.weight).fold(1.0, f64::max);
-        let bound = self.bins.iter().map(|it| it.greatest / heaviest).fold(self.fair, f64::max);
+        let greatest_weight = self.bins.iter().map(|it| it.bin.weight).fold(1.0, f64::max);
+        let bound = self.bins.iter().map(|it| it.greatest / greatest_weight).fold(self.fair, f64::max);
         let newcomer = newcomer || self.bins.iter().any(|it| it.bin.shards.is_empty() && it.has_room());
+
         while self.chosen.len() < limit
             && let Some(to) = self.lightest()
         {
-            let (caution, from) = if self.chosen.is_empty() { (1.0, bound) } else { (FINISHING, FINISH_FROM * bound) };
-            let least = (if newcomer { self.fair } else { from }, caution * LEAST_GAIN * bound * self.usual);
-            let Some((from, at)) = self.best_move(to, caution, least, &may_move) else { break };
+            let margins = self.margins(bound, newcomer);
+            let Some((from, at)) = self.best_move(to, margins, &may_move) else { break };
             self.take(from, at, to);
         }
+
         for from in 0..self.bins.len() {
             self.relieve(from, limit, &may_move);
         }
         self.chosen
     }
 
+    fn margins(&self, bound: f64, newcomer: bool) -> Margins {
+        let is_first_move = self.chosen.is_empty();
+        let caution = if is_first_move { 1.0 } else { FINISHING };
+        let least_level = if newcomer {
+            self.fair
+        } else if is_first_move {
+            bound
+        } else {
+            FINISH_FROM * bound
+        };
+        Margins { caution, least_level, least_gain: caution * LEAST_GAIN * bound * self.usual }
+    }
+
+    /// The index of the bin with the lowest level, of those that have room.
     fn lightest(&self) -> Option<usize> {
         let open = self.bins.iter().enumerate().filter(|(_, it)| it.has_room());
         open.min_by(|(_, one), (_, other)| one.level().total_cmp(&other.level())).map(|(at, _)| at)
     }
 
-    /// The giver, and the place of its shard, whose move to `to` gains most.
+    /// Finds the move to the bin `to` that gains most. Returns the index of the giver's bin, and that of the shard in
+    /// it.
     fn best_move(
         &mut self,
         to: usize,
-        caution: f64,
-        (least_level, least_gain): (f64, f64),
+        margins: Margins,
         may_move: impl Fn(ShardId, ExecutorId) -> bool,
     ) -> Option<(usize, usize)> {
-        let (estimates, taker) = (self.estimates, &self.bins[to]);
-        let (id, level, weight, variance) = (taker.bin.id, taker.level(), taker.bin.weight, taker.variance);
-        let (mut best, mut best_gain) = (None, least_gain);
-        for (from, giver) in self.bins.iter_mut().enumerate().filter(|(_, it)| it.level() >= least_level) {
-            let doubt = giver.variance / giver.bin.weight.powi(2) + variance / weight.powi(2);
-            let gap = giver.level() - level - caution * (DEVIATIONS * doubt.sqrt() + LEAST_GAP * self.fair);
-            let closes = (1.0 / giver.bin.weight + 1.0 / weight) / 2.0;
-            let (gain, ideal) = (|load: f64| load * (gap - closes * load), gap / closes / 2.0);
-            if gap <= 0.0 || gain(giver.greatest.min(ideal)) <= best_gain {
+        let taker = &self.bins[to];
+        let taker_id = taker.bin.id;
+        let taker_level = taker.level();
+        let taker_weight = taker.bin.weight;
+        let taker_variance = taker.variance;
+
+        let mut best = None;
+        let mut best_gain = margins.least_gain;
+        for (from, giver) in self.bins.iter_mut().enumerate().filter(|(_, it)| it.level() >= margins.least_level) {
+            // Only the part of the gap between the two levels that noise cannot explain counts.
+            let gap_variance = giver.variance / giver.bin.weight.powi(2) + taker_variance / taker_weight.powi(2);
+            let noise = DEVIATIONS * gap_variance.sqrt() + LEAST_GAP * self.fair;
+            let gap = giver.level() - taker_level - margins.caution * noise;
+
+            // The gain is a parabola in the shard's load. It peaks at the ideal load, which closes the gap exactly.
+            let mean_inverse_weight = (1.0 / giver.bin.weight + 1.0 / taker_weight) / 2.0;
+            let gain_of = |load: f64| load * (gap - mean_inverse_weight * load);
+            let ideal_load = gap / mean_inverse_weight / 2.0;
+            if gap <= 0.0 || gain_of(giver.greatest.min(ideal_load)) <= best_gain {
                 continue;
             }
-            giver.sort(estimates);
-            let (shards, loads) = (&giver.bin.shards, &giver.loads);
-            let middle = loads.partition_point(|load| *load < ideal);
-            // The gain falls on both sides of the ideal load.
-            let mut try_side = |side: &mut dyn Iterator<Item = usize>| {
-                let gains = side.map(|at| (at, gain(loads[at])));
-                let can_go =
-                    |shard| giver.reserved_for != Some(shard) && is_free(&self.chosen, shard) && may_move(shard, id);
-                if let Some((at, gain)) = gains.take_while(|it| it.1 > best_gain).find(|it| can_go(shards[it.0])) {
-                    (best, best_gain) = (Some((from, at)), gain);
-                }
+
+            // Search outwards from the ideal load. On each side, the first shard that can move is the best one.
+            giver.sort(self.estimates);
+            let middle = giver.loads.partition_point(|load| *load < ideal_load);
+            let mut heavier = middle..giver.bin.shards.len();
+            let mut lighter = (0..middle).rev();
+            let sides: [&mut dyn Iterator<Item = usize>; 2] = [&mut heavier, &mut lighter];
+            let can_go = |shard: ShardId| {
+                giver.reserved_for != Some(shard) && is_unmoved(&self.chosen, shard) && may_move(shard, taker_id)
             };
-            try_side(&mut (middle..shards.len()));
-            try_side(&mut (0..middle).rev());
+            for side in sides {
+                let gains = side.map(|at| (at, gain_of(giver.loads[at])));
+                let found =
+                    gains.take_while(|(_, gain)| *gain > best_gain).find(|(at, _)| can_go(giver.bin.shards[*at]));
+                if let Some((at, gain)) = found {
+                    best = Some((from, at));
+                    best_gain = gain;
+                }
+            }
         }
         best
     }
 
-    /// Takes the neighbours from a hot shard, and the lightest shards from an executor that has too many.
+    /// Moves shards away from the bin `from`, the lightest first, if it has too many or is reserved for a hot shard.
     fn relieve(&mut self, from: usize, limit: usize, may_move: impl Fn(ShardId, ExecutorId) -> bool) {
         let giver = &mut self.bins[from];
-        let (keep, hot) = (giver.reserved_for.map_or(giver.most_shards, |_| 1), giver.reserved_for);
+        let hot = giver.reserved_for;
+        let keep = if hot.is_some() { 1 } else { giver.most_shards };
         if giver.bin.shards.len() <= keep {
             return;
         }
+
+        // The lightest shard goes last, and the loop runs backwards, so that a removal shifts no index that is still to
+        // come.
         giver.sort(self.estimates);
         giver.bin.shards.reverse();
         giver.loads.clear();
         for at in (0..giver.bin.shards.len()).rev() {
             let shard = self.bins[from].bin.shards[at];
-            let (Some(to), true) = (self.lightest(), self.bins[from].bin.shards.len() > keep) else { return };
-            if self.chosen.len() >= limit {
+            let Some(to) = self.lightest() else { return };
+            if self.bins[from].bin.shards.len() <= keep || self.chosen.len() >= limit {
                 return;
             }
-            if hot != Some(shard) && is_free(&self.chosen, shard) && may_move(shard, self.bins[to].bin.id) {
+            if hot != Some(shard) && is_unmoved(&self.chosen, shard) && may_move(shard, self.bins[to].bin.id) {
                 self.take(from, at, to);
             }
         }
     }
 
+    /// Moves the shard at index `at` of the bin `from` to the bin `to`, and records the move.
     fn take(&mut self, from: usize, at: usize, to: usize) {
         let (shard, share) = self.bins[from].remove(at, self.estimates);
         self.bins[to].add(share);

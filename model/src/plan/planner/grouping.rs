@@ -1,8 +1,11 @@
-//! Keeps the shards of each partition of the objects database on few executors. Each pair of executor and partition has
-//! batches of its own, and small batches are expensive.
+//! Keeps the shards of each partition of the objects database on few executors.
 //!
-//! Moves for balance prefer to end such pairs. What is still spread once the executors stay the same is exchanged, which
-//! leaves each with as many shards as it had.
+//! An executor batches its writes for each partition separately, and small batches are expensive. So the planner wants
+//! few
+//! *pairs* of a partition and an executor that has shards of it.
+//!
+//! Moves for balance prefer the shards whose departure ends a pair. Once no executor has come or gone for a while, an
+//! *exchange* regroups the rest. It leaves each executor with as many shards as it had.
 
 use super::{Input, Planner};
 use crate::ids::{ExecutorId, ShardId};
@@ -14,9 +17,9 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroU32;
 
-/// Exchanges wait for so many leases after an executor has come or gone, since a rollout would undo them.
+/// Exchanges wait for this many lease lengths after an executor has come or gone, since a rollout would undo them.
 const QUIET_LEASES: u32 = 2;
-/// How many shards an executor may gain in an exchange ahead of those that it gives.
+/// During an exchange, an executor may have gained at most this many more shards than it has given.
 const MAX_LEAD: usize = 16;
 
 /// A partition and an executor.
@@ -26,11 +29,12 @@ type Pair = (u32, ExecutorId);
 pub(super) struct Grouping {
     /// `None` until an executor has said that its database has partitions.
     partitions: Option<NonZeroU32>,
+    /// When to look for an exchange next.
     pub due: Tick,
 }
 
 impl Grouping {
-    /// Without partitions, all shards are in the first.
+    /// The partition of `shard`. Without partitions, all shards are in partition 0.
     pub fn partition(self, shard: ShardId) -> u32 {
         self.partitions.map_or(0, |count| shard.0 % count)
     }
@@ -39,10 +43,16 @@ impl Grouping {
         self.partitions.map_or(Tick::NEVER, |_| self.due)
     }
 
-    /// Puts the shards last whose partition has the fewest of `shards`. Within a partition, their order stays.
+    /// Sorts an executor's `shards` so that the partition of which it has fewest comes last, and is given away first.
+    /// Within
+    /// a partition, the order stays.
     pub fn sort_for_giving(self, shards: &mut [ShardId]) {
+        if self.partitions.is_none() {
+            return;
+        }
+
         let mut counts = BTreeMap::<u32, usize>::new();
-        for shard in shards.iter().take_while(|_| self.partitions.is_some()) {
+        for shard in shards.iter() {
             *counts.entry(self.partition(*shard)).or_default() += 1;
         }
         if counts.len() > 1 {
@@ -51,18 +61,27 @@ impl Grouping {
     }
 }
 
-/// How many shards each pair should have. The largest pairs grow first, so most shards stay. Each pair fills its executor or
-/// completes its partition, so there are fewer pairs than executors and partitions together.
+/// How many shards each pair should have, so that there are few pairs and each executor keeps its count.
+///
+/// The largest pairs grow first, so most shards stay where they are. Each chosen pair fills its executor or completes
+/// its
+/// partition, so there are fewer pairs than executors and partitions together.
 fn compacted(held: &BTreeMap<Pair, Vec<ShardId>>) -> BTreeMap<Pair, usize> {
-    let (mut unplaced, mut room) = (BTreeMap::<u32, usize>::new(), BTreeMap::<ExecutorId, usize>::new());
+    // How many shards of each partition are still to be placed, and how many each executor still has room for.
+    let mut unplaced = BTreeMap::<u32, usize>::new();
+    let mut room = BTreeMap::<ExecutorId, usize>::new();
     for ((partition, id), shards) in held {
         *unplaced.entry(*partition).or_default() += shards.len();
         *room.entry(*id).or_default() += shards.len();
     }
+
     let mut by_size = Vec::from_iter(held.iter().map(|(pair, shards)| (shards.len(), *pair)));
     by_size.sort_unstable();
+
     let mut wanted = BTreeMap::new();
     while let Some(first_open) = unplaced.keys().copied().zip(room.keys().copied()).next() {
+        // Once the existing pairs are used up, the first partition with shards left goes to the first executor with
+        // room.
         let (partition, id) = by_size.pop().map_or(first_open, |(_, pair)| pair);
         let (Some(&left), Some(&free)) = (unplaced.get(&partition), room.get(&id)) else { continue };
         let count = left.min(free);
@@ -73,6 +92,7 @@ fn compacted(held: &BTreeMap<Pair, Vec<ShardId>>) -> BTreeMap<Pair, usize> {
     wanted
 }
 
+/// Sets the count of `key`, or removes the key if the count is 0.
 fn set_or_remove<K: Ord>(counts: &mut BTreeMap<K, usize>, key: K, count: usize) {
     match count {
         0 => counts.remove(&key),
@@ -81,7 +101,8 @@ fn set_or_remove<K: Ord>(counts: &mut BTreeMap<K, usize>, key: K, count: usize) 
 }
 
 impl Planner {
-    /// Executors should agree. The largest count wins, so that a disagreement cannot move shards back and forth.
+    /// Notes how many partitions an executor reports. If executors disagree, the largest count wins, so that shards do
+    /// not move back and forth.
     pub fn hear_partitions(&mut self, partitions: Option<NonZeroU32>) {
         self.grouping.partitions = self.grouping.partitions.max(partitions);
     }
@@ -90,16 +111,19 @@ impl Planner {
         self.grouping.due = now.plus(self.rules.lease * QUIET_LEASES);
     }
 
-    /// D8. Each exchange leaves fewer pairs, so they come to an end.
+    /// Regroups shards by partition, if that is due and nothing else moves (D8). Each exchange leaves fewer pairs, so
+    /// exchanges end.
     pub(super) fn group_partitions(&mut self, input: &Input<'_>) {
         if input.now < self.grouping.next_alarm() {
             return;
         }
         self.put_off_grouping(input.now);
+
         let is_at_rest = self.queue.len() == 0 && self.departures.is_empty() && self.targets.is_empty();
         if self.rules.by == By::Load || !is_at_rest || !input.hosts.all_reported() {
             return;
         }
+
         let held = self.spare_by_pair(input);
         let wanted = compacted(&held);
         if wanted.len() < held.len() {
@@ -109,7 +133,7 @@ impl Planner {
         }
     }
 
-    /// Only healthy executors take part, and only with the shards that balancing may move.
+    /// The shards that balancing may move, by pair. Only healthy executors take part.
     fn spare_by_pair(&self, input: &Input<'_>) -> BTreeMap<Pair, Vec<ShardId>> {
         let is_healthy = |id: &ExecutorId| {
             self.shares.availability(*id) == Some(Availability::Open)
@@ -126,26 +150,34 @@ impl Planner {
         held
     }
 
-    /// Both lists are sorted by partition, and have equally many shards of each.
+    /// Queues the moves that turn the pairs in `held` into those that are `wanted`.
     fn exchange(&mut self, held: &BTreeMap<Pair, Vec<ShardId>>, wanted: &BTreeMap<Pair, usize>) {
         let given = held.iter().flat_map(|(pair, shards)| {
-            shards.iter().skip(wanted.get(pair).copied().unwrap_or(0)).map(|shard| (*shard, pair.1))
+            let (_, owner) = *pair;
+            let kept = wanted.get(pair).copied().unwrap_or(0);
+            shards.iter().skip(kept).map(move |shard| (*shard, owner))
         });
         let targets = wanted.iter().flat_map(|(pair, count)| {
-            std::iter::repeat_n(pair.1, count.saturating_sub(held.get(pair).map_or(0, Vec::len)))
+            let (_, target) = *pair;
+            let missing = count.saturating_sub(held.get(pair).map_or(0, Vec::len));
+            std::iter::repeat_n(target, missing)
         });
+
+        // Both lists are sorted by partition and have equally many entries for each, so zipping matches the partitions.
         for ((shard, from), to) in given.zip(targets) {
             self.count_move(from, to);
             self.enqueue(shard, from, to, Reason::Grouping);
         }
     }
 
-    /// Where shares are rounded, a shard can join the rest of its partition without an exchange.
+    /// Moves an executor's only shard of a partition to one that has several, where the rounding of shares leaves room
+    /// for it.
     fn gather_lone_shards(&mut self, input: &Input<'_>, held: &BTreeMap<Pair, Vec<ShardId>>) {
         let larger = BTreeSet::from_iter(held.iter().filter(|(_, shards)| shards.len() > 1).map(|(pair, _)| *pair));
         for (&(partition, from), shards) in held.iter().filter(|(_, shards)| shards.len() == 1) {
             let load = |id| self.shares.load_of(self.health.takers(input), id);
-            let others = larger.range((partition, ExecutorId::from_u128(0))..).take_while(|it| it.0 == partition);
+            let others =
+                larger.range((partition, ExecutorId::from_u128(0))..).take_while(|(other, _)| *other == partition);
             let stays_even = |to: &ExecutorId| load(from).zip(load(*to)).is_some_and(|(from, to)| from.can_give(to));
             if let Some(to) = others.map(|(_, to)| *to).find(stays_even) {
                 self.count_move(from, to);
@@ -154,8 +186,11 @@ impl Planner {
         }
     }
 
-    /// Whether the target of `intent` must give shards before it gains more. Some target always may gain.
-    pub(super) fn is_ahead_in_exchange(&self, Intent { to, reason, .. }: Intent) -> bool {
-        reason == Reason::Grouping && self.queue.count_from(to) >= self.queue.count_to(to) + MAX_LEAD
+    /// Whether the target of `intent` must give shards before it gains more.
+    ///
+    /// This cannot block all targets: the exchange has as many moves to executors as from them.
+    pub(super) fn is_ahead_in_exchange(&self, intent: Intent) -> bool {
+        intent.reason == Reason::Grouping
+            && self.queue.count_from(intent.to) >= self.queue.count_to(intent.to) + MAX_LEAD
     }
 }

@@ -1,4 +1,9 @@
-//! Work for hosts that load nothing: a suspect each, or shards that wait at a busy host.
+//! Gives work to *idle* hosts, which are those that load no shard.
+//!
+//! - A *suspect* is a shard that was loading during repeated crashes. Each is loaded alone on an idle host, so that
+//!   another
+//!   crash shows whether it is to blame.
+//! - A host with a *backlog* loads its shards one after the other. Idle hosts take over some of those that still wait.
 
 use super::{Input, Planner};
 use crate::health::Objection;
@@ -22,18 +27,20 @@ impl Planner {
         idle
     }
 
-    /// Looking for idle hosts reads every taker. So it is done only if there is work, and one of them may have changed.
+    /// Gives suspects and waiting shards to idle hosts.
     pub(super) fn employ_idle(&mut self, input: &Input<'_>) {
         let waits = |shard: &ShardId| self.homeless.contains(shard) && input.is_free(*shard);
         let suspects: Vec<_> = self.health.suspects().iter().copied().filter(waits).collect();
-        let relieves = self.backlogs.iter().next().is_some() && input.state.pause().is_none();
-        if self.all_busy || (suspects.is_empty() && !relieves) {
+        let may_relieve = self.backlogs.iter().next().is_some() && input.state.pause().is_none();
+        // Finding the idle hosts reads every taker, so it is skipped if there is no work or none can be idle.
+        if self.all_busy || (suspects.is_empty() && !may_relieve) {
             return;
         }
+
         let mut idle = self.idle_takers(input);
         self.place_suspects(input, suspects, &mut idle);
         self.all_busy = idle.is_empty();
-        if relieves {
+        if may_relieve {
             self.relieve_backlogs(input, idle);
         }
     }
@@ -42,22 +49,34 @@ impl Planner {
         self.all_busy = self.all_busy && !self.is_idle(id);
     }
 
-    /// C2: a host loads one suspect at a time. One that has ended a process alone goes where another crash would decide
-    /// its case. Without such a host it is tried ever more rarely.
+    /// Gives each suspect to a host of its own, and removes that host from `idle` (C2).
     fn place_suspects(&mut self, input: &Input<'_>, suspects: Vec<ShardId>, idle: &mut Vec<ExecutorId>) {
         let last_load = idle.iter().filter_map(|id| self.health.loaded_at(*id)).max();
         for shard in suspects {
-            let Some(crashes) = self.health.crashes(shard).filter(|_| !idle.is_empty()).cloned() else { return };
+            if idle.is_empty() {
+                return;
+            }
+            let Some(crashes) = self.health.crashes(shard).cloned() else { return };
+
+            // A crash proves the shard guilty if the host is not its first victim, and has shown that it can load
+            // others.
             let is_other = |id: &ExecutorId| input.name(*id) != crashes.victim.as_ref();
-            let decides = |id: &ExecutorId| is_other(id) && self.health.loaded_at(*id) >= Some(crashes.first_at);
-            let deciding = (last_load >= Some(crashes.first_at)).then(|| idle.iter().rposition(decides)).flatten();
-            let at = match deciding {
-                _ if !crashes.alone => idle.len() - 1,
-                Some(at) => at,
-                None if self.health.take_offer(input.now, shard) => idle.iter().rposition(is_other).unwrap_or(0),
-                None => continue,
+            let can_decide = |id: &ExecutorId| is_other(id) && self.health.loaded_at(*id) >= Some(crashes.first_at);
+            let deciding = if last_load >= Some(crashes.first_at) { idle.iter().rposition(can_decide) } else { None };
+
+            let index = if !crashes.alone {
+                // No process has crashed while it loaded only this shard, so any host will do.
+                idle.len() - 1
+            } else if let Some(index) = deciding {
+                index
+            } else if self.health.take_offer(input.now, shard) {
+                // No host can decide the case, so the shard is tried again after growing pauses.
+                idle.iter().rposition(is_other).unwrap_or(0)
+            } else {
+                continue;
             };
-            let to = idle.remove(at);
+
+            let to = idle.remove(index);
             self.call_off_moves_to(to);
             self.homeless.remove(&shard);
             self.targets.insert(shard, to);
@@ -66,20 +85,26 @@ impl Planner {
         }
     }
 
-    /// C5: gives each idle host a batch of the shards that wait at a busy one. Windows protect shards that are served, so
-    /// they do not apply.
+    /// Gives each idle host a batch of the shards that wait at a busy one (C5).
+    ///
+    /// The hosts' windows do not apply: they protect shards that are served, and these are not.
     fn relieve_backlogs(&mut self, input: &Input<'_>, mut idle: Vec<ExecutorId>) {
         idle.retain(|id| match self.health.against_moves(input, &self.loading, *id) {
-            // A host that has crashed is needed most just then. One that refuses would only send the shards back.
+            // A host that is paused after a crash still helps, since that is when backlogs arise. A host that refuses
+            // shards
+            // would only send them back.
             Some(Objection::Paused(..) | Objection::WindowFull) => !self.restricted.contains(id),
             objection => objection.is_none(),
         });
+
+        // The longest backlog is relieved first.
         let mut busy: Vec<_> = self.backlogs.iter().collect();
         busy.sort_by_cached_key(|(id, batch)| Reverse(self.loading.count(*id) / batch));
         for (from, batch) in busy {
             if idle.is_empty() {
                 return;
             }
+
             let mut waiting = self.waiting_at(input, from, batch.div_ceil(2));
             while !waiting.is_empty()
                 && let Some(to) = idle.pop()
@@ -99,8 +124,11 @@ impl Planner {
         }
     }
 
-    /// The loads at `id` that may go elsewhere, the last in line first. The first `running` stay. So does one that came by
-    /// a move, and so a load is broken off once at most.
+    /// The shards that wait to load at `id` and may go elsewhere, the last in line first.
+    ///
+    /// The first `running` shards in line stay, since they are probably being loaded. A shard that came by a move stays
+    /// too, so
+    /// that no load is broken off twice.
     fn waiting_at(&self, input: &Input<'_>, id: ExecutorId, running: usize) -> Vec<ShardId> {
         let mut line: Vec<_> =
             self.loading.at(id).filter(|(_, it)| !it.lapsed).map(|(shard, it)| (it.since, shard)).collect();

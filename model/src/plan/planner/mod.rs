@@ -1,7 +1,12 @@
-//! The planner: it keeps counts between plans, and reads again only what a commit or a report has changed.
+//! The planner, which decides the moves of shards. [`crate::plan`] explains the rules and the words.
 //!
-//! A move has a target, and counts there from the moment that it is planned. Targets are advice: they grant nothing and are
-//! not stored. A new leader chooses them anew.
+//! A plan must stay cheap in a large cluster. So the planner keeps its counts between plans, and reads again only what
+//! a
+//! commit or a report has changed.
+//!
+//! A shard counts towards its target's share from the moment that its move is planned. Targets are advice: they grant
+//! nothing
+//! and are not stored. A new leader chooses them anew.
 //!
 //! | A shard that is | is in |
 //! | --- | --- |
@@ -38,7 +43,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{Hash, Hasher};
 use std::time::Duration;
 
-/// What an operator has set.
+/// The settings that the planner needs.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Rules {
     pub max_moves: u32,
@@ -47,13 +52,13 @@ pub(crate) struct Rules {
     pub load_warning: Duration,
 }
 
-/// What is true at the instant of a plan.
+/// What the planner reads: the state, the hosts' reports and the time.
 #[derive(Clone, Copy)]
 pub(crate) struct Input<'a> {
     pub state: &'a ClusterState,
     pub hosts: &'a dyn Hosts,
     pub now: Tick,
-    /// The same in Unix milliseconds, for pins.
+    /// The wall-clock time in Unix milliseconds, by which pins expire.
     pub now_ms: i64,
 }
 
@@ -72,6 +77,7 @@ impl<'a> Input<'a> {
         self.state.shard(shard).and_then(|row| row.state.owner()).is_some_and(accepts)
     }
 
+    /// Whether `shard` is unassigned, so that it can be granted now.
     fn is_free(&self, shard: ShardId) -> bool {
         self.row(shard).state == ShardState::Unassigned
     }
@@ -82,14 +88,14 @@ impl<'a> Input<'a> {
     }
 }
 
-/// A plan, and what else came of planning.
+/// A plan, and what else the leader must act on after planning.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Placement {
     pub plan: Plan,
     /// The executors whose advice has changed, or who must show that they are alive.
     pub advised: BTreeSet<ExecutorId>,
     pub findings: Vec<Finding>,
-    /// When health has something to do next.
+    /// When [`Health`] next needs a plan, even if nothing else happens.
     pub alarm: Tick,
 }
 
@@ -98,11 +104,11 @@ pub(crate) struct Placement {
 struct Departure {
     from: ExecutorId,
     reason: Reason,
-    /// Preparing took too long, and the move went on cold.
+    /// Whether preparing took too long, so that the shard moves unprepared.
     late: bool,
 }
 
-/// See the module.
+/// What the leader knows and intends about placement, between two plans.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Planner {
     rules: Rules,
@@ -110,12 +116,14 @@ pub(crate) struct Planner {
     /// The executors that take no shards or refuse some.
     restricted: BTreeSet<ExecutorId>,
     queue: Queue,
+    /// Where each shard goes that is unassigned or being released.
     targets: BTreeMap<ShardId, ExecutorId>,
-    /// The `targets` that have prepared their shards.
+    /// The entries of `targets` whose executors have prepared the shard.
     prepared: BTreeSet<(ExecutorId, ShardId)>,
+    /// The shards that need a target and have none yet.
     homeless: BTreeSet<ShardId>,
     loading: Loading,
-    /// Kept until the shard is served. These count against `max_moves`.
+    /// The moves whose shards are out of service, until they are served again. These count against `max_moves`.
     departures: BTreeMap<ShardId, Departure>,
     /// The former owners of shards whose move has failed.
     fallbacks: BTreeMap<ShardId, ExecutorId>,
@@ -125,7 +133,7 @@ pub(crate) struct Planner {
     parked: BTreeSet<ShardId>,
     health: Health,
     backlogs: Backlogs,
-    /// No taker was idle when they were last looked at, and none has become so.
+    /// Whether no taker was idle at the last search, and none has become idle since.
     all_busy: bool,
     homes: Homes,
     wishes: steering::Wishes,
@@ -133,21 +141,24 @@ pub(crate) struct Planner {
     grouping: grouping::Grouping,
     /// The takers that wait for shards that they had before.
     returning: BTreeSet<ExecutorId>,
-    /// By load: the takers that came without a shard and have not been given their part yet.
+    /// With placement by load: the takers that joined without a shard and have not been given their part yet.
     newcomers: BTreeSet<ExecutorId>,
-    /// Those that wait to hear that they have settled.
+    /// The executors that wait to hear that they have settled.
     unsettled: BTreeSet<ExecutorId>,
-    /// Those that leave, and whose shards nobody can take.
+    /// The executors that are stopping, and whose shards nobody can take.
     stranded: BTreeSet<ExecutorId>,
-    /// What the next plan must read again, and who must be read again when.
+    /// The executors that the next plan must read again.
     changed_executors: BTreeSet<ExecutorId>,
+    /// The shards that the next plan must read again.
     changed_shards: BTreeSet<ShardId>,
+    /// When each executor must be read again, even if nothing changes.
     alarms: Deadlines<ExecutorId>,
-    /// What the next plan hands out.
+    /// The result of the next plan, as far as it is known.
     out: Placement,
 }
 
-/// The rest follows from the state and the reports, or only paces moves. The model checker need not tell states apart by it.
+/// Hashes only what the model checker must tell states apart by. The other fields follow from the state and the
+/// reports, or only pace moves.
 impl Hash for Planner {
     fn hash<H: Hasher>(&self, state: &mut H) {
         self.targets.hash(state);
@@ -156,7 +167,7 @@ impl Hash for Planner {
     }
 }
 
-/// Whether a shard can have another owner.
+/// Whether a shard can have another owner, which needs a higher epoch.
 fn is_movable(row: &Shard) -> bool {
     row.epoch < ShardEpoch::MAX
 }
@@ -170,7 +181,7 @@ impl Planner {
             rules,
             health: Health::new(rules),
             changed_executors: state.executors().map(|(id, _)| id).collect(),
-            changed_shards: state.shards().filter(needs_reading).map(|it| it.0).collect(),
+            changed_shards: state.shards().filter(needs_reading).map(|(shard, _)| shard).collect(),
             ..Self::default()
         }
     }
@@ -179,12 +190,18 @@ impl Planner {
     pub fn plan(&mut self, input: &Input<'_>) -> Placement {
         let read = self.catch_up(input);
         let new_round = self.loads.end_round(input.now, self.round());
+
+        // Shards that nobody serves come first.
         self.release_unservable(input);
         self.place_homeless(input);
         self.employ_idle(input);
+
+        // Then come the moves that an operator or a departure asks for.
         self.follow_operator(input);
         self.drain(input);
         self.start_moves(input);
+
+        // Balancing gets the room that is left.
         if input.state.pause().is_none() {
             self.send_home(input);
             self.start_moves(input);
@@ -197,43 +214,54 @@ impl Planner {
         } else {
             self.put_off_grouping(input.now);
         }
+
         self.conclude(input, read);
         self.hand_out(input)
     }
 
-    /// When time alone gives a plan something to do.
+    /// When the next plan is due, even if nothing else happens.
     pub fn next_alarm(&self) -> Tick {
         self.alarms.earliest().min(self.loads.next_round(self.round())).min(self.grouping.next_alarm())
     }
 
-    /// Load is judged as often as hosts renew.
+    /// The length of a round of load measurements. It is the interval at which hosts renew, and so report their load.
     fn round(&self) -> Duration {
         self.rules.lease / 3
     }
 
+    /// Completes the plan with its grants, and returns it.
     fn hand_out(&mut self, input: &Input<'_>) -> Placement {
         let mut out = std::mem::take(&mut self.out);
         let Plan { revision, releases, grants } = &mut out.plan;
         *revision = input.state.revision;
         releases.sort_unstable();
-        // The write may fail.
+
+        // Read these again in the next plan, because the write of this one may fail.
         self.changed_shards.extend(releases.iter().map(|(shard, _)| shard));
         self.changed_executors.extend(releases.iter().map(|(_, from)| from));
+
         let is_due = |(shard, to): &(ShardId, ExecutorId)| input.is_free(*shard) && !self.health.awaits_answer(*to);
         grants.extend(self.targets.iter().map(|(shard, to)| (*shard, *to)).filter(is_due));
         grants.extend(self.offer_refused(input));
         grants.sort_unstable();
-        (out.findings, out.alarm) = (self.health.take_findings(), self.health.next_alarm(input.now));
+
+        out.findings = self.health.take_findings();
+        out.alarm = self.health.next_alarm(input.now);
         out
     }
 
-    /// The shards that every taker has refused and whose pause is over. Each offer has a new epoch, so offers go round.
+    /// Chooses grants for the shards that every taker has refused, once their pause is over.
+    ///
+    /// Each goes to the taker that refused it at the lowest epoch. Every offer has a higher epoch, so the takers take
+    /// turns.
     fn offer_refused(&mut self, input: &Input<'_>) -> Vec<(ShardId, ExecutorId)> {
-        let (health, refusals) = (&self.health, self.health.refusals());
+        let health = &self.health;
+        let refusals = health.refusals();
         let waits = |it: &ShardId| self.homeless.contains(it) && input.is_free(*it) && !health.suspects().contains(it);
         let with_taker = |shard| {
             let able = refusals.of(shard).filter(|(id, _)| health.takers(input).may_gain(*id));
-            Some((shard, able.min_by_key(|(_, refused)| refused.epoch)?.0))
+            let (taker, _) = able.min_by_key(|(_, refused)| refused.epoch)?;
+            Some((shard, taker))
         };
         let mut offers: Vec<_> = refusals.shards().filter(waits).filter_map(with_taker).collect();
         offers.retain(|(shard, _)| self.health.take_offer(input.now, *shard));
@@ -250,16 +278,19 @@ impl Planner {
         self.health.refusals().holds(now, id, shard)
     }
 
-    /// Whether no move has taken `shard` from `owner`, and one could.
+    /// Whether `shard` is not moving, and a move could take it from `owner`.
     fn is_at_rest(&self, input: &Input<'_>, owner: ExecutorId, shard: ShardId) -> bool {
-        let taken =
+        let is_moving =
             self.queue.get(shard).is_some() || self.targets.contains_key(&shard) || self.homeless.contains(&shard);
         let withheld = self.parked.contains(&shard) || self.health.suspects().contains(&shard);
-        !taken && !withheld && !self.has_refused(owner, shard) && is_movable(input.row(shard))
+        !is_moving && !withheld && !self.has_refused(owner, shard) && is_movable(input.row(shard))
     }
 
-    /// Whether balancing may take `shard` from `owner`. A load is broken off only if it is the shard's first: to break off
-    /// a later one would keep waiting those who called the last owner.
+    /// Whether balancing may take `shard` from `owner`.
+    ///
+    /// A shard that is still loading may be taken only from its first owner ever. After any other move, callers already
+    /// wait for
+    /// the shard, and breaking off the load would make them wait longer.
     fn is_spare(&self, input: &Input<'_>, owner: ExecutorId, shard: ShardId) -> bool {
         self.is_at_rest(input, owner, shard)
             && (self.loading.get(owner, shard).is_none() || input.row(shard).epoch.get() == 1)
@@ -273,7 +304,7 @@ impl Planner {
         self.shares.add_incoming(to, 1);
     }
 
-    /// Queues a move that is counted already.
+    /// Queues a move. The caller must already have counted the shard at its target.
     fn enqueue(&mut self, shard: ShardId, from: ExecutorId, to: ExecutorId, reason: Reason) {
         self.queue.put(shard, Intent { from, to, reason, stage: Stage::Planned });
     }
@@ -284,7 +315,9 @@ impl Planner {
         self.shares.add_owned(from, 1);
         self.shares.add_incoming(to, -1);
         self.changed_executors.insert(to);
-        self.out.advised.extend(matches!(stage, Stage::Preparing(_)).then_some(to));
+        if matches!(stage, Stage::Preparing(_)) {
+            self.out.advised.insert(to);
+        }
     }
 
     fn call_off_all(&mut self, which: impl Fn(Intent) -> bool) {

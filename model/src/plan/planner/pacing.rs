@@ -1,4 +1,10 @@
-//! When a planned move begins: its target prepares the shard (P4), and it is released once the window has room (P2).
+//! Decides when a planned move begins, so that few shards are out of service at a time.
+//!
+//! If the target can *prepare* shards, it first loads the shard read-only while the owner still serves it. It has a
+//! number of
+//! *slots* for that. The owner then releases the shard, once two limits allow it: the target's *window*, which is how
+//! many
+//! shards may be out of service on their way to it, and `max_moves` for the whole cluster.
 
 use super::{Departure, Input, Planner};
 use crate::ids::{ExecutorId, ShardId};
@@ -9,11 +15,11 @@ use crate::progress::Preparation;
 use crate::report::span;
 use crate::time::Tick;
 
-/// After this many pauses of its target, a drain does not wait for it to prepare.
+/// Once failures have paused its target this often, a drain no longer waits for the target to prepare.
 const PAUSES_BEFORE_COLD: u32 = 3;
 
 impl Planner {
-    /// How many more shards may be taken out of service in the whole cluster (R28).
+    /// How many more shards may be taken out of service in the whole cluster.
     fn releases_left(&self, input: &Input<'_>) -> usize {
         let releasing = input.state.totals().releasing as usize + self.out.plan.releases.len();
         (self.rules.max_moves as usize).saturating_sub(self.departures.len().max(releasing))
@@ -30,6 +36,7 @@ impl Planner {
         self.health.window_room(input, &self.loading, id).saturating_sub(released)
     }
 
+    /// How many shards `id` can prepare at a time.
     fn slots(input: &Input<'_>, id: ExecutorId) -> usize {
         input.hosts.progress(id).map_or(0, |progress| progress.preparations.slots as usize)
     }
@@ -43,13 +50,13 @@ impl Planner {
         }
     }
 
-    /// Judges a taker again, and sets its alarm. One that is held loses its queued moves.
+    /// Works out again whether the taker `id` can be given shards, and when that may next change.
     pub(super) fn update_availability(&mut self, input: &Input<'_>, id: ExecutorId) {
         if self.shares.availability(id).is_none_or(|it| it == Availability::Waiting) {
             return;
         }
-        let (now, name) = (input.now, input.paced(id).map(|(_, name)| name));
         self.note_if_idle(id);
+
         let availability = if self.health.against_moves(input, &self.loading, id).is_some() {
             self.call_off_moves_to(id);
             Availability::Held
@@ -59,11 +66,19 @@ impl Planner {
             Availability::Open
         };
         self.shares.set_availability(id, availability);
-        let Some(name) = name else { return };
-        let deadline = |(_, it): (_, Intent)| if let Stage::Preparing(until) = it.stage { Some(until) } else { None };
-        let deadlines = self.queue.preparing_at(id).filter_map(deadline);
+
+        self.update_alarm(input, id);
+    }
+
+    /// Sets the alarm of `id` to when an objection to it next changes, or a preparation runs out of time.
+    fn update_alarm(&mut self, input: &Input<'_>, id: ExecutorId) {
+        let Some((_, name)) = input.paced(id) else { return };
+        let deadlines = self.queue.preparing_at(id).filter_map(|(_, intent)| match intent.stage {
+            Stage::Preparing(until) => Some(until),
+            Stage::Planned | Stage::Late => None,
+        });
         let changes = self.health.changes_at(&self.loading, id, name).chain(deadlines);
-        match changes.filter(|at| now < *at && *at < Tick::NEVER).min() {
+        match changes.filter(|at| input.now < *at && *at < Tick::NEVER).min() {
             Some(at) => self.alarms.set(id, at),
             None => self.alarms.remove(&id),
         }
@@ -71,8 +86,11 @@ impl Planner {
 
     pub(super) fn call_off_moves_to(&mut self, id: ExecutorId) {
         let moves = Vec::from_iter(self.queue.waiting_for(id).chain(self.queue.preparing_at(id)));
-        moves.iter().for_each(|(shard, _)| self.call_off(*shard));
-        // The rest of an exchange would empty it.
+        for (shard, _) in &moves {
+            self.call_off(*shard);
+        }
+
+        // In the rest of an exchange for grouping, `id` would give shards and get none, so all of it is called off.
         if moves.iter().any(|(_, intent)| intent.reason == Reason::Grouping) {
             self.call_off_all(|intent| intent.reason == Reason::Grouping);
         }
@@ -82,31 +100,40 @@ impl Planner {
         input.hosts.progress(id).is_some_and(|it| it.preparations.shards.get(&shard) == Some(&Preparation::Done))
     }
 
-    /// Acts on the preparations at `id` that have failed or are out of time. Neither costs any service.
+    /// Acts on the preparations at `id` that have failed or are out of time. Their shards are still served meanwhile.
     pub(super) fn review_preparations(&mut self, input: &Input<'_>, id: ExecutorId) {
         let Some((progress, name)) = input.paced(id) else { return };
         let mut timed_out = None;
         for (shard, intent) in Vec::from_iter(self.queue.preparing_at(id)) {
-            let is_over = matches!(intent.stage, Stage::Preparing(until) if until <= input.now);
+            if progress.preparations.slots == 0 {
+                // The host no longer prepares.
+                self.queue.put(shard, Intent { stage: Stage::Planned, ..intent });
+                continue;
+            }
+
+            let is_overdue = matches!(intent.stage, Stage::Preparing(until) if until <= input.now);
             match progress.preparations.shards.get(&shard) {
-                _ if progress.preparations.slots == 0 => {
-                    self.queue.put(shard, Intent { stage: Stage::Planned, ..intent })
-                }
                 Some(Preparation::Failed(why)) => {
-                    // The fault may be the shard's, so balancing tries the others first.
+                    // The fault may be the shard's. Marking it as newly granted makes balancing try the other shards
+                    // first.
                     self.homes.note_grant(input.state.shard_count, shard, input.state.revision.next());
                     self.homes.forget(shard);
                     self.health.fail(input.now, (id, name), format!("shard {shard} could not be prepared: {why}"));
                 }
-                Some(Preparation::Done) => {}
-                _ if !is_over => {}
-                _ if self.shares.contains(intent.from) => timed_out = Some(shard),
-                _ => {
-                    self.queue.put(shard, Intent { stage: Stage::Late, ..intent });
-                    self.out.advised.insert(id);
+                Some(Preparation::Running) | None if is_overdue => {
+                    if self.shares.contains(intent.from) {
+                        // The owner can keep the shard, so the move fails.
+                        timed_out = Some(shard);
+                    } else {
+                        // The owner is leaving, so the shard moves unprepared.
+                        self.queue.put(shard, Intent { stage: Stage::Late, ..intent });
+                        self.out.advised.insert(id);
+                    }
                 }
+                Some(Preparation::Running | Preparation::Done) | None => {}
             }
         }
+
         if let Some(shard) = timed_out {
             let within = span(crate::leader::millis(self.health.time_to_prepare(input, id)));
             self.health.fail(input.now, (id, name), format!("shard {shard} was not prepared within {within}"));
@@ -137,21 +164,26 @@ impl Planner {
         let may_release = |planner: &Self| {
             planner.releases_left(input) > 0 && planner.window_room(input, to) > 0 && !planner.health.awaits_answer(to)
         };
+
+        // Release the shards that the target has prepared.
         for (shard, intent) in Vec::from_iter(self.queue.preparing_at(to)) {
             if self.is_prepared(input, to, shard) && may_release(self) {
                 self.release(shard, intent);
                 self.health.move_began(input, to);
             }
         }
+
+        // Begin the waiting moves, the most urgent first, until one has no room.
         let pauses = input.name(to).and_then(|name| self.health.failures().get(name)).map_or(0, |it| it.pauses);
         loop {
             let Some((shard, intent)) = self.queue.waiting_for(to).next() else { return };
             if self.is_ahead_in_exchange(intent) {
                 return;
             }
-            let gave_up =
+
+            let moves_unprepared =
                 intent.stage == Stage::Late || (intent.reason == Reason::Drain && pauses >= PAUSES_BEFORE_COLD);
-            if Self::slots(input, to) > 0 && !gave_up {
+            if Self::slots(input, to) > 0 && !moves_unprepared {
                 if !self.make_slot(input, intent) {
                     return;
                 }
@@ -167,30 +199,41 @@ impl Planner {
         }
     }
 
-    /// Whether the target of `intent` can begin to prepare. An urgent move takes the slot of one for balance.
-    /// C6: all shards of a drain will come, so those that are prepared and wait for the window leave their slots to the next.
-    fn make_slot(&mut self, input: &Input<'_>, Intent { to, reason, .. }: Intent) -> bool {
-        let has_slot = |(shard, _): &(ShardId, Intent)| reason != Reason::Drain || !self.is_prepared(input, to, *shard);
-        let is_full = self.queue.preparing_at(to).filter(has_slot).count() >= Self::slots(input, to);
+    /// Finds a slot in which the target of `intent` can prepare its shard, and returns whether there is one.
+    fn make_slot(&mut self, input: &Input<'_>, intent: Intent) -> bool {
+        let Intent { to, reason, .. } = intent;
+
+        // A drain prepares as much as it can in advance: for it, a shard that is already prepared uses no slot (C6).
+        let uses_slot =
+            |(shard, _): &(ShardId, Intent)| reason != Reason::Drain || !self.is_prepared(input, to, *shard);
+        let is_full = self.queue.preparing_at(to).filter(uses_slot).count() >= Self::slots(input, to);
         if reason.is_balancing() {
             return !is_full && self.budget(input) > 0;
         }
-        let yields = |(shard, it): &(ShardId, Intent)| it.reason.is_balancing() && !self.is_prepared(input, to, *shard);
-        let yielding = self.queue.preparing_at(to).find(yields).filter(|_| is_full);
-        if let Some((shard, _)) = yielding {
-            self.call_off(shard);
+        if !is_full {
+            return true;
         }
-        !is_full || yielding.is_some()
+
+        // An urgent move takes the slot of a move for balance that is not prepared yet.
+        let yields = |(shard, it): &(ShardId, Intent)| it.reason.is_balancing() && !self.is_prepared(input, to, *shard);
+        let yielding = self.queue.preparing_at(to).find(yields);
+        let Some((shard, _)) = yielding else { return false };
+        self.call_off(shard);
+        true
     }
 
-    /// The first commit of a hand-over (R25). The shard stays counted at its target.
-    pub(super) fn release(&mut self, shard: ShardId, Intent { from, to, reason, stage }: Intent) {
-        let prepared = matches!(stage, Stage::Preparing(_));
-        // A new leader can hear of a preparation before it hears that the owner stops.
+    /// Adds the release of `shard` to the plan, which begins its hand-over. The shard stays counted at its target.
+    pub(super) fn release(&mut self, shard: ShardId, intent: Intent) {
+        let Intent { from, to, reason, stage } = intent;
+        // A new leader can hear of a preparation before it hears that the owner stops, and then mistakes a drain for
+        // balancing.
         let reason = if reason == Reason::Count && !self.shares.contains(from) { Reason::Drain } else { reason };
+
         self.queue.remove(shard);
         self.targets.insert(shard, to);
-        self.prepared.extend(prepared.then_some((to, shard)));
+        if matches!(stage, Stage::Preparing(_)) {
+            self.prepared.insert((to, shard));
+        }
         self.departures.insert(shard, Departure { from, reason, late: stage == Stage::Late });
         self.out.plan.releases.push((shard, from));
     }

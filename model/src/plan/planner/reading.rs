@@ -1,4 +1,6 @@
-//! The start of a plan: reading again the shards and executors that have changed.
+//! The first step of a plan: reads again the shards and executors that have changed, and calls off the moves that no
+//! longer
+//! fit them.
 
 use super::{Input, Planner, is_movable};
 use crate::health::Health;
@@ -9,25 +11,27 @@ use crate::state::ShardState;
 use std::collections::BTreeSet;
 
 impl Planner {
-    /// Returns the executors that were read.
+    /// Brings the planner up to date with `input`. Returns the executors that were read.
     pub(super) fn catch_up(&mut self, input: &Input<'_>) -> BTreeSet<ExecutorId> {
         self.changed_executors.extend(self.health.review(input));
         self.homes.forget_old(input.now);
         self.wishes.forget_old(input.now);
+
         for shard in std::mem::take(&mut self.changed_shards) {
             self.read_shard(input, shard);
         }
         let withheld = u32::try_from(self.exhausted.union(&self.parked).count()).expect("at most 65,536 shards");
         self.shares.pool = input.state.shard_count.get() - withheld;
+
         self.changed_executors.extend(self.alarms.due(input.now));
         let mut read = std::mem::take(&mut self.changed_executors);
-        let woken: Vec<_> = read.iter().copied().filter(|id| self.shares.is_waiting(*id)).collect();
-        let takers_changed = read.iter().fold(false, |changed, id| self.read_executor(input, *id) | changed)
-            || woken.into_iter().any(|id| self.was_passed_over(input, id));
+        let takers_changed = self.read_executors(input, &read);
         if takers_changed {
             self.reconsider_queue();
             self.put_off_grouping(input.now);
         }
+
+        // Shards get new targets if theirs can gain no more, or if the shares have changed.
         for (shard, to) in self.targets.clone() {
             if !self.shares.may_gain(self.health.takers(input), to)
                 || (takers_changed && self.is_interchangeable(shard, to))
@@ -36,13 +40,17 @@ impl Planner {
                 self.changed_executors.insert(to);
             }
         }
-        // A drain finds other targets in this plan.
+
+        // Call off the moves to hosts that did not answer when asked, so that a drain finds other targets in this plan.
         for &id in &read {
             if self.health.missed_roll_call(id) {
                 self.call_off_moves_to(id);
             }
         }
-        // Those whose moves were called off have room again. So have those who failed a shard that has just turned out bad.
+
+        // Hosts whose moves were called off have room again. So do hosts that failed to load a shard, if the shard has
+        // just
+        // turned out to be at fault.
         self.changed_executors.extend(self.health.review(input));
         for id in std::mem::take(&mut self.changed_executors) {
             self.update_availability(input, id);
@@ -51,45 +59,66 @@ impl Planner {
         read
     }
 
-    /// Whether moves were planned without `id`, which has too few shards and can gain some again. Such moves need new targets.
-    /// Otherwise a target would gain one shard and then give `id` another (L3).
-    fn was_passed_over(&mut self, input: &Input<'_>, id: ExecutorId) -> bool {
-        let under_way = !self.targets.is_empty() || self.queue.len() > 0;
-        let load = self
-            .shares
-            .load_of(self.health.takers(input), id)
-            .filter(|_| under_way && self.health.takers(input).may_gain(id));
-        load.is_some_and(|to| self.shares.giver(self.health.takers(input), to, |_| true).is_some())
+    /// Reads these executors, and returns whether that has changed who can take which shards.
+    fn read_executors(&mut self, input: &Input<'_>, ids: &BTreeSet<ExecutorId>) -> bool {
+        let woken: Vec<_> = ids.iter().copied().filter(|id| self.shares.is_waiting(*id)).collect();
+
+        let mut changed = false;
+        for id in ids {
+            changed |= self.read_executor(input, *id);
+        }
+        changed || woken.into_iter().any(|id| self.was_passed_over(input, id))
     }
 
+    /// Whether moves were planned without `id`, which has too few shards and can now gain some again.
+    ///
+    /// Such moves need new targets. Otherwise a target would gain one shard only to give `id` another.
+    fn was_passed_over(&mut self, input: &Input<'_>, id: ExecutorId) -> bool {
+        let Some(to) = self.shares.load_of(self.health.takers(input), id) else { return false };
+        let moves_are_under_way = !self.targets.is_empty() || self.queue.len() > 0;
+        moves_are_under_way
+            && self.health.takers(input).may_gain(id)
+            && self.shares.giver(self.health.takers(input), to, |_| true).is_some()
+    }
+
+    /// Brings what the planner knows and intends about `shard` in line with its row.
     fn read_shard(&mut self, input: &Input<'_>, shard: ShardId) {
         let row = input.row(shard);
         let owner = row.state.owner();
         if row.state == ShardState::Unassigned && !is_movable(row) {
             self.exhausted.insert(shard);
         }
+
+        // A queued move is obsolete once the shard has left its owner. A target that has prepared the shard still gets
+        // it.
         if let Some(intent) = self.queue.get(shard).filter(|intent| owner != Some(intent.from)) {
             self.call_off(shard);
             if owner.is_none() && self.is_prepared(input, intent.to, shard) && self.shares.contains(intent.to) {
                 self.aim_at_prepared(shard, intent.to);
             }
         }
+
         let was_not_released = owner.is_some() && self.departures.get(&shard).is_some_and(|it| owner == Some(it.from));
         // An older host never says that it serves, so a move to it ends with the grant that this plan makes.
         let arrives = input.is_free(shard) && self.targets.get(&shard).is_some_and(|to| input.paced(*to).is_none());
         if was_not_released || arrives {
             self.departures.remove(&shard);
         }
+
         let is_parked = self.health.is_parked(input.state, shard);
         if is_parked {
             self.parked.insert(shard);
             self.call_off(shard);
             self.departures.remove(&shard);
             self.homes.forget(shard);
-            self.out.plan.releases.extend(owner.map(|owner| (shard, owner)));
+            if let Some(owner) = owner {
+                self.out.plan.releases.push((shard, owner));
+            }
         } else {
             self.parked.remove(&shard);
         }
+
+        // Only a shard that can be granted needs a target.
         if owner.is_some() || !is_movable(row) || is_parked {
             self.changed_executors.extend(self.targets.get(&shard));
             self.drop_target(shard);
@@ -99,7 +128,8 @@ impl Planner {
         }
     }
 
-    /// The shares are others now. Moves that have cost nothing yet are planned again, and a drain that has ended is over.
+    /// Calls off the queued moves that a change of the shares may have made wrong: those that have not begun, which are
+    /// planned again, and the drains of executors that now stay.
     fn reconsider_queue(&mut self) {
         let stays: BTreeSet<_> =
             self.queue.iter().map(|(_, it)| it.from).filter(|id| self.shares.contains(*id)).collect();
@@ -116,27 +146,38 @@ impl Planner {
         !self.prepared.contains(&(to, shard)) && matches!(reason, None | Some(Reason::Drain | Reason::Count))
     }
 
-    /// Returns whether it has become a taker, has ceased to be one, or refuses other shards.
+    /// Reads the executor `id`. Returns whether it has become a taker, has ceased to be one, or refuses other shards
+    /// than before.
     pub(super) fn read_executor(&mut self, input: &Input<'_>, id: ExecutorId) -> bool {
-        let (was_taker, row) = (self.shares.contains(id), input.state.executor(id));
+        let was_taker = self.shares.contains(id);
         self.restricted.remove(&id);
-        let Some(row) = row.filter(|_| Health::against_keeping(input, id).is_none()) else {
-            self.restricted.extend(row.map(|_| id));
+
+        let Some(row) = input.state.executor(id) else {
             self.forget_taker(input, id);
             return was_taker;
         };
+        if Health::against_keeping(input, id).is_some() {
+            self.restricted.insert(id);
+            self.forget_taker(input, id);
+            return was_taker;
+        }
         let changed = self.read_refusals(input, id) || !was_taker;
-        // An offer to a host that refuses the shard counts as load only once it is accepted.
+
+        // A shard that the host refuses, and is being offered again, counts towards its share only once it is accepted.
         let owned = &input.state.held_by(id).owned;
         let offers = self.health.refusals().by(id).filter(|(shard, it)| owned.contains(*shard) && input.now < it.until);
         let kept = (owned.len() - offers.count()).saturating_sub(self.queue.count_from(id));
         self.shares.set(id, row.weight.get(), u32::try_from(kept).expect("at most 65,536 shards"));
-        self.restricted.extend(self.health.refusals().by(id).next().map(|_| id));
+
+        if self.health.refusals().by(id).next().is_some() {
+            self.restricted.insert(id);
+        }
         if self.homes.awaits(&row.name) {
             self.returning.insert(id);
         } else if !was_taker && owned.is_empty() && self.rules.by == By::Load {
             self.newcomers.insert(id);
         }
+
         self.review_preparations(input, id);
         self.update_availability(input, id);
         changed
@@ -154,13 +195,18 @@ impl Planner {
         }
     }
 
-    /// Returns whether `id` refuses other shards than before. To refuse one that it owns is a failure.
+    /// Reads the refusals of `id`, and returns whether they have changed. Refusing a shard that it owns counts as a
+    /// failed move.
     fn read_refusals(&mut self, input: &Input<'_>, id: ExecutorId) -> bool {
-        for (&shard, refusal) in input.paced(id).and(input.hosts.report(id)).iter().flat_map(|report| &report.refusals)
+        if input.paced(id).is_some()
+            && let Some(report) = input.hosts.report(id)
         {
-            if input.state.shard(shard).is_some_and(|it| it.epoch == refusal.epoch && it.state.owner() == Some(id)) {
-                self.send_back(id, shard);
-                self.health.refused(input, &self.loading, (id, shard), &refusal.reason);
+            for (&shard, refusal) in &report.refusals {
+                if input.state.shard(shard).is_some_and(|it| it.epoch == refusal.epoch && it.state.owner() == Some(id))
+                {
+                    self.send_back(id, shard);
+                    self.health.refused(input, &self.loading, (id, shard), &refusal.reason);
+                }
             }
         }
         self.health.read_refusals(input, id)

@@ -1,4 +1,8 @@
-//! The operator's moves, pins and parking (P9).
+//! How the planner follows an operator's moves, pins and parking.
+//!
+//! Pins and parking are in the stored state. A move is not stored: the planner remembers it for a while as a *wish*. A
+//! pin or
+//! a wish *yields*, which means that it has no effect, while its executor cannot take the shard.
 
 use super::{Input, Planner};
 use crate::command::Command;
@@ -25,8 +29,9 @@ pub(super) struct Wish {
 #[derive(Debug, Clone, Default)]
 pub(super) struct Wishes {
     all: BTreeMap<ShardId, Wish>,
-    /// Those whose shard has not arrived.
+    /// The wishes whose shard has not arrived yet.
     pub pending: BTreeSet<ShardId>,
+    /// When each wish is forgotten.
     pub until: Deadlines<ShardId>,
 }
 
@@ -49,7 +54,7 @@ impl Wishes {
 }
 
 impl Planner {
-    /// An operator sends `shard` to a name.
+    /// Notes that an operator wants `shard` moved to the executor named `to`.
     pub fn wish(&mut self, now: Tick, shard: ShardId, to: ExecutorName, by: Option<String>) {
         self.call_off(shard);
         self.wishes.all.insert(shard, Wish { to, by });
@@ -57,16 +62,17 @@ impl Planner {
         self.wishes.until.set(shard, now.plus(HONOURED));
     }
 
-    /// A write has parked or unparked `shard`.
+    /// Notes that a write has parked or unparked `shard`.
     pub fn note_parking(&mut self, shard: ShardId) {
         self.health.parking_stored(shard);
         self.changed_shards.insert(shard);
     }
 
-    /// An operator has asked to unpark `shard`, and `state` has it unparked. If it is refused, it is offered at once.
+    /// Notes that an operator has unparked `shard`, which `state` already shows. If all hosts refuse it, it is offered
+    /// again at once.
     pub fn unpark(&mut self, state: &ClusterState, shard: ShardId) {
         if self.health.is_parked(state, shard) {
-            // The store has not taken its parking.
+            // The leader has parked the shard by itself, and has not stored that yet. Drop that parking.
             self.health.parking_stored(shard);
         }
         self.health.retry(shard);
@@ -90,9 +96,11 @@ impl Planner {
                 self.call_off(*shard);
             }
         }
+
         for (shard, ..) in after.records.parked.changes_since(&before.records.parked) {
             self.note_parking(*shard);
         }
+
         if before.pause().is_none() && after.pause().is_some() {
             self.call_off_all(|intent| intent.reason.is_balancing());
         }
@@ -100,13 +108,17 @@ impl Planner {
 
     /// The executor to which a pin or a pending move sends `shard`, whether or not it can take it.
     pub(super) fn operators_target(&self, input: &Input<'_>, shard: ShardId) -> Option<(ExecutorId, Reason)> {
-        let pinned = input.state.pin(shard, input.now_ms).map(|pin| (&pin.to, Reason::Pinned));
-        let wished = || self.wishes.get(shard).filter(|_| self.wishes.pending.contains(&shard));
-        let (name, reason) = pinned.or_else(|| Some((&wished()?.to, Reason::Moved)))?;
-        Some((input.state.named(name)?.0, reason))
+        let (name, reason) = match input.state.pin(shard, input.now_ms) {
+            Some(pin) => (&pin.to, Reason::Pinned),
+            None if self.wishes.pending.contains(&shard) => (&self.wishes.get(shard)?.to, Reason::Moved),
+            None => return None,
+        };
+        let (id, _) = input.state.named(name)?;
+        Some((id, reason))
     }
 
-    /// Whether balancing must leave `shard` with `owner`. A pin that yields holds nothing.
+    /// Whether balancing must leave `shard` with `owner`, because an operator has moved it lately or has pinned it
+    /// there.
     pub(super) fn is_held_by_operator(&self, input: &Input<'_>, owner: ExecutorId, shard: ShardId) -> bool {
         self.wishes.get(shard).is_some() || self.operators_target(input, shard).is_some_and(|(to, _)| to == owner)
     }
@@ -116,13 +128,14 @@ impl Planner {
         let pinned =
             input.state.pins(input.now_ms).map(|(shard, _)| shard).filter(|it| input.state.shard(*it).is_some());
         for shard in Vec::from_iter(pinned.chain(self.wishes.pending.iter().copied())) {
-            let Some(((to, reason), from)) = self.operators_target(input, shard).zip(input.row(shard).state.owner())
-            else {
-                continue;
-            };
+            let Some((to, reason)) = self.operators_target(input, shard) else { continue };
+            let Some(from) = input.row(shard).state.owner() else { continue };
+
             if self.refuses(input.now, to, shard) {
                 self.wishes.forget(shard);
             } else if from == to {
+                // Once the shard is served there, the wish is fulfilled, and balancing leaves it alone for the full
+                // time.
                 if self.loading.get(to, shard).is_none() && self.wishes.pending.remove(&shard) {
                     self.wishes.until.set(shard, input.now.plus(HONOURED));
                 }

@@ -1,4 +1,8 @@
-//! One request as the retry policy sees it.
+//! Makes the attempts of one request, until an owner answers or the request must be given up.
+//!
+//! The gateway's retry loop drives [`Attempts`] through the [`Call`] trait. For each attempt, the loop has it locate
+//! the owner, send the request, and decide whether to repeat it. A *break* is an attempt that may have reached the
+//! owner and got no answer at all. The request may then have run, and may even have crashed the owner.
 
 use super::Shared;
 use super::post::{Destination, Part};
@@ -17,33 +21,37 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// The owner refuses a waiting call this long before its deadline, so that the caller hears "not run".
+/// The owner is given a deadline that is up to this much earlier than the caller's. Its refusal of a call that is still
+/// queued then arrives in time, and the caller knows that the call has not run.
 const LONGEST_MARGIN: Duration = Duration::from_millis(250);
 /// A call that finds no owner ends up to this long before its deadline.
 const LONGEST_HEAD_START: Duration = Duration::from_secs(1);
-/// A process that is dying still takes connections, so the one repeat waits for another owner, or this long.
+/// The pause after a break, unless the key gets another owner sooner. A dying process still accepts connections, and
+/// would use up the call's only repeat.
 const PAUSE_AFTER_BREAK: Duration = Duration::from_secs(1);
-/// How long a refused proof is tried again. Caller and owner both read a new secret within that time.
+/// For how long a request is repeated after its proof was refused. Caller and owner both read a new secret within that
+/// time.
 const SECRET_PATIENCE: Duration = Duration::from_secs(1);
 
 pub(super) struct Attempts<'a> {
     client: &'a Arc<Shared>,
     key: &'a str,
     request: Request,
-    /// Set once an attempt was to leave the process.
+    /// The route to other executors. It is set by the first attempt that cannot stay in this process.
     course: Option<Course<'a>>,
     /// The lease of this process, if the last attempt stayed here.
     lease: Option<Lease>,
     /// The executor that the last attempt of a delivery went to.
     pub receiver: Option<String>,
-    /// What the owner has said to the last attempt.
+    /// The error with which the owner has answered the last attempt.
     refusal: Option<Error>,
     proof_refused_at: Option<Instant>,
     pub may_have_run: bool,
-    /// How many attempts got no answer at all.
+    /// How many attempts may have reached an owner, and got no answer at all.
     breaks: u32,
 }
 
+/// Where an attempt goes: to the owner in this process, or to another process.
 pub(super) enum Way {
     Here,
     There(Destination),
@@ -65,23 +73,25 @@ impl<'a> Attempts<'a> {
         }
     }
 
-    /// What the caller gets.
+    /// The error for the caller, once the retry loop has given up.
     pub fn error(&mut self, ended: &Unanswered, timeout: Duration) -> Error {
-        let (kind, key) = (&self.request.kind, &self.request.key);
+        let Request { kind, key, wants, .. } = &self.request;
         let cause = ended.last.words().unwrap_or_else(|| ended.attempts.to_string());
-        match self.refusal.take() {
-            Some(ended @ Error::AttemptEnded(_)) => ended,
-            _ if self.may_have_run && matches!(self.request.wants, Wants::Operation(_) | Wants::Retry { .. }) => {
-                Error::OutcomeUnknown(cause)
+        let refusal = self.refusal.take();
+        if let Some(Error::AttemptEnded(why)) = refusal {
+            return Error::AttemptEnded(why);
+        }
+
+        // If an attempt may have changed something, a later refusal does not prove that the request has not run.
+        let only_reads = matches!(wants, Wants::Query(_) | Wants::Turn | Wants::WouldMigrate(_) | Wants::Statistics);
+        if self.may_have_run && !only_reads {
+            if matches!(wants, Wants::Operation(_) | Wants::Retry { .. }) {
+                return Error::OutcomeUnknown(cause);
             }
-            _ if self.may_have_run
-                && !matches!(
-                    self.request.wants,
-                    Wants::Query(_) | Wants::Turn | Wants::WouldMigrate(_) | Wants::Statistics
-                ) =>
-            {
-                Error::OutcomeUnknown(format!("{kind} {key:?}: the method may have run: {cause}"))
-            }
+            return Error::OutcomeUnknown(format!("{kind} {key:?}: the method may have run: {cause}"));
+        }
+
+        match refusal {
             None if matches!(ended.last, Outcome::Refused(Refusal::Overloaded { .. })) => {
                 Error::Overloaded(format!("{kind} {key:?}: {cause}"))
             }
@@ -89,31 +99,35 @@ impl<'a> Attempts<'a> {
                 let late = if ended.out_of_time { format!("not served within {timeout:?}: ") } else { String::new() };
                 Error::Unreachable(format!("{kind} {key:?}: {late}{cause}"))
             }
-            Some(Error::UnknownMethod(why)) if self.outlasts_older_owner() => Error::Unreachable(why),
+            Some(Error::UnknownMethod(why)) if self.waits_for_newer_owner() => Error::Unreachable(why),
             Some(refusal) => refusal,
         }
     }
 
-    /// Whether only an outage has kept it from an answer.
+    /// Whether only an outage or an overload has kept the request from being answered.
     pub const fn may_succeed_later(&self) -> bool {
         use Error::{OutcomeUnknown, Overloaded, StoreUnavailable, Unreachable};
-        !self.may_end_owners()
+        !self.may_crash_owners()
             && matches!(
                 self.refusal,
                 None | Some(Unreachable(_) | OutcomeUnknown(_) | StoreUnavailable(_) | Overloaded(_))
             )
     }
 
-    /// A task's call is repeated while its owner says "unknown", but only once after no answer, like any other.
-    const fn may_end_owners(&self) -> bool {
+    /// Whether this is a task's call that has had two breaks, and so may be crashing its owners. A task's call is
+    /// repeated for as long as owners answer "unknown", but only once after a break, like any other call.
+    const fn may_crash_owners(&self) -> bool {
         self.breaks > 1 && matches!(self.request.wants, Wants::AttemptCall { .. })
     }
 
-    fn outlasts_older_owner(&self) -> bool {
+    /// Whether the request is repeated when an owner of an older release does not understand it, until a newer owner
+    /// does.
+    fn waits_for_newer_owner(&self) -> bool {
         matches!(self.request.wants, Wants::Emit(_) | Wants::Query(Query::Output(_)))
             || matches!(&self.request.wants, Wants::Query(query) if query.waits())
     }
 
+    /// Makes one attempt. The outer error says that no answer came, and the inner one is the owner's refusal.
     async fn ask(&mut self, way: Way, deadline: &Deadline) -> Result<Result<Answer, Error>, Outcome> {
         let remaining = deadline.remaining();
         let within = remaining - (remaining / 10).min(LONGEST_MARGIN);
@@ -121,29 +135,49 @@ impl<'a> Attempts<'a> {
         if let Wants::Call { is_repeat, .. } | Wants::AttemptCall { is_repeat, .. } = &mut self.request.wants {
             *is_repeat = self.may_have_run;
         }
-        let Way::There(to) = way else {
-            let owner = self.client.local.as_ref().expect("only an executor has a lease");
-            let late = || Outcome::Unknown(format!("it has not ended within {:?}", deadline.within()));
-            return deadline.limit(pin!(owner.execute(self.request.clone()))).await.ok_or_else(late);
-        };
+
+        match way {
+            Way::Here => {
+                let owner = self.client.local.as_ref().expect("only an executor has a lease");
+                let late = || Outcome::Unknown(format!("it has not ended within {:?}", deadline.within()));
+                deadline.limit(pin!(owner.execute(self.request.clone()))).await.ok_or_else(late)
+            }
+            Way::There(to) => self.ask_other_process(to, deadline).await,
+        }
+    }
+
+    async fn ask_other_process(
+        &mut self,
+        to: Destination,
+        deadline: &Deadline,
+    ) -> Result<Result<Answer, Error>, Outcome> {
         let key = match deadline.limit(pin!(self.client.secret.key(self.proof_refused_at.is_some()))).await {
             Some(Ok(key)) => key,
             Some(Err(error)) => return Ok(Err(error)),
             None => return Err(Outcome::Unreachable("the secret could not be read in time".to_owned())),
         };
-        let (client, request, part) = (self.client, &self.request, Part::of(&self.request));
-        let is_first = !self.may_have_run && self.proof_refused_at.is_none();
+
+        let client = self.client;
+        let request = &self.request;
+        let part = Part::of(request);
+        let may_bundle = !self.may_have_run && self.proof_refused_at.is_none();
+        // A call is repeated only once after a break. That repeat must not get a pooled connection that is just being
+        // closed.
+        let may_reuse_connection = !self.may_have_run;
+
         let exchange = async {
-            let response = match is_first.then(|| client.bundle(&to, &key, request, &part)).flatten() {
+            let bundled = if may_bundle { client.bundle(&to, &key, request, &part) } else { None };
+            let response = match bundled {
                 Some(response) => response.await?,
-                // The last try must not meet a pooled connection that the executor is just closing.
-                None => client.post(&to, &key, !self.may_have_run, &[&part]).await.remove(0)?,
+                None => client.post(&to, &key, may_reuse_connection, &[&part]).await.remove(0)?,
             };
+
+            // A bundle may have answered with a placeholder, which says "unknown". Fetch the real response.
             let Some(number) = response.later else { return Ok(response) };
             let collect = Part::of(&Request { wants: Wants::Collect(number), ..request.clone() });
-            // The request has arrived, so a refusal of this one proves nothing. The bundle's response says "unknown".
             match client.post(&to, &key, true, &[&collect]).await.remove(0) {
                 Ok(collected) if collected.answers.is_some() => Ok(collected),
+                // Only the fetch was refused. The request itself has arrived, so its outcome stays unknown.
                 Ok(_) => Ok(response),
                 // The owner may be dying, so the repeat must wait as after any other break.
                 Err(lost) => Err(Outcome::Unknown(lost.words().unwrap_or_else(|| "no answer came".to_owned()))),
@@ -158,7 +192,8 @@ impl<'a> Attempts<'a> {
                 .await
                 .ok_or_else(|| Outcome::Unknown("no answer came".to_owned()))??,
         };
-        // J7: an owner of 0.1.3 cannot read a task's call, which waits for one that can.
+
+        // An owner of 0.1.3 cannot read a task's call. That call then waits for an owner that can.
         let must_wait = answers.is_none() && matches!(request.wants, Wants::AttemptCall { .. });
         Ok(match with.map_err(|refusal| Error::from_code(&refusal.code, refusal.message)) {
             Err(Error::UnknownMethod(why)) if must_wait => Err(Error::Unreachable(why)),
@@ -171,11 +206,13 @@ impl Call for Attempts<'_> {
     type Way = Way;
     type Answer = Answer;
 
-    /// F2: a call that kills its owner must not go on to kill them all.
+    /// How often the request is repeated after attempts that may have run. A call is repeated once, so that a call
+    /// which crashes its owner cannot crash every executor in turn.
     fn repeats_after_unknown(&self) -> u32 {
         match self.request.wants {
             Wants::Call { .. } | Wants::WouldMigrate(_) | Wants::Statistics => 1,
-            // A second deletion could remove what a turn has stored after the first.
+            // These are never repeated. A second deletion, for example, could remove what a turn has stored after the
+            // first.
             Wants::Delivery(_) | Wants::Collect(_) | Wants::Operation(_) | Wants::Retry { .. } => 0,
             Wants::Query(_)
             | Wants::Turn
@@ -187,25 +224,33 @@ impl Call for Attempts<'_> {
         }
     }
 
-    /// By default a gateway waits as long for the request that makes this call. It must still hear "not run".
+    /// How long before its deadline a call that finds no owner gives up. The call is often made for an HTTP request,
+    /// for which a gateway by default waits equally long. That gateway must still learn that the call has not run.
     fn head_start(&self, deadline: &Deadline) -> Duration {
         (deadline.within() / 30).min(LONGEST_HEAD_START)
     }
 
     fn locate(&mut self) -> (Target, Result<Way, Outcome>) {
-        (self.lease, self.refusal) = (self.client.local.as_ref().and_then(|owner| owner.lease(self.key)), None);
+        self.lease = self.client.local.as_ref().and_then(|owner| owner.lease(self.key));
+        self.refusal = None;
         let is_delivery = matches!(self.request.wants, Wants::Delivery(_));
+
         if let Some(lease) = &self.lease {
-            self.receiver = self.client.local.as_ref().filter(|_| is_delivery).map(|it| it.shards.name().to_owned());
+            if is_delivery {
+                self.receiver = self.client.local.as_ref().map(|it| it.shards.name().to_owned());
+            }
             return (Target { shard: Some(ShardId(lease.shard())), owner: None, may_burst: true }, Ok(Way::Here));
         }
+
+        // Only a testkit has no routing table.
         let Some(direct) = self.client.direct() else {
             let unassigned = || Outcome::Unreachable("the test has not assigned its shard".to_owned());
             let to =
                 self.client.test_network.get().map(|network| Destination::Test(Arc::clone(network), self.key.into()));
             return (Target::default(), to.map(Way::There).ok_or_else(unassigned));
         };
-        // A shard that is leaving can still be read.
+
+        // These requests may still go to the owner of a shard that is being handed over.
         let takes_leaving = matches!(
             self.request.wants,
             Wants::Call { holds: true, .. }
@@ -215,13 +260,16 @@ impl Call for Attempts<'_> {
                 | Wants::AttemptEnd { .. }
         );
         let (target, chosen) = self.course.get_or_insert_with(|| direct.course(self.key, takes_leaving)).locate();
-        self.receiver = target.owner.as_ref().filter(|_| is_delivery).map(|it| it.name.to_string());
+        if is_delivery {
+            self.receiver = target.owner.as_ref().map(|it| it.name.to_string());
+        }
         (target, chosen.map(Destination::Executor).map(Way::There))
     }
 
     async fn attempt(&mut self, way: Way, deadline: &Deadline) -> Result<Answer, Outcome> {
         self.ask(way, deadline).await?.map_err(|refusal| {
-            let (why, is_unknown) = (refusal.to_string(), matches!(refusal, Error::OutcomeUnknown(_)));
+            let why = refusal.to_string();
+            let is_unknown = matches!(refusal, Error::OutcomeUnknown(_));
             self.refusal = Some(refusal);
             if is_unknown { Outcome::Unknown(why) } else { Outcome::Unreachable(why) }
         })
@@ -231,28 +279,39 @@ impl Call for Attempts<'_> {
         self.may_have_run |= history.may_have_run;
         let is_broken = self.refusal.is_none() && outcome.may_have_run();
         self.breaks += u32::from(is_broken);
-        // U5: the whole service is stopping, and its server would wait for this call until it is killed.
+
+        // This process has left and no other executor remains, so the whole service is stopping. A repeated call would
+        // keep the application's server from stopping until it is killed.
         if self.course.as_ref().is_some_and(Course::finds_nobody)
             && self.client.local.as_ref().is_some_and(|it| it.has_left())
         {
             return Repeat::Never;
         }
-        let helps = match &self.refusal {
-            _ if self.may_end_owners() => false,
+        if self.may_crash_owners() {
+            return Repeat::Never;
+        }
+
+        let repeat_helps = match &self.refusal {
             None => !matches!(outcome, Outcome::Refused(Refusal::ShardParked { .. } | Refusal::UnknownMethod { .. })),
             Some(Error::Unreachable(_) | Error::OutcomeUnknown(_)) => true,
             Some(Error::BadSecret(_)) => {
                 self.proof_refused_at.get_or_insert_with(Instant::now).elapsed() < SECRET_PATIENCE
             }
-            Some(Error::UnknownMethod(_)) => self.outlasts_older_owner(),
-            // Only an owner that has looked the id up can turn "unknown" into an answer.
+            Some(Error::UnknownMethod(_)) => self.waits_for_newer_owner(),
+            // If an earlier attempt may have run, keep asking: only an owner that looks the id up can say how it ended.
             Some(Error::StoreUnavailable(_) | Error::Overloaded(_)) => self.may_have_run,
             Some(_) => false,
         };
-        if let (true, None, Some(course)) = (helps, &self.lease, &self.course) {
+        if !repeat_helps {
+            return Repeat::Never;
+        }
+
+        if self.lease.is_none()
+            && let Some(course) = &self.course
+        {
             course.refresh();
         }
-        if helps { Repeat::After(if is_broken { PAUSE_AFTER_BREAK } else { Duration::ZERO }) } else { Repeat::Never }
+        Repeat::After(if is_broken { PAUSE_AFTER_BREAK } else { Duration::ZERO })
     }
 
     fn rerouted(&self) -> impl Future<Output = ()> {

@@ -1,6 +1,8 @@
-//! Sends the requests that are made together for one owner as one HTTP request, which costs its application far less.
+//! Sends the requests that are made at the same moment for one owner as one HTTP request, a *bundle*. That costs the
+//! owner's application far less than an HTTP request for each.
 //!
-//! Each keeps its own id, deadline and repeats. Only an owner that has said so gets bundles.
+//! Each request keeps its own id, deadline and repeats. An owner gets bundles only after one of its responses has said
+//! that it takes them.
 
 use super::Shared;
 use super::post::{Destination, Part};
@@ -15,8 +17,9 @@ use std::mem::{Discriminant, discriminant};
 use std::sync::{Arc, Mutex};
 use tokio::sync::oneshot;
 
-/// A larger request goes alone, and so does one with less time: its refusal must not wait for others.
+/// A larger request is sent alone.
 const MAX_PART_BYTES: usize = 4096;
+/// A request with less time is sent alone, so that its refusal does not wait for the other responses of a bundle.
 const MIN_WITHIN_MS: u64 = 1000;
 const MAX_OWNERS: usize = 4096;
 
@@ -35,7 +38,8 @@ impl From<&Destination> for OwnerId {
     }
 }
 
-/// Calls, reads and deliveries take different times, so they do not share a bundle.
+/// The requests that may share a bundle: those of one sort for one owner. Calls, reads and deliveries take different
+/// times, so they would hold each other up.
 type Lane = (OwnerId, Discriminant<Wants>);
 
 type Reply = oneshot::Sender<Result<Response, Outcome>>;
@@ -48,6 +52,7 @@ struct Bundle {
 
 pub(super) struct Bundles {
     is_supported: Mutex<LruCache<OwnerId, bool>>,
+    /// The bundles that are being filled.
     waiting: Mutex<HashMap<Lane, Bundle>>,
 }
 
@@ -64,7 +69,8 @@ impl Bundles {
 }
 
 impl Shared {
-    /// Adds `part` to the next bundle for `to`, unless it must go alone.
+    /// Adds `part`, the encoded `request`, to the next bundle for `to`. Returns its future response, or `None` if it
+    /// must be sent alone.
     pub(super) fn bundle(
         self: &Arc<Self>,
         to: &Destination,
@@ -93,6 +99,7 @@ impl Shared {
         if !fits || lock(&self.bundles.is_supported).peek(&lane.0) != Some(&true) {
             return None;
         }
+
         let (reply, response) = oneshot::channel();
         let start = |lane: &Lane| {
             tokio::spawn(Arc::clone(self).send_waiting(lane.clone()));
@@ -106,11 +113,12 @@ impl Shared {
         {
             tokio::spawn(Arc::clone(self).send_bundle(full));
         }
+
         Some(async { response.await.unwrap_or_else(|_| Err(Outcome::Unknown("this process is ending".to_owned()))) })
     }
 
     async fn send_waiting(self: Arc<Self>, lane: Lane) {
-        // The requests that were made with the first are about to come.
+        // Let the other tasks that are ready add their requests first.
         tokio::task::yield_now().await;
         let waiting = lock(&self.bundles.waiting).remove(&lane);
         if let Some(bundle) = waiting {
@@ -118,10 +126,11 @@ impl Shared {
         }
     }
 
-    /// It ends with the last of its attempts.
+    /// Sends a bundle, and gives each request its response. Gives up once no request waits for one any more.
     async fn send_bundle(self: Arc<Self>, Bundle { to, key, parts }: Bundle) {
         let (parts, mut replies): (Vec<_>, Vec<_>) = parts.into_iter().unzip();
         let parts = Vec::from_iter(parts.iter().map(|it| &**it));
+
         let abandoned = async {
             for reply in &mut replies {
                 reply.closed().await;
@@ -132,7 +141,10 @@ impl Shared {
             () = abandoned => return,
             responses = self.post(&to, &key, true, &parts) => responses,
         };
-        // An attempt that has ended needs no answer.
-        replies.into_iter().zip(responses).for_each(|(reply, response)| drop(reply.send(response)));
+
+        for (reply, response) in replies.into_iter().zip(responses) {
+            // Sending fails if that attempt has ended, and then it needs no answer.
+            reply.send(response).ok();
+        }
     }
 }

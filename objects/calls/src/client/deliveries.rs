@@ -1,4 +1,5 @@
-//! Takes a message to its receiver, and finds out which process has run it if it fails.
+//! Asks the owner of a message's receiver to run it. If that fails, the error says in which process, so that an
+//! operator knows whose log to read.
 
 use super::attempts::Attempts;
 use super::{Client, DELIVERY_TIMEOUT};
@@ -7,21 +8,23 @@ use futures::future::BoxFuture;
 use leasehold_gateway::retry::{Deadline, Retrier};
 use leasehold_objects_storage::{Error, ErrorReport, ObjectId};
 
-/// Why a message stays, or a task has not begun.
+/// Why a message was not consumed, or a task has not begun.
 pub(crate) enum Undelivered {
     /// No process is known to have run it.
     Refused(Error),
-    /// It has failed in the executor of this name, or that has not answered.
+    /// It has failed in the executor of this name, or that executor has not answered.
     Failed(String, Box<ErrorReport>),
 }
 
 impl Client {
-    /// Has the message `id` run by its receiver, and up to so many `successors`. Returns when those were sent that have.
+    /// Has the receiver `to` run the message `id`, and up to `successors` of the messages behind it. Returns the time
+    /// at which each successor that has taken effect was sent.
     pub(crate) fn deliver<'a>(
         &'a self,
         retrier: &'a Retrier,
         to: ObjectId,
-        (sender_shard, id): (u32, i64),
+        sender_shard: u32,
+        id: i64,
         successors: u32,
     ) -> BoxFuture<'a, Result<Vec<i64>, Undelivered>> {
         let request = Request {
@@ -30,11 +33,14 @@ impl Client {
             takes_evidence: true,
             ..Request::new(to, Wants::Delivery(id), DELIVERY_TIMEOUT)
         };
+
         Box::pin(async move {
             let key = request.key.clone();
             let mut attempts = Attempts::new(&self.0, &key, request);
             let answer = retrier.run(&mut attempts, &Deadline::after(DELIVERY_TIMEOUT)).await;
-            match (answer.map_err(|it| attempts.error(&it, DELIVERY_TIMEOUT)), attempts.receiver.take()) {
+            let answer = answer.map_err(|it| attempts.error(&it, DELIVERY_TIMEOUT));
+
+            match (answer, attempts.receiver.take()) {
                 (Ok(Answer::DeliveredWith(times)), _) => Ok(times),
                 (Ok(Answer::Failed(process, report)), _) => Err(Undelivered::Failed(process, report)),
                 (Ok(_), _) => Ok(Vec::new()),

@@ -1,8 +1,9 @@
-//! Notices an application that awaits a call or a read before it listens.
+//! Notices an application that awaits a call or a read before its server listens.
 //!
-//! A unit admits its application only once that listens. So older units answer such a call in a rollout, and nobody does
-//! in a cold start. A call in the background is harmless. To tell the two apart, the answer is held back for a moment:
-//! an application that begins to listen meanwhile was not waiting for it.
+//! A unit admits its application only once that listens. Such an *early* call therefore works in a rollout, where older
+//! units answer it, and fails in a cold start, where nobody does. An early call in the background is harmless. To tell
+//! the two apart, the answer is held back for a moment: an application that begins to listen meanwhile was not waiting
+//! for it.
 
 use crate::wire::Answer;
 use leasehold_gateway::probe_service;
@@ -20,12 +21,14 @@ const PROBE_PAUSE: Duration = Duration::from_millis(50);
 
 #[derive(Default)]
 pub(super) struct EarlyCalls {
+    /// Set once the application listens, or no longer waits to be admitted.
     listens: OnceCell<()>,
     reported: SetOnce<()>,
 }
 
 impl EarlyCalls {
-    /// Runs a `call` that ends `within` that time, for a process that is not admitted yet.
+    /// Runs `call`, whose timeout is `within`, for a process that is not admitted yet. Reports it if the application
+    /// waits for it before it listens.
     pub async fn watch(
         &self,
         shards: &AnyShards,
@@ -41,6 +44,7 @@ impl EarlyCalls {
                 shards.report_early_call();
             }
         };
+
         let mut held = pin!(async { tokio::join!(call, hold_back).0 });
         tokio::select! {
             biased;
@@ -53,6 +57,7 @@ impl EarlyCalls {
     }
 }
 
+/// Returns once the application answers a probe, or no longer waits to be admitted.
 async fn probe_until_answered(shards: &AnyShards, dialer: &Dialer) {
     while let Some(own) = shards.awaiting_admission()
         && probe_service(dialer, &own).await.is_err()

@@ -1,4 +1,8 @@
-//! Takes calls, messages and reads to the owner of their object (M1, M2).
+//! Takes calls, messages and reads to the owner of their object, from any process.
+//!
+//! The client finds the owner with the gateway's routing table, and repeats a request with the gateway's retry policy.
+//! A request for a key of this process goes straight to the local [`Owner`]. Any other is signed, and posted to the
+//! owner's reserved path. A *worker* is a process that has a client, and holds no shards.
 
 mod attempts;
 mod bundles;
@@ -36,7 +40,7 @@ use std::time::Duration;
 use timing::{Timing, note_outage, read_for_task};
 use tokio::time::Instant;
 
-/// Calls and reads under way in one process. It may have as many long polls beside them.
+/// The most calls and reads that may be under way in one process. Long polls have a separate limit of the same size.
 const MAX_CALLS: usize = 4096;
 const DELIVERY_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -49,32 +53,33 @@ pub struct Call {
     pub method: Arc<str>,
     /// A JSON array, as text.
     pub args: Arc<str>,
-    /// Keeps its outcome for a day.
+    /// The caller's id for the request. The outcome is kept under it for a day, and a repeat gets that outcome.
     pub idempotency_key: Option<Arc<str>>,
     /// 1 ms to 1 h.
     pub timeout: Duration,
-    /// Whether its caller holds a shard, and so holds up a hand-over while it waits (M3).
+    /// Whether the caller holds a shard, and so delays that shard's hand-over while it waits.
     pub holds: bool,
     /// A W3C `traceparent`.
     pub trace: Option<Arc<str>>,
 }
 
-/// Clones share everything.
+/// Sends requests to the owners of objects. Clones share their connections and limits.
 #[derive(Clone)]
 pub struct Client(Arc<Shared>);
 
 struct Shared {
-    /// `None` in a worker.
+    /// The owner in this process. `None` in a worker.
     local: Option<Arc<Owner>>,
-    /// `None` in a testkit.
+    /// How to reach the cluster. `None` in a testkit.
     reach: Option<Reach>,
-    /// Made at the first request that leaves the process, since it watches the routing table.
+    /// The routes to other executors. They are made at the first request that leaves the process, since they keep
+    /// watching the routing table.
     direct: OnceLock<Direct>,
     test_network: OnceLock<Arc<dyn TestNetwork>>,
     secret: Arc<Secret>,
     bundles: Bundles,
     early: EarlyCalls,
-    /// Each sort has places of its own, so that none can crowd another out.
+    /// Each sort of request has a retrier with limits of its own, so that none can crowd another out.
     calls: Retrier,
     polls: Retrier,
     task_calls: Retrier,
@@ -93,27 +98,22 @@ impl Shared {
 
 impl Client {
     pub(crate) fn new(local: Option<Arc<Owner>>, reach: Option<Reach>, secret: Arc<Secret>, metrics: Metrics) -> Self {
-        let calls = Retrier::new("calls", &RouterSettings::with_calls(MAX_CALLS));
-        // A long poll is silent by design, so that says nothing about its owner.
+        // A long poll is silent by design, so its silence says nothing about the health of its owner.
         let silent = |most| RouterSettings { calls_most: most, waiting_most: most, ..RouterSettings::default() };
-        let polls = Retrier::new("followed and watched objects", &silent(MAX_CALLS));
-        let heartbeats = Retrier::new("running tasks", &silent(crate::tasks::MAX_ATTEMPTS));
-        let task_calls = Retrier::new("calls of tasks", &RouterSettings::with_calls(MAX_CALLS));
-        let method_times = Retrier::new("slow calls of tasks", &silent(MAX_CALLS));
-        let (direct, test_network, bundles, early) = Default::default();
+
         Self(Arc::new(Shared {
             local,
             reach,
-            direct,
-            test_network,
+            direct: OnceLock::new(),
+            test_network: OnceLock::new(),
             secret,
-            bundles,
-            early,
-            calls,
-            polls,
-            task_calls,
-            heartbeats,
-            method_times,
+            bundles: Bundles::default(),
+            early: EarlyCalls::default(),
+            calls: Retrier::new("calls", &RouterSettings::with_calls(MAX_CALLS)),
+            polls: Retrier::new("followed and watched objects", &silent(MAX_CALLS)),
+            heartbeats: Retrier::new("running tasks", &silent(crate::tasks::MAX_ATTEMPTS)),
+            task_calls: Retrier::new("calls of tasks", &RouterSettings::with_calls(MAX_CALLS)),
+            method_times: Retrier::new("slow calls of tasks", &silent(MAX_CALLS)),
             metrics,
         }))
     }
@@ -126,7 +126,8 @@ impl Client {
         assert!(self.0.test_network.set(network).is_ok(), "a client has one network");
     }
 
-    /// For a process that holds no shards. It reads the secret now, and again at the first call if the database is away.
+    /// Makes the client of a process that holds no shards. It reads the secret now. If the database is unavailable, the
+    /// first call reads it.
     ///
     /// # Errors
     /// The source of the secret is wrong.
@@ -143,21 +144,26 @@ impl Client {
     /// Runs a method once, and returns the text of its [`Outcome`](crate::Outcome).
     ///
     /// # Errors
-    /// [`Error::OutcomeUnknown`] if it may have run. After any other, it has not, and never will.
+    /// [`Error::OutcomeUnknown`] if the method may have run. After any other error, it has not run, and never will.
     pub async fn call(&self, call: Call) -> Result<Arc<str>, Error> {
-        let (Call { to, method, args, idempotency_key, timeout, holds, trace }, began) = (call, Instant::now());
+        let Call { to, method, args, idempotency_key, timeout, holds, trace } = call;
+        let began = Instant::now();
         limits::check_call(&to, &method, &args, trace.as_deref())?;
         limits::check_keys(&to, idempotency_key.as_deref())?;
+        let timeout = checked(timeout)?;
+
+        // There is a current stopwatch only if a task makes the call.
+        let stopwatch = Stopwatch::current();
         let wants = Wants::Call { method, args, idempotency_key, is_repeat: false, holds, trace };
-        let (timeout, stopwatch) = (checked(timeout)?, Stopwatch::current());
         let answer = match stopwatch.as_ref().map(Timing::begin) {
             Some(timing) => {
                 let request = Request { timing: Some(timing.number), ..Request::new(to.clone(), wants, timeout) };
-                Box::pin(timing.follow((self, &to), self.run(&self.0.calls, request, timeout))).await
+                Box::pin(timing.measure(self, &to, self.run(&self.0.calls, request, timeout))).await
             }
             None => self.send(&self.0.calls, to, wants, timeout).await,
         };
         let outcome = answer.and_then(outcome_in).inspect_err(|error| note_outage(stopwatch.as_ref(), error));
+
         let label = match &outcome {
             Ok(_) => "answered",
             Err(Error::OutcomeUnknown(_)) => "unknown",
@@ -191,19 +197,24 @@ impl Client {
         limit: u32,
         timeout: Duration,
     ) -> Result<Vec<Arc<str>>, Error> {
-        /// During a rollout, some executors cannot list.
+        /// How many executors are asked. During a rollout, some may be of a release that cannot list keys.
         const TRIES: u32 = 32;
         limits::check_listing(&kind, after.as_deref(), limit)?;
-        let (deadline, mut tries) = (Instant::now() + checked(timeout)?, 1);
+        let deadline = Instant::now() + checked(timeout)?;
         if let Some(owner) = &self.0.local {
             return read_for_task(owner.storage.keys(&kind, after.as_deref(), limit, deadline)).await;
         }
+
+        // A random key selects an executor.
+        let mut tries = 1;
         loop {
             let any = ObjectId { kind: kind.clone(), key: rand::random::<u32>().to_string().into() };
             let wants = Wants::Query(Query::Keys { after: after.clone(), limit });
             match read_for_task(self.send(&self.0.calls, any, wants, deadline - Instant::now())).await {
                 Err(Error::UnknownMethod(_)) if tries < TRIES => tries += 1,
-                answer => return if let Answer::Keys(keys) = answer? { Ok(keys) } else { Err(mixed_up()) },
+                Err(error) => return Err(error),
+                Ok(Answer::Keys(keys)) => return Ok(keys),
+                Ok(_) => return Err(mixed_up()),
             }
         }
     }
@@ -211,7 +222,8 @@ impl Client {
     /// Has the owner of `object` carry out `operation`. Returns whether the row, the alarm or the message was there.
     ///
     /// # Errors
-    /// [`Error::OutcomeUnknown`] if it may have been carried out, wholly or in part. After any other, nothing has changed.
+    /// [`Error::OutcomeUnknown`] if it may have been carried out, wholly or in part. After any other error, nothing has
+    /// changed.
     pub async fn operate(&self, object: ObjectId, operation: Operation, timeout: Duration) -> Result<bool, Error> {
         limits::check_keys(&object, None)?;
         let answer = self.send(&self.0.calls, object, Wants::Operation(operation), checked(timeout)?).await?;
@@ -223,24 +235,29 @@ impl Client {
     /// # Errors
     /// An owner has not confirmed it. It may be repeated.
     pub async fn retry(&self, table: &RoutingTable, routine: &Routine, timeout: Duration) -> Result<bool, Error> {
-        let (keys, timeout, mut has_any) = (key_of_each_owner(table), checked(timeout)?, false);
+        let keys = key_of_each_owner(table);
+        let timeout = checked(timeout)?;
         if keys.is_empty() {
             return Err(Error::Unreachable("no executor has a shard".to_owned()));
         }
-        // Every receiver must know that the pause is over before a message comes.
-        for messages in [false].into_iter().chain(routine.method.is_some().then_some(true)) {
+
+        // The first round ends the pause of the circuit breaker at every owner. Only then are the failing messages sent
+        // again, so that no receiver still holds them. Alarms have no messages.
+        let rounds: &[bool] = if routine.method.is_some() { &[false, true] } else { &[false] };
+        let mut has_any = false;
+        for &messages in rounds {
             let ask = |key: &Arc<str>| {
-                let (to, method) = (ObjectId { kind: routine.kind.clone(), key: key.clone() }, routine.method.clone());
-                self.send(&self.0.calls, to, Wants::Retry { method, messages }, timeout)
+                let to = ObjectId { kind: routine.kind.clone(), key: key.clone() };
+                self.send(&self.0.calls, to, Wants::Retry { method: routine.method.clone(), messages }, timeout)
             };
-            has_any |=
-                try_join_all(keys.values().map(ask)).await?.iter().any(|it| matches!(it, Answer::Operated(true)));
+            let answers = try_join_all(keys.values().map(ask)).await?;
+            has_any |= answers.iter().any(|it| matches!(it, Answer::Operated(true)));
         }
         Ok(has_any)
     }
 
     /// Asks each owner in `table` which of the JSON `states` its `migrate` for `kind` would change.
-    /// One of 0.1.4 or earlier cannot tell, and gives `None`.
+    /// An owner of 0.1.4 or earlier cannot tell, and gives `None`.
     ///
     /// # Errors
     /// An owner has not answered, or its `migrate` has failed.
@@ -253,7 +270,8 @@ impl Client {
     ) -> Result<Vec<Option<Vec<bool>>>, Error> {
         let timeout = checked(timeout)?;
         let ask = async |key| {
-            let (to, wants) = (ObjectId { kind: kind.into(), key }, Wants::WouldMigrate(Arc::clone(&states)));
+            let to = ObjectId { kind: kind.into(), key };
+            let wants = Wants::WouldMigrate(Arc::clone(&states));
             match self.send(&self.0.calls, to, wants, timeout).await {
                 Err(Error::UnknownMethod(_)) => Ok(None),
                 answer => crate::outcome::of_migration(&outcome_in(answer?)?).map(Some),
@@ -262,7 +280,8 @@ impl Client {
         try_join_all(key_of_each_owner(table).into_values().map(&ask)).await
     }
 
-    /// Asks each owner in `table` for the numbers of its methods. One of 0.1.4 or earlier gives [`Error::UnknownMethod`].
+    /// Asks each owner in `table` for the statistics of its methods. An owner of 0.1.4 or earlier gives
+    /// [`Error::UnknownMethod`].
     pub async fn method_statistics(
         &self,
         table: &RoutingTable,
@@ -281,13 +300,17 @@ impl Client {
     ) -> Result<Vec<MethodStatistics>, Error> {
         let to = ObjectId { kind: "statistics".into(), key };
         let answer = match self.send(&self.0.calls, to, Wants::Statistics, checked(timeout)?).await {
-            // Its text would name the key, which only leads to the executor.
+            // The original text names the key, which means nothing to the operator: it only selects the executor.
             Err(Error::Unreachable(_)) => return Err(Error::Unreachable(format!("no answer within {timeout:?}"))),
             answer => answer?,
         };
         let Answer::Statistics(executor, methods) = answer else { return Err(mixed_up()) };
-        // The numbers of the shard's next owner would count twice.
-        (executor == owner).then_some(methods).ok_or_else(|| Error::Unreachable("its shard has moved".to_owned()))
+
+        // If the shard has moved, another executor has answered, whose statistics would then count twice.
+        if executor != owner {
+            return Err(Error::Unreachable("its shard has moved".to_owned()));
+        }
+        Ok(methods)
     }
 
     /// Asks the owner of `object` for the turn that has it, if that is a long one.
@@ -300,6 +323,7 @@ impl Client {
         if let Answer::Turn(turn) = answer { Ok(turn) } else { Err(mixed_up()) }
     }
 
+    /// Sends a new request. While this process waits for its unit to admit it, [`EarlyCalls`] watches the request.
     fn send<'a>(
         &'a self,
         retrier: &'a Retrier,
@@ -316,7 +340,8 @@ impl Client {
         }
     }
 
-    /// Boxed, or the types of its callers' futures would be too deep for the compiler.
+    /// Repeats `request` until it is answered or given up. The future is boxed, or the types of its callers' futures
+    /// would be too deep for the compiler.
     fn run<'a>(
         &'a self,
         retrier: &'a Retrier,
@@ -332,18 +357,22 @@ impl Client {
     }
 }
 
-/// Requests find their way by key, so these reach each executor that has a shard. Objects are unlikely to have them.
+/// One key for each executor that owns a shard. Requests are routed by key, so these keys reach every owner. Real
+/// objects are unlikely to have them.
 pub(crate) fn key_of_each_owner(table: &RoutingTable) -> BTreeMap<ExecutorId, Arc<str>> {
-    /// So many keys for each shard leave none out, in all likelihood.
+    /// How many keys are tried for each shard of the cluster. That makes it very unlikely that an owner is missed.
     const TRIES: u32 = 32;
     let mut keys = BTreeMap::new();
     let Ok(count) = ShardCount::new(u32::try_from(table.routes.len()).unwrap_or(0)) else { return keys };
     let owners = BTreeSet::from_iter(count.shards().filter_map(|shard| Some(table.owner(shard)?.0.executor)));
+
     let mut candidates = (0..TRIES * count.get()).map(|number| format!("#owner-{number}"));
     while keys.len() < owners.len()
         && let Some(key) = candidates.next()
     {
-        keys.extend(table.owner(shard_of_key(&key, count)).map(|(owner, _)| (owner.executor, key.into())));
+        if let Some((owner, _)) = table.owner(shard_of_key(&key, count)) {
+            keys.insert(owner.executor, key.into());
+        }
     }
     keys
 }
@@ -352,13 +381,14 @@ fn outcome_in(answer: Answer) -> Result<Arc<str>, Error> {
     if let Answer::Outcome(outcome) = answer { Ok(outcome) } else { Err(mixed_up()) }
 }
 
+/// The error for an answer of the wrong sort.
 fn mixed_up() -> Error {
     Error::OutcomeUnknown("the owner has answered another request".to_owned())
 }
 
 fn checked(timeout: Duration) -> Result<Duration, Error> {
-    let is_valid = (Duration::from_millis(1)..=WITHIN_MOST).contains(&timeout);
-    is_valid
-        .then_some(timeout)
-        .ok_or_else(|| Error::InvalidField(format!("timeout: {timeout:?}; expected 1 ms to 1 h")))
+    if !(Duration::from_millis(1)..=WITHIN_MOST).contains(&timeout) {
+        return Err(Error::InvalidField(format!("timeout: {timeout:?}; expected 1 ms to 1 h")));
+    }
+    Ok(timeout)
 }

@@ -1,4 +1,4 @@
-//! What stands in for HTTP in a test with several executors.
+//! Replaces HTTP in a test that runs several executors in one process, so that the test can lose requests and answers.
 
 use bytes::Bytes;
 use futures::future::BoxFuture;

@@ -1,4 +1,8 @@
-//! One HTTP request to an owner's reserved path, and what its answer proves.
+//! Sends one HTTP request to an owner's reserved path, and works out what the answer proves.
+//!
+//! The request passes through the user's own server, and perhaps a proxy, and either may answer in the owner's place.
+//! So each request, or *part*, of the body ends in one of three ways: with the owner's [`Response`], as certainly not
+//! run ([`Outcome::Unreachable`]), or as perhaps run ([`Outcome::Unknown`]).
 
 use super::{Posted, Shared, TestNetwork};
 use crate::secret::Secret;
@@ -22,11 +26,12 @@ pub(super) enum Destination {
     Test(Arc<dyn TestNetwork>, Arc<str>),
 }
 
-/// One attempt of a request, as a part of a body.
+/// One attempt of a request, encoded as a part of an HTTP body.
 pub(super) struct Part {
     id: Arc<str>,
     pub json: Vec<u8>,
-    /// Whether it goes out. The connection and the end of the attempt race to set this.
+    /// Whether the part is sent. Building the body sets `true`, the end of the attempt sets `false`, and the first of
+    /// the two counts. So a part that was reported as not sent is never sent later.
     pub is_sent: OnceLock<bool>,
 }
 
@@ -36,6 +41,7 @@ impl Part {
         Arc::new(Self { id: request.id.clone(), json, is_sent: OnceLock::new() })
     }
 
+    /// Decides that the part is sent, unless its attempt has ended first. Returns the decision.
     fn goes_out(&self) -> bool {
         *self.is_sent.get_or_init(|| true)
     }
@@ -46,7 +52,8 @@ fn given_up() -> Outcome {
 }
 
 fn body_of(parts: &[&Part]) -> Result<Bytes, Outcome> {
-    match &Vec::from_iter(parts.iter().filter(|it| it.goes_out()).map(|it| &it.json[..]))[..] {
+    let sent = Vec::from_iter(parts.iter().filter(|it| it.goes_out()).map(|it| &it.json[..]));
+    match &sent[..] {
         [] => Err(given_up()),
         [only] => Ok(Bytes::copy_from_slice(only)),
         several => Ok([b"[", &several.join(&b',')[..], b"]"].concat().into()),
@@ -54,7 +61,8 @@ fn body_of(parts: &[&Part]) -> Result<Bytes, Outcome> {
 }
 
 impl Shared {
-    /// Returns how each part has ended. It has no deadline.
+    /// Posts `parts` in one body, and returns how each has ended. `may_reuse` allows a pooled connection. The future
+    /// has no deadline of its own.
     pub(super) fn post<'a>(
         &'a self,
         to: &'a Destination,
@@ -72,7 +80,14 @@ impl Shared {
                 Err(outcome) => return vec![Err(outcome); parts.len()],
             };
             self.bundles.note_support(to, responses.as_slice().iter().any(|it| it.bundles));
-            parts.iter().map(|it| it.goes_out().then(|| responses.next()).flatten().ok_or_else(given_up)).collect()
+
+            // Only the parts that were sent have responses.
+            let mut ends = Vec::with_capacity(parts.len());
+            for part in parts {
+                let response = if part.goes_out() { responses.next() } else { None };
+                ends.push(response.ok_or_else(given_up));
+            }
+            ends
         })
     }
 
@@ -91,6 +106,7 @@ impl Shared {
                 .header(PROOF, Secret::proof(key, &body));
             Ok(request.body(Body::new(Full::new(body))).expect("the path and the headers are ASCII"))
         };
+
         match to {
             Destination::Executor(chosen) => {
                 self.direct().expect("it has chosen the executor").send(chosen, may_reuse, request).await
@@ -114,10 +130,13 @@ fn test_response(posted: Posted) -> Result<http::Response<Body>, Outcome> {
     }
 }
 
-/// M1: only an answer that names the request counts.
+/// Reads the responses to the requests `ids`. Only a response that names its request counts as the owner's answer,
+/// because the server may have a catch-all route (M1).
 async fn read(response: http::Response<Body>, ids: &[&str]) -> Result<Vec<Response>, Outcome> {
     let status = response.status();
     let unserved = || Ok(vec![Response::new(None, Err(not_served(status))); ids.len()]);
+
+    // Without our content type, the answer comes from a server or a proxy, and not from Leasehold.
     if response.headers().get(header::CONTENT_TYPE).is_none_or(|it| !it.as_bytes().starts_with(CONTENT_TYPE.as_bytes()))
     {
         return match status {
@@ -132,13 +151,16 @@ async fn read(response: http::Response<Body>, ids: &[&str]) -> Result<Vec<Respon
             _ => unserved(),
         };
     }
+
     let body = Limited::new(response.into_body(), MAX_RESPONSE_BYTES).collect().await;
     let body = body.map_err(|why| Outcome::Unknown(format!("the answer broke off: {why}")))?.to_bytes();
     let responses = match body.first() {
         Some(b'[') => serde_json::from_slice::<Vec<Response>>(&body),
-        // A bundle that was not read gets one refusal.
+        // A single response answers a single request, or refuses a whole bundle that the owner has not read.
         Some(_) | None => serde_json::from_slice(&body).map(|only| vec![only; ids.len()]),
     };
+
+    // A response must name its request. Only a refusal may name none.
     let fits = |(it, id): (&Response, &&str)| it.answers.as_deref().map_or(it.with.is_err(), |named| named == *id);
     match responses {
         Ok(responses) if responses.len() == ids.len() && responses.iter().zip(ids).all(fits) => Ok(responses),

@@ -1,4 +1,8 @@
-//! What an attempt of a task asks of the owner of its object.
+//! The requests that a running attempt of a task sends to the owner of its object: calls, output, heartbeats and its
+//! end.
+//!
+//! A task must not fail only because its owner or the database was unavailable. So unlike other requests, its calls and
+//! its output wait through an outage of any length.
 
 use super::attempts::Attempts;
 use super::timing::Timing;
@@ -13,20 +17,23 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
-/// A call that waits through an outage is made in rounds of this length, with a pause between them. A method that
-/// outlasts a round may run again, so they are as long as the call's id allows for two.
+/// A call that waits through an outage is made in rounds of this length. A method that outlasts its round may run
+/// again, so rounds are long: as long as possible while two of them fit into the lifetime of the call's id.
 const ROUND: Duration = Duration::from_secs(140);
+/// The pause between two rounds.
 const ROUND_PAUSE: Duration = Duration::from_millis(250);
 /// Items that have had no answer for this long are sent again.
 const EMIT_WITHIN: Duration = Duration::from_secs(30);
 const REPORT_WITHIN: Duration = Duration::from_secs(5);
 
 impl Client {
-    /// Runs a method once, however long its owner or the database is away. `None` if it may have run, and its id is about to
-    /// expire.
+    /// Runs a method once, however long its owner or the database is unavailable. Returns `None` if the method may have
+    /// run, and the call cannot be repeated safely because its id is about to expire.
     pub(crate) fn call_for_attempt<'a>(
         &'a self,
-        (object, attempt, stopwatch): (&'a ObjectId, AttemptId, &'a Stopwatch),
+        object: &'a ObjectId,
+        attempt: AttemptId,
+        stopwatch: &'a Stopwatch,
         method: Arc<str>,
         args: Arc<str>,
         trace: Option<Arc<str>>,
@@ -35,27 +42,36 @@ impl Client {
             if let Err(invalid) = limits::check_call(object, &method, &args, trace.as_deref()) {
                 return Some(Err(invalid));
             }
+
             let wants = Wants::AttemptCall { attempt, method, args, is_repeat: false, trace };
             let timing = Timing::begin(stopwatch);
             let call = self.call_in_rounds(object, wants, timing.number);
-            timing.follow((self, object), call).await.map_or_else(|error| error.map(Err), |it| Some(outcome_in(it)))
+            match timing.measure(self, object, call).await {
+                Ok(answer) => Some(outcome_in(answer)),
+                Err(Some(error)) => Some(Err(error)),
+                Err(None) => None,
+            }
         })
     }
 
+    /// Repeats a call through an outage. Fails with `None` if it may have run, and its id is about to expire.
     async fn call_in_rounds(&self, object: &ObjectId, wants: Wants, timing: u64) -> Result<Answer, Option<Error>> {
-        let anew = || {
+        let with_new_id = || {
             let request = Request { timing: Some(timing), ..Request::new(object.clone(), wants.clone(), ROUND) };
             (Attempts::new(&self.0, &object.key, request), Instant::now())
         };
-        let (mut attempts, mut began) = anew();
+
+        let (mut attempts, mut began) = with_new_id();
         while began.elapsed() < CLOCK_MARGIN / 2 {
             match self.0.task_calls.run(&mut attempts, &Deadline::after(ROUND)).await {
                 Ok(answer) => return Ok(answer),
                 Err(ended) if !attempts.may_succeed_later() => return Err(Some(attempts.error(&ended, ROUND))),
                 Err(_) => sleep(jittered(ROUND_PAUSE, rand::random())).await,
             }
+
+            // A call that has certainly not run can take a new id, and so wait for ever.
             if !attempts.may_have_run {
-                (attempts, began) = anew();
+                (attempts, began) = with_new_id();
             }
         }
         Err(None)
@@ -76,18 +92,22 @@ impl Client {
         }
     }
 
-    /// The owner holds it back for a while, unless the attempt has ended.
+    /// Tells the owner that the attempt is running. The owner delays its answer for a while, but fails at once with
+    /// [`Error::AttemptEnded`] if the attempt is cancelled or replaced.
     pub(crate) async fn heartbeat(
         &self,
-        (object, attempt): (&ObjectId, AttemptId),
+        object: &ObjectId,
+        attempt: AttemptId,
         timeout: Duration,
     ) -> Result<(), Error> {
         self.send(&self.0.heartbeats, object.clone(), Wants::Heartbeat(attempt), timeout).await.map(drop)
     }
 
+    /// Tells the owner that the attempt has stored its end, unless there is no executor to tell.
     pub(crate) async fn report_end(
         &self,
-        (object, attempt): (&ObjectId, AttemptId),
+        object: &ObjectId,
+        attempt: AttemptId,
         remainder: Remainder,
     ) -> Result<(), Error> {
         if self.finds_nobody(&object.key) {
@@ -100,8 +120,9 @@ impl Client {
 
     /// Whether no shard of the cluster has an owner.
     pub(crate) fn finds_no_routes(&self, key: &str) -> bool {
-        let course = self.0.direct().map(|direct| direct.course(key, true));
-        course.is_some_and(|mut course| course.locate().1.is_err() && course.finds_no_routes())
+        let Some(direct) = self.0.direct() else { return false };
+        let mut course = direct.course(key, true);
+        course.locate().1.is_err() && course.finds_no_routes()
     }
 
     /// Whether there is no executor that could own `key`.

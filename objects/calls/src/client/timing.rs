@@ -1,4 +1,8 @@
-//! What a call costs the task that makes it: the time of the method, and not the wait for its owner or the database.
+//! Charges a task for the time of the methods that it calls, but not for waiting for their owner or the database.
+//!
+//! A task's timeout is measured by a stopwatch. That stopwatch is paused during a call, and the time that the owner has
+//! measured for the method is added to it. A *disruption* is a failure that is not the task's fault. It is noted on the
+//! stopwatch, so that the attempt uses no try if it fails.
 
 use super::Client;
 use crate::wire::{Answer, Wants};
@@ -10,12 +14,12 @@ use tokio::time::{Instant, sleep};
 
 /// Each call counts for this long at least, so that an endless loop of calls times out.
 const LEAST: Duration = Duration::from_millis(1);
-/// A call counts for this long at most if its owner measures no methods.
+/// A call counts for this long at most if its owner does not measure methods.
 const UNMEASURED: Duration = Duration::from_secs(1);
-/// A call that fails after this long, most of it outside its method, has failed by waiting. It is just below the default
-/// deadline, so a shorter deadline of the task's own uses a try.
+/// A call that fails after this long, most of it outside its method, counts as a disruption. This is just below the
+/// default timeout of a call. So if a task sets a shorter timeout itself, missing that uses a try.
 const LONG_WAIT: Duration = Duration::from_secs(25);
-/// The least time between two questions about a slow call.
+/// The least time between two requests for the time of a method that is still running.
 const ASK_EVERY: Duration = Duration::from_secs(1);
 
 /// Awaits a read. The stopwatch of the task that makes it, if any, stands still meanwhile.
@@ -25,19 +29,21 @@ pub(super) async fn read_for_task<T>(read: impl Future<Output = Result<T, Error>
     read.await.inspect_err(|error| note_outage(stopwatch.as_ref(), error))
 }
 
-/// Records that a task has met an outage. The database may be back by the time the task fails.
+/// Notes a disruption if `error` is an outage of the database. It must be noted now, because the database may be back
+/// by the time the task fails.
 pub(super) fn note_outage(stopwatch: Option<&Stopwatch>, error: &Error) {
     if let (Some(stopwatch), Error::StoreUnavailable(_)) = (stopwatch, error) {
         stopwatch.note_disruption();
     }
 }
 
-/// One call. The task's stopwatch stands still until this is dropped.
+/// The timing of one call. The task's stopwatch is paused until this is dropped.
 pub(super) struct Timing<'a> {
     /// For [`Request::timing`](crate::wire::Request::timing).
     pub number: u64,
     stopwatch: &'a Stopwatch,
     pause: Pause,
+    /// How much of the call was added to the stopwatch so far.
     counted: Duration,
 }
 
@@ -47,9 +53,10 @@ impl<'a> Timing<'a> {
     }
 
     /// Awaits `call`, which goes to `object`, and counts the time of its method.
-    pub async fn follow<E>(
+    pub async fn measure<E>(
         mut self,
-        (client, object): (&Client, &ObjectId),
+        client: &Client,
+        object: &ObjectId,
         call: impl Future<Output = Result<Answer, E>>,
     ) -> Result<Answer, E> {
         let answer = tokio::select! {
@@ -57,24 +64,27 @@ impl<'a> Timing<'a> {
             answer = call => answer,
             never = self.keep_asking(client, object) => match never {},
         };
+
         let (time, answer) = match answer {
             Ok(Answer::TimedOutcome(outcome, time)) => (time.max(LEAST), Ok(Answer::Outcome(outcome))),
             Ok(other) => (UNMEASURED, Ok(other)),
             Err(error) => (LEAST, Err(error)),
         };
         self.count(time);
+
         if answer.is_err() && self.pause.length() >= LONG_WAIT.max(2 * self.counted) {
             self.stopwatch.note_disruption();
         }
         answer
     }
 
-    /// A method that hangs gives no answer that could carry its time.
+    /// Keeps asking the owner how long the method has run. Otherwise a method that hangs would never time the task out,
+    /// since it gives no answer that could carry its time.
     async fn keep_asking(&mut self, client: &Client, object: &ObjectId) -> Infallible {
         let began = Instant::now();
         loop {
             sleep(ASK_EVERY.max(began.elapsed() / 10)).await;
-            // Any other answer means that the call waits for its owner.
+            // Any other answer means that the call is still waiting for its owner, which does not count.
             if let Ok(Answer::MethodTime(time)) =
                 client.send(&client.0.method_times, object.clone(), Wants::MethodTime(self.number), ASK_EVERY).await
             {
@@ -83,6 +93,7 @@ impl<'a> Timing<'a> {
         }
     }
 
+    /// Raises the time that this call counts for to `total`, but not above the call's real length.
     fn count(&mut self, total: Duration) {
         let more = total.min(self.pause.length()).saturating_sub(self.counted);
         self.counted += more;

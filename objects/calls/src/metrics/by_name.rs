@@ -1,4 +1,7 @@
-//! Counts and times for each method or task. Only the first run of a name allocates, or excludes other threads.
+//! Counts and times the runs of each method or task, under its name.
+//!
+//! Looking metrics up by their labels for each run would be slow, so the metrics of a name, its *series*, are cached
+//! together. Only the first run of a declared name allocates, or takes the write lock.
 
 use super::histogram::{Bounds, Times};
 use prometheus_client::metrics::counter::Counter;
@@ -6,7 +9,7 @@ use prometheus_client::metrics::family::{Family, MetricConstructor};
 use std::collections::HashMap;
 use std::sync::{Arc, PoisonError, RwLock};
 
-/// Further names share the series of the undeclared ones.
+/// The most names with series of their own. Further names share the series of the undeclared ones.
 const MAX_NAMES: usize = 1024;
 
 /// A kind, and one of its methods or tasks.
@@ -50,18 +53,21 @@ impl ByName {
         Self { label, outcomes, runs: Family::default(), durations: times(), waits: times(), known: RwLock::default() }
     }
 
-    /// V6: callers choose names, so a name gets series only if it `is_declared`. All others share empty labels.
+    /// The series of `name`. Callers can send any name, so a name gets its own series only if the application has
+    /// declared it (V6). All other names share one series with empty labels.
     pub fn series(&self, name: &Name, is_declared: bool) -> Arc<Series> {
         if let Some(series) = self.known.read().unwrap_or_else(PoisonError::into_inner).get(name) {
             return Arc::clone(series);
         }
+
         let mut known = self.known.write().unwrap_or_else(PoisonError::into_inner);
         let name = if is_declared && known.len() < MAX_NAMES { name.clone() } else { Name::default() };
         Arc::clone(known.entry(name).or_insert_with_key(|name| self.create(name)))
     }
 
-    /// Each outcome starts at 0, so that a rate shows the first failure.
-    fn create(&self, (kind, name): &Name) -> Arc<Series> {
+    /// Creates the counter of each outcome at 0, so that a rate shows the first failure.
+    fn create(&self, name: &Name) -> Arc<Series> {
+        let (kind, name) = name;
         let labels = [("kind", kind.clone()), (self.label, name.clone())];
         let counter = |outcome: &'static str| {
             let [kind, name] = labels.clone();

@@ -1,4 +1,5 @@
-//! A histogram that takes no lock, and whose buckets can be read.
+//! A histogram of durations. The one of `prometheus_client` takes a lock and does not show its buckets. This one counts
+//! with atomics, and its buckets can be read for the operator's page.
 
 use prometheus_client::encoding::{EncodeMetric, MetricEncoder, NoLabelSet};
 use prometheus_client::metrics::{MetricType, TypedMetric};
@@ -12,7 +13,7 @@ pub(super) type Bounds = [f64; BOUNDS];
 /// The count of each bucket. The last one has no upper end.
 pub(super) type Buckets = [u64; BOUNDS + 1];
 
-/// Clones share their counts.
+/// A histogram of durations. Clones share their counts.
 #[derive(Debug, Clone)]
 pub(crate) struct Times(Arc<Counts>);
 
@@ -29,7 +30,8 @@ impl Times {
     }
 
     pub fn observe(&self, time: Duration) {
-        let (Counts { bounds, buckets, sum_us }, seconds) = (&*self.0, time.as_secs_f64());
+        let Counts { bounds, buckets, sum_us } = &*self.0;
+        let seconds = time.as_secs_f64();
         buckets[bounds.partition_point(|bound| *bound < seconds)].fetch_add(1, Ordering::Relaxed);
         sum_us.fetch_add(time.as_micros().try_into().unwrap_or(u64::MAX), Ordering::Relaxed);
     }
@@ -45,7 +47,8 @@ impl TypedMetric for Times {
 
 impl EncodeMetric for Times {
     fn encode(&self, mut encoder: MetricEncoder) -> std::fmt::Result {
-        let (counts, sum) = (self.buckets(), Duration::from_micros(self.0.sum_us.load(Ordering::Relaxed)));
+        let counts = self.buckets();
+        let sum = Duration::from_micros(self.0.sum_us.load(Ordering::Relaxed));
         let buckets = Vec::from_iter(self.0.bounds.iter().copied().chain([f64::INFINITY]).zip(counts));
         encoder.encode_histogram::<NoLabelSet>(sum.as_secs_f64(), counts.iter().sum(), &buckets, None)
     }

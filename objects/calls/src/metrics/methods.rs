@@ -1,4 +1,7 @@
-//! How the runs of methods are counted, and what an owner tells the operator's page of them.
+//! Counts the runs of each method by outcome and duration.
+//!
+//! Prometheus scrapes these counts. The operator's page gets the same counts from each owner as [`MethodStatistics`],
+//! and adds them up.
 
 use super::by_name::{ByName, Name};
 use super::histogram::{Bounds, Buckets};
@@ -9,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// [`MethodStatistics`] travels between releases, so these must not change.
+/// The buckets of durations. [`MethodStatistics`] is exchanged between releases without them, so they must not change.
 const BOUNDS: Bounds =
     [0.00025, 0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0, 30.0];
 const OUTCOMES: [&str; 6] = ["succeeded", "rejected", "failed", "refused", "unknown", "postponed"];
@@ -17,9 +20,9 @@ const OUTCOMES: [&str; 6] = ["succeeded", "rejected", "failed", "refused", "unkn
 /// Where the time of a run went.
 #[derive(Clone, Copy)]
 pub(crate) struct RunTimes {
-    /// Until its method began. `None` if it has not, or the runner does not say.
+    /// The time until its method began. `None` if the method has not begun, or the runner does not say when.
     pub wait: Option<Duration>,
-    /// The rest, until its end.
+    /// The time from then until its end, or its whole time if `wait` is `None`.
     pub duration: Duration,
     /// Whether it is a call whose deadline has passed.
     pub is_overdue: bool,
@@ -34,11 +37,18 @@ impl Default for MethodMetrics {
 }
 
 impl MethodMetrics {
-    /// A method is known to be declared once the application has begun it, or has checked its arguments.
+    /// Counts one run that has `ended` with the text of an outcome, or with a refusal.
     pub fn count(&self, name: &Name, ended: Result<&str, &Error>, times: RunTimes) {
         let has_begun = ended.is_ok() || times.wait.is_some();
-        let series = self.0.series(name, has_begun || matches!(ended, Err(Error::InvalidArgument(_))));
-        series.runs(ended.map_or_else(|error| label_of_refusal(error, times), label_of_outcome)).inc();
+        // The application must know a method that it has begun, or whose arguments it has checked.
+        let is_declared = has_begun || matches!(ended, Err(Error::InvalidArgument(_)));
+        let series = self.0.series(name, is_declared);
+
+        let label = match ended {
+            Ok(outcome) => label_of_outcome(outcome),
+            Err(error) => label_of_refusal(error, times),
+        };
+        series.runs(label).inc();
         if has_begun {
             series.durations.observe(times.duration);
         }
@@ -50,7 +60,8 @@ impl MethodMetrics {
     pub fn statistics(&self) -> Vec<MethodStatistics> {
         let each = self.0.all().into_iter().map(|((kind, method), series)| {
             let [succeeded, rejected, failed, refused, unknown, _] = OUTCOMES.map(|it| series.runs(it).get());
-            let (failed, durations) = (failed + refused + unknown, series.durations.buckets());
+            let failed = failed + refused + unknown;
+            let durations = series.durations.buckets();
             MethodStatistics { kind, method, count: succeeded + rejected + failed, failed, durations }
         });
         each.filter(|it| it.count > 0).collect()
@@ -58,7 +69,7 @@ impl MethodMetrics {
 }
 
 fn label_of_outcome(text: &str) -> &'static str {
-    // A result may be large, and need not be read.
+    // A result may be large, so it is recognised without parsing it.
     if text.starts_with(r#"{"result":"#) {
         return "succeeded";
     }
@@ -69,16 +80,19 @@ fn label_of_outcome(text: &str) -> &'static str {
     }
 }
 
-/// A run that comes again is no failure, or each rollout would show some.
+/// The outcome under which a refused run is counted.
 fn label_of_refusal(error: &Error, times: RunTimes) -> &'static str {
     use Error::{NotMine, OutcomeUnknown, TurnCancelled, Unreachable, VersionConflict};
     if matches!(error, OutcomeUnknown(_)) {
         return "unknown";
     }
-    // The method itself has made a value that is refused.
+
+    // The method has begun, so it has itself made the value that is refused.
     if times.wait.is_some() && matches!(error, Error::InvalidField(_) | Error::InvalidState(_)) {
         return "failed";
     }
+
+    // A run that will be repeated is not counted as a failure, or each rollout would show some.
     let comes_again = matches!(error, NotMine(_) | TurnCancelled(_) | Unreachable(_) | VersionConflict(_));
     if comes_again && !times.is_overdue { "postponed" } else { "refused" }
 }
@@ -86,9 +100,9 @@ fn label_of_refusal(error: &Error, times: RunTimes) -> &'static str {
 /// The calls, messages and timers of one method, since an executor began.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MethodStatistics {
-    /// Empty for the methods that are not known to be declared.
+    /// The kind. Empty for the methods that are not known to be declared.
     pub kind: Arc<str>,
-    /// The same.
+    /// The method's name. Empty whenever `kind` is.
     pub method: Arc<str>,
     /// The runs that have ended, without those that were postponed.
     pub count: u64,
@@ -122,14 +136,21 @@ impl MethodStatistics {
     #[must_use]
     pub fn quantile(&self, share: f64) -> Option<Duration> {
         let counts = self.durations.map(|count| count as f64);
-        let (mut rank, mut lower) = (share.clamp(0.0, 1.0) * counts.iter().sum::<f64>(), 0.0);
+        let mut rank = share.clamp(0.0, 1.0) * counts.iter().sum::<f64>();
+        let mut lower = 0.0;
         for (count, upper) in counts.into_iter().zip(BOUNDS) {
             if count > 0.0 && rank <= count {
                 return Some(Duration::from_secs_f64(lower + (upper - lower) * rank / count));
             }
-            (rank, lower) = (rank - count, upper);
+            rank -= count;
+            lower = upper;
         }
-        self.durations.iter().any(|count| *count > 0).then(|| Duration::from_secs_f64(lower))
+
+        // The rank is in the last bucket, which has no upper bound, unless there were no runs at all.
+        if self.durations.iter().all(|count| *count == 0) {
+            return None;
+        }
+        Some(Duration::from_secs_f64(lower))
     }
 }
 

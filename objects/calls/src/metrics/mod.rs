@@ -1,4 +1,4 @@
-//! The metrics of calls, messages and tasks.
+//! The Prometheus metrics of calls, messages and tasks. [`Metrics::register`] has the name and the meaning of each.
 
 mod by_name;
 mod histogram;
@@ -59,6 +59,7 @@ impl Metrics {
         registry.register("leasehold_objects_calls", "Calls that this process made, by outcome", self.calls.clone());
         let help = "How long those calls took";
         registry.register_with_unit("leasehold_objects_call", help, Unit::Seconds, self.call_time.clone());
+
         let help = "Deliveries of this process's messages and timers, by outcome";
         registry.register("leasehold_objects_messages", help, self.messages.clone());
         let help = "How long after their time they took effect";
@@ -70,8 +71,10 @@ impl Metrics {
         );
         let help = "Messages, timers and tasks that have failed, and wait for another attempt";
         registry.register("leasehold_objects_messages_failing", help, self.messages_failing.clone());
+
         let help = "Followers and watchers, one for each process, that wait for a commit here";
         registry.register("leasehold_objects_long_polls", help, self.long_polls.clone());
+
         let help = "Attempts of tasks that have ended in this process, by outcome";
         registry.register("leasehold_objects_task_attempts", help, self.task_attempts.clone());
         let help = "Attempts of tasks that run in this process";

@@ -1,4 +1,8 @@
-//! A short queue beside a method's backlog, for what has fallen due since. No single object can fill it.
+//! Lets work that falls due now pass a method's backlog.
+//!
+//! While a method's queue is full, new work would wait in the database behind all older work. It goes into this short
+//! second queue instead, which takes turns with the first. Each sender gets only a few places, so no single object can
+//! fill it.
 
 use leasehold_objects_storage::ObjectId;
 use leasehold_persistence::objects::messages::{MessageId, Waiting};
@@ -10,7 +14,7 @@ const MAX_OF_ONE_OBJECT: u32 = 16;
 #[derive(Default)]
 pub(super) struct Bypass {
     waiting: BTreeMap<(i64, MessageId), Waiting>,
-    /// By sender.
+    /// How many places each sender has.
     counts: HashMap<ObjectId, u32>,
     took_latest: bool,
 }
@@ -20,18 +24,24 @@ impl Bypass {
         self.waiting.is_empty()
     }
 
-    /// Returns what must join the backlog instead: `row` if its object has its share, or else the oldest if it is full.
+    /// Adds `row`. Returns a row that must join the backlog instead: `row` itself if its sender has no place left, or
+    /// the oldest row if the queue is full.
     pub fn push(&mut self, row: Waiting) -> Option<Waiting> {
         let count = self.counts.entry(row.pair.from.clone()).or_default();
         if *count >= MAX_OF_ONE_OBJECT {
             return Some(row);
         }
+
         *count += 1;
         self.waiting.insert((row.due, row.id), row);
-        (self.waiting.len() > MAX_WAITING).then(|| self.take(false))?
+        if self.waiting.len() <= MAX_WAITING {
+            return None;
+        }
+        self.take(false)
     }
 
-    /// Takes the latest and the oldest in turn, so that later work buries nothing.
+    /// Takes the latest and the oldest row in turn, so that a stream of new work cannot keep older work waiting for
+    /// ever.
     pub fn pop(&mut self) -> Option<Waiting> {
         self.took_latest = !self.took_latest;
         self.take(self.took_latest)

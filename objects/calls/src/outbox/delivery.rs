@@ -1,4 +1,8 @@
-//! One attempt to deliver a message or a timer, or to begin a task, from its method's queue to the pause after a failure (M9).
+//! Takes one due message, timer or task from its method's queue, and tries to deliver or begin it.
+//!
+//! A message that fails is never dropped. It is *postponed*: its row gets the error and the time of the next attempt,
+//! after a pause that doubles with each failure. If the receiver is only busy, the message is postponed briefly, and no
+//! failure is counted.
 
 use super::shares::WINDOW_STEP;
 use super::{Outbox, STORE_PAUSE, Work};
@@ -13,57 +17,89 @@ use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 use tokio::time::sleep;
 
-/// So that one object which hangs cannot take all slots.
+/// The most deliveries to one object at a time, so that an object that hangs cannot take all slots.
 const MAX_FOR_ONE_RECEIVER: u32 = 128;
 const FIRST_RETRY: Duration = Duration::from_secs(1);
 const LONGEST_RETRY: Duration = Duration::from_secs(300);
 /// The pause when the receiver, or its owner, has too much to do. That is no failure.
 const BUSY_PAUSE: Duration = Duration::from_secs(1);
-/// Waiting for a partition is no failure either. That pause grows with the wait, up to this.
+/// The longest pause while a partition of the database is unavailable. That pause grows with the wait, and is no
+/// failure either.
 const LONGEST_OUTAGE_PAUSE: Duration = Duration::from_secs(20);
-/// Such a delivery keeps its slot this long, which bounds the writes of those pauses.
+/// How long a delivery keeps its slot before it is postponed without a failure. This limits the rate of such writes.
 const BUSY_SLOT: Duration = Duration::from_millis(100);
 
-/// The pause after a failure that follows so many others.
+/// The pause after a failure, given the number of earlier `failures`.
 pub(crate) fn retry_pause(failures: u32) -> Duration {
     doubled(FIRST_RETRY, failures, LONGEST_RETRY)
 }
 
+fn log_failure(message: &Waiting, why: &str, pause: Duration) {
+    let Waiting { id, pair: Pair { from, to, .. }, method, .. } = message;
+    let kind = &*from.kind;
+    let key = &*from.key;
+
+    match task_of(method) {
+        Some(task) => tracing::warn!(kind, key, task, id, why, ?pause, "a task cannot begin, and waits"),
+        None => tracing::warn!(
+            kind,
+            key,
+            to_kind = &*to.kind,
+            to_key = &*to.key,
+            method = &**method,
+            id,
+            why,
+            ?pause,
+            "a message failed, and is sent again after a pause"
+        ),
+    }
+}
+
 impl Outbox {
-    /// Queues the first message of a pair that is listed in `serving`.
+    /// Reads the first message of `pair`, and queues it if it is due. The caller has listed the pair in
+    /// [`Work::serving`].
     pub(super) async fn serve_pair(self: Arc<Self>, pair: Pair) {
         let first = match self.storage.served(pair.shard) {
             Some(_) => self.storage.first_message(&pair).await,
             None => Ok(None),
         };
-        first.iter().for_each(|first| self.note_backlog(&pair, first.as_ref().map_or(0, |it| it.backlog)));
-        // The batches have logged why the database fails.
-        let is_done = match first {
+        if let Ok(first) = &first {
+            self.note_backlog(&pair, first.as_ref().map_or(0, |it| it.backlog));
+        }
+
+        let must_retry = match first {
+            // The message pauses after a failure. The index of times will find it.
             Ok(Some(Waiting { retry_at: Some(until), .. })) if until > self.storage.now_ms() => {
                 self.note_time(pair.shard, until);
-                true
+                false
             }
             Ok(Some(first)) if self.work().shares.has_room_for(&first) => {
                 let mut work = self.work();
                 work.shares.push(first);
-                return self.begin_deliveries(work);
+                self.begin_deliveries(work);
+                return;
             }
+            // The method's queue is full. From now on, the message is treated like a row of the index of times.
             Ok(Some(first)) if self.leave_to_index(&first).await => {
                 let mut work = self.work();
                 work.serving.remove(&pair);
                 work.take_due(&Waiting { retry_at: Some(first.time()), ..first }, false);
-                return self.begin_deliveries(work);
+                self.begin_deliveries(work);
+                return;
             }
-            Ok(None) => true,
-            Ok(Some(_)) | Err(_) => false,
+            Ok(None) => false,
+            // A read or a write has failed. The storage logs why the database fails.
+            Ok(Some(_)) | Err(_) => true,
         };
-        if !is_done {
+
+        if must_retry {
             sleep(STORE_PAUSE).await;
         }
-        self.end_pair(&mut self.work(), pair, !is_done);
+        self.end_pair(&mut self.work(), pair, must_retry);
     }
 
-    /// Gives a message a time, by which it is found once its method's queue has room. Returns whether that is stored.
+    /// Puts a message into the index of times, where it is found once its method's queue has room. Returns whether that
+    /// is stored.
     async fn leave_to_index(&self, message: &Waiting) -> bool {
         let note = Note::Postpone { until: message.due, failures: message.failures, error: None };
         let is_stored =
@@ -73,6 +109,7 @@ impl Outbox {
         is_stored
     }
 
+    /// Stops serving `pair`. It is looked at again if it `has_more`, or if it got a new message meanwhile.
     fn end_pair(&self, work: &mut Work, pair: Pair, has_more: bool) {
         if work.serving.remove(&pair) == Some(true) || has_more {
             work.note_pair(pair);
@@ -80,7 +117,7 @@ impl Outbox {
         }
     }
 
-    /// Begins as many as the shares allow.
+    /// Begins as many of the queued deliveries as the methods' shares allow.
     pub(super) fn begin_deliveries(self: &Arc<Self>, mut work: MutexGuard<'_, Work>) {
         while let Some((message, retrier)) = work.shares.begin(&self.tasks) {
             work.late.note(&message, self.storage.now_ms());
@@ -90,6 +127,7 @@ impl Outbox {
                 own.end_delivery(message, again);
             });
         }
+
         if work.shares.has_waiting(&self.tasks) {
             self.has_waiting.notify_one();
         }
@@ -98,7 +136,7 @@ impl Outbox {
         }
     }
 
-    /// Windows also grow while no delivery ends.
+    /// Begins more deliveries as time widens the methods' windows, even if no delivery ends. It never returns.
     pub(super) async fn widen_windows(self: &Arc<Self>) {
         loop {
             self.has_waiting.notified().await;
@@ -107,7 +145,7 @@ impl Outbox {
         }
     }
 
-    /// Begins tasks when others have ended. It does not return.
+    /// Begins queued tasks whenever running ones have made room. It never returns.
     pub(super) async fn fill_slots(self: &Arc<Self>) {
         loop {
             self.tasks.has_room.notified().await;
@@ -115,23 +153,30 @@ impl Outbox {
         }
     }
 
+    /// Frees the slot of a delivery. `again` is when the message is due next, if it is still stored.
     fn end_delivery(self: &Arc<Self>, message: Waiting, again: Option<i64>) {
         let mut work = self.work();
         work.shares.end(&message);
-        work.ended.iter_mut().for_each(|ended| _ = ended.insert(message.id));
+        if let Some(ended) = &mut work.ended {
+            ended.insert(message.id);
+        }
+
+        // The next time is noted only now, because a read of the index skips a message that is being delivered.
         let again = again.into_iter().chain(work.timers.remove(&message.id).flatten()).min();
-        // Only now, since a read skips it while it runs.
         if again.is_some_and(|at| work.times.note(message.pair.shard, at)) {
             self.times_changed.notify_one();
         }
+
         if !message.is_timer {
-            // If its pause could not be stored, the index of times will not find it.
+            // A postponed message also has its pair looked at again. If its pause could not be stored, the index of
+            // times would not find it.
             self.end_pair(&mut work, message.pair, again.is_some() || message.backlog > 1);
         }
         self.begin_deliveries(work);
     }
 
-    /// Returns its time in the index, unless it is gone.
+    /// Delivers a message or a timer, or begins a task. Returns when it is due next, or `None` if the outbox is done
+    /// with it.
     async fn deliver(&self, message: &Waiting, retrier: &Retrier) -> Option<i64> {
         let note = match self.storage.served(message.pair.shard) {
             None => return Some(message.time()),
@@ -150,6 +195,8 @@ impl Outbox {
             },
             Some(_) => self.attempt(message, retrier).await?,
         };
+
+        // Store the pause, or discard the cancelled timer.
         let (again, has_failed) = if let Note::Postpone { until, error, .. } = &note {
             (Some(*until), error.is_some())
         } else {
@@ -164,19 +211,21 @@ impl Outbox {
         again
     }
 
-    /// Held messages come together when one of them may be tried, so that all go on if it succeeds.
+    /// The pause of a message that has just failed. If the circuit breaker holds its method, the pause ends no later
+    /// than the breaker's. All held messages are then due when one of them is tried, and go on if that one succeeds.
     async fn pause_after_failure(&self, message: &Waiting) -> Duration {
         let held_ms = self.storage.held_until(&message.routine()).await.map(|until| until - self.storage.now_ms());
         let held = held_ms.and_then(|ms| ms.try_into().ok()).map_or(Duration::MAX, Duration::from_millis);
         retry_pause(message.failures).min(held)
     }
 
-    /// Returns how to postpone the message, unless it has taken effect.
+    /// Sends a message once (M9). Returns the note that postpones it, or `None` if it has taken effect.
     async fn attempt(&self, message: &Waiting, retrier: &Retrier) -> Option<Note> {
         let successors = match self.send(message, retrier).await {
             Ok(successors) => successors,
             Err(error) => return Some(self.postponement(message, error).await),
         };
+
         self.storage.note_delivery(message.pair.shard);
         for due in successors.into_iter().chain([message.due]) {
             self.metrics.messages.get_or_create(&[("outcome", "delivered")]).inc();
@@ -186,14 +235,17 @@ impl Outbox {
         None
     }
 
-    /// `None` if `error` is the message's failure.
+    /// The pause after an `error` that is not the message's fault. `None` if the error counts as its failure.
     fn blameless_pause(&self, message: &Waiting, error: &Undelivered) -> Option<Duration> {
         if matches!(error, Refused(Error::StoreUnavailable(_))) && self.storage.has_partitions() {
             let waited =
                 Duration::from_millis(self.storage.now_ms().saturating_sub(message.due).max(0).cast_unsigned());
             return Some((waited / 4).clamp(BUSY_PAUSE, LONGEST_OUTAGE_PAUSE));
         }
-        matches!(error, Refused(Error::Overloaded(_))).then_some(BUSY_PAUSE)
+        if matches!(error, Refused(Error::Overloaded(_))) {
+            return Some(BUSY_PAUSE);
+        }
+        None
     }
 
     fn evidence(&self, message: &Waiting, error: Undelivered) -> Evidence {
@@ -204,8 +256,8 @@ impl Outbox {
         Evidence { at_ms: self.storage.now_ms(), process, attempt: message.failures + 1, report }
     }
 
+    /// The note that postpones `message` after `error`.
     async fn postponement(&self, message: &Waiting, error: Undelivered) -> Note {
-        let Waiting { id, pair: Pair { from, to, .. }, method, failures, .. } = message;
         let (outcome, pause, error) = match self.blameless_pause(message, &error) {
             Some(pause) => {
                 sleep(BUSY_SLOT).await;
@@ -213,46 +265,39 @@ impl Outbox {
             }
             None => {
                 let evidence = self.evidence(message, error);
-                let (pause, why) = (self.pause_after_failure(message).await, evidence.report.summary());
-                let (kind, key, to_kind, to_key, method) = (&*from.kind, &*from.key, &*to.kind, &*to.key, &**method);
-                if let Some(task) = task_of(method) {
-                    tracing::warn!(kind, key, task, id, why, ?pause, "a task cannot begin, and waits");
-                } else {
-                    tracing::warn!(
-                        kind,
-                        key,
-                        to_kind,
-                        to_key,
-                        method,
-                        id,
-                        why,
-                        ?pause,
-                        "a message failed, and is sent again after a pause"
-                    );
-                }
+                let pause = self.pause_after_failure(message).await;
+                log_failure(message, &evidence.report.summary(), pause);
                 ("failed", pause, Some(Arc::new(evidence)))
             }
         };
         self.metrics.messages.get_or_create(&[("outcome", outcome)]).inc();
+
         let until = self.storage.now_ms().saturating_add(pause.as_millis().try_into().unwrap_or(i64::MAX));
-        let failures = (failures + u32::from(error.is_some())).min(i32::MAX.cast_unsigned());
+        let failures = (message.failures + u32::from(error.is_some())).min(i32::MAX.cast_unsigned());
         Note::Postpone { until, failures, error }
     }
 
-    /// Returns the times of the successors that have taken effect with it.
+    /// Has the receiver run `message`. Returns the time at which each successor that has taken effect with it was sent.
     async fn send(&self, message: &Waiting, retrier: &Retrier) -> Result<Vec<i64>, Undelivered> {
-        let (to, mut offered) = (&message.pair.to, self.work().offers.next(message));
+        let to = &message.pair.to;
+        let mut offered = self.work().offers.next(message);
         if self.storage.has_partitions() {
-            // A later message may be visible before the node's replica has it.
+            // Offer only the successors that were counted with this message. A later one may be visible before the
+            // replica of its node has it.
             offered = offered.min(message.backlog.saturating_sub(1).try_into().unwrap_or(u32::MAX));
         }
-        let ahead = *self.work().receivers.entry(to.clone()).and_modify(|count| *count += 1).or_insert(1) - 1;
-        let delivered = match ahead < MAX_FOR_ONE_RECEIVER {
-            true => self.client.deliver(retrier, to.clone(), (message.pair.shard, message.id), offered).await,
-            false => Err(Refused(Error::Overloaded("the receiver has too many deliveries".to_owned()))),
+
+        let under_way = *self.work().receivers.entry(to.clone()).and_modify(|count| *count += 1).or_insert(1);
+        let delivered = if under_way <= MAX_FOR_ONE_RECEIVER {
+            self.client.deliver(retrier, to.clone(), message.pair.shard, message.id, offered).await
+        } else {
+            Err(Refused(Error::Overloaded("the receiver has too many deliveries".to_owned())))
         };
+
         let mut work = self.work();
-        delivered.iter().for_each(|taken| work.offers.note(message, offered, taken.len().min(offered as usize) as u32));
+        if let Ok(taken) = &delivered {
+            work.offers.note(message, offered, taken.len().min(offered as usize) as u32);
+        }
         match work.receivers.get_mut(to) {
             Some(count @ 2..) => *count -= 1,
             Some(_) | None => drop(work.receivers.remove(to)),

@@ -1,4 +1,7 @@
-//! Has `status` name the methods whose deliveries are late.
+//! Has `status` name the methods whose messages and timers wait for long after they are due.
+//!
+//! Each delivery notes its wait when it begins. Every few seconds, those notes are read together with the wait of the
+//! oldest message in each queue.
 
 use super::{Outbox, Work};
 use leasehold_model::problem::Problem;
@@ -9,16 +12,20 @@ use std::collections::HashMap;
 use std::time::Duration;
 use tokio::time::sleep;
 
+/// A delivery is late after waiting this long.
 const LATE_MS: i64 = 10_000;
-/// A method must be late at two looks in a row, so catching up after an outage is no problem.
+/// The time between two checks. A method is shown only if it is late at two in a row, so a short catch-up after an
+/// outage is not reported.
 const LOOK_EVERY: Duration = Duration::from_secs(3);
 
-/// The methods that were late since the last look, each with its longest wait in milliseconds and that sender's shard.
+/// The methods that were late since the last check. Each has its longest wait in milliseconds, and the shard of that
+/// message's sender.
 #[derive(Default)]
 pub(super) struct Late(HashMap<Routine, (i64, u32)>);
 
 impl Late {
-    /// `message` has waited until `now`. One that has failed is shown as such, and a task waits by design.
+    /// Notes that `message` has waited until `now`. A message that has failed is reported as failing instead, and a
+    /// task waits for a slot by design.
     pub fn note(&mut self, message: &Waiting, now: i64) {
         let waited = now.saturating_sub(message.due);
         if waited >= LATE_MS && message.failures == 0 && !message.is_task() {
@@ -29,25 +36,36 @@ impl Late {
 }
 
 impl Outbox {
+    /// Keeps the problems of late methods up to date. It never returns.
     pub(super) async fn report_late(&self) {
-        let mut shown = HashMap::<Routine, Option<Shown>>::new();
+        // The methods that were late at the last check, each with its problem if that is shown.
+        let mut was_late = HashMap::<Routine, Option<Shown>>::new();
         loop {
             sleep(LOOK_EVERY).await;
-            let show_if_lasting = |(routine, (ms, shard)): (Routine, (i64, u32))| {
-                let advice = format!(
-                    "messages or timers of {routine} wait for {} s; make it faster, or add executors",
-                    ms / 1000
-                );
-                let lease = self.storage.served(shard).filter(|_| shown.contains_key(&routine));
-                (routine, lease.map(|lease| show(&lease, Problem::new("deliveries late", None, &advice, false))))
-            };
-            shown = self.take_late().0.into_iter().map(show_if_lasting).collect();
+
+            let mut is_late = HashMap::new();
+            for (routine, (ms, shard)) in self.take_late().0 {
+                let mut shown = None;
+                if let Some(lease) = self.storage.served(shard)
+                    && was_late.contains_key(&routine)
+                {
+                    let advice = format!(
+                        "messages or timers of {routine} wait for {} s; make it faster, or add executors",
+                        ms / 1000
+                    );
+                    shown = Some(show(&lease, Problem::new("deliveries late", None, &advice, false)));
+                }
+                is_late.insert(routine, shown);
+            }
+            was_late = is_late;
         }
     }
 
     fn take_late(&self) -> Late {
         let Work { shares, late, .. } = &mut *self.work();
-        shares.oldest().for_each(|message| late.note(message, self.storage.now_ms()));
+        for message in shares.oldest() {
+            late.note(message, self.storage.now_ms());
+        }
         std::mem::take(late)
     }
 }

@@ -1,14 +1,19 @@
-//! Delivers the messages and timers that the objects of this process have sent (M8 to M10), and finds their due tasks.
+//! Delivers the messages and timers that the objects of this process have sent, and begins their due tasks.
 //!
-//! Only the owner writes a shard, so it knows what is due. Memory holds one time for each shard, a bounded list of pairs,
-//! and a bounded queue for each method.
+//! All of that work is stored in the database, and may be far more than fits into memory. Only the owner writes a
+//! shard, so it knows what is due without polling. Memory holds one time for each shard, a bounded list of pairs, and a
+//! bounded queue for each method.
+//!
+//! A *pair* is a sender and a receiver. Its messages are delivered in order, so only its first message is ever queued.
+//! The *index of times* is the database's index of the timers, tasks and postponed messages of a shard, by when they
+//! are due.
 //!
 //! | Work | Is found by |
 //! | --- | --- |
 //! | a timer, or a message whose pause ends | the index of times, read when the shard's time comes |
 //! | a pair with a new message | the commit that sent it |
 //! | a pair's next message | the delivery of the one before, which may consume it too |
-//! | the pairs of a new shard, or those that did not fit the list | a scan, which jumps from pair to pair |
+//! | the pairs of a new shard, or those that did not fit the list | a *scan*, which lists a shard's pairs page by page |
 //! | what did not fit its method's queue | the index of times, read for that method when the queue is short |
 
 mod bypass;
@@ -40,12 +45,13 @@ use std::time::Duration;
 use tokio::sync::{Notify, Semaphore};
 use tokio::time::sleep;
 
-/// Pairs whose first message is being read.
+/// The most pairs whose first message is being read at a time.
 const MAX_LOOKUPS: usize = 512;
-/// Pairs that wait for that. Further ones are left to a scan.
+/// The most pairs that wait for that read. Further ones are left to a scan.
 const MAX_READY: usize = 65_536;
-/// One step of a scan reads so many pairs from each of so many shards.
+/// The most pairs that one step of a scan reads from each shard.
 const SCAN_PAIRS: u32 = 64;
+/// The most shards in one step of a scan.
 const SCAN_SHARDS: usize = 256;
 /// Every shard is read this often, for rows that an operator has changed.
 const REREAD_EVERY: Duration = Duration::from_secs(60);
@@ -57,9 +63,13 @@ pub(crate) struct Outbox {
     client: Client,
     tasks: Arc<Tasks>,
     work: Mutex<Work>,
+    /// Wakes `serve_pairs`: a pair was added to [`Work::ready`].
     has_ready: Notify,
+    /// Wakes `widen_windows`: a queued delivery could not begin.
     has_waiting: Notify,
+    /// Wakes `scan`: a shard needs a scan, or [`Work::ready`] has room again.
     may_scan: Notify,
+    /// Wakes `serve_timed`: the index of times must be read sooner.
     times_changed: Notify,
     problems: Problems,
     metrics: Metrics,
@@ -67,31 +77,45 @@ pub(crate) struct Outbox {
 
 #[derive(Default)]
 struct Work {
-    /// For each shard, the time from which its index must be read, once that has come.
+    /// For each shard, the earliest time of work that is not in memory. When that time comes, the index is read from
+    /// there.
     times: Timetable,
-    /// The length of a shard's next page, after a full one.
+    /// How many rows to read next from the index of a shard whose last page was full.
     pages: HashMap<u32, u32>,
     shares: Shares,
     late: Late,
     offers: Offers,
+    /// The pairs whose first message must be read, in order of arrival.
     ready: LinkedHashSet<Pair>,
-    /// For each shard, the pair after which its scan goes on, and whether it must then begin again.
-    scans: BTreeMap<u32, (Option<Pair>, bool)>,
-    /// The pairs that are being served, each with whether a message was sent meanwhile.
+    /// The scans that are under way, by shard.
+    scans: BTreeMap<u32, Scan>,
+    /// The pairs whose first message is being read, queued or delivered. The value says whether the pair must be looked
+    /// at again afterwards, as when it has got a new message.
     serving: HashMap<Pair, bool>,
-    /// The timers that are queued or being delivered. A task whose attempt has ended meanwhile has its next time here.
+    /// The timers and tasks that are queued or being delivered. If a task's attempt ends meanwhile, the value is the
+    /// time at which the task is due next.
     timers: HashMap<MessageId, Option<i64>>,
-    /// How many deliveries each receiver has.
+    /// How many deliveries are under way to each receiver.
     receivers: HashMap<ObjectId, u32>,
-    /// While the index of times is read, the deliveries that have ended. Their rows may be outdated when the answer comes.
+    /// While the index of times is being read: the deliveries that have ended since that read began. The read may
+    /// return outdated rows for them.
     ended: Option<HashSet<MessageId>>,
 }
 
+/// The progress of the scan of one shard.
+#[derive(Default)]
+struct Scan {
+    /// The last pair that it has found.
+    after: Option<Pair>,
+    /// Whether it must start over at its end, because a pair that it has passed may have new messages.
+    again: bool,
+}
+
 impl Work {
-    /// Has the first message of `pair` looked at.
+    /// Has the first message of `pair` read.
     fn note_pair(&mut self, pair: Pair) {
-        if let Some(has_news) = self.serving.get_mut(&pair) {
-            *has_news = true;
+        if let Some(look_again) = self.serving.get_mut(&pair) {
+            *look_again = true;
         } else if self.ready.len() >= MAX_READY {
             self.scan(pair.shard);
         } else {
@@ -100,7 +124,7 @@ impl Work {
     }
 
     fn scan(&mut self, shard: u32) {
-        self.scans.entry(shard).and_modify(|(_, again)| *again = true).or_default();
+        self.scans.entry(shard).and_modify(|scan| scan.again = true).or_default();
     }
 }
 
@@ -108,35 +132,43 @@ impl Outbox {
     pub fn new(
         storage: &Arc<Storage>,
         client: Client,
-        (tasks, watches): (Arc<Tasks>, &Watches),
+        tasks: Arc<Tasks>,
+        watches: &Watches,
         metrics: Metrics,
     ) -> Arc<Self> {
-        let (work, has_ready, has_waiting, may_scan, times_changed, problems) = Default::default();
-        let storage = Arc::clone(storage);
         let outbox = Arc::new(Self {
-            storage,
+            storage: Arc::clone(storage),
             client,
             tasks,
-            work,
-            has_ready,
-            has_waiting,
-            may_scan,
-            times_changed,
-            problems,
+            work: Mutex::default(),
+            has_ready: Notify::new(),
+            has_waiting: Notify::new(),
+            may_scan: Notify::new(),
+            times_changed: Notify::new(),
+            problems: Problems::default(),
             metrics,
         });
-        let observer = Arc::downgrade(&outbox);
-        outbox.storage.observe(move |shard| observer.upgrade().into_iter().for_each(|outbox| outbox.look_at(shard)));
-        let observer = Arc::downgrade(&outbox);
-        let note = move |shard, task, left| {
-            observer.upgrade().into_iter().for_each(|it| it.note_attempt_end(shard, task, left))
+
+        let weak = Arc::downgrade(&outbox);
+        outbox.storage.observe(move |shard| {
+            if let Some(outbox) = weak.upgrade() {
+                outbox.look_at(shard);
+            }
+        });
+
+        let weak = Arc::downgrade(&outbox);
+        let note_attempt_end = move |shard, task, remainder| {
+            if let Some(outbox) = weak.upgrade() {
+                outbox.note_attempt_end(shard, task, remainder);
+            }
         };
-        watches.observer.get_or_init(|| Box::new(note));
+        watches.observer.get_or_init(|| Box::new(note_attempt_end));
+
         outbox.look_at_all();
         outbox
     }
 
-    /// It does not return.
+    /// Runs all loops of the outbox. It never returns.
     pub async fn run(self: Arc<Self>) {
         let reread = async {
             loop {
@@ -157,14 +189,16 @@ impl Outbox {
         );
     }
 
-    /// `commit` is stored, or may be.
+    /// Schedules what a commit has sent. The commit is stored, or may be.
     pub fn note_commit(&self, shard: u32, Commit { id: from, change, effects, .. }: &Commit) {
         let ends_timers = *change == Change::Delete || effects.iter().any(|it| it.ended_timers().next().is_some());
         self.problems.may_have_changed_if(ends_timers && self.metrics.messages_failing.get() > 0);
+
         for send in effects.iter().flat_map(|it| &it.sends) {
-            match send.is_timer {
-                true => self.note_time(shard, send.due),
-                false => self.note_pair(Pair { shard, from: from.clone(), to: send.to.clone() }),
+            if send.is_timer {
+                self.note_time(shard, send.due);
+            } else {
+                self.note_pair(Pair { shard, from: from.clone(), to: send.to.clone() });
             }
         }
     }
@@ -176,6 +210,7 @@ impl Outbox {
         self.note_time(shard, time);
     }
 
+    /// Whether any work is being read or delivered, or may be due.
     pub fn is_busy(&self) -> bool {
         let work = self.work();
         let is_idle = work.ready.is_empty()
@@ -201,21 +236,29 @@ impl Outbox {
     }
 
     fn look_at_all(&self) {
-        self.storage.held().into_iter().for_each(|shard| self.look_at(shard));
-    }
-
-    /// A service that uses none of this costs no read.
-    fn look_at(&self, shard: u32) {
-        if self.storage.store().0.has_effects() {
-            self.work().scan(shard);
-            self.may_scan.notify_one();
-            self.note_time(shard, 0);
-            // The clock of a test may have moved.
-            self.times_changed.notify_one();
-            self.problems.may_have_changed();
+        for shard in self.storage.held() {
+            self.look_at(shard);
         }
     }
 
+    /// Has all pairs and the whole index of times of `shard` read again.
+    fn look_at(&self, shard: u32) {
+        // A service that has never used messages, timers or tasks pays for no read.
+        let (store, _) = self.storage.store();
+        if !store.has_effects() {
+            return;
+        }
+
+        self.work().scan(shard);
+        self.may_scan.notify_one();
+
+        self.note_time(shard, 0);
+        // Wake the reader even if the shard's time is unchanged, because a test may have moved the clock.
+        self.times_changed.notify_one();
+        self.problems.may_have_changed();
+    }
+
+    /// Has the first message of each ready pair read. It never returns.
     async fn serve_pairs(self: &Arc<Self>) {
         let lookups = Arc::new(Semaphore::new(MAX_LOOKUPS));
         loop {
@@ -224,6 +267,7 @@ impl Outbox {
                 self.has_ready.notified().await;
                 continue;
             }
+
             let lookup = Arc::clone(&lookups).acquire_owned().await.expect("it is never closed");
             let mut work = self.work();
             if let Some(pair) = work.ready.pop_front() {
@@ -236,6 +280,7 @@ impl Outbox {
         }
     }
 
+    /// Carries the scans on, one step at a time. It never returns.
     async fn scan(&self) {
         loop {
             let step = self.next_scans();
@@ -257,34 +302,52 @@ impl Outbox {
         }
     }
 
-    /// Where the next step reads. A shard that is not served is looked at again when it is.
+    /// The shards of the next step, each with the pair after which to read.
     fn next_scans(&self) -> Vec<(u32, Option<Pair>)> {
         let mut work = self.work();
-        let (mut step, mut unserved) = (Vec::new(), Vec::new());
         let room = (MAX_READY - work.ready.len()) / SCAN_PAIRS as usize;
-        for (shard, (after, _)) in &work.scans {
+
+        let mut step = Vec::new();
+        let mut unserved = Vec::new();
+        for (shard, scan) in &work.scans {
+            if step.len() >= room.min(SCAN_SHARDS) {
+                break;
+            }
             match self.storage.served(*shard) {
-                _ if step.len() >= room.min(SCAN_SHARDS) => break,
-                Some(_) => step.push((*shard, after.clone())),
+                Some(_) => step.push((*shard, scan.after.clone())),
                 None => unserved.push(*shard),
             }
         }
-        unserved.iter().for_each(|shard| drop(work.scans.remove(shard)));
+
+        // A shard that is not served gets a new scan when it is served again.
+        for shard in unserved {
+            work.scans.remove(&shard);
+        }
+
         step.sort_by_key(|(shard, _)| self.storage.partition_of(*shard));
         step
     }
 
-    fn take_scanned(&self, step: &[(u32, Option<Pair>)], mut rest: &[Pair]) {
+    /// Takes the `pairs` that a step has found. They are grouped by shard, in the order of `step`.
+    fn take_scanned(&self, step: &[(u32, Option<Pair>)], pairs: &[Pair]) {
         let mut work = self.work();
+        let mut rest = pairs;
         for (shard, _) in step {
-            let found;
-            (found, rest) = rest.split_at(rest.partition_point(|pair| pair.shard == *shard));
-            match (work.scans.remove(shard), found.len() == SCAN_PAIRS as usize) {
-                (Some((_, again)), true) => drop(work.scans.insert(*shard, (found.last().cloned(), again))),
-                (Some((_, true)), false) => work.scan(*shard),
-                (Some((_, false)) | None, _) => {}
+            let (found, later) = rest.split_at(rest.partition_point(|pair| pair.shard == *shard));
+            rest = later;
+
+            if let Some(scan) = work.scans.remove(shard) {
+                let may_have_more = found.len() == SCAN_PAIRS as usize;
+                if may_have_more {
+                    work.scans.insert(*shard, Scan { after: found.last().cloned(), again: scan.again });
+                } else if scan.again {
+                    work.scan(*shard);
+                }
             }
-            found.iter().for_each(|pair| work.note_pair(pair.clone()));
+
+            for pair in found {
+                work.note_pair(pair.clone());
+            }
         }
         self.has_ready.notify_one();
     }

@@ -1,4 +1,8 @@
-//! How many successors a delivery offers to its receiver. Those that cannot share its commit are read in vain.
+//! Decides how many successors a delivery *offers*: how many of the pair's next messages the receiver may read and run
+//! in the same commit.
+//!
+//! A successor that cannot share the commit is read in vain. So the offer for each method follows what its receivers
+//! have taken: it is about twice that, and nothing for a while if they take none.
 
 use crate::owner::MAX_SUCCESSORS;
 use hashlink::LruCache;
@@ -6,7 +10,7 @@ use leasehold_objects_storage::Routine;
 use leasehold_persistence::objects::messages::Waiting;
 
 const FIRST_OFFER: u32 = 32;
-/// A method whose receiver took none, such as an async one, is offered some again after so many deliveries.
+/// For how many deliveries a method gets no offer after its receiver took none, as that of an async method does.
 const RETRY_AFTER: u32 = 16;
 const MAX_METHODS: usize = 1024;
 
@@ -15,7 +19,7 @@ enum Offer {
     NoneFor { deliveries: u32 },
 }
 
-/// For each method.
+/// The next offer for each method.
 pub(super) struct Offers(LruCache<Routine, Offer>);
 
 impl Default for Offers {
@@ -25,7 +29,7 @@ impl Default for Offers {
 }
 
 impl Offers {
-    /// One that has failed goes alone.
+    /// How many successors to offer with `message`. A message that has failed before goes alone.
     pub fn next(&mut self, message: &Waiting) -> u32 {
         if message.backlog <= 1 || message.failures > 0 {
             return 0;
@@ -40,15 +44,19 @@ impl Offers {
         }
     }
 
+    /// Adjusts the method's next offer, after the receiver of `message` has `taken` some of the `offered` successors.
     pub fn note(&mut self, message: &Waiting, offered: u32, taken: u32) {
-        let next = match taken {
-            _ if offered == 0 => return,
-            0 if offered <= FIRST_OFFER => Offer::NoneFor { deliveries: RETRY_AFTER },
-            // The pair had no more.
-            _ if u64::from(taken) + 1 >= message.backlog => {
-                Offer::Successors((2 * taken).max(offered).min(MAX_SUCCESSORS))
-            }
-            _ => Offer::Successors((2 * taken).max(offered / 2).min(MAX_SUCCESSORS)),
+        if offered == 0 {
+            return;
+        }
+
+        let next = if taken == 0 && offered <= FIRST_OFFER {
+            Offer::NoneFor { deliveries: RETRY_AFTER }
+        } else {
+            // If the pair had no more messages, that is no reason to offer fewer.
+            let took_all = u64::from(taken) + 1 >= message.backlog;
+            let least = if took_all { offered } else { offered / 2 };
+            Offer::Successors((2 * taken).max(least).min(MAX_SUCCESSORS))
         };
         self.0.insert(message.routine(), next);
     }

@@ -1,4 +1,7 @@
-//! Has `status` show the messages that fail, and the pairs whose backlog is full (M9).
+//! Has `status` show the messages, timers and tasks that fail, and the pairs whose backlog is full.
+//!
+//! The failing ones are read from the database whenever they may have changed, so a new owner shows them at once. Each
+//! shown problem also waits for an operator's retry, and carries it out.
 
 use super::Outbox;
 use futures::FutureExt;
@@ -7,7 +10,7 @@ use leasehold_model::problem::Problem;
 use leasehold_objects_storage::limits::MAX_BACKLOG;
 use leasehold_objects_storage::problems::{self, Shown, name, show, spawn};
 use leasehold_objects_storage::{RETRIED, lock};
-use leasehold_persistence::objects::messages::{Note, Pair, Waiting};
+use leasehold_persistence::objects::messages::{MessageId, Note, Pair, Waiting};
 use leasehold_persistence::objects::tasks::{NEVER, task_of};
 use leasehold_persistence::objects::{Error, ObjectStore};
 use leasehold_shards::Lease;
@@ -17,11 +20,12 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::sleep;
 
-/// How many of each sort one process reports. Failing ones are counted for each partition.
+/// The most full backlogs that one process reports, and the most failing messages that it reads from each partition.
 const MAX_REPORTED: u32 = 256;
-/// A problem's text is short, and the error matters more than the rest of a long key.
+/// The most bytes of a key in a problem. A problem's text is short, and the error matters more than the rest of a long
+/// key.
 const MAX_KEY_SHOWN: usize = 48;
-/// The least time between two reads of the failing ones.
+/// The least time between two reads of the failing messages.
 const READ_PAUSE: Duration = Duration::from_millis(500);
 
 #[derive(Default)]
@@ -30,19 +34,33 @@ pub(super) struct Problems {
     backlogs: Mutex<HashMap<Pair, (Lease, Shown)>>,
 }
 
+/// Identifies a shown failure. When any part changes, the problem is shown anew.
+#[derive(PartialEq, Eq, Hash)]
+struct FailureId {
+    message: MessageId,
+    failures: u32,
+    /// Whether it is a task without a try left.
+    is_final: bool,
+    epoch: u64,
+}
+
 impl Problems {
+    /// Has the failing messages read again.
     pub fn may_have_changed(&self) {
         self.changed.notify_one();
     }
 
     pub fn may_have_changed_if(&self, condition: bool) {
-        condition.then(|| self.may_have_changed());
+        if condition {
+            self.may_have_changed();
+        }
     }
 }
 
-fn advice(Waiting { id, pair: Pair { to, .. }, method, failures, error, .. }: &Waiting, reporter: &str) -> String {
+fn advice(message: &Waiting, reporter: &str) -> String {
+    let Waiting { id, pair: Pair { to, .. }, method, failures, error, .. } = message;
     let key = &to.key[..to.key.floor_char_boundary(MAX_KEY_SHOWN)];
-    // The problem names a task's object already.
+    // A task's receiver is its sender, which the problem names already.
     let work = task_of(method).map_or_else(|| format!("{method} of {} {key:?}", to.kind), str::to_owned);
     let subject = format!("id {id}, {work}, attempt {failures}");
     match error.as_ref().and_then(|it| it.evidence.as_ref()) {
@@ -51,7 +69,8 @@ fn advice(Waiting { id, pair: Pair { to, .. }, method, failures, error, .. }: &W
     }
 }
 
-/// Failed tasks stay for good, and must not hide what fails later.
+/// Reads the failing messages of `shards`. A task without a try left stays for good, with the time [`NEVER`]. If the
+/// page is full and has such tasks, the other failures get a page of their own, so that they are not hidden.
 async fn read_failing(store: &dyn ObjectStore, namespace: &str, shards: &[u32]) -> Result<Vec<Waiting>, Error> {
     let mut failing = store.failing(namespace, shards, MAX_REPORTED, i64::MAX).await?;
     if failing.len() == MAX_REPORTED as usize && failing.iter().any(|it| it.time() >= NEVER) {
@@ -62,14 +81,16 @@ async fn read_failing(store: &dyn ObjectStore, namespace: &str, shards: &[u32]) 
 }
 
 impl Outbox {
-    /// The database says which ones fail, so a new owner shows them at once.
+    /// Keeps the problems of failing messages equal to what the database says. It never returns.
     pub(super) async fn report_failing(self: &Arc<Self>) {
-        let mut shown = HashMap::<(_, _, bool, _), Shown>::new();
-        let is_retried_task = |it: &Waiting| it.is_task() && it.retry_at == Some(it.due);
+        let mut shown = HashMap::<FailureId, Shown>::new();
         loop {
             self.problems.changed.notified().await;
-            // A failed task that was retried may fail again with the same count.
-            shown.retain(|(_, _, has_failed, _), problem| !has_failed || problem.now_or_never().is_none());
+
+            // Forget the problem of a failed task once it was retried. The task may fail again with the same count, and
+            // must then be shown again.
+            shown.retain(|failure, problem| !failure.is_final || problem.now_or_never().is_none());
+
             let shards = self.storage.reachable();
             let read = self.storage.read_partitions(
                 &shards,
@@ -77,16 +98,7 @@ impl Outbox {
                 |store, name, it| read_failing(store, name, it).boxed(),
             );
             match read.await {
-                Ok(failing) => {
-                    let mut earlier = std::mem::take(&mut shown);
-                    for message in failing.into_iter().filter(|it| !it.is_cancelled && !is_retried_task(it)) {
-                        let Some(lease) = self.storage.served(message.pair.shard) else { continue };
-                        let which = (message.id, message.failures, message.time() >= NEVER, lease.epoch());
-                        shown
-                            .insert(which, earlier.remove(&which).unwrap_or_else(|| self.show_failing(lease, message)));
-                    }
-                    self.metrics.messages_failing.set(shown.len().try_into().unwrap_or(i64::MAX));
-                }
+                Ok(failing) => self.update_failing(&mut shown, failing),
                 Err(error) => {
                     tracing::debug!(%error, "failing messages cannot be read; trying again");
                     self.problems.may_have_changed();
@@ -96,6 +108,29 @@ impl Outbox {
         }
     }
 
+    /// Shows a problem for each of the `failing` messages, and ends all other problems in `shown`.
+    fn update_failing(self: &Arc<Self>, shown: &mut HashMap<FailureId, Shown>, failing: Vec<Waiting>) {
+        let mut earlier = std::mem::take(shown);
+        for message in failing {
+            let is_retried_task = message.is_task() && message.retry_at == Some(message.due);
+            if message.is_cancelled || is_retried_task {
+                continue;
+            }
+            let Some(lease) = self.storage.served(message.pair.shard) else { continue };
+
+            let failure = FailureId {
+                message: message.id,
+                failures: message.failures,
+                is_final: message.time() >= NEVER,
+                epoch: lease.epoch(),
+            };
+            let problem = earlier.remove(&failure).unwrap_or_else(|| self.show_failing(lease, message));
+            shown.insert(failure, problem);
+        }
+        self.metrics.messages_failing.set(shown.len().try_into().unwrap_or(i64::MAX));
+    }
+
+    /// Shows the problem of a failing message until an operator retries it, or the lease is over.
     fn show_failing(self: &Arc<Self>, lease: Lease, message: Waiting) -> Shown {
         let what = match (message.is_task(), message.is_timer) {
             (true, _) if message.time() >= NEVER => "task failed",
@@ -105,7 +140,9 @@ impl Outbox {
         };
         let advice = advice(&message, self.storage.process());
         let problem = lease.report(Problem::new(what, Some(name(&message.pair.from)), &advice, true));
-        let (own, Waiting { id, pair, due, retry_at, .. }) = (Arc::clone(self), message);
+
+        let own = Arc::clone(self);
+        let Waiting { id, pair, due, retry_at, .. } = message;
         spawn(async move {
             let retry = async {
                 problem.retried().await;
@@ -120,39 +157,41 @@ impl Outbox {
                 );
                 own.note_time(pair.shard, due);
             };
+
             let pause = async {
-                sleep(Duration::from_millis(
-                    retry_at.unwrap_or(0).saturating_sub(own.storage.now_ms()).max(0).unsigned_abs(),
-                ))
-                .await;
-                own.look_behind(&pair);
+                let left_ms = retry_at.unwrap_or(0).saturating_sub(own.storage.now_ms()).max(0);
+                sleep(Duration::from_millis(left_ms.unsigned_abs())).await;
+                own.look_again(&pair);
                 std::future::pending().await
             };
+
             tokio::select! {
                 () = retry => {}
                 () = pause => {}
                 _ = lease.over() => {}
             }
-            own.look_behind(&pair);
+            own.look_again(&pair);
         })
     }
 
-    /// An operator may have dropped the pair's first message, and then the index of times has nothing of it.
-    fn look_behind(&self, pair: &Pair) {
+    /// Reads the first message of `pair` again. An operator may have dropped the failing message, and then nothing in
+    /// the index of times leads to the messages behind it.
+    fn look_again(&self, pair: &Pair) {
         self.note_pair(pair.clone());
         self.problems.may_have_changed();
     }
 
-    /// `pair` was found to have so many messages.
+    /// Shows or ends the problem of a full backlog, now that `pair` was found to have `backlog` messages.
     pub(super) fn note_backlog(&self, pair: &Pair, backlog: u64) {
         let mut shown = lock(&self.problems.backlogs);
         if backlog < MAX_BACKLOG.into() {
             shown.remove(pair);
             return;
         }
+
         shown.retain(|_, (lease, _)| !lease.valid_for().is_zero());
         let is_news = !shown.contains_key(pair) && shown.len() < MAX_REPORTED as usize;
-        if let Some(lease) = self.storage.served(pair.shard).filter(|_| is_news) {
+        if is_news && let Some(lease) = self.storage.served(pair.shard) {
             let advice =
                 format!("callers are refused while {MAX_BACKLOG} or more wait for {} {:?}", pair.to.kind, pair.to.key);
             let problem = show(&lease, Problem::new("message backlog", Some(name(&pair.from)), &advice, false));

@@ -1,4 +1,10 @@
-//! Shares the deliveries of a process between methods (M15). Nothing here does I/O or awaits.
+//! Divides the deliveries of a process fairly between methods, so that one method's backlog does not hold up the
+//! others.
+//!
+//! Each method that has due work has a *share*: its queue, and its count of running deliveries. The method with the
+//! fewest begins the next. A share's *window* limits how many may run at once, and widens as a burst goes on. Work that
+//! does not fit the queue is *overflow*. It stays in the database until a *refill* reads it from the index of times.
+//! Nothing here does I/O or awaits.
 
 use super::bypass::Bypass;
 use crate::tasks::Tasks;
@@ -11,27 +17,29 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Deliveries under way. A method gets no more than stay free, so that the next one always finds room.
+/// The most deliveries under way. A method may begin one only while it has fewer than are still free, so that another
+/// method always finds room.
 const MAX_RUNNING: usize = 1024;
-/// A burst begins with so many deliveries, so that its requests and loads do not all stand before a caller's. One more is
-/// allowed for each that ends, and for each [`WINDOW_STEP`].
+/// The window at the start of a burst. It is small so that the burst's requests and loads do not all queue up ahead of
+/// a caller's. It widens by one for each delivery that ends, and for each [`WINDOW_STEP`].
 const FIRST_WINDOW: usize = 32;
 pub(super) const WINDOW_STEP: Duration = Duration::from_millis(20);
-/// Due messages and timers of one method in memory. The others wait in the index of times.
+/// The most due messages and timers of one method in memory. The others wait in the index of times.
 const MAX_QUEUED: usize = 4096;
-/// Tasks are slow, so this many are a backlog already.
+/// Tasks are slow, so this many queued ones count as a backlog, which new ones may bypass.
 const MANY_TASKS: usize = 64;
 
 /// The work of one method.
 struct Share {
     queue: Backlog<Waiting>,
-    /// It takes turns with `queue`, so that no backlog hides what falls due now.
+    /// Takes turns with `queue`, so that work that falls due now does not wait for the whole backlog.
     bypass: Bypass,
     took_bypass: bool,
     running: usize,
-    /// When its burst began, and how many deliveries it may have apart from the time since.
-    window: (Instant, usize),
-    /// Its own, so that its slow receivers do not count against the messages of other methods.
+    burst_began: Instant,
+    /// The window, without what the time since `burst_began` adds to it.
+    base_window: usize,
+    /// Each method has its own retrier, so that its slow receivers do not count against the messages of other methods.
     retrier: Arc<Retrier>,
     /// For each shard, the earliest time of what did not fit the queue.
     overflow: Timetable,
@@ -45,7 +53,8 @@ impl Default for Share {
             bypass: Bypass::default(),
             took_bypass: false,
             running: 0,
-            window: (Instant::now(), FIRST_WINDOW),
+            burst_began: Instant::now(),
+            base_window: FIRST_WINDOW,
             retrier,
             overflow: Timetable::default(),
         }
@@ -62,13 +71,13 @@ impl Share {
         if self.took_bypass { self.bypass.pop() } else { self.queue.pop() }
     }
 
-    /// Tasks that wait for a slot do not count.
+    /// Whether queued work could begin. Tasks that wait for a slot of their own limit do not count.
     fn has_waiting(&self, routine: &Routine, tasks: &Tasks) -> bool {
         !self.is_empty() && tasks.has_room_for(routine, self.running)
     }
 
     fn is_window_open(&self) -> bool {
-        self.running < self.window.1 + self.window.0.elapsed().div_duration_f32(WINDOW_STEP) as usize
+        self.running < self.base_window + self.burst_began.elapsed().div_duration_f32(WINDOW_STEP) as usize
     }
 
     fn has_overflow(&self) -> bool {
@@ -80,7 +89,7 @@ impl Share {
     }
 }
 
-/// Only methods that have work.
+/// The shares of the methods that have work.
 #[derive(Default)]
 pub(super) struct Shares {
     all: BTreeMap<Routine, Share>,
@@ -94,20 +103,25 @@ impl Shares {
 
     pub fn push(&mut self, message: Waiting) {
         let share = self.all.entry(message.routine()).or_default();
-        // A method that always has some deliveries must not save up a window.
-        if share.queue.is_empty() && share.window.0.elapsed() > WINDOW_STEP * FIRST_WINDOW as u32 {
-            share.window = (Instant::now(), share.running + FIRST_WINDOW);
+        // A new burst begins. Otherwise the window of a method that always has some deliveries would grow without end.
+        if share.queue.is_empty() && share.burst_began.elapsed() > WINDOW_STEP * FIRST_WINDOW as u32 {
+            share.burst_began = Instant::now();
+            share.base_window = share.running + FIRST_WINDOW;
         }
         share.queue.push(message.due, message);
     }
 
-    /// Takes a row of the index of times. Returns one that must wait there instead.
+    /// Queues a row that was read from the index of times. Returns a row for which there is no room, and which must
+    /// stay in the index. That may be another one than `row`.
     pub fn push_indexed(&mut self, row: Waiting, is_refill: bool) -> Option<Waiting> {
         let share = self.all.entry(row.routine()).or_default();
         let queued = share.queue.iter().len();
-        // Free places belong to those that have overflowed, or they could wait for ever.
+
+        // While there is overflow, only a refill may use the queue's free places. Otherwise the overflow could wait for
+        // ever.
         let has_room = queued < MAX_QUEUED && (is_refill || !share.has_overflow());
         let may_bypass = !is_refill && (!has_room || (row.is_task() && queued >= MANY_TASKS));
+
         let row = if may_bypass { share.bypass.push(row)? } else { row };
         if !has_room {
             return Some(row);
@@ -116,7 +130,7 @@ impl Shares {
         None
     }
 
-    /// The index of times has due work of `routine` in `shard`, from `time` on.
+    /// Notes that the index of times of `shard` has due work of `routine`, from `time` on.
     pub fn note_overflow(&mut self, routine: Routine, shard: u32, time: i64) {
         self.all.entry(routine).or_default().overflow.note(shard, time);
     }
@@ -126,14 +140,21 @@ impl Shares {
         let ready =
             self.all.iter_mut().filter(|(routine, share)| share.has_waiting(routine, tasks) && share.is_window_open());
         let (_, share) = ready.min_by_key(|(_, share)| share.running)?;
-        let message = (share.running < MAX_RUNNING - self.running).then(|| share.pop())??;
-        (share.running, self.running) = (share.running + 1, self.running + 1);
+        let free = MAX_RUNNING - self.running;
+        if share.running >= free {
+            return None;
+        }
+
+        let message = share.pop()?;
+        share.running += 1;
+        self.running += 1;
         Some((message, Arc::clone(&share.retrier)))
     }
 
     pub fn end(&mut self, message: &Waiting) {
         let share = self.all.get_mut(&message.routine()).expect("a method stays while it has deliveries");
-        (share.running, share.window.1) = (share.running - 1, (share.window.1 + 1).min(MAX_RUNNING));
+        share.running -= 1;
+        share.base_window = (share.base_window + 1).min(MAX_RUNNING);
         self.running -= 1;
         self.forget_idle();
     }
@@ -146,18 +167,19 @@ impl Shares {
         self.all.values().any(Share::wants_refill)
     }
 
-    /// The reads that fill short queues again. Each may first meet all that its method has in memory.
+    /// The reads that fill short queues from their overflow. Each asks for many rows, because it may first meet all
+    /// those that its method has in memory already.
     pub fn take_refills(&mut self, now: i64) -> Vec<TimedRead> {
-        let refill = |(routine, share): (&Routine, &mut Share)| {
-            let (from, shard) = share.wants_refill().then(|| share.overflow.take_due(i64::MAX))??;
-            Some(TimedRead {
-                shard,
-                times: from..=now.max(from),
-                only: Some(routine.clone()),
-                limit: MAX_QUEUED as u32 / 2,
-            })
-        };
-        let reads = self.all.iter_mut().filter_map(refill).collect();
+        let mut reads = Vec::new();
+        for (routine, share) in &mut self.all {
+            if share.wants_refill()
+                && let Some((from, shard)) = share.overflow.take_due(i64::MAX)
+            {
+                let limit = MAX_QUEUED as u32 / 2;
+                reads.push(TimedRead { shard, times: from..=now.max(from), only: Some(routine.clone()), limit });
+            }
+        }
+
         self.forget_idle();
         reads
     }
@@ -166,7 +188,7 @@ impl Shares {
         self.all.retain(|_, share| share.running > 0 || !share.is_empty() || share.has_overflow());
     }
 
-    /// Of each method, the oldest that waits and has not failed.
+    /// The oldest queued message of each method, not counting messages that have failed.
     pub fn oldest(&self) -> impl Iterator<Item = &Waiting> {
         self.all.values().filter_map(|share| share.queue.iter().find(|it| it.failures == 0))
     }

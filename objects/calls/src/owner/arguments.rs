@@ -1,6 +1,8 @@
-//! Notices an idempotency key that comes again with other arguments.
+//! Notices a caller that uses an idempotency key again with other arguments, and so would get the outcome of another
+//! request.
 //!
-//! Their hash has a row of its own, because 0.1.3 must be able to read the outcome.
+//! The first call stores a hash of its arguments, and each later call compares its own. The hash has a row of its own
+//! beside the outcome, because release 0.1.3 must still be able to read the outcome.
 
 use super::Run;
 use leasehold_objects_storage::{Error, Routine, Storage, error, lock};
@@ -17,20 +19,24 @@ use xxhash_rust::xxh3::xxh3_64;
 pub(crate) struct Arguments {
     /// The option `strict_idempotency`.
     pub is_strict: AtomicBool,
+    /// The methods for which a warning was logged. Each gets only one.
     warned: Mutex<HashSet<Routine>>,
 }
 
-/// What to store beside the outcome `id`, if that has an idempotency key.
+/// The row with the hash of `args`, to be stored beside the outcome `id`. `None` if the call has no idempotency key.
 pub(super) fn record(id: &str, args: &str) -> Option<CallOutcome> {
     let id = format!("{ARGUMENTS_PREFIX}{}", id.strip_prefix(KEYED_PREFIX)?).into();
-    // Text with a lone surrogate, for example, is no `Value`.
+
+    // Some JSON does not parse as a `Value`, such as a string with a lone surrogate. Its text is hashed as it is.
     let text = serde_json::from_str(args).map_or_else(|_| args.to_owned(), |args| canonical(args).to_string());
-    // It is swept first. If it outlived the outcome, it would refuse the key's next commit.
+
+    // The hash expires just before the outcome. If it outlived the outcome, the next commit under this key would
+    // conflict with it.
     let expiry = Expiry::After(RESULTS_KEPT_MS - 1);
     Some(CallOutcome { id, outcome: format!("\"{:x}\"", xxh3_64(text.as_bytes())).into(), expiry })
 }
 
-/// Languages differ in the order of fields, and in whether they write 1 as `1.0`.
+/// Gives equal values the same text. Languages differ in the order of fields, and in whether they write 1 as `1.0`.
 fn canonical(value: Value) -> Value {
     match value {
         Value::Array(items) => items.into_iter().map(canonical).collect(),
@@ -47,24 +53,27 @@ fn canonical(value: Value) -> Value {
 }
 
 impl Arguments {
-    /// `run` has found an outcome under `id`. One that 0.1.3 has stored fits any arguments.
+    /// Compares the arguments of `run` with those of the call that has stored the outcome `id`. Release 0.1.3 stored no
+    /// hash, so its outcomes fit any arguments.
     pub(super) async fn compare(&self, storage: &Arc<Storage>, run: &Run, id: &str) -> Result<(), Error> {
         let Run { lease, object, method, args, .. } = run;
         let Some(own) = record(id, args) else { return Ok(()) };
-        if storage.outcome(lease, object, &own.id, storage.deadline()).await?.is_none_or(|first| first == own.outcome) {
+        let first = storage.outcome(lease, object, &own.id, storage.deadline()).await?;
+        if first.is_none_or(|first| first == own.outcome) {
             return Ok(());
         }
+
         if self.is_strict.load(Ordering::Relaxed) {
             let why =
                 format!("idempotency_key: it was used for {method} with other arguments; give each request its own");
             return Err(Error::InvalidArgument(error::about(object, lease, why)));
         }
+
         if lock(&self.warned).insert(Routine { kind: object.kind.clone(), method: Some(method.clone()) }) {
-            let (kind, key, method) = (&*object.kind, &*object.key, &**method);
             tracing::warn!(
-                kind,
-                key,
-                method,
+                kind = &*object.kind,
+                key = &*object.key,
+                method = &**method,
                 "an idempotency key came again with other arguments, and got the first outcome; strict_idempotency refuses that"
             );
         }

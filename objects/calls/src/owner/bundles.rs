@@ -1,5 +1,7 @@
-//! Answers the requests of other processes, alone or in bundles. A slow or large response does not hold up its bundle: it is
-//! left for its caller to collect.
+//! Answers the HTTP requests of other processes. A body is one request, or a *bundle* of several.
+//!
+//! One slow or large response must not hold up the others of its bundle. The bundle gets a placeholder with a number in
+//! its place, and the caller *collects* the real response with a second request.
 
 use super::Owner;
 use crate::wire::{MAX_BUNDLED, Request, Response, Wants};
@@ -16,13 +18,15 @@ use tokio::time::{Instant, timeout, timeout_at};
 /// How long the first response of a bundle waits for the others.
 const LINGER: Duration = Duration::from_millis(20);
 const MAX_BUNDLE_BYTES: usize = 1 << 20;
-/// Responses that wait for their callers, and for how long. A caller comes at once, unless an application stalls.
+/// The most responses that may wait to be collected.
 const MAX_UNCOLLECTED: usize = 16_384;
+/// How long a response waits to be collected. Its caller comes at once, unless an application stalls.
 const COLLECT_WITHIN: Duration = Duration::from_secs(30);
 
 type ResponseText = BoxFuture<'static, String>;
 
-/// Each with what ends its timer.
+/// The responses that wait to be collected, by number. Dropping the sender beside one ends the task that would expire
+/// it.
 #[derive(Default)]
 pub(super) struct Uncollected(Mutex<HashMap<u64, (ResponseText, oneshot::Sender<()>)>>);
 
@@ -31,7 +35,7 @@ fn unknown(id: Option<Arc<str>>, why: &str) -> Response {
 }
 
 impl Owner {
-    /// The body that answers `body`, whose proof is checked. After an error, nothing has run.
+    /// Answers a body whose proof has been checked. After an error, nothing has run.
     pub async fn respond(self: &Arc<Self>, body: &[u8]) -> Result<String, Error> {
         if body.first() != Some(&b'[') {
             return Ok(Arc::clone(self).respond_to(Request::read(body)?).await);
@@ -43,18 +47,25 @@ impl Owner {
     }
 
     async fn respond_to(self: Arc<Self>, request: Request) -> String {
-        let left =
-            if let Wants::Collect(number) = &request.wants { lock(&self.uncollected.0).remove(number) } else { None };
-        match left.map(|(response, _)| response) {
-            Some(response) => response.await,
-            None => Response::new(Some(request.id.clone()), self.execute(request).await).text(),
+        if let Wants::Collect(number) = &request.wants
+            && let Some(response) = self.take_uncollected(*number)
+        {
+            return response.await;
         }
+        Response::new(Some(request.id.clone()), self.execute(request).await).text()
     }
 
+    fn take_uncollected(&self, number: u64) -> Option<ResponseText> {
+        let (response, _) = lock(&self.uncollected.0).remove(&number)?;
+        Some(response)
+    }
+
+    /// Starts one request of a bundle. Returns its id, if it can be read, and its future response.
     fn begin(self: &Arc<Self>, request: &RawValue) -> (Option<Arc<str>>, ResponseText) {
         match Request::read(request.get().as_bytes()) {
             Ok(request) => {
-                let (id, task) = (Some(request.id.clone()), tokio::spawn(Arc::clone(self).respond_to(request)));
+                let id = Some(request.id.clone());
+                let task = tokio::spawn(Arc::clone(self).respond_to(request));
                 (id.clone(), task.map(|text| text.unwrap_or_else(|why| unknown(id, &why.to_string()).text())).boxed())
             }
             Err(error) => (None, ready(Response::new(None, Err(error)).text()).boxed()),
@@ -63,29 +74,37 @@ impl Owner {
 
     async fn respond_to_bundle(self: &Arc<Self>, bundle: &[&RawValue]) -> String {
         let (ids, mut responses): (Vec<_>, Vec<_>) = bundle.iter().map(|it| self.begin(it)).unzip();
+
+        // Wait for the first response. The others then get a moment to finish too.
         let (first, at, _) = select_all(&mut responses).await;
         responses[at] = ready(first).boxed();
-        let (until, mut body) = (Instant::now() + LINGER, String::new());
+        let until = Instant::now() + LINGER;
+
+        let mut body = String::new();
         for (id, mut response) in ids.into_iter().zip(responses) {
             body.push(if body.is_empty() { '[' } else { ',' });
             body += &match timeout_at(until, tokio::task::unconstrained(&mut response)).await {
                 Ok(text) if id.is_none() || body.len() + text.len() <= MAX_BUNDLE_BYTES => text,
-                Ok(large) => self.leave(id, ready(large).boxed()),
-                Err(_) => self.leave(id, response),
+                Ok(large) => self.keep_for_collection(id, ready(large).boxed()),
+                Err(_) => self.keep_for_collection(id, response),
             };
         }
         body + "]"
     }
 
-    fn leave(self: &Arc<Self>, id: Option<Arc<str>>, response: ResponseText) -> String {
-        let (mut uncollected, number, (timer, collected)) =
-            (lock(&self.uncollected.0), rand::random(), oneshot::channel());
+    /// Keeps `response` until it is collected or expires. Returns the placeholder that goes into the bundle.
+    fn keep_for_collection(self: &Arc<Self>, id: Option<Arc<str>>, response: ResponseText) -> String {
+        let mut uncollected = lock(&self.uncollected.0);
+        let number = rand::random();
+        let (timer, collected) = oneshot::channel();
         if uncollected.len() >= MAX_UNCOLLECTED {
             return unknown(id, "the owner has too many responses that were not collected").text();
         }
+
         uncollected.insert(number, (response, timer));
         let own = Arc::clone(self);
         tokio::spawn(timeout(COLLECT_WITHIN, collected).map(move |_| drop(lock(&own.uncollected.0).remove(&number))));
+
         Response { later: Some(number), ..unknown(id, "the response was not collected") }.text()
     }
 }

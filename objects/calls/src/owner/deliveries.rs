@@ -1,10 +1,14 @@
-//! Runs a message or a timer at its receiver. A message may share its commit with the next ones of its pair.
+//! Runs a message or a timer at its receiver, so that it takes effect once: the commit of its method *consumes* the
+//! stored message, and is refused if another commit has done so.
 //!
-//! Such a successor takes effect in that commit, directly after the one before it, or not at all. So the pair keeps its order,
-//! and one that fails has its attempts counted once it is the first.
+//! One commit for each message would be slow. So a message may share its commit with its *successors*: the next
+//! messages of its *pair*, which is its sender and its receiver. A successor takes effect in that commit, directly
+//! after the message before it, or not at all. The pair therefore keeps its order. A successor that fails stays stored,
+//! and its failures count only once it is the first message of a delivery.
 
 use super::runs::{Completion, Consumed};
 use super::{Owner, Run, Successor};
+use crate::metrics::RunTimes;
 use crate::outcome::Outcome;
 use crate::wire::Answer;
 use futures::FutureExt;
@@ -16,16 +20,18 @@ use serde::de::IgnoredAny;
 use std::sync::{Arc, Mutex};
 use tokio::time::Instant;
 
-/// Of one delivery, and of all in this process.
+/// The most successors of one delivery.
 pub(crate) const MAX_SUCCESSORS: u32 = 255;
+/// The most successors of all deliveries in this process together.
 pub(super) const MAX_SUCCESSORS_AT_ONCE: usize = 4096;
 
 /// What a sender asks for.
 pub(super) struct Delivery {
     pub id: MessageId,
     pub sender_shard: Option<u32>,
-    /// The most successors.
+    /// The most successors that may be consumed with the message.
     pub offered: u32,
+    /// Whether the sender can read [`Answer::Failed`].
     pub takes_evidence: bool,
 }
 
@@ -60,14 +66,21 @@ impl Admitted {
         }
     }
 
-    /// Fails unless `outcome` has consumed the message.
+    /// Fails if `outcome` is an error. A result and a deliberate rejection both consume the message.
     fn judge(&self, lease: &Lease, outcome: &str) -> Result<(), ErrorReport> {
-        let (id, to, method) = (self.incoming.id(), &self.message.pair.to, &*self.message.method);
+        let to = &self.message.pair.to;
         match serde_json::from_str::<Outcome<IgnoredAny>>(outcome) {
             Ok(Outcome::Result(_)) => Ok(()),
             Ok(Outcome::Rejected { code, message: why }) => {
-                let (kind, key) = (&*to.kind, &*to.key);
-                tracing::warn!(kind, key, method, id, code, why, "a method has rejected a message, which is consumed");
+                tracing::warn!(
+                    kind = &*to.kind,
+                    key = &*to.key,
+                    method = &*self.message.method,
+                    id = self.incoming.id(),
+                    code,
+                    why,
+                    "a method has rejected a message, which is consumed"
+                );
                 Ok(())
             }
             Ok(Outcome::Error { name, message, causes, traceback, .. }) => {
@@ -77,15 +90,19 @@ impl Admitted {
         }
     }
 
-    /// A method that was cancelled because its lease was lost keeps its mark, since it may have caused that.
-    async fn stays(self, lease: &Lease, ending: Ending) {
+    /// Takes back the crash mark of a message that was not consumed. If its method was cancelled because the lease was
+    /// lost, the mark stays, since the method may have caused that loss.
+    async fn unmark(self, lease: &Lease, ending: Ending) {
         let is_lost = matches!(lease.over().now_or_never(), Some(Over::Lost(_)));
-        if let Some(mark) = self.mark.filter(|_| ending == Ending::Finished || !is_lost) {
+        if let Some(mark) = self.mark
+            && (ending == Ending::Finished || !is_lost)
+        {
             mark.end(ending).await;
         }
     }
 }
 
+/// The arguments of a stored message. Fails if they were too large to be read.
 pub(crate) fn arguments_of(message: &Message) -> Result<Arc<str>, Error> {
     message
         .args
@@ -93,65 +110,112 @@ pub(crate) fn arguments_of(message: &Message) -> Result<Arc<str>, Error> {
         .map_err(|bytes| Error::InvalidArgument(format!("args: they have {bytes} bytes; the limit is 1 MiB")))
 }
 
-async fn all_stay(lease: &Lease, messages: impl IntoIterator<Item = Admitted>) {
-    join_all(messages.into_iter().map(|it| it.stays(lease, Ending::Unfinished))).await;
+async fn unmark_all(lease: &Lease, messages: impl IntoIterator<Item = Admitted>) {
+    join_all(messages.into_iter().map(|it| it.unmark(lease, Ending::Unfinished))).await;
 }
 
 impl Owner {
-    /// The commit consumes the message, and is refused if another has done so.
+    /// Runs the method of a stored message, and those of its successors (M8). The commit consumes the messages, and is
+    /// refused if another commit has done so.
     pub(super) async fn deliver(
         &self,
         lease: Lease,
         object: ObjectId,
-        Delivery { id, sender_shard, offered, takes_evidence }: Delivery,
+        delivery: Delivery,
         deadline: Instant,
     ) -> Result<Answer, Error> {
-        let too_old = || Error::InvalidField("the database has partitions, so senders need 0.1.4 or later".to_owned());
-        let shard = sender_shard.or_else(|| (!self.storage.has_partitions()).then_some(0)).ok_or_else(too_old)?;
+        let Delivery { id, sender_shard, offered, takes_evidence } = delivery;
+        let sender_shard = match sender_shard {
+            Some(shard) => shard,
+            // Without partitions, the row is found under any shard.
+            None if !self.storage.has_partitions() => 0,
+            None => {
+                let why = "the database has partitions, so senders need 0.1.4 or later";
+                return Err(Error::InvalidField(why.to_owned()));
+            }
+        };
         let _twin = self.twins.enter(&object, &format!("message:{id}").into(), deadline).await?;
+
+        // The run is opened before the message is read, so that it hears of each later commit that cancels a timer.
         let consumed = Arc::new(Mutex::new(Consumed::default()));
-        // It is opened before the read, so that it hears of each commit that cancels a timer afterwards.
         let ticket = self.runs.open(&object, Completion::Message(Arc::clone(&consumed)))?;
+
         let offered = offered.min(MAX_SUCCESSORS);
         let room = self.room_for_successors.try_acquire_many(offered);
-        let mut next =
-            self.storage.receive((&lease, &object), (shard, id), room.as_ref().map_or(0, |_| offered)).await?;
+        let most_successors = if room.is_ok() { offered } else { 0 };
+        let mut next = self.storage.receive((&lease, &object), (sender_shard, id), most_successors).await?;
         if next.is_empty() {
             return Ok(Answer::Delivered);
         }
+
         let first = self.admit(&lease, next.remove(0), deadline).await?;
         if first.message.is_timer && first.message.pair.from == object {
-            ticket.is_own_timer(first.message.name.clone());
+            ticket.note_own_timer(first.message.name.clone());
         }
+
+        // A message that is suspected of a crash takes no successors, so that another crash is blamed on it alone.
         if first.mark.as_ref().is_some_and(MessageMark::is_suspect) {
             next.clear();
         }
-        let mut successors = self.admit_successors(&lease, next).await;
+        let successors = self.admit_successors(&lease, next).await;
         lock(&consumed).messages.extend([&first].into_iter().chain(&successors).map(|it| it.incoming.clone()));
-        let (ended, shared_times) = self.run_counted(ticket, first.run(&lease, &successors), deadline).await?;
+
+        let (ended, times) = self.run_counted(ticket, first.run(&lease, &successors), deadline).await?;
         let ending = if ended.is_ok() { Ending::Finished } else { Ending::Unfinished };
-        if let Some(failure) = ended.map(|outcome| first.judge(&lease, &outcome).err()).transpose() {
-            tokio::join!(first.stays(&lease, ending), all_stay(&lease, successors));
+        let failure = match ended {
+            Ok(outcome) => first.judge(&lease, &outcome).err().map(Ok),
+            Err(refusal) => Some(Err(refusal)),
+        };
+        if let Some(failure) = failure {
+            tokio::join!(first.unmark(&lease, ending), unmark_all(&lease, successors));
             return self.failed(failure, takes_evidence);
         }
-        first.mark.into_iter().for_each(MessageMark::consumed);
-        let Consumed { messages, outcomes } = std::mem::take(&mut *lock(&consumed));
-        all_stay(&lease, successors.split_off(outcomes.len().saturating_sub(1))).await;
-        for (it, outcome) in successors.iter().zip(outcomes.iter().skip(1)) {
-            self.methods.count(&(object.kind.clone(), it.message.method.clone()), Ok(outcome), shared_times);
+
+        if let Some(mark) = first.mark {
+            mark.consumed();
         }
-        let time = |(it, outcome): (&Admitted, &Arc<str>)| it.judge(&lease, outcome).map(|()| it.message.due);
-        let times = successors.iter().zip(outcomes.iter().skip(1)).map(time).collect::<Result<Vec<_>, _>>();
-        let times = times.map_err(|report| Error::InvalidState(report.summary()))?;
-        self.storage.acknowledge(&messages[..outcomes.len()]).await?;
-        Ok(if times.is_empty() { Answer::Delivered } else { Answer::DeliveredWith(times) })
+        let consumed = std::mem::take(&mut *lock(&consumed));
+        self.finish_delivery(&lease, &object, successors, consumed, times).await
     }
 
-    /// The answer after the method's error, or the refusal of its turn. A refusal that may pass stays one.
+    /// Ends a delivery whose first message was consumed. Some of its `successors` may have been consumed too.
+    async fn finish_delivery(
+        &self,
+        lease: &Lease,
+        object: &ObjectId,
+        mut successors: Vec<Admitted>,
+        consumed: Consumed,
+        times: RunTimes,
+    ) -> Result<Answer, Error> {
+        // The first outcome is that of the first message. A successor without an outcome was not consumed.
+        let Consumed { messages, outcomes } = consumed;
+        let unconsumed = successors.split_off(outcomes.len().saturating_sub(1));
+        unmark_all(lease, unconsumed).await;
+
+        for (successor, outcome) in successors.iter().zip(outcomes.iter().skip(1)) {
+            self.methods.count(&(object.kind.clone(), successor.message.method.clone()), Ok(outcome), times);
+        }
+
+        let mut sent_at = Vec::new();
+        for (successor, outcome) in successors.iter().zip(outcomes.iter().skip(1)) {
+            successor.judge(lease, outcome).map_err(|report| Error::InvalidState(report.summary()))?;
+            sent_at.push(successor.message.due);
+        }
+
+        self.storage.acknowledge(&messages[..outcomes.len()]).await?;
+        Ok(if sent_at.is_empty() { Answer::Delivered } else { Answer::DeliveredWith(sent_at) })
+    }
+
+    /// The answer for a message that stays stored. `failure` is the method's own error (`Ok`), or the refusal of its
+    /// turn (`Err`). A refusal that is the message's fault is reported like the method's error. Other refusals are
+    /// passed on.
     fn failed(&self, failure: Result<ErrorReport, Error>, takes_evidence: bool) -> Result<Answer, Error> {
         use Error::{BacklogFull, InvalidArgument, InvalidField, InvalidState};
+        if !takes_evidence {
+            return Err(InvalidState(failure?.summary()));
+        }
+
         let report = match failure {
-            _ if !takes_evidence => return Err(InvalidState(failure?.summary())),
             Err(InvalidState(why) | InvalidField(why) | InvalidArgument(why) | BacklogFull(why)) => {
                 ErrorReport::plain(&why)
             }
@@ -160,23 +224,24 @@ impl Owner {
         Ok(Answer::Failed(self.shards.name().to_owned(), Box::new(report)))
     }
 
-    async fn admit(
-        &self,
-        lease: &Lease,
-        (incoming, message): (Incoming, Message),
-        deadline: Instant,
-    ) -> Result<Admitted, Error> {
+    /// Checks that a message may run now, and stores its crash mark if it needs one.
+    async fn admit(&self, lease: &Lease, received: (Incoming, Message), deadline: Instant) -> Result<Admitted, Error> {
+        let (incoming, message) = received;
         let args = arguments_of(&message)?;
         let mark = self.storage.mark_message(lease, incoming.id(), &message, deadline).await?;
         Ok(Admitted { mark, incoming, message, args })
     }
 
-    /// They end before the first that is large, or must run alone. Having no time to wait, none becomes a breaker's trial.
+    /// Admits the successors up to the first one that has large arguments or crash marks, or is refused.
     async fn admit_successors(&self, lease: &Lease, mut next: Vec<(Incoming, Message)>) -> Vec<Admitted> {
         next.truncate(next.iter().take_while(|(_, it)| it.marks == 0 && it.args.is_ok()).count());
+
+        // The deadline is now, so no successor waits to become a trial of the circuit breaker.
         let mut all = join_all(next.into_iter().map(|it| self.admit(lease, it, Instant::now()))).await.into_iter();
         let admitted = all.by_ref().map_while(Result::ok).collect();
-        all_stay(lease, all.flatten()).await;
+
+        // Those behind a refused successor cannot run, although they were admitted.
+        unmark_all(lease, all.flatten()).await;
         admitted
     }
 }

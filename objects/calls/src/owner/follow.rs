@@ -1,4 +1,8 @@
-//! What a follower of a log gets next, and whether its cursor still holds (M7).
+//! Answers a follower of a log with the entries after its cursor, or tells it that it has missed some.
+//!
+//! A number alone would not be a safe cursor: an object that is deleted and created again starts a new log, and a
+//! database that is restored may reuse numbers. So a cursor also names the object's *life*, an id that changes with
+//! each deletion, and the *receipt*, the id of the commit that added the entry.
 
 use super::Owner;
 use crate::wire::{Appended, Follow};
@@ -9,17 +13,17 @@ use leasehold_objects_storage::{Error, ObjectId};
 use leasehold_shards::Lease;
 use std::fmt;
 
-/// The entries of one answer.
+/// The most entries in one answer.
 pub(super) const PAGE: u32 = 256;
 
-/// What a follower has seen. Users store its text, so that must stay readable.
+/// The last entry that a follower has seen. Users store the text of a cursor, so later releases must still parse it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Cursor {
-    /// Of its last entry.
+    /// The entry's number.
     number: u64,
-    /// 0 if the object had none yet.
+    /// The object's life. 0 if the object had none yet.
     life: i64,
-    /// Of the commit that added that entry. 0 if it has not seen the entry.
+    /// The receipt of the commit that added the entry. 0 if the follower has not seen the entry itself.
     receipt: i64,
 }
 
@@ -32,7 +36,8 @@ impl fmt::Display for Cursor {
 impl Cursor {
     fn parse(text: &str) -> Option<Self> {
         let [number, life, receipt] = Vec::from_iter(text.splitn(3, '-')).try_into().ok()?;
-        let (life, receipt) = (i64::from_str_radix(life, 16).ok()?, i64::from_str_radix(receipt, 16).ok()?);
+        let life = i64::from_str_radix(life, 16).ok()?;
+        let receipt = i64::from_str_radix(receipt, 16).ok()?;
         Some(Self { number: number.parse::<i64>().ok()?.try_into().ok()?, life, receipt })
     }
 
@@ -40,7 +45,7 @@ impl Cursor {
         Self { number: entry.place.as_number().unwrap_or(0), life: page.life, receipt: entry.receipt }
     }
 
-    /// Checks it against a page that begins at its own entry.
+    /// Why the follower cannot go on from this cursor, if so. `page` was read from the cursor's own entry on.
     fn loss(self, page: &Page) -> Option<(CursorLoss, &'static str)> {
         let first = page.entries.first().map(|entry| Self::at(page, entry));
         let own = first.filter(|it| it.number == self.number);
@@ -57,10 +62,13 @@ impl Cursor {
 }
 
 impl Owner {
+    /// Reads the next entries for a follower, or fails if its cursor is lost (M7).
     pub(super) async fn appended(&self, lease: &Lease, object: &ObjectId, follow: &Follow) -> Result<Appended, Error> {
         let of = entries::collection(Some(follow.log.clone()), None)?;
         let malformed = || Error::InvalidField("after: expected a cursor that `follow` has given".to_owned());
         let cursor = follow.cursor.as_deref().map(|text| Cursor::parse(text).ok_or_else(malformed)).transpose()?;
+
+        // Find where to begin.
         let mut span = Span { places: of.all(), of, reverse: false, limit: PAGE };
         match (cursor, follow.last) {
             (Some(cursor), _) => span.places.start = Place::number(cursor.number),
@@ -70,14 +78,20 @@ impl Owner {
             (None, Some(last)) => {
                 let tail = Span { reverse: true, limit: last.max(1), ..span.clone() };
                 let tail = self.storage.page(lease, object, &tail, false).await?;
-                let Some(first) = tail.entries.last().filter(|_| last > 0) else {
-                    let seen = tail.entries.first().map(|it| Cursor::at(&tail, it)).filter(|it| it.number == tail.last);
-                    return Ok(Appended { cursor: seen.unwrap_or(end_of(&tail)).to_string(), entries: Vec::new() });
-                };
-                span.places.start = first.place.clone();
+                match tail.entries.last() {
+                    Some(oldest) if last > 0 => span.places.start = oldest.place.clone(),
+                    // No earlier entries are wanted, or there are none. The follower only gets a cursor at the end of
+                    // the log.
+                    Some(_) | None => {
+                        let newest = tail.entries.first().map(|it| Cursor::at(&tail, it));
+                        let end = newest.filter(|it| it.number == tail.last).unwrap_or(end_of(&tail));
+                        return Ok(Appended { cursor: end.to_string(), entries: Vec::new() });
+                    }
+                }
             }
             (None, None) => {}
         }
+
         let page = self.storage.page(lease, object, &span, true).await?;
         if let Some((loss, why)) = cursor.and_then(|cursor| cursor.loss(&page)) {
             let advice = "read what is there, and follow from there";
@@ -86,11 +100,17 @@ impl Owner {
                 format!("{} {:?}, log {}: {why}; {advice}", object.kind, object.key, follow.log),
             ));
         }
+
+        // The page includes the cursor's own entry, which the follower has seen.
         let later = page.entries.iter().map(|it| (Cursor::at(&page, it), it.value.clone().unwrap_or_default()));
         let later = later.filter(|(it, _)| it.number > cursor.map_or(0, |cursor| cursor.number));
         let entries = Vec::from_iter(later.map(|(cursor, value)| (cursor.to_string(), cursor.number, value)));
-        let unmoved = || cursor.map_or(end_of(&page), |cursor| Cursor { life: page.life, ..cursor }).to_string();
-        Ok(Appended { cursor: entries.last().map_or_else(unmoved, |(cursor, ..)| cursor.clone()), entries })
+        let next_cursor = match (entries.last(), cursor) {
+            (Some((text, ..)), _) => text.clone(),
+            (None, Some(cursor)) => Cursor { life: page.life, ..cursor }.to_string(),
+            (None, None) => end_of(&page).to_string(),
+        };
+        Ok(Appended { cursor: next_cursor, entries })
     }
 }
 

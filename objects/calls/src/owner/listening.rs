@@ -1,4 +1,8 @@
-//! A clock that runs only while this process could hear an attempt (J4). Nothing here does I/O, reads a clock or awaits.
+//! Measures how long a running attempt of a task has sent no heartbeat.
+//!
+//! An owner replaces an attempt that stays silent for a lease. That silence must not be the owner's own fault. So it is
+//! measured by [`Listening`], a clock that runs only while this process could receive a heartbeat. Nothing here does
+//! I/O, reads a clock or awaits.
 
 use leasehold_actors::extension::Health;
 use leasehold_model::ExecutorId;
@@ -6,34 +10,39 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 pub(super) const TICK: Duration = Duration::from_millis(250);
-/// Requests pass the application. One whose heartbeat is this old is taken to pass none on.
+/// An attempt's requests reach the owner through the owner's application. If that application has itself sent no
+/// heartbeat for this long, it is taken to be stalled, and to pass no requests on.
 const STALLED: Duration = Duration::from_millis(1500);
-/// The lease of a test is very short, and that of a process under a debugger has no end.
+/// The shortest and the longest lease that is assumed. The real lease of a test is very short, and that of a process
+/// under a debugger has no end.
 const LEASES: [Duration; 2] = [Duration::from_secs(2), Duration::from_secs(60)];
-/// The silence that is enough for an attempt of a crashed executor, if this owner has never heard it.
+/// The silence after which an attempt is replaced if its executor has crashed, and this owner has never heard from it.
 const AFTER_CRASH: Duration = Duration::from_secs(3);
 
 #[derive(Default)]
 pub(super) struct Listening {
-    /// How long it has run.
+    /// For how long this process could receive heartbeats, in all.
     pub time: Duration,
     longest_lease: Duration,
-    /// The application's last heartbeat, and its age.
-    heartbeat: (Option<u64>, Duration),
+    /// The last heartbeat of this process's own application.
+    heartbeat: Option<u64>,
+    heartbeat_age: Duration,
 }
 
 impl Listening {
-    /// It adds one tick at most, so a process that was frozen has not listened meanwhile.
+    /// Advances the clock by one tick at most, so the time in which the process was frozen does not count.
     pub fn tick(&mut self, health: Health) {
-        let is_same = health.heartbeat.is_some() && health.heartbeat == self.heartbeat.0;
-        self.heartbeat = (health.heartbeat, if is_same { self.heartbeat.1 + TICK } else { Duration::ZERO });
-        // Without a leader, an attempt may not learn who owns its key.
-        if health.has_leader && !health.has_failed && !health.valid_for.is_zero() && self.heartbeat.1 < STALLED {
+        let is_same = health.heartbeat.is_some() && health.heartbeat == self.heartbeat;
+        self.heartbeat = health.heartbeat;
+        self.heartbeat_age = if is_same { self.heartbeat_age + TICK } else { Duration::ZERO };
+
+        // A leader is needed too: without one, an attempt may not learn who owns its key.
+        if health.has_leader && !health.has_failed && !health.valid_for.is_zero() && self.heartbeat_age < STALLED {
             self.time += TICK;
         }
     }
 
-    /// The length of a lease, as far as it has been seen.
+    /// Estimates the length of a lease by the longest remaining time that was seen so far.
     pub fn lease_length(&mut self, health: Health) -> Duration {
         self.longest_lease = self.longest_lease.max(health.valid_for).clamp(LEASES[0], LEASES[1]);
         self.longest_lease
@@ -47,6 +56,7 @@ pub(super) struct Silence {
     pub executor: Option<ExecutorId>,
     since: Duration,
     was_heard: bool,
+    /// Whether the leader has said that `executor` has crashed.
     pub has_crashed: bool,
 }
 
@@ -59,12 +69,13 @@ impl Silence {
         now - self.since
     }
 
-    /// The length at which the attempt is replaced.
+    /// The length of silence at which the attempt is replaced.
     pub fn limit(&self, lease: Duration) -> Duration {
         if self.has_crashed && !self.was_heard { lease.min(AFTER_CRASH) } else { lease }
     }
 
-    /// Whether to ask the leader for crashes. After an ordinary move, an attempt is heard before that.
+    /// Whether the silence is long enough to ask the leader which executors have crashed. After an ordinary move of the
+    /// shard, the new owner hears from an attempt sooner.
     pub fn suggests_crash(&self, now: Duration) -> bool {
         self.executor.is_some() && !self.was_heard && !self.has_crashed && self.length(now) >= AFTER_CRASH / 2
     }

@@ -1,4 +1,7 @@
-//! The turns that have run for long. `objects show` gives them, and `status` those that are stuck (U9).
+//! Shows operators the turns that keep an object for long, since all other turns of its key wait for them.
+//!
+//! The application reports its long turns once a second. `objects show` asks for them, and `status` lists those that
+//! are *stuck*: they have run for so long that callers give up.
 
 use super::Owner;
 use crate::wire::RunningTurn;
@@ -16,7 +19,7 @@ use tokio::time::Instant;
 pub const LONG_TURN: Duration = Duration::from_secs(1);
 /// How many of the longest are reported.
 pub const MAX_LONG_TURNS: usize = 32;
-/// A call gives up after this long by default.
+/// A turn is stuck from this age on. It is the default timeout of a call.
 const STUCK: Duration = Duration::from_secs(30);
 
 /// What the application reports of a long turn.
@@ -28,18 +31,19 @@ pub struct LongTurn {
     pub key: Arc<str>,
     /// The epoch under which it runs.
     pub epoch: u64,
-    /// The rest.
+    /// Its age, its method and its queue.
     #[serde(flatten)]
     pub turn: RunningTurn,
 }
 
 struct Known {
     turn: RunningTurn,
+    /// When the application reported it.
     heard: Instant,
     problem: Option<Shown>,
 }
 
-/// By object and epoch.
+/// The last reported turns, by object and epoch.
 #[derive(Default)]
 pub(super) struct LongTurns(Mutex<HashMap<(ObjectId, u64), Known>>);
 
@@ -56,14 +60,20 @@ impl Owner {
     pub fn note_long_turns(&self, turns: Vec<LongTurn>) {
         let mut all = lock(&self.long_turns.0);
         let mut earlier = std::mem::take(&mut *all);
+
         for LongTurn { kind, key, epoch, turn } in turns.into_iter().take(MAX_LONG_TURNS) {
             let place = (ObjectId { kind, key }, epoch);
-            let lease = self.shards.lease(self.shards.shard_of(&place.0.key)).filter(|lease| lease.epoch() == epoch);
-            // The leader would refuse a renewal that names an invalid object.
-            let Some(lease) = lease.filter(|_| is_valid(&place.0)) else { continue };
+            let object = &place.0;
+            let Some(lease) = self.shards.lease(self.shards.shard_of(&object.key)) else { continue };
+            // Problems go to the leader with the lease's renewal, which it would refuse for an invalid object's name.
+            if lease.epoch() != epoch || !is_valid(object) {
+                continue;
+            }
+
             let shown = earlier.remove(&place).and_then(|known| known.problem);
             let is_stuck = Duration::from_millis(turn.ms) >= STUCK;
-            let problem = is_stuck.then(|| shown.unwrap_or_else(|| show_stuck(&lease, &place.0, &turn)));
+            let problem =
+                if is_stuck { Some(shown.unwrap_or_else(|| show_stuck(&lease, object, &turn))) } else { None };
             all.insert(place, Known { turn, heard: Instant::now(), problem });
         }
     }
@@ -74,8 +84,9 @@ fn is_valid(id: &ObjectId) -> bool {
 }
 
 fn show_stuck(lease: &Lease, id: &ObjectId, turn: &RunningTurn) -> Shown {
-    let (kind, key, method) = (&*id.kind, &*id.key, turn.method.as_deref());
-    tracing::warn!(kind, key, method, after = ?STUCK, "a turn is stuck");
+    let method = turn.method.as_deref();
+    tracing::warn!(kind = &*id.kind, key = &*id.key, method, after = ?STUCK, "a turn is stuck");
+
     let advice = format!(
         "{} has run for over {STUCK:?}, and the key's other turns wait for it. Give its waits a timeout; \
          draining or restarting the executor cancels it",

@@ -1,4 +1,10 @@
-//! Carries out the requests for the objects of this process, whoever has sent them.
+//! Carries out the requests for the objects that this process owns, whether this process or another has sent them.
+//!
+//! [`Owner::execute`] checks that the key is served here, and passes the request on. Reads are answered from the
+//! database. A call or a message becomes a [`Run`], which the application's [`Runner`] executes in the object's turn.
+//!
+//! A caller repeats a call that got no answer, and the method must still take effect only once. So its commit stores
+//! the outcome under the call's id, and the database refuses a second commit under that id.
 
 mod arguments;
 mod bundles;
@@ -46,11 +52,13 @@ use twins::Twins;
 use waits::Waits;
 use watches::Current;
 
-/// Calls and messages that wait or run in one process.
+/// The most calls and messages that may wait or run in one process.
 const MAX_OPEN: usize = 16_384;
-/// The part of its time in which a delivery must begin. The rest is for the answer, which passes a busy application.
+/// The fraction of its timeout within which a delivery must begin. The rest is left for the answer, which must pass
+/// through an application that may be busy.
 const BEGIN_WITHIN: f64 = 0.8;
-/// A delivery that has less time left has spent it on refusals, and not in a queue.
+/// A delivery that arrives with no more time than this has spent its timeout on earlier refusals. If it then misses its
+/// deadline, that does not show that the receiver is overloaded.
 const SHORTEST_WAIT: Duration = Duration::from_secs(1);
 
 pub(crate) struct Owner {
@@ -65,31 +73,46 @@ pub(crate) struct Owner {
     twins: Twins,
     waits: Waits,
     long_turns: LongTurns,
+    /// One permit for each further call or message that may be open. See [`MAX_OPEN`].
     room: Arc<Semaphore>,
+    /// One permit for each further successor that deliveries may read.
     room_for_successors: Semaphore,
     uncollected: Uncollected,
 }
 
+/// The id under which a call's outcome is stored, and how long it is kept.
+struct OutcomeId {
+    id: Arc<str>,
+    expiry: Expiry,
+}
+
+impl OutcomeId {
+    fn of_request(request_id: &str, expires: i64) -> Self {
+        Self { id: format!("{CALL_PREFIX}{request_id}").into(), expiry: Expiry::At(expires) }
+    }
+
+    fn of_idempotency_key(method: &str, key: &str) -> Self {
+        Self { id: format!("{KEYED_PREFIX}{method}:{key}").into(), expiry: Expiry::After(RESULTS_KEPT_MS) }
+    }
+}
+
 impl Owner {
     pub fn new(storage: &Arc<Storage>, shards: AnyShards, metrics: &Metrics) -> Self {
-        let (waits, room) = (Waits::new(metrics.long_polls.clone()), Arc::new(Semaphore::new(MAX_OPEN)));
-        let (runs, arguments, twins, long_turns, uncollected) = Default::default();
-        let room_for_successors = Semaphore::new(deliveries::MAX_SUCCESSORS_AT_ONCE);
         Self {
             storage: Arc::clone(storage),
             watches: Arc::new(Watches::new(storage, &shards)),
             shards,
-            runs,
-            arguments,
+            runs: Runs::default(),
+            arguments: Arguments::default(),
             stopwatches: Stopwatches::new(storage.clock()),
             methods: Arc::clone(&metrics.methods),
             timings: Timings::default(),
-            twins,
-            waits,
-            long_turns,
-            room,
-            room_for_successors,
-            uncollected,
+            twins: Twins::default(),
+            waits: Waits::new(metrics.long_polls.clone()),
+            long_turns: LongTurns::default(),
+            room: Arc::new(Semaphore::new(MAX_OPEN)),
+            room_for_successors: Semaphore::new(deliveries::MAX_SUCCESSORS_AT_ONCE),
+            uncollected: Uncollected::default(),
         }
     }
 
@@ -98,82 +121,138 @@ impl Owner {
         tokio::task::unconstrained(self.shards.left()).now_or_never().is_some()
     }
 
-    /// The lease of the shard of `key`, if this process has one. It may be loading or leaving.
+    /// The lease of the shard of `key`, if this process has a valid one. The shard may still be loading, or already
+    /// leaving.
     pub fn lease(&self, key: &str) -> Option<Lease> {
         self.shards.lease(self.shards.shard_of(key)).filter(|lease| !lease.valid_for().is_zero())
     }
 
-    /// [`Error::Unreachable`] says "not here, or not now". A method goes on when this is dropped.
+    /// Carries out one attempt of a request. A method that has been queued goes on even if this future is dropped.
+    ///
+    /// [`Error::Unreachable`] means "not here, or not now": nothing has run, and the caller may try again.
     pub async fn execute(self: &Arc<Self>, request: Request) -> Result<Answer, Error> {
-        let (object, within) = (request.object(), Duration::from_millis(request.within_ms).min(WITHIN_MOST));
-        let (deadline, Request { id, expires, wants, successors, sender_shard, timing, takes_evidence, .. }) =
-            (Instant::now() + within, request);
-        if matches!(wants, Wants::Collect(_)) {
+        let object = request.object();
+        let within = Duration::from_millis(request.within_ms).min(WITHIN_MOST);
+        let deadline = Instant::now() + within;
+
+        // `respond_to` hands out the responses that are kept for collection. So this one is no longer kept.
+        if matches!(request.wants, Wants::Collect(_)) {
             return Err(Error::OutcomeUnknown("the owner has not kept its response".to_owned()));
         }
         limits::check_keys(&object, None)?;
+
+        let lease = self.lease_for_request(&object, &request.wants)?;
+        self.dispatch(request, lease, object, within, deadline).await.map_err(repeatable)
+    }
+
+    /// The lease under which a request for `object` runs. Fails if the request must go to another owner.
+    ///
+    /// A shard that is being handed over takes no new turns. The exception is a call whose caller holds a shard: that
+    /// caller delays a hand-over itself, so the two could wait for each other (M3).
+    fn lease_for_request(&self, object: &ObjectId, wants: &Wants) -> Result<Lease, Error> {
         let not_here =
             || Error::Unreachable(format!("the executor does not serve shard {}", self.shards.shard_of(&object.key)));
         let lease = self.lease(&object.key).ok_or_else(not_here)?;
+
         let is_leaving = tokio::task::unconstrained(lease.ending()).now_or_never().is_some();
-        let own = Arc::clone(self);
-        let answer = match wants {
-            Wants::Query(query) => self.read(&lease, &object, &query, deadline).boxed().await,
-            Wants::Collect(_) => unreachable!("it is answered above"),
-            Wants::Turn => Ok(Answer::Turn(self.long_turns.of(&object, &lease))),
-            Wants::Statistics => Ok(Answer::Statistics(self.shards.executor(), self.methods.statistics())),
-            Wants::MethodTime(number) => Ok(Answer::MethodTime(self.timings.used(number))),
-            Wants::Heartbeat(attempt) => {
-                self.watches.heartbeat(&lease, &object, attempt, deadline).boxed().await.map(|()| Answer::Heard)
-            }
-            Wants::AttemptEnd { attempt, remainder } => Ok(self.note_end(&lease, &object, attempt, remainder)),
-            Wants::Emit(emit) => self.detached(own.store_items(lease, object, emit, deadline).boxed()).await,
+        let is_for_next_owner = matches!(
+            wants,
             Wants::Call { holds: false, .. } | Wants::AttemptCall { .. } | Wants::Delivery(_) | Wants::Operation(_)
-                if is_leaving =>
-            {
-                Err(not_here())
-            }
-            Wants::Operation(operation) => {
-                self.detached(async move { own.operate(lease, object, operation, deadline).await }.boxed()).await
+        );
+        if is_leaving && is_for_next_owner {
+            return Err(not_here());
+        }
+        Ok(lease)
+    }
+
+    /// Passes a request to the code for its sort. The request has the time `within`, which ends at `deadline`.
+    async fn dispatch(
+        self: &Arc<Self>,
+        request: Request,
+        lease: Lease,
+        object: ObjectId,
+        within: Duration,
+        deadline: Instant,
+    ) -> Result<Answer, Error> {
+        let Request { id, expires, wants, successors, sender_shard, timing, takes_evidence, .. } = request;
+        let owner = Arc::clone(self);
+
+        match wants {
+            // Calls and messages.
+            Wants::Call { method, args, idempotency_key, is_repeat, holds, trace } => {
+                limits::check_call(&object, &method, &args, trace.as_deref())?;
+
+                // An idempotency key counts as a repeat, because another caller may have sent it before.
+                let keep = is_repeat || idempotency_key.is_some();
+                let outcome_id = match idempotency_key {
+                    Some(key) => OutcomeId::of_idempotency_key(&method, &key),
+                    None => OutcomeId::of_request(&id, expires),
+                };
+                let run = Run { keep, holds, trace, ..Run::new(lease, object, method, args) };
+                self.detached(async move { owner.call(run, timing, outcome_id, None, deadline).await }.boxed()).await
             }
             Wants::Delivery(id) => {
-                let deadline = Instant::now() + within.mul_f64(BEGIN_WITHIN);
                 let delivery = Delivery { id, sender_shard, offered: successors.unwrap_or(0), takes_evidence };
-                match self.detached(async move { own.deliver(lease, object, delivery, deadline).await }.boxed()).await {
-                    // Waiting for its turn is not the message's failure.
-                    Err(Error::Unreachable(why)) if within > SHORTEST_WAIT && Instant::now() >= deadline => {
-                        Err(Error::Overloaded(why))
-                    }
-                    answer => answer,
-                }
+                owner.deliver_within(lease, object, delivery, within).await
+            }
+
+            // Reads.
+            Wants::Query(query) => self.read(&lease, &object, &query, deadline).boxed().await,
+            Wants::Collect(_) => unreachable!("it is answered above"),
+
+            // The requests of a running task.
+            Wants::AttemptCall { attempt, method, args, is_repeat, trace } => {
+                limits::check_call(&object, &method, &args, trace.as_deref())?;
+
+                let run = Run { keep: is_repeat, trace, ..Run::new(lease, object, method, args) };
+                let outcome_id = OutcomeId::of_request(&id, expires);
+                self.detached(owner.call_for_attempt(run, timing, outcome_id, attempt, deadline).boxed()).await
+            }
+            Wants::MethodTime(number) => Ok(Answer::MethodTime(self.timings.used(number))),
+            Wants::Emit(emit) => self.detached(owner.store_items(lease, object, emit, deadline).boxed()).await,
+            Wants::Heartbeat(attempt) => {
+                self.watches.heartbeat(&lease, &object, attempt, deadline).boxed().await?;
+                Ok(Answer::Heard)
+            }
+            Wants::AttemptEnd { attempt, remainder } => Ok(self.note_end(&lease, &object, attempt, remainder)),
+
+            // The requests of an operator.
+            Wants::Turn => Ok(Answer::Turn(self.long_turns.of(&object, &lease))),
+            Wants::Statistics => Ok(Answer::Statistics(self.shards.executor(), self.methods.statistics())),
+            Wants::Operation(operation) => {
+                self.detached(async move { owner.operate(lease, object, operation, deadline).await }.boxed()).await
             }
             Wants::WouldMigrate(states) => self.would_migrate(lease, object, &states, deadline).boxed().await,
             Wants::Retry { method, messages } => {
                 self.retry(Routine { kind: object.kind.clone(), method }, messages, deadline).boxed().await
             }
-            Wants::Call { method, args, idempotency_key, is_repeat, holds, trace } => {
-                limits::check_call(&object, &method, &args, trace.as_deref())?;
-                // A caller's key may have been used by an attempt that this caller knows nothing of.
-                let keep = is_repeat || idempotency_key.is_some();
-                let (id, expiry) = match idempotency_key {
-                    Some(key) => (format!("{KEYED_PREFIX}{method}:{key}"), Expiry::After(RESULTS_KEPT_MS)),
-                    None => (format!("{CALL_PREFIX}{id}"), Expiry::At(expires)),
-                };
-                let run = Run { keep, holds, trace, ..Run::new(lease, object, method, args) };
-                self.detached(async move { own.call((run, timing), (id.into(), expiry), None, deadline).await }.boxed())
-                    .await
-            }
-            Wants::AttemptCall { attempt, method, args, is_repeat, trace } => {
-                limits::check_call(&object, &method, &args, trace.as_deref())?;
-                let run = Run { keep: is_repeat, trace, ..Run::new(lease, object, method, args) };
-                let id = (format!("{CALL_PREFIX}{id}").into(), Expiry::At(expires));
-                self.detached(own.call_for_attempt((run, timing), id, attempt, deadline).boxed()).await
-            }
-        };
-        answer.map_err(repeatable)
+        }
     }
 
-    /// Twins and crash marks must outlast a caller that leaves.
+    /// Delivers a message whose sender waits for the time `within`.
+    async fn deliver_within(
+        self: &Arc<Self>,
+        lease: Lease,
+        object: ObjectId,
+        delivery: Delivery,
+        within: Duration,
+    ) -> Result<Answer, Error> {
+        let deadline = Instant::now() + within.mul_f64(BEGIN_WITHIN);
+        let owner = Arc::clone(self);
+        let work = async move { owner.deliver(lease, object, delivery, deadline).await }.boxed();
+
+        match self.detached(work).await {
+            // The message has waited for its turn until the deadline. `Overloaded` has its sender postpone it without
+            // counting a failure.
+            Err(Error::Unreachable(why)) if within > SHORTEST_WAIT && Instant::now() >= deadline => {
+                Err(Error::Overloaded(why))
+            }
+            answer => answer,
+        }
+    }
+
+    /// Runs `work` in a task of its own, so that it goes on if the caller disconnects. The caller's retry must still
+    /// find the running call, and a message's crash mark must still be removed.
     async fn detached(&self, work: BoxFuture<'static, Result<Answer, Error>>) -> Result<Answer, Error> {
         let full = |_| Error::Overloaded(format!("{MAX_OPEN} calls and messages wait at the owner; try again"));
         let room = Arc::clone(&self.room).try_acquire_owned().map_err(full)?;
@@ -181,20 +260,29 @@ impl Owner {
         task.await.map_err(|why| Error::OutcomeUnknown(format!("the call did not finish: {why}")))?
     }
 
-    /// M2: the commit stores the outcome under `id`, and is refused if that has one.
+    /// Runs the method of a call, unless an earlier attempt has stored an outcome (M2). The commit stores the outcome
+    /// under `outcome_id`, and is refused if one is stored there already.
+    ///
+    /// `timing` is [`Request::timing`]. `attempt` is set if the caller is an attempt of a task.
     async fn call(
         &self,
-        (mut run, timing): (Run, Option<u64>),
-        (id, expiry): (Arc<str>, Expiry),
+        mut run: Run,
+        timing: Option<u64>,
+        outcome_id: OutcomeId,
         attempt: Option<Current>,
         deadline: Instant,
     ) -> Result<Answer, Error> {
-        let timing = timing.filter(|_| self.runs.keeps_time()).map(|it| self.timings.open(it, &self.stopwatches));
+        let OutcomeId { id, expiry } = outcome_id;
+        let timing = match timing {
+            Some(number) if self.runs.keeps_time() => Some(self.timings.open(number, &self.stopwatches)),
+            Some(_) | None => None,
+        };
         run.stopwatch = timing.as_ref().map(|it| it.stopwatch.clone());
-        let (lease, object) = (&run.lease, &run.object);
-        let twin = self.twins.enter(object, &id, deadline).await?;
+
+        // Only a call that may have run before needs to look for a stored outcome.
+        let twin = self.twins.enter(&run.object, &id, deadline).await?;
         if (run.keep || twin.has_waited)
-            && let Some(outcome) = self.storage.outcome(lease, object, &id, self.storage.deadline()).await?
+            && let Some(outcome) = self.storage.outcome(&run.lease, &run.object, &id, self.storage.deadline()).await?
         {
             if *outcome == *ERASED_OUTCOME {
                 return Err(Error::OutcomeUnknown(
@@ -204,14 +292,14 @@ impl Owner {
             self.arguments.compare(&self.storage, &run, &id).boxed().await?;
             return Ok(timings::answer(outcome, timing));
         }
-        let ticket = self
-            .runs
-            .open(object, Completion::Call { arguments: arguments::record(&id, &run.args), id, expiry, attempt })?;
+
+        let arguments = arguments::record(&id, &run.args);
+        let ticket = self.runs.open(&run.object, Completion::Call { arguments, id, expiry, attempt })?;
         let (ended, _) = self.run_counted(ticket, run, deadline).await?;
         ended.map(|outcome| timings::answer(outcome, timing))
     }
 
-    /// Runs a method, and counts it in the metrics. It fails if the runner has gone.
+    /// Runs a method, and counts it in the metrics. Fails if the runner has gone before the run has ended.
     async fn run_counted(&self, ticket: Ticket<'_>, run: Run, deadline: Instant) -> Result<(Ended, RunTimes), Error> {
         let name = (run.object.kind.clone(), run.method.clone());
         let (ended, times) = ticket.run(run, deadline).await;
@@ -220,18 +308,22 @@ impl Owner {
         Ok((ended?, times))
     }
 
-    /// J2: the commit is also refused unless `attempt` is the recorded one.
+    /// Like [`call`](Self::call), for a call by an attempt of a task. The commit is also refused unless the task's
+    /// record still names `attempt` (J2).
     async fn call_for_attempt(
         self: Arc<Self>,
-        (run, timing): (Run, Option<u64>),
-        id: (Arc<str>, Expiry),
+        run: Run,
+        timing: Option<u64>,
+        outcome_id: OutcomeId,
         attempt: AttemptId,
         deadline: Instant,
     ) -> Result<Answer, Error> {
         let watch = self.watches.open(&run.lease, &run.object, attempt, None)?;
         let current = watch.current(&run.lease, deadline).await?;
-        // The commit may have found another record. If so, the repeat of the call hears that.
-        self.call((run, timing), id, Some(current), deadline).await.inspect_err(|_| watch.doubt())
+
+        // The commit may fail because the attempt was replaced. So read the record again after a failure: the repeat of
+        // the call then learns that the attempt has ended.
+        self.call(run, timing, outcome_id, Some(current), deadline).await.inspect_err(|_| watch.reread())
     }
 
     fn note_end(&self, lease: &Lease, object: &ObjectId, attempt: AttemptId, remainder: Remainder) -> Answer {
@@ -240,36 +332,38 @@ impl Owner {
         Answer::Heard
     }
 
-    /// Checks `draft`, and gives it a receipt.
+    /// Checks `draft`, and turns it into the effects of a commit. They include a receipt, by which the commit can be
+    /// looked up if it gets no answer.
     pub fn effects_of(&self, draft: Draft) -> Result<Effects, Error> {
-        // The clock of a database may be set forward.
+        // The margin keeps the receipt long enough even if the database's clock is set forward.
         let receipt_kept_ms = (self.storage.timeout() + CLOCK_MARGIN).as_millis().try_into().unwrap_or(i64::MAX);
         Ok(Effects { receipt_kept_ms, ..draft.into_effects(self.storage.now_ms())? })
     }
 
-    /// `commit` is stored, or may be.
+    /// Tells the waiting timers, running tasks and long polls of an object about a commit that is stored, or may be.
     pub fn note_commit(&self, commit: &Commit) {
         self.runs.withdraw_ended_timers(commit);
         self.watches.note_commit(commit);
         self.waits.wake(commit);
     }
 
-    /// K12: has every long poll and every watch read again when the database has gone back.
+    /// Has every long poll and every watch read the database again whenever it has gone back to an earlier state.
     pub async fn wake_after_restores(self: Arc<Self>) {
         let mut restores = self.storage.restores();
         while restores.changed().await.is_ok() {
             self.waits.wake_all();
-            self.watches.doubt_all();
+            self.watches.reread_all();
         }
     }
 }
 
-/// Turns the errors that another try can mend into "not here, or not now".
+/// Turns the errors that another attempt can overcome into [`Error::Unreachable`], which the caller retries.
 fn repeatable(error: Error) -> Error {
     let may_repeat = matches!(error, Error::NotMine(_) | Error::TurnCancelled(_) | Error::VersionConflict(_));
     if may_repeat { Error::Unreachable(error.to_string()) } else { error }
 }
 
+/// The error of a run whose runner has gone.
 fn crashed() -> Error {
     Error::OutcomeUnknown("the owner's application ended, or lost its holder, before it answered".to_owned())
 }

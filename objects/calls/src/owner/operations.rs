@@ -1,6 +1,8 @@
-//! Carries out an operator's changes (U9). One that changes the row runs in the object's turn, so no cache is stale.
+//! Carries out an operator's commands, such as deleting an object or dropping a message.
 //!
-//! The application only finds that turn. What has happened is known here, so the answer does not depend on what it reports.
+//! An operation that changes the object's row runs in the object's turn, so that the application's cache does not
+//! become stale. The application only waits for that turn, and then calls back into [`Owner::carry_out`]. The result is
+//! recorded here, so the operator's answer does not depend on what the application reports.
 
 use super::runs::Completion;
 use super::{Owner, Run};
@@ -15,20 +17,21 @@ use tokio::time::Instant;
 
 /// The method of a run that stores a migration. It returns whether the state has changed.
 pub const MIGRATE_METHOD: &str = "#migrate";
-/// The method of a run that gets a list of states as JSON texts, and returns for each whether a migration would change it.
+/// The method of a run that gets a list of states as JSON texts, and returns for each whether a migration would change
+/// it.
 pub const WOULD_MIGRATE_METHOD: &str = "#would_migrate";
 
-/// How far an operation on a row is.
+/// How far an operation that changes a row has come.
 pub(super) struct Progress {
     /// Whether it deletes the object. Otherwise it clears the alarm.
     deletes: bool,
     is_begun: AtomicBool,
-    /// Whether the row or the alarm was there.
+    /// Its result: whether the row or the alarm existed.
     ended: OnceLock<Result<bool, Error>>,
 }
 
 impl Progress {
-    /// Returns whether this is the first time.
+    /// Notes that the operation begins. Returns `false` if it has begun before.
     pub fn begin(&self) -> bool {
         !self.is_begun.swap(true, Ordering::AcqRel)
     }
@@ -50,9 +53,12 @@ impl Owner {
             Operation::DropMessage(id) => self.drop_message(&lease, &object, id).await,
             Operation::RetryMessage(id) => self.storage.retry_message(lease.shard(), &object, id).await,
         };
-        let (kind, key) = (&*object.kind, &*object.key);
+
+        let kind = &*object.kind;
+        let key = &*object.key;
         match &done {
-            // A warning, because a holder logs nothing lower by default, and this is the only record of it.
+            // This line is the only record of the command. It is a warning because a holder logs nothing lower by
+            // default.
             Ok(was_there) => tracing::warn!(kind, key, ?operation, was_there, "an operator's command is carried out"),
             Err(Error::OutcomeUnknown(why)) => {
                 tracing::warn!(kind, key, ?operation, why, "an operator's command may be carried out")
@@ -62,12 +68,16 @@ impl Owner {
         done.map(Answer::Operated)
     }
 
+    /// Ends the pauses of the failing `messages` of `routine`, or else the pause of its circuit breaker.
     pub(super) async fn retry(&self, routine: Routine, messages: bool, deadline: Instant) -> Result<Answer, Error> {
-        let has_any = match messages {
-            true => self.storage.retry_failing(&routine, deadline).await?,
-            false => self.storage.retry_held(&routine).await?,
+        let has_any = if messages {
+            self.storage.retry_failing(&routine, deadline).await?
+        } else {
+            self.storage.retry_held(&routine).await?
         };
-        has_any.then(|| tracing::warn!(%routine, "an operator has retried held or failing work"));
+        if has_any {
+            tracing::warn!(%routine, "an operator has retried held or failing work");
+        }
         Ok(Answer::Operated(has_any))
     }
 
@@ -87,16 +97,21 @@ impl Owner {
         self.run_migration(run, deadline).await.map(Answer::Outcome)
     }
 
-    /// J11: it runs as a message does, so callers go first.
+    /// Runs a built-in method of migration. It is queued like a message, so that callers go first.
     async fn run_migration(&self, run: Run, deadline: Instant) -> Result<Arc<str>, Error> {
         let ticket = self.runs.open(&run.object, Completion::Migration)?;
-        ticket.run(Run { is_message: true, ..run }, deadline).await.0.ok_or_else(super::crashed)?
+        let (ended, _) = ticket.run(Run { is_message: true, ..run }, deadline).await;
+        ended.ok_or_else(super::crashed)?
     }
 
+    /// Deletes the object, or else clears its alarm, in the object's turn. Returns whether the row or the alarm
+    /// existed.
     async fn in_turn(&self, lease: &Lease, object: &ObjectId, deletes: bool, deadline: Instant) -> Result<bool, Error> {
         let progress = Arc::new(Progress { deletes, is_begun: false.into(), ended: OnceLock::new() });
         let ticket = self.runs.open(object, Completion::Operation(Arc::clone(&progress)))?;
         let reported = ticket.operate(lease, object, deadline).await;
+
+        // The application's report matters only if the operation has never begun.
         match (progress.ended.get(), reported) {
             (Some(ended), _) => ended.clone(),
             (None, _) if progress.is_begun.load(Ordering::Acquire) => Err(super::crashed()),
@@ -116,31 +131,38 @@ impl Owner {
         &self,
         calls: &Calls,
         number: u64,
-        (lease, id): (&Lease, &ObjectId),
+        lease: &Lease,
+        id: &ObjectId,
         deadline: Instant,
     ) -> Result<Row, Error> {
         let progress = self.runs.begin_operation(id, number)?;
-        let changed = self.change_row(calls, progress.deletes, (lease, id), deadline).await;
+        let changed = self.change_row(calls, progress.deletes, lease, id, deadline).await;
         progress.ended.get_or_init(|| changed.clone().map(|(was_there, _)| was_there));
         changed.map(|(_, row)| row)
     }
 
-    /// The row goes first. Without its results, a repeated request would be applied to the old state a second time.
+    /// Deletes the object, or else clears its alarm. Returns whether the row or the alarm existed, and the row
+    /// afterwards.
     async fn change_row(
         &self,
         calls: &Calls,
         deletes: bool,
-        (lease, id): (&Lease, &ObjectId),
+        lease: &Lease,
+        id: &ObjectId,
         deadline: Instant,
     ) -> Result<(bool, Row), Error> {
         let row = self.storage.load(lease, id, deadline).await?;
-        let (change, was_there) = match deletes {
-            true => (Change::Delete, row.version > 0),
-            false => (Change::Save { state: None, alarm: Some(None) }, row.alarm.is_some()),
+        let was_there = if deletes { row.version > 0 } else { row.alarm.is_some() };
+        let change = match (was_there, deletes) {
+            (false, _) => Change::Keep,
+            (true, true) => Change::Delete,
+            (true, false) => Change::Save { state: None, alarm: Some(None) },
         };
-        let change = if was_there { change } else { Change::Keep };
         let commit = Commit { base: row.stamp, ..Commit::new(id.clone(), row.version, change) };
         let stamp = if was_there { calls.commit(lease, &commit, deadline).await? } else { row.stamp };
+
+        // The stored results are erased after the row. In the other order, a repeated request could miss its result,
+        // and be applied to the old state a second time.
         let rest = async {
             if deletes {
                 self.storage.erase(lease, id, deadline).await?;
@@ -152,21 +174,26 @@ impl Owner {
         Ok((was_there, Row { stamp, ..commit.applied_to(&row) }))
     }
 
-    /// It needs no turn: the commit of a delivery that runs is refused once its message is gone from its partition.
+    /// Removes a message of `sender`, and returns whether it existed. This needs no turn: if the message is being
+    /// delivered, the receiver's commit is refused once the message is gone from its partition.
     async fn drop_message(&self, lease: &Lease, sender: &ObjectId, id: MessageId) -> Result<bool, Error> {
-        let waits = || async {
+        let is_stored = || async {
             Ok::<_, Error>(self.storage.message(lease.shard(), id).await?.is_some_and(|it| it.pair.from == *sender))
         };
-        if !waits().await? {
+        if !is_stored().await? {
             return Ok(false);
         }
+
         let discarded = self.storage.note(lease.shard(), id, Note::Discard).await;
-        self.watches.doubt(sender, |it| it.task == id);
+        self.watches.reread(sender, |it| it.task == id);
         self.waits.wake_output(sender, id);
-        // The messages behind it may go now.
+        // The pair's later messages can be delivered now.
         self.storage.look_for_work(lease.shard());
+
         match discarded.map_err(|why| Error::OutcomeUnknown(why.to_string()))? {
-            false if waits().await? => Err(Error::Unreachable(error::about(sender, lease, "the message is locked"))),
+            false if is_stored().await? => {
+                Err(Error::Unreachable(error::about(sender, lease, "the message is locked")))
+            }
             was_there => Ok(was_there),
         }
     }

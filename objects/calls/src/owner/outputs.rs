@@ -1,4 +1,8 @@
-//! Stores the items of a task's output, and says what a reader gets next (J13). Neither needs a turn or the application.
+//! Stores the items that a task emits, and gives them to readers. Neither needs a turn or the application.
+//!
+//! The items are entries of the task's object, ordered by attempt and number. Number 0 of each attempt is not an item:
+//! it marks the attempt's start. The event that ends the output is stored apart, in the output's *status*. A cursor
+//! works like that of [a log's follower](super::follow).
 
 use super::Owner;
 use super::follow::PAGE;
@@ -16,16 +20,17 @@ use std::sync::Arc;
 use tokio::time::Instant;
 
 const CANCELLED: &str = r#"{"type":"end","status":"cancelled"}"#;
-/// The cursor of the end is that of the last entry, with this after it.
+/// The cursor of the end event is the cursor of the last entry, followed by this suffix.
 const END_SUFFIX: &str = "-end";
 
-/// The last entry that a reader has seen. Users store its text, so that must stay readable.
+/// The last entry that a reader has seen. Users store the text of a cursor, so later releases must still parse it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Cursor {
     task: MessageId,
     offset: Offset,
+    /// The object's life, an id that changes when the object is deleted.
     life: i64,
-    /// Of the commit that added the entry. 0 if the reader has not seen it.
+    /// The id of the commit that added the entry. 0 if the reader has not seen the entry itself.
     receipt: i64,
 }
 
@@ -45,29 +50,43 @@ impl Cursor {
         Some(Self { task: task?, offset, life: life?, receipt: receipt? })
     }
 
+    /// The cursor of `read`, if it has one. Fails if it is malformed, or belongs to another task than the one with the
+    /// given id.
     fn of(read: &OutputRead) -> Result<Option<Self>, Error> {
+        let Some(text) = &read.cursor else { return Ok(None) };
         let is_own = |it: &Self| !matches!(read.task, WhichTask::Id(id) if id.0 != it.task);
-        let invalid = || Error::InvalidField("after: expected a cursor of this task's output".to_owned());
-        read.cursor.as_deref().map(|text| Self::parse(text).filter(is_own).ok_or_else(invalid)).transpose()
+        match Self::parse(text).filter(is_own) {
+            Some(cursor) => Ok(Some(cursor)),
+            None => Err(Error::InvalidField("after: expected a cursor of this task's output".to_owned())),
+        }
     }
 
-    /// The events of `page`, which begins at this cursor's entry. `None` if that is gone, or there is a gap after it.
+    /// The events after this cursor. `page` was read from the cursor's own entry on, and `end` is the end event if the
+    /// task has ended. `None` if the cursor's entry is gone, or the entries after it have a gap.
     fn read(self, page: &Page, end: Option<Arc<str>>) -> Option<Appended> {
         let at = |entry: &Entry| Some(Self { offset: Offset::at(&entry.place)?, receipt: entry.receipt, ..self });
         let (own, later) = page.entries.split_first()?;
         let mut last = at(own).filter(|it| it.offset == self.offset && [0, it.receipt].contains(&self.receipt))?;
+
+        // Each entry must be the next item of the same attempt, or the start of another attempt.
         let mut entries = Vec::new();
         for entry in later {
             let next = Offset { number: last.offset.number + 1, ..last.offset };
             last = at(entry).filter(|it| it.offset == next || it.offset.number == 0)?;
             entries.push((last.to_string(), last.offset.number, entry.value.clone()?));
         }
-        // Only an empty page shows that no item is left.
-        entries.extend(end.filter(|_| later.is_empty()).map(|end| (format!("{last}{END_SUFFIX}"), 0, end)));
+
+        // A page may be cut short, so only a page without new entries shows that no item is left before the end.
+        if let Some(end) = end
+            && later.is_empty()
+        {
+            entries.push((format!("{last}{END_SUFFIX}"), 0, end));
+        }
         Some(Appended { cursor: entries.last().map_or_else(|| last.to_string(), |it| it.0.clone()), entries })
     }
 }
 
+/// Whether a task has ended, and whether its output has expired.
 #[derive(Default)]
 struct Progress {
     /// The last event, if the task has ended.
@@ -80,7 +99,7 @@ fn not_found(ObjectId { kind, key }: &ObjectId) -> Error {
 }
 
 impl Owner {
-    /// J2: the commit is refused unless the attempt is the recorded one.
+    /// Appends items to a task's output. The commit is refused unless the task's record still names their attempt.
     pub(super) async fn store_items(
         self: Arc<Self>,
         lease: Lease,
@@ -90,18 +109,22 @@ impl Owner {
     ) -> Result<Answer, Error> {
         let watch = self.watches.open(&lease, &object, attempt, None)?;
         let Current { task, record, name, method } = watch.current(&lease, deadline).await?;
-        // The task may have been started before it had an output, or be retried after that has expired.
-        let naming = outputs::naming(name.as_deref().filter(|_| after.number == 0).map(|name| (name, task)));
+
+        // The first batch of an attempt stores again which task the name stands for. The task may have been started
+        // before its definition had an output, or be retried after its output has expired.
+        let name = if after.number == 0 { name.as_deref() } else { None };
+        let naming = outputs::naming(name.map(|name| (name, task)));
         let entries = naming.into_iter().chain([after.append(task, tasks::task_of(&method), &items)]).collect();
         let mut effects = self.effects_of(Draft { entries, ..Draft::default() })?;
         effects.attempts.push((task, record));
+
         let commit = Commit { effects: Some(Arc::new(effects)), ..Commit::new(object, 0, Change::Output) };
-        self.storage.commit(&lease, &commit, self.storage.deadline()).await.inspect_err(|_| watch.doubt())?;
+        self.storage.commit(&lease, &commit, self.storage.deadline()).await.inspect_err(|_| watch.reread())?;
         self.waits.wake(&commit);
         Ok(Answer::Heard)
     }
 
-    /// The task that `read` means.
+    /// The id of the task whose output `read` asks for.
     pub(super) async fn task_of(
         &self,
         lease: &Lease,
@@ -114,12 +137,14 @@ impl Owner {
             (None, WhichTask::Name(name)) => name,
         };
         limits::check_text("name", name, limits::MAX_TIMER_NAME_BYTES)?;
+
         let places = Place::key(name)..Place::key(name).next();
         let span = Span { of: outputs::names(), places, reverse: false, limit: 1 };
         let page = self.storage.page(lease, object, &span, true).await?;
         page.entries.first().and_then(|it| it.value.as_deref()?.parse().ok()).ok_or_else(|| not_found(object))
     }
 
+    /// Reads the next events of a task's output, or fails if the reader's cursor is lost (J13).
     pub(super) async fn read_output(
         &self,
         lease: &Lease,
@@ -127,24 +152,30 @@ impl Owner {
         read: &OutputRead,
     ) -> Result<Appended, Error> {
         let task = self.task_of(lease, object, read).await?;
-        // All items are stored before the end, so they are read after it.
+
+        // The end is read before the items. All items are stored before the end, so none can be missed in this order.
         let Progress { end, has_expired } = self.progress(lease, object, task).await?;
+
         let of = outputs::items(task);
         let mut span = Span { places: of.all(), of, reverse: false, limit: PAGE };
         let cursor = match Cursor::of(read)? {
             Some(cursor) => cursor,
             None => {
-                let tail =
-                    self.storage.page(lease, object, &Span { reverse: true, limit: 1, ..span.clone() }, false).await?;
-                let last = tail.entries.first().and_then(|it| Offset::at(&it.place)).filter(|_| !has_expired);
-                let offset = Offset { number: 0, ..last.ok_or_else(|| not_found(object))? };
-                Cursor { task, offset, life: tail.life, receipt: 0 }
+                // A reader without a cursor begins at the start of the latest attempt.
+                let newest = Span { reverse: true, limit: 1, ..span.clone() };
+                let tail = self.storage.page(lease, object, &newest, false).await?;
+                match tail.entries.first().and_then(|it| Offset::at(&it.place)) {
+                    Some(last) if !has_expired => {
+                        Cursor { task, offset: Offset { number: 0, ..last }, life: tail.life, receipt: 0 }
+                    }
+                    Some(_) | None => return Err(not_found(object)),
+                }
             }
         };
         span.places.start = cursor.offset.place();
         let page = self.storage.page(lease, object, &span, true).await?;
 
-        // A long poll goes on from a cursor that its reader's first read has had checked.
+        // A long poll with a cursor continues an earlier read, which has checked the definition already.
         let has_begun = read.wait && read.cursor.is_some();
         if let Some(definition) = &read.definition
             && !has_begun
@@ -153,7 +184,7 @@ impl Owner {
             self.check_definition(lease, object, cursor, definition).await?;
         }
 
-        // A reader that has begun may finish what the sweep has left.
+        // A reader that is under way may finish an expired output, as long as its items have not been removed.
         let may_read = !has_expired || (read.wait && end.is_some());
         let (loss, why) = match cursor.read(&page, end) {
             _ if page.life != cursor.life => {
@@ -166,8 +197,8 @@ impl Owner {
         Err(Error::CursorLost(loss, format!("{} {:?}, the output of task {task}: {why}", object.kind, object.key)))
     }
 
-    /// J13: refuses the output of `cursor` if it records another definition. Call it after the items were read, because
-    /// the record is stored with the first of them.
+    /// Fails if the output of `cursor` belongs to another task definition than the reader's. Call it after the items
+    /// were read, because the definition's name is stored with the first of them.
     async fn check_definition(
         &self,
         lease: &Lease,
@@ -192,16 +223,19 @@ impl Owner {
         if self.watches.is_running(lease, object, task) {
             return Ok(Progress::default());
         }
-        // One transaction removes the task and stores its end. So in this order, a success never looks like a cancel.
+
+        // The task is read before its status. One transaction removes the task and stores its end, so in this order a
+        // success never looks like a cancel.
         let is_gone = self.storage.task(lease.shard(), task, false).await?.is_none();
         let status = self.storage.outcome(lease, object, &outputs::status_id(task), self.storage.deadline()).await?;
-        Ok(match status.as_deref().map(OutputStatus::read) {
-            Some(OutputStatus { end, until, .. }) => Progress {
-                end: end.or_else(|| is_gone.then(|| CANCELLED.into())),
-                has_expired: until.is_some_and(|it| it <= self.storage.now_ms()),
-            },
-            None => Progress { end: None, has_expired: is_gone },
-        })
+        let Some(OutputStatus { mut end, until, .. }) = status.as_deref().map(OutputStatus::read) else {
+            return Ok(Progress { end: None, has_expired: is_gone });
+        };
+
+        if is_gone && end.is_none() {
+            end = Some(CANCELLED.into());
+        }
+        Ok(Progress { end, has_expired: until.is_some_and(|it| it <= self.storage.now_ms()) })
     }
 }
 

@@ -1,5 +1,7 @@
-//! Answers queries from the database (M7). They need no turn and no application, and hold up no hand-over.
-//! A cached read asks the application first.
+//! Answers queries from the database. They need no turn and no application, and hold up no hand-over.
+//!
+//! A query that waits for a change is a *long poll*: it reads again after each commit that may concern it. A *cached*
+//! read first *peeks* at the state in the application's memory, and falls back on the database.
 
 use super::Owner;
 use super::waits::Subject;
@@ -12,7 +14,7 @@ use std::pin::pin;
 use std::time::Duration;
 use tokio::time::{Instant, sleep_until, timeout_at};
 
-/// After so long, a cached read also asks the database.
+/// If the application has not answered a peek within this time, the database is asked too.
 const PEEK_PATIENCE: Duration = Duration::from_secs(1);
 
 impl Owner {
@@ -32,7 +34,8 @@ impl Owner {
         match timeout_at(deadline.min(Instant::now() + PEEK_PATIENCE), &mut peek).await {
             Ok(Some(state)) => Ok(Answer::State(State::new(state))),
             Ok(None) => stored().await,
-            // The application may be waiting for a commit. In an outage, it answers once that commit has failed.
+            // The application may be waiting for a commit. Keep waiting for it too: if the database is down, only the
+            // application can answer, once that commit has failed.
             Err(_) => tokio::select! {
                 biased;
                 Some(state) = peek => Ok(Answer::State(State::new(state))),
@@ -49,14 +52,19 @@ impl Owner {
         deadline: Instant,
     ) -> Result<Answer, Error> {
         if !query.waits() {
-            return Ok(self.read_now(lease, object, query).await?.0);
+            let (answer, _) = self.read_now(lease, object, query).await?;
+            return Ok(answer);
         }
+
+        // The wait begins before the first read, so that no commit between the two is missed.
         let subject = match query {
             Query::Follow(follow) => Subject::Log(follow.log.clone()),
             Query::Output(read) => Subject::Output(self.task_of(lease, object, read).await?),
             Query::State { .. } | Query::Page(_) | Query::Keys { .. } => Subject::State,
         };
-        let (wait, until) = (self.waits.begin(object, subject)?, deadline.min(Instant::now() + LONG_POLL));
+        let wait = self.waits.begin(object, subject)?;
+        let until = deadline.min(Instant::now() + LONG_POLL);
+
         loop {
             let (answer, is_news) = self.read_now(lease, object, query).await?;
             if is_news {
@@ -71,7 +79,7 @@ impl Owner {
         }
     }
 
-    /// Also says whether the reader lacks the answer.
+    /// Reads the database once. Returns the answer, and whether it has anything that the reader has not seen.
     async fn read_now(&self, lease: &Lease, object: &ObjectId, query: &Query) -> Result<(Answer, bool), Error> {
         let deadline = self.storage.deadline();
         Ok(match query {
@@ -81,10 +89,12 @@ impl Owner {
                 (Answer::State(state), is_news)
             }
             Query::Page(range) => {
-                (Answer::Entries(self.storage.entries((lease, object), range, &Changes::new(), deadline).await?), true)
+                let listing = self.storage.entries((lease, object), range, &Changes::new(), deadline).await?;
+                (Answer::Entries(listing), true)
             }
             Query::Keys { after, limit } => {
-                (Answer::Keys(self.storage.keys(&object.kind, after.as_deref(), *limit, deadline).await?), true)
+                let keys = self.storage.keys(&object.kind, after.as_deref(), *limit, deadline).await?;
+                (Answer::Keys(keys), true)
             }
             Query::Output(read) => {
                 let events = self.read_output(lease, object, read).boxed().await?;

@@ -1,4 +1,9 @@
-//! The runs of methods that were given to the application, and what their commits must store.
+//! Tracks the methods that the application was asked to run, and adds to their commits what makes them take effect
+//! once.
+//!
+//! A *run* is one request to the application's [`Runner`]. It has a number, and is *open* until the runner reports its
+//! end. The application names only that number and an outcome in its commit. [`Runs::complete`] then adds the rest: the
+//! id of the call, or the message to consume.
 
 use super::operations::Progress;
 use super::watches::Current;
@@ -16,7 +21,7 @@ use tokio::time::{Instant, timeout_at};
 /// One attempt of a call or a message. It ends with [`Calls::ran`](crate::Calls::ran).
 #[derive(Clone)]
 pub struct Run {
-    /// Names it there, and in the commit that completes it.
+    /// Identifies this run in [`Calls::ran`](crate::Calls::ran), and in the commit that completes it.
     pub number: u64,
     /// It must run under this lease, or not at all.
     pub lease: Lease,
@@ -26,25 +31,25 @@ pub struct Run {
     pub method: Arc<str>,
     /// A JSON array, as text.
     pub args: Arc<str>,
-    /// Its outcome must be committed, also an error, and also if nothing has changed.
+    /// Whether its outcome must be committed in any case: also if it is an error, and also if nothing has changed.
     pub keep: bool,
-    /// Its outcome must be committed, unless it is an error.
+    /// Whether it runs a message. If so, its outcome must be committed unless it is an error.
     pub is_message: bool,
     /// The time of a timer, in Unix milliseconds.
     pub due: Option<i64>,
-    /// Its caller holds a shard, so a shard that is leaving may admit it (M3).
+    /// Whether its caller holds a shard. If so, a shard that is being handed over may still admit it.
     pub holds: bool,
     /// A W3C `traceparent`.
     pub trace: Option<Arc<str>>,
-    /// The next messages of its pair. Each may run directly after the one before it, in the same commit, if both are plain and
-    /// that one has not failed. They get no answer of their own.
+    /// The next messages from the same sender. Each may run directly after the one before it, in the same commit, if
+    /// neither method is async and the one before has not failed. They get no answer of their own.
     pub successors: Vec<Successor>,
-    /// Set if a task has called it. The runner measures the method with it.
+    /// Set if the caller is a task. The runner measures the method with it.
     pub stopwatch: Option<Stopwatch>,
 }
 
 impl Run {
-    /// That of a plain call. Its ticket gives it a number.
+    /// The run of an ordinary call. It gets its number in [`Ticket::run`].
     pub(super) const fn new(lease: Lease, object: ObjectId, method: Arc<str>, args: Arc<str>) -> Self {
         Self {
             number: 0,
@@ -75,7 +80,8 @@ pub struct Successor {
     pub trace: Option<Arc<str>>,
 }
 
-/// Runs methods and tasks, and finds the turns for operations. No function may wait, or call back at once.
+/// The application's side: it runs methods and tasks, and waits for the turns of operations. Its functions must not
+/// block, and must not call back into this crate before they return.
 pub trait Runner: Send + Sync {
     /// Whether it takes runs. Until it does, callers wait.
     fn takes_runs(&self) -> bool;
@@ -83,11 +89,11 @@ pub trait Runner: Send + Sync {
     /// Whether it measures attempts and runs with their stopwatches.
     fn keeps_time(&self) -> bool;
 
-    /// Queues an operation, which is numbered with the runs. In the object's turn it goes to
-    /// [`Calls::operate`](crate::Calls::operate), and then it ends as a run does.
+    /// Queues an operator's operation, whose number is from the same sequence as those of runs. In the object's turn,
+    /// the runner calls [`Calls::operate`](crate::Calls::operate), and then ends the operation as it ends a run.
     ///
     /// # Errors
-    /// Why it will not get its turn.
+    /// Why the operation will not get its turn.
     fn operate(&self, number: u64, lease: &Lease, object: &ObjectId) -> Result<(), Error>;
 
     /// Queues a run.
@@ -103,7 +109,7 @@ pub trait Runner: Send + Sync {
     /// Why it will not be answered.
     fn peek(&self, number: u64, lease: &Lease, object: &ObjectId) -> Result<(), Error>;
 
-    /// The run must not begin. Unless it has begun, it ends with [`Error::Unreachable`].
+    /// Takes a run out of its queue, and ends it with [`Error::Unreachable`]. A run that has begun goes on.
     fn withdraw(&self, number: u64);
 
     /// Starts the function of a task.
@@ -112,12 +118,13 @@ pub trait Runner: Send + Sync {
     /// Why it will not run.
     fn attempt(&self, attempt: Attempt) -> Result<(), Error>;
 
-    /// Tells that function to stop.
+    /// Tells the function of the attempt `number` to stop.
     fn stop_attempt(&self, number: u64, why: StopReason);
 }
 
-/// What the commit of a run stores.
+/// What sort of run it is, and so what its commit must store.
 pub(super) enum Completion {
+    /// The commit stores the outcome under `id`.
     Call {
         id: Arc<str>,
         expiry: Expiry,
@@ -126,36 +133,39 @@ pub(super) enum Completion {
         /// Its caller, if that is an attempt of a task.
         attempt: Option<Current>,
     },
+    /// The commit consumes the message, and each successor that has run.
     Message(Arc<Mutex<Consumed>>),
     /// Its commit stores only the state.
     Migration,
-    /// It has no commit, and gets a state.
+    /// A read of the state in the application's memory. It has no commit.
     Peek(Arc<OnceLock<Option<Encoded>>>),
-    /// No turn of the application commits it.
+    /// An operator's operation. The owner commits it, and not the application.
     Operation(Arc<Progress>),
 }
 
-/// A message and its successors.
+/// A message and its successors, and which of them a commit has consumed.
 #[derive(Default)]
 pub(super) struct Consumed {
     pub messages: Vec<Incoming>,
-    /// Of as many as the last commit has tried to consume.
+    /// The outcomes of the first few `messages`: those that the last prepared commit consumes.
     pub outcomes: Vec<Arc<str>>,
 }
 
+/// The outcome of a run as JSON text, or why it has stored nothing.
 pub(super) type Ended = Result<Arc<str>, Error>;
 
 struct Open {
     object: ObjectId,
     completion: Completion,
-    /// With when its method began.
+    /// Takes the run's end, and the time at which its method began.
     ended: oneshot::Sender<(Ended, Option<Instant>)>,
     stopwatch: Option<Stopwatch>,
 }
 
-/// How far a delivery is, as far as cancelled timers go (M10).
+/// What is known of a delivery that may be a timer of an object to itself. Such a timer must not begin once an earlier
+/// turn has cancelled it, although its row was read before.
 enum Delivery {
-    /// The message is being read. Meanwhile commits have ended the timers of these names, or all of them.
+    /// The message is being read. Meanwhile, commits have ended the timers with these `names`, or `all` timers.
     Reading {
         names: HashSet<Arc<str>>,
         all: bool,
@@ -170,6 +180,7 @@ struct State {
     runner: Option<Arc<dyn Runner>>,
     last_number: u64,
     open: HashMap<u64, Open>,
+    /// By receiver, and by the number of the run.
     deliveries: HashMap<ObjectId, BTreeMap<u64, Delivery>>,
 }
 
@@ -179,7 +190,9 @@ impl State {
     }
 
     fn forget_delivery(&mut self, object: &ObjectId, number: u64) {
-        if self.deliveries.get_mut(object).is_some_and(|all| all.remove(&number).is_some() && all.is_empty()) {
+        let Some(deliveries) = self.deliveries.get_mut(object) else { return };
+        deliveries.remove(&number);
+        if deliveries.is_empty() {
             self.deliveries.remove(object);
         }
     }
@@ -188,42 +201,45 @@ impl State {
 #[derive(Default)]
 pub(crate) struct Runs(Mutex<State>);
 
-/// A run from before it is given to the runner until it has ended.
+/// Keeps a run open, from before it is given to the runner until it has ended.
 pub(super) struct Ticket<'a> {
     runs: &'a Runs,
     number: u64,
     runner: Arc<dyn Runner>,
-    /// The receiver, if it is a delivery.
+    /// The object that receives the message, if the run is a delivery.
     receiver: Option<ObjectId>,
     ended: oneshot::Receiver<(Ended, Option<Instant>)>,
 }
 
 impl Runs {
+    /// Replaces the runner. The tickets of all open runs learn that their runner has gone.
     pub fn set_runner(&self, runner: Option<Arc<dyn Runner>>) {
         let mut state = lock(&self.0);
         state.runner = runner;
         state.open.clear();
     }
 
+    /// Opens a run, and gives it a number. The runner hears of it only when the ticket is used.
     pub(super) fn open(&self, object: &ObjectId, completion: Completion) -> Result<Ticket<'_>, Error> {
-        let (mut state, (ended, receiver)) = (lock(&self.0), oneshot::channel());
-        let is_able = |runner: &Arc<dyn Runner>| {
-            runner.takes_runs()
-                || matches!(completion, Completion::Operation(_) | Completion::Migration | Completion::Peek(_))
+        let mut state = lock(&self.0);
+        let is_built_in = matches!(completion, Completion::Operation(_) | Completion::Migration | Completion::Peek(_));
+        let Some(runner) = state.runner.clone().filter(|runner| runner.takes_runs() || is_built_in) else {
+            return Err(Error::Unreachable("the owner runs no methods yet".to_owned()));
         };
-        let runner = state
-            .runner
-            .clone()
-            .filter(is_able)
-            .ok_or_else(|| Error::Unreachable("the owner runs no methods yet".to_owned()))?;
+
         state.last_number += 1;
-        let (number, is_delivery) = (state.last_number, matches!(completion, Completion::Message(_)));
-        if is_delivery {
+        let number = state.last_number;
+
+        let mut receiver = None;
+        if matches!(completion, Completion::Message(_)) {
             let reading = Delivery::Reading { names: HashSet::new(), all: false };
             state.deliveries.entry(object.clone()).or_default().insert(number, reading);
+            receiver = Some(object.clone());
         }
-        state.open.insert(number, Open { object: object.clone(), completion, ended, stopwatch: None });
-        Ok(Ticket { runs: self, number, runner, receiver: is_delivery.then(|| object.clone()), ended: receiver })
+
+        let (report_end, ended) = oneshot::channel();
+        state.open.insert(number, Open { object: object.clone(), completion, ended: report_end, stopwatch: None });
+        Ok(Ticket { runs: self, number, runner, receiver, ended })
     }
 
     pub(super) fn keeps_time(&self) -> bool {
@@ -235,10 +251,13 @@ impl Runs {
     }
 
     pub fn end(&self, number: u64, ended: Ended, began: Option<Instant>) {
-        lock(&self.0).open.remove(&number).map(|open| open.ended.send((ended, began)));
+        if let Some(open) = lock(&self.0).open.remove(&number) {
+            open.ended.send((ended, began)).ok();
+        }
     }
 
-    /// The state in the runner's memory. `None` if it refuses, whatever the reason. It may never answer.
+    /// Asks the runner for the state in its memory. Returns `None` if it refuses, and `Some(None)` if the object has no
+    /// row. The runner may never answer, so the caller needs a timeout.
     pub(super) async fn peek(&self, lease: &Lease, object: &ObjectId) -> Option<Option<Encoded>> {
         let state = Arc::new(OnceLock::new());
         let mut ticket = self.open(object, Completion::Peek(Arc::clone(&state))).ok()?;
@@ -253,14 +272,19 @@ impl Runs {
         }
     }
 
-    /// Adds to the effects of `commit` what completes these runs.
+    /// Adds to `effects` what `commit` must store to complete `runs`, which pairs the number of each run with its
+    /// outcome (M5).
     pub fn complete(&self, commit: &Commit, runs: Vec<(u64, Arc<str>)>, effects: &mut Effects) -> Result<(), Error> {
-        let (state, object, is_shared) = (lock(&self.0), &commit.id, runs.len() > 1);
+        let state = lock(&self.0);
+        let object = &commit.id;
+        let is_shared = runs.len() > 1;
+
         for (number, outcome) in runs {
             match state.open.get(&number).filter(|open| open.object == *object).map(|open| &open.completion) {
                 Some(Completion::Call { id, expiry, arguments, attempt }) => {
                     if let Some(Current { task, record, name, .. }) = attempt {
-                        // J2: the database would not see that an earlier turn of this commit has ended the task.
+                        // The database checks the task's record as it was before this commit. So it would not notice
+                        // that an earlier turn of the same commit has ended the task.
                         let ends_task = commit.change == Change::Delete
                             || effects.ended_timers().any(|it| Some(it) == name.as_ref());
                         if is_shared && ends_task {
@@ -270,14 +294,18 @@ impl Runs {
                         }
                         effects.attempts.push((*task, record.clone()));
                     }
+
                     effects.outcomes.extend(arguments.clone());
                     effects.outcomes.push(CallOutcome { id: id.clone(), outcome, expiry: *expiry })
                 }
                 Some(Completion::Message(consumed)) => {
                     let Consumed { messages, outcomes } = &mut *lock(consumed);
+
+                    // The first outcome in this commit replaces those of an earlier commit that was refused.
                     if !messages.first().is_some_and(|first| first.is_in(effects)) {
                         outcomes.clear();
                     }
+
                     let too_many = || Error::InvalidField(format!("runs: {number} has more outcomes than messages"));
                     messages.get(outcomes.len()).ok_or_else(too_many)?.add_to(effects);
                     outcomes.push(outcome);
@@ -291,7 +319,8 @@ impl Runs {
         Ok(())
     }
 
-    /// Lets an operation begin, once. Under the lock, so that one which has ended unbegun never begins.
+    /// Lets an operation begin, at most once. This happens under the lock, so an operation whose run has ended can
+    /// never begin afterwards.
     pub(super) fn begin_operation(&self, object: &ObjectId, number: u64) -> Result<Arc<Progress>, Error> {
         match lock(&self.0).open.get(&number).filter(|open| open.object == *object).map(|open| &open.completion) {
             Some(Completion::Operation(progress)) if progress.begin() => Ok(Arc::clone(progress)),
@@ -299,10 +328,14 @@ impl Runs {
         }
     }
 
-    /// M10: a timer to the object itself must not begin once `commit` has ended it.
+    /// Keeps a timer of an object to itself from beginning once `commit` has cancelled or replaced it, or has deleted
+    /// the object (M10).
     pub fn withdraw_ended_timers(&self, commit: &Commit) {
-        let (mut state, deletes) = (lock(&self.0), commit.change == Change::Delete);
-        let (runner, ended) = (state.runner.clone(), || commit.effects.iter().flat_map(|it| it.ended_timers()));
+        let mut state = lock(&self.0);
+        let runner = state.runner.clone();
+        let deletes = commit.change == Change::Delete;
+        let ended = || commit.effects.iter().flat_map(|it| it.ended_timers());
+
         for (number, delivery) in state.deliveries.get_mut(&commit.id).into_iter().flatten() {
             match delivery {
                 Delivery::Reading { names, all } => {
@@ -311,7 +344,9 @@ impl Runs {
                 }
                 Delivery::OwnTimer(name) if deletes || ended().any(|it| Some(it) == name.as_ref()) => {
                     *delivery = Delivery::Cancelled;
-                    runner.iter().for_each(|runner| runner.withdraw(*number));
+                    if let Some(runner) = &runner {
+                        runner.withdraw(*number);
+                    }
                 }
                 Delivery::OwnTimer(_) | Delivery::Cancelled => {}
             }
@@ -320,26 +355,38 @@ impl Runs {
 }
 
 impl Ticket<'_> {
-    /// The message has turned out to be a timer of the object to itself.
-    pub fn is_own_timer(&self, name: Option<Arc<str>>) {
+    /// Notes that the message has been read, and is a timer of the object to itself.
+    pub fn note_own_timer(&self, name: Option<Arc<str>>) {
         let mut state = lock(&self.runs.0);
-        if let Some(delivery) = self.receiver.as_ref().and_then(|object| state.delivery(object, self.number)) {
-            let is_ended = matches!(delivery, Delivery::Reading { names, all } if *all || name.as_ref().is_some_and(|it| names.contains(it)));
-            *delivery = if is_ended { Delivery::Cancelled } else { Delivery::OwnTimer(name) };
-        }
+        let Some(object) = &self.receiver else { return };
+        let Some(delivery) = state.delivery(object, self.number) else { return };
+
+        let is_ended = match &*delivery {
+            Delivery::Reading { names, all } => *all || name.as_ref().is_some_and(|it| names.contains(it)),
+            Delivery::OwnTimer(_) | Delivery::Cancelled => false,
+        };
+        *delivery = if is_ended { Delivery::Cancelled } else { Delivery::OwnTimer(name) };
     }
 
-    /// Gives `run` to the runner, and waits for its end. At `deadline` it is withdrawn. `None` if the runner has gone.
+    /// Gives `run` to the runner, and waits for its end, which is `None` if the runner has gone. A run that has not
+    /// begun by `deadline` is withdrawn.
     pub async fn run(self, run: Run, deadline: Instant) -> (Option<Ended>, RunTimes) {
-        let (given, is_call) = (Instant::now(), !run.is_message);
+        let given = Instant::now();
+        let is_call = !run.is_message;
         let begun = self.begin(run);
         let (ended, began) = self.end(begun, deadline).await.unzip();
-        let (now, began) = (Instant::now(), began.flatten().map(|began| began.max(given)));
-        let (wait, duration) = (began.map(|began| began - given), now - began.unwrap_or(given));
-        (ended, RunTimes { wait, duration, is_overdue: is_call && now >= deadline })
+
+        let now = Instant::now();
+        let began = began.flatten().map(|began| began.max(given));
+        let times = RunTimes {
+            wait: began.map(|began| began - given),
+            duration: now - began.unwrap_or(given),
+            is_overdue: is_call && now >= deadline,
+        };
+        (ended, times)
     }
 
-    /// The same for an operation.
+    /// Like [`run`](Self::run), for an operator's operation.
     pub async fn operate(self, lease: &Lease, object: &ObjectId, deadline: Instant) -> Option<Ended> {
         let begun = self.runner.operate(self.number, lease, object);
         self.end(begun, deadline).await.map(|(ended, _)| ended)
@@ -352,15 +399,20 @@ impl Ticket<'_> {
         if let Ok(ended) = timeout_at(deadline, &mut self.ended).await {
             return ended.ok();
         }
+
+        // A run that has begun cannot be withdrawn, so its end is awaited beyond the deadline.
         self.runner.withdraw(self.number);
         (&mut self.ended).await.ok()
     }
 
-    /// Under the lock, so that no withdrawal overtakes the run.
+    /// Gives `run` to the runner. This happens under the lock, so that no withdrawal reaches the runner before the run
+    /// does.
     fn begin(&self, run: Run) -> Result<(), Error> {
         let mut state = lock(&self.runs.0);
         let lost = || Error::Unreachable("the owner's application has lost its holder".to_owned());
-        state.open.get_mut(&self.number).ok_or_else(lost)?.stopwatch.clone_from(&run.stopwatch);
+        let open = state.open.get_mut(&self.number).ok_or_else(lost)?;
+        open.stopwatch.clone_from(&run.stopwatch);
+
         match self.receiver.as_ref().and_then(|object| state.delivery(object, self.number)) {
             Some(Delivery::Cancelled) => {
                 return Err(Error::Unreachable("the timer may have been cancelled".to_owned()));
@@ -376,6 +428,8 @@ impl Drop for Ticket<'_> {
     fn drop(&mut self) {
         let mut state = lock(&self.runs.0);
         state.open.remove(&self.number);
-        self.receiver.iter().for_each(|object| state.forget_delivery(object, self.number));
+        if let Some(object) = &self.receiver {
+            state.forget_delivery(object, self.number);
+        }
     }
 }

@@ -1,4 +1,7 @@
-//! The stopwatches of the methods that tasks have called.
+//! Measures the methods that tasks call.
+//!
+//! A task's timeout counts the time in such a method, but not the wait for its owner. Only the owner can tell the two
+//! apart. It keeps a stopwatch for each call, under a number that the caller has chosen.
 
 use crate::wire::Answer;
 use leasehold_actors::stopwatch::{Stopwatch, Stopwatches};
@@ -7,11 +10,11 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-/// By the caller's number, each with how many repeats of that call share it.
+/// The stopwatches by the caller's number, each with how many attempts of that call share it.
 #[derive(Default)]
 pub(super) struct Timings(Mutex<HashMap<u64, (Stopwatch, u32)>>);
 
-/// The caller can ask for the time until this is dropped.
+/// Keeps a stopwatch listed, so that the caller can ask for its time, until this is dropped.
 pub(super) struct Timing<'a> {
     all: &'a Timings,
     number: u64,

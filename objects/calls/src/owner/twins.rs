@@ -1,4 +1,8 @@
-//! Lets an attempt wait for an earlier one with the same id (M5).
+//! Keeps two attempts of the same call or message from running at once.
+//!
+//! A caller that gets no answer sends its request again, perhaps while the first attempt still runs. Attempts with the
+//! same id are *twins*. The later one waits here until the earlier one has ended, and can then find what that has
+//! stored.
 
 use leasehold_objects_storage::{Error, ObjectId, lock};
 use std::collections::HashMap;
@@ -7,22 +11,26 @@ use std::sync::{Arc, Mutex};
 use tokio::sync::SetOnce;
 use tokio::time::{Instant, timeout_at};
 
+/// An object, and the id of a call or a message to it.
 type Name = (ObjectId, Arc<str>);
 
-/// The ids that are under way. Each has a signal of its end, if somebody waits for that.
+/// The attempts that are under way. Each gets a signal for its end as soon as a twin waits for it.
 #[derive(Default)]
 pub(super) struct Twins(Mutex<HashMap<Name, Option<Arc<SetOnce<()>>>>>);
 
-/// Keeps other attempts waiting until it is dropped.
+/// One attempt that is under way. Its twins wait until this is dropped.
 pub(super) struct Twin<'a> {
     twins: &'a Twins,
     name: Name,
+    /// Whether an earlier twin was under way, and so may have stored an outcome.
     pub has_waited: bool,
 }
 
 impl Twins {
+    /// Waits until no other attempt with this `id` is under way.
     pub async fn enter(&self, object: &ObjectId, id: &Arc<str>, deadline: Instant) -> Result<Twin<'_>, Error> {
-        let (name, mut has_waited) = ((object.clone(), id.clone()), false);
+        let name = (object.clone(), id.clone());
+        let mut has_waited = false;
         loop {
             let ended = match lock(&self.0).entry(name.clone()) {
                 Entry::Occupied(mut earlier) => Arc::clone(earlier.get_mut().get_or_insert_default()),
@@ -31,6 +39,7 @@ impl Twins {
                     return Ok(Twin { twins: self, name, has_waited });
                 }
             };
+
             let still_runs = |_| Error::OutcomeUnknown("an earlier attempt still runs".to_owned());
             timeout_at(deadline, ended.wait()).await.map_err(still_runs)?;
             has_waited = true;

@@ -1,4 +1,7 @@
-//! The long polls that wait for a commit.
+//! Wakes the long polls: the reads that wait for an object's state, log or task output to change.
+//!
+//! Every commit of an object passes through its owner. So a long poll is listed here under its object, and reads the
+//! database again only after a commit that may concern it.
 
 use leasehold_objects_storage::{Change, Commit, Error, ObjectId, lock};
 use leasehold_persistence::objects::messages::MessageId;
@@ -10,7 +13,7 @@ use tokio::sync::Notify;
 
 const MAX_WAITS: i64 = 16_384;
 
-/// What of its object a long poll waits for.
+/// The part of an object that a long poll waits for.
 #[derive(PartialEq, Eq)]
 pub(super) enum Subject {
     State,
@@ -25,10 +28,12 @@ pub(super) struct Waits {
     count: Gauge,
 }
 
-/// Remembers a commit that comes after it was made.
+/// One long poll, which is listed until this is dropped.
 pub(super) struct Wait<'a> {
     waits: &'a Waits,
     object: &'a ObjectId,
+    /// Is notified of each commit that may concern the poll. A commit that comes while the poll is reading is
+    /// remembered.
     pub changed: Arc<Notify>,
 }
 
@@ -47,6 +52,7 @@ impl Waits {
         Ok(Wait { waits: self, object, changed })
     }
 
+    /// Wakes the long polls that a commit may concern.
     pub fn wake(&self, Commit { id, change, effects, .. }: &Commit) {
         let changed = || effects.iter().flat_map(|it| &it.entries).map(|it| &it.of);
         let may_cancel = || effects.iter().any(|it| it.ended_timers().next().is_some());
@@ -58,14 +64,18 @@ impl Waits {
         });
     }
 
-    /// The task may have ended.
+    /// Wakes the readers of the output of `task`, because the task may have ended.
     pub fn wake_output(&self, object: &ObjectId, task: MessageId) {
         self.wake_if(object, |subject| *subject == Subject::Output(task));
     }
 
     fn wake_if(&self, object: &ObjectId, is_meant: impl Fn(&Subject) -> bool) {
-        for (_, changed) in lock(&self.by_object).get(object).into_iter().flatten().filter(|(it, _)| is_meant(it)) {
-            changed.notify_one();
+        let by_object = lock(&self.by_object);
+        let Some(waiting) = by_object.get(object) else { return };
+        for (subject, changed) in waiting {
+            if is_meant(subject) {
+                changed.notify_one();
+            }
         }
     }
 

@@ -1,6 +1,10 @@
-//! Watches the running attempts of the tasks of this process's objects, wherever they run (J2, J4).
+//! Watches the running attempts of the tasks of this process's objects (J4).
 //!
-//! A watch only saves time: it tells an attempt to stop, and finds a silent one. The commit decides who may write.
+//! An attempt stays in its process when its shard moves, and sends heartbeats to whoever owns its key. That owner keeps
+//! a *watch* for it. The watch caches the task's stored *record*, which names the current attempt. It tells an attempt
+//! to stop once the record no longer names it, and replaces an attempt that has gone silent.
+//!
+//! A stale watch cannot let a replaced attempt write, because each commit checks the record in the database.
 
 use super::listening::{Listening, Silence, TICK};
 use crate::tasks::{crashed, given_back};
@@ -20,37 +24,41 @@ use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, timeout_at};
 
 const MAX_WATCHES: usize = 65_536;
-/// A record is read this often, for changes by an operator.
+/// How often a record is read again, to notice changes that an operator has made in the database.
 const REREAD_EVERY: Duration = Duration::from_secs(60);
-/// The least time between two questions to the leader.
+/// The least time between two requests to the leader for the crashed executors.
 const ASK_PAUSE: Duration = Duration::from_secs(1);
 
-/// What the commit of an attempt's call must find.
+/// The task of an attempt that was the current one at the last read.
 #[derive(Clone)]
 pub(super) struct Current {
     pub task: MessageId,
+    /// The text of the task's record. A commit for the attempt is refused unless the database still has this text.
     pub record: Arc<str>,
     pub name: Option<Arc<str>>,
-    /// The method of its timer, which names its definition.
+    /// The method name under which the task is stored. It contains the name of the task's definition.
     pub method: Arc<str>,
 }
 
+/// What a watch knows of its attempt.
 #[derive(Clone)]
 enum Known {
+    /// The record is being read.
     Nothing,
     Current(Current),
+    /// The attempt has ended, or was cancelled or replaced. This is final.
     Ended,
 }
 
 pub(crate) struct Watch {
     known: watch::Sender<Known>,
-    doubted: Notify,
+    must_reread: Notify,
     silence: Mutex<Silence>,
     fell_silent: Notify,
 }
 
 type Observer = Box<dyn Fn(u32, MessageId, Remainder) + Send + Sync>;
-/// By the owner's epoch, and the attempt.
+/// The watches of one object, by the owner's epoch and the attempt.
 type OfObject = BTreeMap<(u64, AttemptId), Arc<Watch>>;
 
 #[derive(Default)]
@@ -58,7 +66,8 @@ struct State {
     all: HashMap<ObjectId, OfObject>,
     count: usize,
     listening: Listening,
-    /// The most attempts that were overdue together, since none was.
+    /// The most attempts that were overdue at once, since the last moment at which none was. An attempt is overdue
+    /// after half of the silence that it is allowed. This estimates how many attempts were in the same crash.
     most_overdue: u32,
 }
 
@@ -68,7 +77,7 @@ pub(crate) struct Watches {
     state: Mutex<State>,
     opened: Notify,
     crash_suspected: Notify,
-    /// Hears the shard and the task of each attempt that has ended.
+    /// Is called with the shard, the task and the remaining work of each attempt that has ended. The outbox sets it.
     pub observer: OnceLock<Observer>,
 }
 
@@ -77,10 +86,10 @@ fn ended() -> Error {
 }
 
 impl Watch {
-    /// Has the record read again.
-    pub(super) fn doubt(&self) {
+    /// Forgets the cached record, and has it read again.
+    pub(super) fn reread(&self) {
         self.learn(Known::Nothing);
-        self.doubted.notify_one();
+        self.must_reread.notify_one();
     }
 
     fn learn(&self, news: Known) {
@@ -91,7 +100,8 @@ impl Watch {
         });
     }
 
-    /// Waits until `is_news` says so, or until `deadline`.
+    /// Waits until what is known satisfies `is_news`, or until `deadline`. Returns `None` if the record is still being
+    /// read, and fails if the attempt has ended.
     async fn wait(
         &self,
         lease: &Lease,
@@ -119,14 +129,21 @@ impl Watch {
 
 impl Watches {
     pub fn new(storage: &Arc<Storage>, shards: &AnyShards) -> Self {
-        let (state, opened, crash_suspected, observer) = Default::default();
-        Self { storage: Arc::clone(storage), shards: shards.clone(), state, opened, crash_suspected, observer }
+        Self {
+            storage: Arc::clone(storage),
+            shards: shards.clone(),
+            state: Mutex::default(),
+            opened: Notify::new(),
+            crash_suspected: Notify::new(),
+            observer: OnceLock::new(),
+        }
     }
 
     pub fn lease_length(&self) -> Duration {
         lock(&self.state).listening.lease_length(self.shards.health())
     }
 
+    /// Whether `task` has a watched attempt that is not known to have ended.
     pub fn has(&self, lease: &Lease, object: &ObjectId, task: MessageId) -> bool {
         self.knows(lease, object, task, |it| !matches!(it, Known::Ended))
     }
@@ -136,13 +153,17 @@ impl Watches {
         self.knows(lease, object, task, |it| matches!(it, Known::Current(_)))
     }
 
+    /// Whether `that` holds for any watched attempt of `task`.
     fn knows(&self, lease: &Lease, object: &ObjectId, task: MessageId, that: fn(&Known) -> bool) -> bool {
         let [first, last] = [i64::MIN, i64::MAX].map(|token| (lease.epoch(), AttemptId { task, token }));
         let fits = |(_, watch): (_, &Arc<Watch>)| that(&watch.known.borrow());
         lock(&self.state).all.get(object).is_some_and(|own| own.range(first..=last).any(fits))
     }
 
-    /// Watches `attempt`, whose silence begins now. `time` is that of its task, or `None` if the attempt itself has called.
+    /// Watches `attempt` unless it is watched already, and counts its silence from now.
+    ///
+    /// `time` is when its task was due, if the owner has found the attempt in the database or has begun it. It is
+    /// `None` if a request of the attempt has arrived.
     pub fn open(
         self: &Arc<Self>,
         lease: &Lease,
@@ -150,7 +171,8 @@ impl Watches {
         attempt: AttemptId,
         time: Option<i64>,
     ) -> Result<Arc<Watch>, Error> {
-        let (mut state, place) = (lock(&self.state), (lease.epoch(), attempt));
+        let mut state = lock(&self.state);
+        let place = (lease.epoch(), attempt);
         if let Some(watch) = state.all.get(object).and_then(|own| own.get(&place)) {
             *lock(&watch.silence) = Silence::begin(state.listening.time, true);
             return Ok(Arc::clone(watch));
@@ -158,18 +180,25 @@ impl Watches {
         if state.count >= MAX_WATCHES {
             return Err(Error::Overloaded(format!("the owner watches {MAX_WATCHES} running tasks; try again")));
         }
-        let (known, silence) =
-            (watch::Sender::new(Known::Nothing), Silence::begin(state.listening.time, time.is_none()).into());
-        let watch = Arc::new(Watch { known, doubted: Notify::new(), silence, fell_silent: Notify::new() });
+
+        let was_heard = time.is_none();
+        let watch = Arc::new(Watch {
+            known: watch::Sender::new(Known::Nothing),
+            must_reread: Notify::new(),
+            silence: Mutex::new(Silence::begin(state.listening.time, was_heard)),
+            fell_silent: Notify::new(),
+        });
         state.all.entry(object.clone()).or_default().insert(place, Arc::clone(&watch));
         state.count += 1;
         drop(state);
+
         self.opened.notify_one();
-        tokio::spawn(Arc::clone(self).keep(Arc::clone(&watch), lease.clone(), (object.clone(), attempt), time));
+        tokio::spawn(Arc::clone(self).keep(Arc::clone(&watch), lease.clone(), object.clone(), attempt, time));
         Ok(watch)
     }
 
-    /// Holds a heartbeat back, so that the attempt hears of its end at once.
+    /// Takes a heartbeat, and delays the answer for a third of a lease. If the attempt is ended meanwhile, this fails
+    /// at once, which tells the attempt to stop.
     pub(super) async fn heartbeat(
         self: &Arc<Self>,
         lease: &Lease,
@@ -181,12 +210,16 @@ impl Watches {
         self.open(lease, object, attempt, None)?.wait(lease, until, |it| matches!(it, Known::Ended)).await.map(drop)
     }
 
-    /// The attempt is over. The outbox hears of it afterwards, since it passes over a task that is watched.
+    /// Notes that the attempt is over.
     pub(super) fn end(&self, lease: &Lease, object: &ObjectId, attempt: AttemptId, remainder: Remainder) {
         if let Some(watch) = lock(&self.state).all.get(object).and_then(|own| own.get(&(lease.epoch(), attempt))) {
             watch.learn(Known::Ended);
         }
-        self.observer.get().inspect(|observer| observer(lease.shard(), attempt.task, remainder));
+
+        // The outbox is told only now, because it skips a task that is still watched.
+        if let Some(observer) = self.observer.get() {
+            observer(lease.shard(), attempt.task, remainder);
+        }
     }
 
     /// For an operator: replaces the running attempts of `object`. Returns whether it had any.
@@ -198,9 +231,11 @@ impl Watches {
             let is_running = record.running.is_some_and(|it| it.token == token);
             Ok::<_, Error>(is_running && self.storage.swap_task(lease.shard(), &swap).await?)
         };
+
         let watched = Vec::from_iter(lock(&self.state).all.get(object).into_iter().flatten().map(|((_, id), _)| *id));
         let restarted = timeout_at(deadline, try_join_all(watched.into_iter().map(restart))).await;
-        self.doubt(object, |_| true);
+        self.reread(object, |_| true);
+
         match restarted {
             Ok(Ok(each)) => Ok(each.contains(&true)),
             Ok(Err(error)) => Err(Error::OutcomeUnknown(error.to_string())),
@@ -208,30 +243,31 @@ impl Watches {
         }
     }
 
-    /// `commit` is stored, or may be.
+    /// Has the records read again of the tasks that a commit may have cancelled. The commit is stored, or may be.
     pub(super) fn note_commit(&self, Commit { id, change, effects, .. }: &Commit) {
         let names = || effects.iter().flat_map(|it| it.ended_timers());
         if *change == Change::Delete {
-            self.doubt(id, |_| true);
+            self.reread(id, |_| true);
         } else if names().next().is_some() {
-            self.doubt(id, |current| names().any(|name| Some(name) == current.name.as_ref()));
+            self.reread(id, |current| names().any(|name| Some(name) == current.name.as_ref()));
         }
     }
 
-    /// Has the records of `object` read again that are meant, or that are being read.
-    pub(super) fn doubt(&self, object: &ObjectId, is_meant: impl Fn(&Current) -> bool) {
-        let is_other = |watch: &Watch| matches!(&*watch.known.borrow(), Known::Current(current) if !is_meant(current));
-        lock(&self.state)
-            .all
-            .get(object)
-            .into_iter()
-            .flat_map(BTreeMap::values)
-            .filter(|it| !is_other(it))
-            .for_each(|it| it.doubt());
+    /// Has those records of `object` read again for which `is_meant` holds. A record that is being read may be outdated
+    /// on arrival, so it is always read again.
+    pub(super) fn reread(&self, object: &ObjectId, is_meant: impl Fn(&Current) -> bool) {
+        let state = lock(&self.state);
+        let Some(watches) = state.all.get(object) else { return };
+        for watch in watches.values() {
+            let is_other = matches!(&*watch.known.borrow(), Known::Current(current) if !is_meant(current));
+            if !is_other {
+                watch.reread();
+            }
+        }
     }
 
-    pub(super) fn doubt_all(&self) {
-        lock(&self.state).all.values().flat_map(BTreeMap::values).for_each(|watch| watch.doubt());
+    pub(super) fn reread_all(&self) {
+        lock(&self.state).all.values().flat_map(BTreeMap::values).for_each(|watch| watch.reread());
     }
 
     /// Whether a record is being read, or a watch is ending.
@@ -243,11 +279,13 @@ impl Watches {
             .any(|it| !matches!(*it.known.borrow(), Known::Current(_)))
     }
 
-    /// Finds the attempts that have been silent for too long. It does not return.
+    /// Finds the attempts that have been silent for too long. It never returns.
     pub async fn listen(self: Arc<Self>) {
         tokio::join!(self.measure_silences(), self.ask_for_crashes());
     }
 
+    /// Asks the leader for the crashed executors whenever a silence suggests a crash. Their attempts are replaced
+    /// sooner.
     async fn ask_for_crashes(&self) {
         let Some((dialer, addresses)) = self.shards.reach().map(|reach| reach.managers) else { return };
         loop {
@@ -270,25 +308,44 @@ impl Watches {
                 self.opened.notified().await;
             }
             sleep(TICK).await;
-            let (State { all, listening, most_overdue, .. }, health) = (&mut *lock(&self.state), self.shards.health());
-            listening.tick(health);
-            let (lease, mut overdue) = (listening.lease_length(health), 0);
-            for watch in all.values().flat_map(BTreeMap::values) {
-                let silence = lock(&watch.silence);
-                let (length, limit) = (silence.length(listening.time), silence.limit(lease));
-                overdue += u32::from(length > limit / 2);
-                (length >= limit).then(|| watch.fell_silent.notify_waiters());
-                silence.suggests_crash(listening.time).then(|| self.crash_suspected.notify_one());
-            }
-            *most_overdue = if overdue == 0 { 0 } else { overdue.max(*most_overdue) };
+            self.tick();
         }
     }
 
+    /// Advances the clock of silences, and wakes the watches whose attempts have been silent for too long.
+    fn tick(&self) {
+        let mut state = lock(&self.state);
+        let State { all, listening, most_overdue, .. } = &mut *state;
+        let health = self.shards.health();
+        listening.tick(health);
+        let lease = listening.lease_length(health);
+
+        let mut overdue = 0_u32;
+        for watch in all.values().flat_map(BTreeMap::values) {
+            let silence = lock(&watch.silence);
+            let length = silence.length(listening.time);
+            let limit = silence.limit(lease);
+            if length > limit / 2 {
+                overdue += 1;
+            }
+            if length >= limit {
+                watch.fell_silent.notify_waiters();
+            }
+            if silence.suggests_crash(listening.time) {
+                self.crash_suspected.notify_one();
+            }
+        }
+
+        *most_overdue = if overdue == 0 { 0 } else { overdue.max(*most_overdue) };
+    }
+
+    /// Runs a watch until its attempt or the lease is over, and then removes it.
     async fn keep(
         self: Arc<Self>,
         watch: Arc<Watch>,
         lease: Lease,
-        (object, attempt): (ObjectId, AttemptId),
+        object: ObjectId,
+        attempt: AttemptId,
         time: Option<i64>,
     ) {
         let mut known = watch.known.subscribe();
@@ -296,34 +353,36 @@ impl Watches {
             biased;
             _ = lease.over() => {}
             _ = known.wait_for(|it| matches!(it, Known::Ended)) => {}
-            remainder = self.follow(&watch, lease.shard(), (&object, attempt), time) => self.end(&lease, &object, attempt, remainder),
+            remainder = self.follow(&watch, lease.shard(), &object, attempt, time) => self.end(&lease, &object, attempt, remainder),
         }
+
         let mut state = lock(&self.state);
         state.count -= 1;
-        if state
-            .all
-            .get_mut(&object)
-            .is_some_and(|own| own.remove(&(lease.epoch(), attempt)).is_some() && own.is_empty())
-        {
+        let Some(watches) = state.all.get_mut(&object) else { return };
+        watches.remove(&(lease.epoch(), attempt));
+        if watches.is_empty() {
             state.all.remove(&object);
         }
     }
 
-    /// Returns when the attempt is not the recorded one.
+    /// Keeps the watch's copy of the record fresh, and replaces the attempt if it goes silent. Returns the work that is
+    /// left, once the record no longer names the attempt.
     async fn follow(
         &self,
         watch: &Watch,
         shard: u32,
-        (object, attempt): (&ObjectId, AttemptId),
+        object: &ObjectId,
+        attempt: AttemptId,
         mut time: Option<i64>,
     ) -> Remainder {
         loop {
-            // The batches have logged why the database fails.
+            // The storage has logged why the read failed.
             let Ok(task) = self.storage.task(shard, attempt.task, false).await else {
                 sleep(TICK).await;
                 continue;
             };
-            // One that is gone may have left a result.
+
+            // A task that is gone may have left a timer that delivers its result.
             let Some(task) = task.filter(|it| it.timer.pair.to == *object) else {
                 return Remainder { time: time.or(Some(0)), may_fail: false };
             };
@@ -334,21 +393,28 @@ impl Watches {
             };
             time = Some(task.time.min(running.since));
             lock(&watch.silence).executor = running.executor;
-            // A commit may have overtaken the read.
-            if watch.doubted.notified().now_or_never().is_some() {
+
+            // A commit during the read may have made the record outdated.
+            if watch.must_reread.notified().now_or_never().is_some() {
                 continue;
             }
             let Message { name, method, .. } = task.timer;
             watch.learn(Known::Current(Current { task: attempt.task, record: text.clone(), name, method }));
+
             tokio::select! {
                 biased;
-                () = watch.doubted.notified() => continue,
+                () = watch.must_reread.notified() => continue,
                 () = watch.fell_silent.notified() => {}
                 () = sleep(REREAD_EVERY) => continue,
             }
+
+            // The attempt has gone silent. Record that as a crash, so that another attempt can begin.
             let together = lock(&self.state).most_overdue;
             let change = crashed(&record, together, lock(&watch.silence).has_crashed, self.storage.now_ms());
-            let (kind, key, id, process) = (&*object.kind, &*object.key, attempt.task, &running.process);
+            let kind = &*object.kind;
+            let key = &*object.key;
+            let id = attempt.task;
+            let process = &running.process;
             match self.storage.swap_task(shard, &TaskSwap::new(id, Some(text), change)).await {
                 Ok(true) => {
                     tracing::warn!(kind, key, id, process, "an attempt of a task has gone silent, and is replaced")

@@ -1,4 +1,8 @@
-//! One attempt, from the start of its function until its end is stored.
+//! Looks after one attempt of a task, from the start of its function until its end is stored.
+//!
+//! While the function runs, a background task sends heartbeats to the key's owner, stores the output, and watches the
+//! timeout. When the attempt ends, that task *settles* it: it stores what [`rules`](super::rules) makes of the end, and
+//! tells the owner.
 
 use super::begin::Slot;
 use super::rules::{End, Recorded};
@@ -15,18 +19,21 @@ use tokio::time::{sleep, timeout};
 
 /// The pause after a heartbeat that no owner has taken.
 const HEARTBEAT_PAUSE: Duration = Duration::from_millis(500);
-/// A database that takes longer for one read is taken to be away.
+/// If one read takes longer, the database counts as unavailable.
 const DATABASE_PATIENCE: Duration = Duration::from_secs(2);
-/// Only so many attempts are excused by a disruption. A task may cause it itself, by blocking its process.
+/// Only a task's first attempts, up to this number, are excused by a disruption. A task may cause disruptions itself,
+/// by blocking its process.
 const MAX_DISRUPTED: u32 = 20;
-/// A function that ignores its signal keeps its slot this long.
+/// How long a function that ignores the signal to stop keeps its slot.
 const STOP_PATIENCE: Duration = Duration::from_secs(10);
 
 impl Slot {
-    /// Gives the attempt to the runner, and looks after it from then on.
+    /// Gives the attempt to the runner, and looks after it from then on. `trial` is set if the circuit breaker has
+    /// recorded this run.
     pub fn run(self, mut recorded: Recorded, trial: Option<(Trial, Lease)>) {
         let Self { tasks, runner, progress, .. } = &self;
         let attempt = Attempt { args: std::mem::take(&mut recorded.attempt.args), ..recorded.attempt.clone() };
+
         if !runner.keeps_time() {
             progress.stopwatch.start();
         }
@@ -35,6 +42,7 @@ impl Slot {
         } else if let Err(refusal) = runner.attempt(attempt) {
             progress.end_function(End::NotBegun(refusal));
         }
+
         tokio::spawn(async move {
             tokio::select! {
                 biased;
@@ -42,19 +50,29 @@ impl Slot {
                 _ = futures::future::join(self.settle(&mut recorded), self.end_trial(trial)) => {}
             }
             self.progress.settled.set(()).ok();
+
+            // The slot is freed when this task ends.
             if timeout(STOP_PATIENCE, self.progress.returned.wait()).await.is_err() {
                 let Attempt { object, task, id, .. } = &recorded.attempt;
-                let (kind, key, task) = (&*object.kind, &*object.key, &**task);
-                tracing::warn!(kind, key, task, id, "a task ignores the signal to stop; it can store nothing more");
+                tracing::warn!(
+                    kind = &*object.kind,
+                    key = &*object.key,
+                    task = &**task,
+                    id,
+                    "a task ignores the signal to stop; it can store nothing more"
+                );
             }
         });
     }
 
+    /// Waits for the attempt's end, stores it, and tells the owner. Sends heartbeats until the end is stored.
     async fn settle(&self, recorded: &mut Recorded) {
         let store_end = async {
             let output = self.store_output(recorded.attempt.count);
             let (end, output, ()) = tokio::join!(self.ended(), output, self.record_company(&mut recorded.record));
-            self.store(recorded, output.as_ref().err().unwrap_or(end)).await
+            // If the output could not be stored, that replaces the function's own end.
+            let end = output.as_ref().err().unwrap_or(end);
+            self.store(recorded, end).await
         };
         let remainder = tokio::select! {
             biased;
@@ -62,14 +80,16 @@ impl Slot {
             never = self.keep_in_touch() => match never {},
             never = self.make_room_in_outage() => match never {},
         };
+
         if let Some(remainder) = remainder
-            && let Err(error) = self.tasks.client.report_end((&self.progress.object, self.progress.id), remainder).await
+            && let Err(error) = self.tasks.client.report_end(&self.progress.object, self.progress.id, remainder).await
         {
             tracing::debug!(id = recorded.attempt.id, %error, "the owner will find the end of an attempt by itself");
         }
     }
 
-    /// An end that waits for its partition must not keep the tasks of the others from beginning.
+    /// Frees the slot if the function has returned, and its end cannot be stored because its partition is down.
+    /// Otherwise such attempts would keep the tasks of healthy partitions from beginning.
     async fn make_room_in_outage(&self) -> Infallible {
         self.progress.returned.wait().await;
         self.tasks.storage.outage(self.shard).await;
@@ -77,17 +97,21 @@ impl Slot {
         std::future::pending().await
     }
 
-    /// A crash is blamed on a suspect whose record says that it runs alone. So that changes before another joins it.
+    /// If this attempt runs as the only suspect and another suspect wants to begin, stores that it is no longer alone.
+    /// That must be stored first, because a crash is blamed on a suspect whose record says that it runs alone.
     async fn record_company(&self, record: &mut TaskRecord) {
         tokio::select! {
             biased;
             _ = self.progress.end.wait() => return,
             _ = self.progress.gets_company.wait() => {}
         }
-        let (id, mut new) = (self.progress.id.task, record.clone());
+
+        let id = self.progress.id.task;
+        let mut new = record.clone();
         note_company(&mut new);
         let time = new.running.as_ref().map_or(0, |it| it.since);
         let change = TaskChange::Record { record: new.text(), time, failures: 0, error: None };
+
         match self.tasks.storage.swap_task(self.shard, &TaskSwap::new(id, Some(record.text()), change)).await {
             Ok(true) => {
                 *record = new;
@@ -98,6 +122,7 @@ impl Slot {
         }
     }
 
+    /// Returns when the stopwatch reaches the timeout.
     async fn timed_out(&self) {
         let Self { tasks, progress, .. } = self;
         while !progress.has_timed_out() {
@@ -110,6 +135,8 @@ impl Slot {
         }
     }
 
+    /// Waits until the attempt ends or times out. Tells its function to stop if that still runs, and updates the
+    /// metrics.
     async fn ended(&self) -> &End {
         let Self { tasks, runner, progress, .. } = self;
         tokio::select! {
@@ -118,11 +145,14 @@ impl Slot {
             () = self.timed_out() => drop(progress.end(End::Stopped(StopReason::Timeout))),
         }
         let end = progress.end.wait().await;
+
         if !progress.returned.initialized() {
-            runner.stop_attempt(self.number, if let End::Stopped(why) = end { *why } else { StopReason::Replaced });
+            let why = if let End::Stopped(why) = end { *why } else { StopReason::Replaced };
+            runner.stop_attempt(self.number, why);
         }
+
         tasks.metrics.task_attempts.get_or_create(&[("outcome", end.label())]).inc();
-        // The next attempt counts a crash, since this process may not be scraped again.
+        // A crash is counted when the next attempt begins, because the metrics of this process may never be read again.
         if !matches!(end, End::Crashed(_)) {
             progress.series.runs(end.label()).inc();
         }
@@ -130,20 +160,30 @@ impl Slot {
         end
     }
 
-    /// J12: whether this process lacks its lease, a leader or the database, or has disrupted the attempt number `count`.
+    /// Whether an outage may have caused the failure of this attempt, which then uses no try (J12). That is so if the
+    /// attempt was disrupted, or this process lacks its lease, a leader or the database. `count` says which attempt of
+    /// its task this is.
     async fn is_in_outage(&self, count: u32) -> bool {
-        let (Self { tasks, progress, .. }, health) = (self, self.tasks.shards.health());
-        let read = timeout(DATABASE_PATIENCE, tasks.storage.task(self.shard, progress.id.task, false));
+        let Self { tasks, progress, .. } = self;
+        let health = tasks.shards.health();
         let is_disrupted = progress.stopwatch.is_disrupted() && count <= MAX_DISRUPTED;
-        is_disrupted || health.valid_for.is_zero() || !health.has_leader || !matches!(read.await, Ok(Ok(_)))
+        if is_disrupted || health.valid_for.is_zero() || !health.has_leader {
+            return true;
+        }
+
+        let read = timeout(DATABASE_PATIENCE, tasks.storage.task(self.shard, progress.id.task, false)).await;
+        !matches!(read, Ok(Ok(_)))
     }
 
-    /// Offers the end until it is stored or the attempt is replaced. Returns what to tell the owner.
+    /// Stores the attempt's end, waiting through any outage. Returns the remaining work to tell the owner of, if there
+    /// is anything to tell.
     async fn store(&self, recorded: &Recorded, end: &End) -> Option<Remainder> {
         let in_outage = (end.is_error() || *end == End::Stopped(StopReason::Timeout))
             && self.is_in_outage(recorded.attempt.count).await;
-        let stored = match self.offer(recorded, end, in_outage).await {
-            Err(refusal) => self.offer(recorded, &End::invalid(&refusal.to_string()), false).await,
+
+        // If the database refuses a value of the end, that refusal is stored as the attempt's failure.
+        let stored = match self.write_end(recorded, end, in_outage).await {
+            Err(refusal) => self.write_end(recorded, &End::invalid(&refusal.to_string()), false).await,
             stored => stored,
         };
         stored.unwrap_or_else(|error| {
@@ -152,45 +192,65 @@ impl Slot {
         })
     }
 
-    async fn offer(&self, recorded: &Recorded, end: &End, in_outage: bool) -> Result<Option<Remainder>, Error> {
-        let (storage, Attempt { object, task, id, count, .. }) = (&self.tasks.storage, &recorded.attempt);
+    /// Changes the task's row as `end` requires, unless the attempt was replaced. Fails if the database refuses a
+    /// value.
+    async fn write_end(&self, recorded: &Recorded, end: &End, in_outage: bool) -> Result<Option<Remainder>, Error> {
+        let storage = &self.tasks.storage;
+        let Attempt { object, task, id, count, .. } = &recorded.attempt;
         let Some((change, error)) = recorded.after(end, in_outage, storage.now_ms()) else { return Ok(None) };
         let output = recorded.output_after(end, &change, storage.now_ms());
         let swap = TaskSwap { id: *id, old: Some(recorded.record.text()), change, output };
-        let is_stored = storage.swap_task(self.shard, &swap).await?;
-        if let Some(why) = error.filter(|_| is_stored) {
-            let (kind, key, task) = (&*object.kind, &*object.key, &**task);
-            tracing::warn!(kind, key, task, id, attempt = count, why, "an attempt of a task failed");
+
+        if !storage.swap_task(self.shard, &swap).await? {
+            // The task has another record or is gone, so the owner must read what is left.
+            return Ok(Some(Remainder::unknown(0)));
         }
-        // Otherwise the owner must read what is left.
-        Ok(Some(if is_stored { Remainder::after(&swap.change) } else { Remainder::unknown(0) }))
+
+        if let Some(why) = error {
+            tracing::warn!(
+                kind = &*object.kind,
+                key = &*object.key,
+                task = &**task,
+                id,
+                attempt = count,
+                why,
+                "an attempt of a task failed"
+            );
+        }
+        Ok(Some(Remainder::after(&swap.change)))
     }
 
-    /// J4: shows each owner of the key that the attempt lives, and learns when it is replaced.
+    /// Sends heartbeats to whoever owns the key, and interrupts the attempt once it is cancelled or replaced.
     async fn keep_in_touch(&self) -> Infallible {
         let Self { tasks, progress, .. } = self;
         loop {
+            // No heartbeats are sent while the application hangs, so that the owner replaces the attempt.
             if !tasks.shards.health().has_failed {
-                match tasks.client.heartbeat((&progress.object, progress.id), tasks.watches.lease_length() / 2).await {
+                match tasks.client.heartbeat(&progress.object, progress.id, tasks.watches.lease_length() / 2).await {
                     Ok(()) => continue,
                     Err(Error::AttemptEnded(_)) => break,
                     Err(error) => tracing::debug!(id = progress.id.task, %error, "no owner has heard an attempt"),
                 }
             }
+
+            // No owner has answered, so ask the database whether this is still the current attempt.
             let read = timeout(HEARTBEAT_PAUSE, tasks.storage.task(self.shard, progress.id.task, false));
-            if let (Ok(Ok(task)), ()) = tokio::join!(read, sleep(HEARTBEAT_PAUSE))
-                && task
-                    .and_then(|it| TaskRecord::read(it.record.as_deref()).running)
-                    .is_none_or(|it| it.token != progress.id.token)
-            {
+            let (read, ()) = tokio::join!(read, sleep(HEARTBEAT_PAUSE));
+            let Ok(Ok(task)) = read else { continue };
+            let running = task.and_then(|it| TaskRecord::read(it.record.as_deref()).running);
+            if running.is_none_or(|it| it.token != progress.id.token) {
                 break;
             }
         }
+
         progress.interrupt(StopReason::Replaced);
         std::future::pending().await
     }
 
-    /// The breaker takes a trial that outlasts its shard for a crash, so a hand-over ends it. So does another suspect.
+    /// Tells the circuit breaker how its trial has ended.
+    ///
+    /// The trial ends before the attempt in two cases. One is a hand-over, because the breaker counts a crash if a
+    /// trial's shard gets another owner. The other is that a second suspect is about to run beside this one.
     async fn end_trial(&self, trial: Option<(Trial, Lease)>) {
         let Some((trial, lease)) = trial else { return };
         let end = tokio::select! {
@@ -199,6 +259,8 @@ impl Slot {
             () = lease.ending() => None,
             _ = self.progress.gets_company.wait() => None,
         };
+
+        // A trial that is dropped without an end counts as a crash.
         let has_failed =
             self.tasks.shards.health().has_failed || matches!(lease.over().now_or_never(), Some(Over::Lost(_)));
         match end {

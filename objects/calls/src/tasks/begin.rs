@@ -1,4 +1,8 @@
-//! What the owner does with a task that is due: it records an attempt, or watches the one that runs.
+//! Begins a task that is due, at the owner of its key.
+//!
+//! The owner takes a *slot*, which counts against the task's limit, and stores the new attempt in the task's record.
+//! Only then does the function start. If the record names a running attempt already, that may be alive in another
+//! process, so the owner only watches it.
 
 use super::output::Buffer;
 use super::rules::{self, End, Recorded};
@@ -14,12 +18,13 @@ use leasehold_shards::Lease;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
+use tokio::sync::SetOnce;
 use tokio::time::Instant;
 
-/// For so long after a runner has come, a task that it lacks is no failure.
+/// How long a new runner gets to define its tasks. Until then, a task that it has not defined waits, and does not fail.
 const DEFINED_WITHIN: Duration = Duration::from_secs(1);
 
-/// The place of one attempt, until it is dropped.
+/// The right to run one attempt in this process. Dropping it lets another begin.
 pub(super) struct Slot {
     pub tasks: Arc<Tasks>,
     pub runner: Arc<dyn Runner>,
@@ -31,13 +36,17 @@ pub(super) struct Slot {
 }
 
 impl Slot {
-    /// Lets another attempt begin. Only the bound of all tasks still counts this one.
+    /// Lets another attempt of this task begin. From now on, this attempt counts only against the limit of all tasks
+    /// together.
     pub fn make_room(&self) {
         if !self.is_counted.swap(false, Ordering::AcqRel) {
             return;
         }
+
         let mut state = self.tasks.state();
-        state.counts.get_mut(&self.progress.routine).into_iter().for_each(|count| *count -= 1);
+        if let Some(count) = state.counts.get_mut(&self.progress.routine) {
+            *count -= 1;
+        }
         state.suspects.end(self.number, matches!(self.progress.end.get(), Some(End::Finished(_))));
         self.tasks.has_room.notify_one();
     }
@@ -54,7 +63,8 @@ impl Drop for Slot {
 }
 
 impl Tasks {
-    /// Returns the time from which the outbox must read again, unless a watch will tell it.
+    /// Begins an attempt of the task `due`, unless one is running (J1). Returns the time from which the outbox must
+    /// read the index again, or `None` if the attempt's watch will tell it.
     ///
     /// # Errors
     /// [`Error::Overloaded`] or [`Error::Unreachable`] if the task must wait a little. No error uses a try.
@@ -62,22 +72,29 @@ impl Tasks {
         if self.watches.has(lease, &due.pair.to, due.id) {
             return Ok(None);
         }
-        // One that is gone may have left a result.
+
+        // A task that is gone may have left a timer that delivers its result.
         let Some(task) = self.storage.task(lease.shard(), due.id, true).await? else { return Ok(Some(due.time())) };
-        let (record, now) = (TaskRecord::read(task.record.as_deref()), self.storage.now_ms());
+        let record = TaskRecord::read(task.record.as_deref());
+        let now = self.storage.now_ms();
+
+        // The recorded attempt may still run in another process. The watch replaces it if it stays silent.
         if let Some(Running { token, .. }) = record.running {
-            return self
-                .watches
-                .open(lease, &due.pair.to, AttemptId { task: due.id, token }, Some(task.time))
-                .map(|_| None);
+            self.watches.open(lease, &due.pair.to, AttemptId { task: due.id, token }, Some(task.time))?;
+            return Ok(None);
         }
         if task.time > now {
             return Ok(Some(task.time));
         }
+
         if record.has_failed {
-            let change = rules::due_after_failure(&record, task.time == task.timer.due, now);
-            return self.swap(lease, TaskSwap::new(due.id, task.record, change)).await.map(|_| Some(task.time));
+            // An operator's retry sets a task back to its first time.
+            let is_retried = task.time == task.timer.due;
+            let change = rules::due_after_failure(&record, is_retried, now);
+            self.swap(lease, TaskSwap::new(due.id, task.record, change)).await?;
+            return Ok(Some(task.time));
         }
+
         self.begin_attempt(lease, due, task, record).await
     }
 
@@ -85,35 +102,52 @@ impl Tasks {
         self: &Arc<Self>,
         lease: &Lease,
         due: &Waiting,
-        Task { timer, time, record: old }: Task,
+        task: Task,
         mut record: TaskRecord,
     ) -> Result<Option<i64>, Error> {
+        let Task { timer, time, record: old } = task;
         let args = crate::owner::arguments_of(&timer)?;
         let (slot, definition) = self.take_slot(lease, due, &mut record)?;
-        // For the breaker, only a task that runs alone is a suspect.
-        let marks = (record.crashes > 0).then_some(1 + u32::from(record.suspect_slots == Some(1)));
+
+        // The circuit breaker counts in crash marks, of which two make a suspect. A task counts as one only if it runs
+        // alone.
+        let marks = match (record.crashes, record.suspect_slots) {
+            (0, _) => None,
+            (_, Some(1)) => Some(2),
+            _ => Some(1),
+        };
         let trial = self.storage.ask_breaker(lease, &timer, marks, self.storage.deadline()).await?;
 
-        // It stays due, so that each later owner finds it.
-        let (id, since) = (slot.progress.id, self.storage.now_ms());
+        // Record the attempt. The task keeps its time, so it stays due and each later owner finds it.
+        let id = slot.progress.id;
+        let since = self.storage.now_ms();
         record.attempts = record.attempts.saturating_add(1);
-        let (process, executor) = (self.shards.name().to_owned(), Some(self.shards.executor()));
-        record.running = Some(Running { token: id.token, process, executor, since });
+        record.running = Some(Running {
+            token: id.token,
+            process: self.shards.name().to_owned(),
+            executor: Some(self.shards.executor()),
+            since,
+        });
         let change = TaskChange::Record { record: record.text(), time, failures: 0, error: None };
         let output = definition.keep_output_ms.map(|ms| OutputStatus::open(timer.name.clone(), ms));
         let is_recorded = self.swap(lease, TaskSwap { id: due.id, old, change, output }).await;
         if is_recorded != Ok(true) {
-            trial.into_iter().for_each(|trial| trial.end(Ending::Unfinished));
+            if let Some(trial) = trial {
+                trial.end(Ending::Unfinished);
+            }
             return is_recorded.map(|_| Some(time));
         }
+
+        // If the previous attempt has crashed, its own process could not count that.
         let evidence = due.error.as_ref().and_then(|it| it.evidence.as_ref());
         if evidence.is_some_and(|it| it.attempt == record.attempts - 1 && rules::is_crash(it)) {
             slot.progress.series.runs("crashed").inc();
         }
-        // An operator's retry sets a task back to its first time, which says nothing of this wait.
+        // No wait is measured after an operator's retry, because that sets the task back to its first time.
         if record.attempts == 1 || time != timer.due {
             slot.progress.series.waits.observe(Duration::from_millis((since - time).try_into().unwrap_or(0)));
         }
+
         let watched = self.watches.open(lease, &due.pair.to, id, Some(time));
         let attempt = Attempt {
             number: slot.number,
@@ -130,7 +164,10 @@ impl Tasks {
         Ok(watched.is_err().then_some(time))
     }
 
-    /// It outlasts a hand-over, or the next owner would wait a lease for an attempt that has not begun.
+    /// Changes a task's row, and returns whether that is known to be stored.
+    ///
+    /// The write is still awaited for a while after the lease is over. If it were abandoned and stored nevertheless,
+    /// the next owner would wait a whole lease for an attempt that has never begun.
     async fn swap(&self, lease: &Lease, swap: TaskSwap) -> Result<bool, Error> {
         let too_late = async {
             lease.over().await;
@@ -144,22 +181,27 @@ impl Tasks {
         }
     }
 
-    /// Notes in `record` whether a suspect runs alone.
+    /// Takes a slot for an attempt of the task `due`, within the limits of this process (J6). If the task is a suspect,
+    /// `record` is changed to say whether it runs alone.
     fn take_slot(
         self: &Arc<Self>,
         lease: &Lease,
         due: &Waiting,
         record: &mut TaskRecord,
     ) -> Result<(Slot, TaskDefinition), Error> {
-        let (mut state, routine) = (self.state(), due.routine());
+        let mut state = self.state();
+        let routine = due.routine();
+
         let not_yet = || Error::Unreachable("the owner runs no tasks yet".to_owned());
         let runner = state.runner.clone().filter(|it| it.takes_runs()).ok_or_else(not_yet)?;
-        let unknown = || match state.runner_since.is_some_and(|since| since.elapsed() < DEFINED_WITHIN) {
-            true => not_yet(),
-            false => Error::UnknownMethod(format!("the owner's release does not define {routine}")),
+        let Some(definition) = state.definitions.get(&routine).cloned() else {
+            if state.runner_since.is_some_and(|since| since.elapsed() < DEFINED_WITHIN) {
+                return Err(not_yet());
+            }
+            return Err(Error::UnknownMethod(format!("the owner's release does not define {routine}")));
         };
-        let (definition, number) =
-            (state.definitions.get(&routine).cloned().ok_or_else(unknown)?, state.last_number + 1);
+
+        let number = state.last_number + 1;
         let no_slot = || Err(Error::Overloaded("the task waits for a slot".to_owned()));
         if !state.has_room(&routine, 0) {
             return no_slot();
@@ -167,7 +209,9 @@ impl Tasks {
         match state.suspects.admit(self.storage.uptime(), number, record) {
             Admission::Admitted => {}
             Admission::After(lone) => {
-                state.attempts.get(&lone).map(|it| it.gets_company.set(()));
+                if let Some(lone) = state.attempts.get(&lone) {
+                    lone.gets_company.set(()).ok();
+                }
                 return no_slot();
             }
             Admission::Refused => {
@@ -175,7 +219,7 @@ impl Tasks {
                 return no_slot();
             }
         }
-        let (interrupted, gets_company, end, returned, settled) = Default::default();
+
         let progress = Arc::new(Progress {
             object: due.pair.to.clone(),
             id: AttemptId { task: due.id, token: random_id() },
@@ -187,16 +231,18 @@ impl Tasks {
             stopwatch: self.stopwatches.create(),
             timeout: Duration::from_millis(definition.timeout_ms),
             output: definition.keep_output_ms.map(|_| Buffer::default()),
-            interrupted,
-            gets_company,
-            end,
-            returned,
-            settled,
+            interrupted: SetOnce::new(),
+            gets_company: SetOnce::new(),
+            end: SetOnce::new(),
+            returned: SetOnce::new(),
+            settled: SetOnce::new(),
         });
+
         state.last_number = number;
         state.attempts.insert(number, Arc::clone(&progress));
         *state.counts.entry(routine).or_default() += 1;
         self.metrics.tasks_running.inc();
+
         let is_counted = true.into();
         Ok((Slot { tasks: Arc::clone(self), runner, progress, shard: due.pair.shard, number, is_counted }, definition))
     }

@@ -1,4 +1,5 @@
-//! What an application says of its tasks, and what it is given to run.
+//! What passes between this crate and the application that runs tasks: the definition of a task, one attempt to run,
+//! and the reason to stop one.
 
 use crate::metrics::Name;
 use leasehold_actors::stopwatch::Stopwatch;
@@ -21,7 +22,7 @@ pub struct TaskDefinition {
     pub task: Arc<str>,
     /// How many of its attempts may fail or time out.
     pub tries: u32,
-    /// Of one attempt.
+    /// The timeout of one attempt.
     pub timeout_ms: u64,
     /// How many of its attempts run at a time in this process.
     pub limit: u32,
@@ -34,19 +35,30 @@ pub struct TaskDefinition {
 }
 
 impl TaskDefinition {
+    /// Checks the names and limits.
+    ///
     /// # Errors
     /// Which of its fields is wrong.
     pub fn check(&self) -> Result<(), Error> {
         check_name("kind", &self.kind)?;
         check_name("task", &self.task)?;
+
         check_count("tries", self.tries.into(), MAX_TRIES)?;
         if !(1..=MAX_TIMEOUT_MS).contains(&self.timeout_ms) {
             return Err(Error::InvalidField(format!("timeout: {} ms; expected 1 ms to 7 days", self.timeout_ms)));
         }
         check_count("limit", self.limit.into(), MAX_LIMIT)?;
-        self.keep_output_ms.map_or(Ok(()), check_keep_output)?;
-        self.then.iter().try_for_each(|method| check_name("then", method))?;
-        self.on_failure.iter().try_for_each(|method| check_name("on_failure", method))
+        if let Some(ms) = self.keep_output_ms {
+            check_keep_output(ms)?;
+        }
+
+        if let Some(method) = &self.then {
+            check_name("then", method)?;
+        }
+        if let Some(method) = &self.on_failure {
+            check_name("on_failure", method)?;
+        }
+        Ok(())
     }
 
     pub(super) fn name(&self) -> Name {
@@ -58,10 +70,11 @@ impl TaskDefinition {
     }
 }
 
-/// One run of a task's function. It ends with [`Tasks::ended`](super::Tasks::ended), also after a signal.
+/// One run of a task's function. The runner must report its end with [`Tasks::ended`](super::Tasks::ended), also after
+/// it was told to stop.
 #[derive(Debug, Clone)]
 pub struct Attempt {
-    /// Names it in this process.
+    /// Identifies this attempt in this process.
     pub number: u64,
     /// The task's object.
     pub object: ObjectId,
@@ -75,7 +88,7 @@ pub struct Attempt {
     pub name: Option<Arc<str>>,
     /// Which attempt of the task it is, from 1.
     pub count: u32,
-    /// The W3C `traceparent` of its turn.
+    /// The W3C `traceparent` of the turn that started the task.
     pub trace: Option<Arc<str>>,
     /// Measures its function, for the timeout.
     pub stopwatch: Stopwatch,

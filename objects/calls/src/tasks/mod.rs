@@ -1,4 +1,8 @@
-//! The attempts of tasks that run in this process (J1 to J6). They begin at the key's owner, and then hold no shard.
+//! Runs tasks: slow work that must outlive moves of its shard, deployments and crashes.
+//!
+//! A task is stored as a timer of an object to itself. Each run of its function is an *attempt*. An attempt begins at
+//! the key's owner, and then stays in that process and holds no shard. The task's stored *record* names the current
+//! attempt, and only that attempt can commit. A *try* is one of the failures that the task's definition allows.
 //!
 //! ```text
 //! outbox ─▶ begin: record it ─▶ attempt ─▶ Runner: the function ─▶ attempt: store its end
@@ -13,7 +17,7 @@
 //! | the function fails or times out in an outage | The outage may be the cause, so it uses no try. |
 //! | no owner answers a heartbeat | The attempt reads its record, to learn whether it is still the current one. |
 //! | the application hangs | Heartbeats pause, so the owner counts a crash. |
-//! | the notice is lost | The owner finds the end after a lease of silence. |
+//! | the notice of the end is lost | The owner finds the end after a lease of silence. |
 
 mod attempt;
 mod begin;
@@ -45,10 +49,10 @@ use tokio::sync::{Notify, SetOnce};
 use tokio::time::Instant;
 
 const MAX_DEFINITIONS: usize = 1024;
-/// Of all tasks together.
+/// The most running attempts of all tasks together.
 pub(crate) const MAX_ATTEMPTS: usize = 16_384;
 
-/// See the module.
+/// The definitions and the running attempts of the tasks of this process.
 pub struct Tasks {
     storage: Arc<Storage>,
     shards: AnyShards,
@@ -56,9 +60,9 @@ pub struct Tasks {
     watches: Arc<Watches>,
     stopwatches: Arc<Stopwatches>,
     state: Mutex<State>,
-    /// More attempts may begin.
+    /// Is notified when more attempts may begin.
     pub(crate) has_room: Notify,
-    /// Set when a stop waits no longer for the database.
+    /// Set when the stopping process has finished waiting for its attempts, and for their ends to be stored.
     stopped: SetOnce<()>,
     metrics: Metrics,
 }
@@ -66,26 +70,28 @@ pub struct Tasks {
 #[derive(Default)]
 struct State {
     runner: Option<Arc<dyn Runner>>,
-    /// When it came. Its definitions follow.
+    /// When the runner was set. It defines its tasks shortly afterwards.
     runner_since: Option<Instant>,
     definitions: HashMap<Routine, TaskDefinition>,
-    /// The slots in use.
+    /// The attempts that have a slot, by number.
     attempts: HashMap<u64, Arc<Progress>>,
+    /// For each task, how many attempts count against its limit.
     counts: HashMap<Routine, usize>,
     suspects: Suspects,
-    /// For each task, a suspect that has found no room since the last look.
+    /// For each task, one suspect that was refused a slot since the last report to `status`.
     refused_suspects: HashMap<Routine, (Lease, ObjectId)>,
     last_number: u64,
     is_stopping: bool,
 }
 
-/// How far an attempt is.
+/// The state of one running attempt.
 struct Progress {
     object: ObjectId,
     id: AttemptId,
     routine: Routine,
-    /// The one under which it began. It may be over.
+    /// The lease under which the attempt began. It may be over by now.
     lease: Lease,
+    /// Whether an earlier attempt of the task was running in a crash.
     was_in_crash: bool,
     began: Instant,
     series: Arc<Series>,
@@ -93,9 +99,9 @@ struct Progress {
     timeout: Duration,
     /// `None` if its task has no output.
     output: Option<output::Buffer>,
-    /// Set when it waits no longer for its output to be stored.
+    /// Set when the attempt must end without waiting for its output to be stored.
     interrupted: SetOnce<StopReason>,
-    /// Set if it runs as the only suspect, and another may join it.
+    /// Set if the attempt runs as the only suspect, and another suspect wants to begin.
     gets_company: SetOnce<()>,
     end: SetOnce<End>,
     /// Set when the function has ended, or its application has gone.
@@ -105,12 +111,13 @@ struct Progress {
 }
 
 impl Progress {
-    /// The first end counts. Returns whether this is it.
+    /// Ends the attempt, unless it has ended already. Returns whether this call has ended it.
     fn end(&self, end: End) -> bool {
         self.end.set(end).is_ok()
     }
 
-    /// Ends it, even if its function has returned and its output is not stored yet. Returns whether the function was running.
+    /// Ends the attempt, even if its function has returned and its output is not stored yet. Returns whether the
+    /// attempt had no end before.
     fn interrupt(&self, why: StopReason) -> bool {
         self.interrupted.set(why).ok();
         self.end(End::Stopped(why))
@@ -120,6 +127,7 @@ impl Progress {
         self.stopwatch.used() >= self.timeout
     }
 
+    /// Notes that the function no longer runs, and ends the attempt.
     fn end_function(&self, end: End) {
         self.returned.set(()).ok();
         self.end(end);
@@ -131,15 +139,19 @@ fn ended() -> Error {
 }
 
 impl State {
+    /// Whether another attempt of `routine` may begin, beside `beginning` others that have no slot yet.
     fn has_room(&self, routine: &Routine, beginning: usize) -> bool {
         let used = self.counts.get(routine).unwrap_or(&0) + beginning;
         let is_below_limit = self.definitions.get(routine).is_none_or(|it| used < it.limit as usize);
         is_below_limit && self.attempts.len() + beginning < MAX_ATTEMPTS && !self.is_stopping
     }
 
+    /// Ends all attempts as crashed, because their application has ended or hangs.
     fn end_in_crash(&mut self) {
         let together = self.attempts.values().filter(|it| it.was_in_crash).count().try_into().unwrap_or(u32::MAX);
-        self.attempts.values().for_each(|it| it.end_function(End::Crashed(together)));
+        for attempt in self.attempts.values() {
+            attempt.end_function(End::Crashed(together));
+        }
     }
 }
 
@@ -151,10 +163,19 @@ impl Tasks {
         owner: &Owner,
         metrics: Metrics,
     ) -> Arc<Self> {
-        let (state, has_room, stopped) = Default::default();
-        let (storage, delay, shards) = (Arc::clone(storage), shards.delay_leave(), shards.clone());
-        let (watches, stopwatches) = (Arc::clone(&owner.watches), Arc::clone(&owner.stopwatches));
-        let tasks = Arc::new(Self { storage, shards, client, watches, stopwatches, state, has_room, stopped, metrics });
+        let delay = shards.delay_leave();
+        let tasks = Arc::new(Self {
+            storage: Arc::clone(storage),
+            shards: shards.clone(),
+            client,
+            watches: Arc::clone(&owner.watches),
+            stopwatches: Arc::clone(&owner.stopwatches),
+            state: Mutex::default(),
+            has_room: Notify::new(),
+            stopped: SetOnce::new(),
+            metrics,
+        });
+
         tokio::spawn(Arc::clone(&tasks).stop_with_process(delay));
         tasks
     }
@@ -167,7 +188,7 @@ impl Tasks {
         self.state().attempts.get(&number).filter(|it| !it.end.initialized()).cloned().ok_or_else(ended)
     }
 
-    /// The definitions and attempts of an earlier runner end with it.
+    /// Replaces the runner. The earlier runner's definitions are forgotten, and its attempts end as crashed.
     pub(crate) fn set_runner(&self, runner: Option<Arc<dyn Runner>>) {
         let mut state = self.state();
         let earlier = std::mem::replace(&mut state.runner, runner);
@@ -176,7 +197,8 @@ impl Tasks {
             state.definitions.clear();
             state.end_in_crash();
         }
-        // The runner's destructor may call back.
+
+        // Unlock before `earlier` is dropped, because a runner's destructor may call back.
         drop(state);
     }
 
@@ -186,29 +208,37 @@ impl Tasks {
     /// A field is wrong, or there are too many.
     pub fn define(&self, definition: TaskDefinition) -> Result<(), Error> {
         definition.check()?;
-        let (definitions, routine) = (&mut self.state().definitions, definition.routine());
+
+        let definitions = &mut self.state().definitions;
+        let routine = definition.routine();
         if definitions.len() >= MAX_DEFINITIONS && !definitions.contains_key(&routine) {
             return Err(Error::InvalidField(format!("task: a process may define {MAX_DEFINITIONS}")));
         }
-        // Its series start at 0, so that a rate shows its first attempt.
+
+        // Create the task's metrics at 0 now, so that a rate shows its first attempt.
         self.metrics.tasks.series(&definition.name(), true);
         definitions.insert(routine, definition);
         self.has_room.notify_one();
         Ok(())
     }
 
-    /// Whether another delivery of `routine` may begin, beside so many that are under way.
+    /// Whether the outbox may begin another delivery of `routine`, beside `beginning` others that are under way. Only
+    /// tasks are limited here.
     pub(crate) fn has_room_for(&self, routine: &Routine, beginning: usize) -> bool {
         let is_task = routine.method.as_deref().and_then(task_of).is_some();
         !is_task || self.state().has_room(routine, beginning)
     }
 
-    /// The function of an attempt has ended with the text of an [`Outcome`](crate::Outcome), or could not begin.
+    /// Reports that the function of the attempt `number` has ended with the text of an [`Outcome`](crate::Outcome), or
+    /// could not begin.
     pub fn ended(&self, number: u64, ended: Result<Arc<str>, Error>) {
         let end = ended.map_or_else(End::NotBegun, |outcome| End::of(&outcome));
-        // The stop may be the cause, since quotas end with the lease.
+
+        // Quotas end with the lease. So an error after the process has left the cluster may be caused by the stop, and
+        // uses no try.
         let is_excused = end.is_error() && tokio::task::unconstrained(self.shards.left()).now_or_never().is_some();
         let end = if is_excused { End::Stopped(StopReason::GivenBack) } else { end };
+
         if let Some(progress) = self.state().attempts.get(&number) {
             progress.end_function(if progress.has_timed_out() { End::Stopped(StopReason::Timeout) } else { end });
         }
@@ -219,7 +249,8 @@ impl Tasks {
         Some(self.state().attempts.get(&number)?.stopwatch.clone())
     }
 
-    /// Runs a method of an attempt's object, and returns the text of its [`Outcome`](crate::Outcome). It waits through outages.
+    /// Runs a method of an attempt's object, and returns the text of its [`Outcome`](crate::Outcome). It waits through
+    /// outages.
     ///
     /// # Errors
     /// [`Error::AttemptEnded`] once the attempt is over. Otherwise as [`Client::call`].
@@ -232,27 +263,32 @@ impl Tasks {
     ) -> Result<Arc<str>, Error> {
         let progress = self.running(number)?;
         let call =
-            self.client.call_for_attempt((&progress.object, progress.id, &progress.stopwatch), method, args, trace);
+            self.client.call_for_attempt(&progress.object, progress.id, &progress.stopwatch, method, args, trace);
+
         let why = tokio::select! {
             biased;
             _ = progress.end.wait() => return Err(ended()),
             answer = call => match answer {
                 Some(Err(Error::AttemptEnded(_))) => StopReason::Replaced,
                 Some(answer) => return answer,
+                // Nobody knows whether the method has run, so this attempt cannot go on.
                 None => StopReason::GivenBack,
             },
         };
+
         progress.end(End::Stopped(why));
         Err(ended())
     }
 
     /// For a test: gives the running attempts of `object` back. Returns how many it had.
     pub fn interrupt(&self, object: &ObjectId) -> usize {
-        self.state()
-            .attempts
-            .values()
-            .filter(|it| it.object == *object && it.end(End::Stopped(StopReason::GivenBack)))
-            .count()
+        let mut interrupted = 0;
+        for attempt in self.state().attempts.values() {
+            if attempt.object == *object && attempt.end(End::Stopped(StopReason::GivenBack)) {
+                interrupted += 1;
+            }
+        }
+        interrupted
     }
 
     /// For a test: when the next attempt times out, by [`Storage::now_ms`].
@@ -270,9 +306,12 @@ impl Tasks {
 
     /// Whether an attempt is ending, or may be about to.
     pub(crate) fn is_busy(&self) -> bool {
-        let is_ending = |it: &Arc<Progress>| match it.end.initialized() {
-            true => it.returned.initialized() || !it.settled.initialized(),
-            false => it.has_timed_out(),
+        let is_ending = |attempt: &Arc<Progress>| {
+            if attempt.end.initialized() {
+                attempt.returned.initialized() || !attempt.settled.initialized()
+            } else {
+                attempt.has_timed_out()
+            }
         };
         self.watches.is_busy() || self.state().attempts.values().any(is_ending)
     }

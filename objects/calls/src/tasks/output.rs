@@ -1,4 +1,7 @@
-//! Buffers what an attempt emits, and sends it to the key's owner, one batch at a time (J13).
+//! Buffers the items that an attempt emits, and sends them to the key's owner.
+//!
+//! A commit for each item would be slow. So one batch is under way at a time, and the items that are emitted meanwhile
+//! form the next. A task that emits faster than that is made to wait.
 
 use super::begin::Slot;
 use super::rules::End;
@@ -11,10 +14,10 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use tokio::sync::watch;
 
-/// Of one commit. `emit` waits while so much is buffered beside it.
+/// The most items and bytes of one batch. `emit` waits while a full batch is buffered.
 const BATCH_ITEMS: usize = 1000;
 const BATCH_BYTES: usize = MAX_VALUE_BYTES;
-/// Only a task that does not await `emit` gets this far.
+/// The most items and bytes in the buffer. Only a task that does not await `emit` reaches these limits.
 const MAX_ITEMS: usize = 100_000;
 const MAX_BYTES: usize = 64 << 20;
 
@@ -38,7 +41,9 @@ impl Items {
     }
 
     fn take_batch(&mut self) -> Arc<[Arc<str>]> {
-        let (mut batch, least_left) = (Vec::new(), self.bytes.saturating_sub(BATCH_BYTES));
+        // Take items for as long as the batch stays within its bytes, that is, at least `least_left` bytes remain.
+        let least_left = self.bytes.saturating_sub(BATCH_BYTES);
+        let mut batch = Vec::new();
         while batch.len() < BATCH_ITEMS
             && let Some(text) = self.texts.pop_front_if(|it| self.bytes - it.len() >= least_left)
         {
@@ -53,17 +58,24 @@ impl Tasks {
     /// Adds JSON texts to the output of an attempt, at once. The future waits until the buffer has room for more.
     ///
     /// # Errors
-    /// The attempt is over, or its task has no output. An item that is refused also fails the attempt, so no gap goes unnoticed.
+    /// The attempt is over, or its task has no output. An item that is refused also fails the attempt, so no gap goes
+    /// unnoticed.
     pub fn emit(
         &self,
         number: u64,
         items: Vec<Arc<str>>,
     ) -> Result<impl Future<Output = Result<(), Error>> + use<>, Error> {
-        let (progress, mut pushed) = (self.running(number)?, Ok(()));
+        let progress = self.running(number)?;
         let undeclared = || Error::InvalidField("output: the task's definition declares none".to_owned());
         let buffer = progress.output.as_ref().ok_or_else(undeclared)?;
+
+        let mut pushed = Ok(());
         buffer.send_modify(|it| pushed = items.into_iter().try_for_each(|text| it.push(text)));
-        pushed.inspect_err(|why| _ = progress.end(End::invalid(why))).map_err(Error::InvalidState)?;
+        if let Err(why) = pushed {
+            progress.end(End::invalid(&why));
+            return Err(Error::InvalidState(why));
+        }
+
         let mut buffer = buffer.subscribe();
         Ok(async move {
             let _pause = progress.stopwatch.pause();
@@ -77,12 +89,15 @@ impl Tasks {
 }
 
 impl Slot {
-    /// Returns when the attempt has ended, and its items are stored or not needed.
+    /// Stores the output of the task's attempt number `attempt`. Returns when the attempt has ended, and its items are
+    /// stored or not needed.
     ///
     /// # Errors
-    /// They cannot be stored. The attempt then has this end, whatever its function has returned.
+    /// The items cannot be stored. The error is then the attempt's end, whatever its function has returned.
     pub(super) async fn store_output(&self, attempt: u32) -> Result<(), End> {
         let Some(buffer) = &self.progress.output else { return Ok(()) };
+
+        // The remaining items are needed only if the function has finished or timed out.
         let not_needed = async {
             if matches!(self.progress.end.wait().await, End::Finished(_) | End::Stopped(StopReason::Timeout)) {
                 std::future::pending().await
@@ -98,18 +113,23 @@ impl Slot {
             },
             why = self.progress.interrupted.wait() => End::Stopped(*why),
         };
+
         self.progress.end(end.clone());
         Err(end)
     }
 
-    /// The first batch may be empty. It tells readers that this attempt has begun.
+    /// Sends batches until the attempt has ended and the buffer is empty. The first batch is sent even if it is empty,
+    /// which tells readers that this attempt has begun.
     async fn send_items(&self, buffer: &Buffer, attempt: u32) -> Result<(), Error> {
-        let (progress, mut after, mut changes) = (&self.progress, Offset { attempt, number: 0 }, buffer.subscribe());
+        let progress = &self.progress;
+        let mut after = Offset { attempt, number: 0 };
+        let mut changes = buffer.subscribe();
         loop {
             let mut emit = Emit { attempt: progress.id, after, items: Arc::default() };
             buffer.send_modify(|it| emit.items = it.take_batch());
             after.number += emit.items.len() as u64;
             self.tasks.client.emit(&progress.object, emit).await?;
+
             tokio::select! {
                 _ = changes.wait_for(|it| !it.texts.is_empty()) => {}
                 _ = progress.end.wait() => {}

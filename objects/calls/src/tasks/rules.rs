@@ -1,10 +1,14 @@
-//! What becomes of a task when an attempt ends (J3, J5). Nothing here does I/O, reads a clock, logs or awaits.
+//! Decides what becomes of a task when an attempt ends. Nothing here does I/O, reads a clock, logs or awaits.
+//!
+//! Only a failure that is the task's own fault uses one of its tries. A crash does not say which task caused it, so a
+//! task that was running in two crashes becomes a *suspect*, and runs beside fewer and fewer other suspects. A crash is
+//! *lone* if the task ran as the only suspect. Lone crashes stop it for a while.
 //!
 //! | The attempt | Uses | The next one begins |
 //! | --- | --- | --- |
 //! | has returned | | never: the result goes to `then` |
 //! | has failed, or timed out | a try | after a doubling pause; without a try left, the error goes to `on_failure` |
-//! | has done so in an outage | | after a doubling pause |
+//! | has failed or timed out in an outage | | after a doubling pause |
 //! | has rejected | all tries | never |
 //! | could not begin | | after a doubling pause |
 //! | was given back | | at once |
@@ -24,8 +28,9 @@ use serde_json::{Value, json};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// After so many crashes a task is a suspect, and after so many lone ones it is stopped.
+/// After this many crashes, a task is a suspect.
 pub(super) const SUSPECT_CRASHES: u32 = 2;
+/// After this many lone crashes, a task is stopped for a pause that doubles from [`FIRST_STOP`] on.
 const LONE_CRASHES: u32 = 2;
 const CRASHED: &str = "Crashed: its process has ended, or gone silent";
 const KEEPS_CRASHING: &str = "it keeps ending processes, and is stopped for";
@@ -35,20 +40,21 @@ const LONGEST_STOP: Duration = Duration::from_secs(3600);
 /// How an attempt has ended.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum End {
-    /// With its result as JSON text, or its error.
+    /// The function has ended, with its result as JSON text or with its failure.
     Finished(Result<String, Failure>),
     NotBegun(Error),
     Stopped(StopReason),
-    /// With how many attempts may be to blame.
+    /// The application has ended or hangs. The number says how many attempts may be to blame.
     Crashed(u32),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Failure {
+    /// The name of the error's type.
     error: String,
-    /// With its causes.
+    /// The error's text, followed by its causes.
     message: String,
-    /// Only a rejection has one.
+    /// The code of a deliberate rejection. Other failures have none.
     code: Option<String>,
     report: Box<ErrorReport>,
 }
@@ -73,23 +79,27 @@ impl Failure {
 }
 
 impl End {
-    /// From the text of an [`Outcome`].
+    /// The end that the text of an [`Outcome`] stands for.
     pub fn of(outcome: &str) -> Self {
-        Self::Finished(match serde_json::from_str::<Outcome<&RawValue>>(outcome) {
+        match serde_json::from_str::<Outcome<&RawValue>>(outcome) {
+            // The result becomes the only argument of `then`, so it must fit the limit with an array's brackets.
             Ok(Outcome::Result(result)) => match check_size("result", result.get().len() + "[]".len(), MAX_VALUE_BYTES)
             {
-                Ok(()) => Ok(result.get().to_owned()),
-                Err(why) => return Self::invalid(&why),
+                Ok(()) => Self::Finished(Ok(result.get().to_owned())),
+                Err(why) => Self::invalid(&why),
             },
-            Ok(Outcome::Rejected { code, message }) => Err(Failure::new("Rejected", &message, Some(&code))),
-            Ok(Outcome::Error { name, message, causes, context, traceback }) => {
-                Err(Failure::with_causes(&name, &message, &causes, traceback.as_deref()).with_context(&context))
+            Ok(Outcome::Rejected { code, message }) => {
+                Self::Finished(Err(Failure::new("Rejected", &message, Some(&code))))
             }
-            Err(why) => return Self::invalid(&format!("outcome: {why}")),
-        })
+            Ok(Outcome::Error { name, message, causes, context, traceback }) => {
+                let failure = Failure::with_causes(&name, &message, &causes, traceback.as_deref());
+                Self::Finished(Err(failure.with_context(&context)))
+            }
+            Err(why) => Self::invalid(&format!("outcome: {why}")),
+        }
     }
 
-    /// Its outcome cannot be stored.
+    /// The end of an attempt whose result or output cannot be stored.
     pub fn invalid(why: &str) -> Self {
         Self::Finished(Err(Failure::new("InvalidResult", why, None)))
     }
@@ -99,7 +109,7 @@ impl End {
         matches!(self, Self::Finished(Err(Failure { code: None, .. })))
     }
 
-    /// For the metrics.
+    /// The outcome under which the metrics count this end.
     pub const fn label(&self) -> &'static str {
         match self {
             Self::Finished(Ok(_)) => "succeeded",
@@ -111,7 +121,7 @@ impl End {
     }
 }
 
-/// An attempt that is recorded.
+/// An attempt that is stored in its task's record as the running one (J3).
 pub(super) struct Recorded {
     pub definition: TaskDefinition,
     pub attempt: Attempt,
@@ -119,19 +129,21 @@ pub(super) struct Recorded {
 }
 
 impl Recorded {
-    /// What to store after `end`, and the error if it is one. A replaced attempt stores nothing.
+    /// The change of the task's row after `end`, and the error to log if there is one. `None` for a replaced attempt,
+    /// which stores nothing.
     pub fn after(&self, end: &End, in_outage: bool, now: i64) -> Option<(TaskChange, Option<String>)> {
         let Self { definition, record, .. } = self;
         let after_pause = later(now, retry_pause(record.attempts - 1));
-        let failed = |failure: &Failure| match in_outage {
-            true => {
-                let error = format!("in an outage, which uses no try: {}", failure.report.error);
-                let report = ErrorReport { error, ..*failure.report.clone() };
-                let why = report.summary();
-                (excused(record, after_pause, evidence(record, report, now)), Some(why))
+        let failed = |failure: &Failure| {
+            if !in_outage {
+                return self.failed(failure, now);
             }
-            false => self.failed(failure, now),
+            let error = format!("in an outage, which uses no try: {}", failure.report.error);
+            let report = ErrorReport { error, ..*failure.report.clone() };
+            let why = report.summary();
+            (excused(record, after_pause, evidence(record, report, now)), Some(why))
         };
+
         Some(match end {
             End::Finished(Ok(result)) => {
                 (definition.then.as_ref().map_or(TaskChange::Remove, |then| finish(then, result, now)), None)
@@ -154,7 +166,11 @@ impl Recorded {
     /// The status of the task's output, if it has one and `change` ends the task.
     pub fn output_after(&self, end: &End, change: &TaskChange, now: i64) -> Option<OutputStatus> {
         let goes_on = matches!(change, TaskChange::Record { time, .. } if *time != NEVER);
-        let keep_ms = self.definition.keep_output_ms.filter(|_| !goes_on)?;
+        if goes_on {
+            return None;
+        }
+        let keep_ms = self.definition.keep_output_ms?;
+
         let failed = |failure: &Failure| json!({"type": "end", "status": "failed", "failure": self.describe(failure)});
         let event = match end {
             End::Finished(Ok(_)) => json!({"type": "end", "status": "succeeded"}),
@@ -162,42 +178,51 @@ impl Recorded {
             End::Stopped(StopReason::Timeout) => failed(&self.timeout()),
             End::Stopped(_) | End::NotBegun(_) | End::Crashed(_) => return None,
         };
-        let (name, end) = (self.attempt.name.clone(), Some(event.to_string().into()));
-        Some(OutputStatus { name, keep_ms, end, until: Some(now + keep_ms) })
+        let end = Some(event.to_string().into());
+        Some(OutputStatus { name: self.attempt.name.clone(), keep_ms, end, until: Some(now + keep_ms) })
     }
 
     fn timeout(&self) -> Failure {
         Failure::new("Timeout", &format!("it has not ended within {} ms", self.definition.timeout_ms), None)
     }
 
-    /// What `on_failure` and the readers of the output get.
+    /// The failure as `on_failure` and the readers of the output get it.
     fn describe(&self, Failure { error, message, code, .. }: &Failure) -> Value {
-        let (id, name) = (self.attempt.id.to_string(), &self.attempt.name);
+        let id = self.attempt.id.to_string();
+        let name = &self.attempt.name;
         json!({"id": id, "name": name, "error": error, "message": message, "code": code})
     }
 
-    fn failed(&self, failure @ Failure { code, report, .. }: &Failure, now: i64) -> (TaskChange, Option<String>) {
+    /// The change after a failure that uses a try, and the error to log. A rejection uses all tries.
+    fn failed(&self, failure: &Failure, now: i64) -> (TaskChange, Option<String>) {
         let Self { definition, record, .. } = self;
-        let used_tries = if code.is_some() { definition.tries } else { record.used_tries.saturating_add(1) };
-        let (has_failed, why) = (used_tries >= definition.tries, report.summary());
-        let evidence = evidence(record, *report.clone(), now);
+        let used_tries = if failure.code.is_some() { definition.tries } else { record.used_tries.saturating_add(1) };
+        let has_failed = used_tries >= definition.tries;
+        let why = failure.report.summary();
+        let evidence = evidence(record, *failure.report.clone(), now);
+
+        // The function has ended without a crash, so the new record forgets earlier crashes.
         let record = TaskRecord { attempts: record.attempts, used_tries, has_failed, ..TaskRecord::default() };
-        let change = match &definition.on_failure {
-            _ if !has_failed => waits(&record, later(now, retry_pause(used_tries - 1)), Some(evidence)),
-            None => waits(&record, NEVER, Some(evidence)),
-            Some(method) => finish(method, &self.describe(failure).to_string(), now),
+        let change = if !has_failed {
+            waits(&record, later(now, retry_pause(used_tries - 1)), Some(evidence))
+        } else if let Some(method) = &definition.on_failure {
+            finish(method, &self.describe(failure).to_string(), now)
+        } else {
+            waits(&record, NEVER, Some(evidence))
         };
         (change, Some(why))
     }
 }
 
-/// The attempt of `record` was interrupted on purpose.
+/// The change after the attempt of `record` was interrupted on purpose: the task is due again at once.
 pub(crate) fn given_back(record: &TaskRecord, now: i64) -> TaskChange {
     waits(record, now, None)
 }
 
-/// The attempt of `record` was one of `together` whose process has ended or gone silent. `is_proved` says that
-/// the leader knows of the crash, and the owner has waited for the attempt all the same.
+/// The change after the process of the attempt of `record` has ended or gone silent.
+///
+/// `together` is how many attempts may be to blame. `is_proved` says that the leader knows of the crash. The owner has
+/// then waited for the attempt already, so a first crash needs no further pause.
 pub(crate) fn crashed(record: &TaskRecord, together: u32, is_proved: bool, now: i64) -> TaskChange {
     let crashes = record.crashes.saturating_add(1);
     let lone_crashes = record.lone_crashes.saturating_add((record.suspect_slots == Some(1)).into());
@@ -208,48 +233,54 @@ pub(crate) fn crashed(record: &TaskRecord, together: u32, is_proved: bool, now: 
         suspect_slots: (crashes >= SUSPECT_CRASHES).then_some(half),
         ..record.clone()
     };
+
     let Some(stops) = lone_crashes.checked_sub(LONE_CRASHES) else {
         let pause = if is_proved && crashes == 1 { Duration::ZERO } else { retry_pause(crashes - 1).min(FIRST_STOP) };
         let report = ErrorReport::plain(CRASHED);
         return excused(&record, later(now, pause), evidence(&record, report, now));
     };
+
     let pause = doubled(FIRST_STOP, stops, LONGEST_STOP);
     let report = ErrorReport::plain(&format!("{KEEPS_CRASHING} {pause:?}"));
     waits(&record, later(now, pause), Some(evidence(&record, report, now)))
 }
 
-/// Whether [`crashed`] has made `evidence`. Only a metric depends on this, so its text will do.
+/// Whether [`crashed`] has made `evidence`. Comparing texts is good enough, because only a metric depends on it.
 pub(super) fn is_crash(evidence: &Evidence) -> bool {
     [CRASHED, KEEPS_CRASHING].iter().any(|it| evidence.report.error.starts_with(it))
 }
 
-/// A task without a try left has come due. An operator's retry gives it all tries again. A late pause by an earlier owner
-/// does not.
+/// The change when a task without a try left has come due. If an operator has retried it, it gets all its tries again.
+/// Otherwise an earlier owner's write of a pause has arrived late, and the task goes back to waiting for ever.
 pub(super) fn due_after_failure(record: &TaskRecord, is_retried: bool, now: i64) -> TaskChange {
-    match is_retried {
-        true => waits(&TaskRecord { used_tries: 0, has_failed: false, ..record.clone() }, now, None),
-        false => waits(record, NEVER, None),
+    if is_retried {
+        waits(&TaskRecord { used_tries: 0, has_failed: false, ..record.clone() }, now, None)
+    } else {
+        waits(record, NEVER, None)
     }
 }
 
-/// Of the attempt that `record` has as running.
+/// What operators see of the failure of the attempt that `record` names as running.
 fn evidence(record: &TaskRecord, report: ErrorReport, now: i64) -> Arc<Evidence> {
     let process = record.running.as_ref().map(|it| it.process.clone());
     Arc::new(Evidence { at_ms: now, process, attempt: record.attempts, report })
 }
 
-/// The task may be blameless, so it keeps the evidence and is not listed as failing.
+/// Has the task wait until `time` after an end that may not be its fault. It keeps the evidence, but is not listed as
+/// failing.
 fn excused(record: &TaskRecord, time: i64, evidence: Arc<Evidence>) -> TaskChange {
     let record = TaskRecord { running: None, ..record.clone() }.text();
     TaskChange::Record { record, time, failures: 0, error: Some(evidence) }
 }
 
+/// Has the task wait until `time`. It is listed as failing if there is an `error`, or if it has no try left.
 fn waits(record: &TaskRecord, time: i64, error: Option<Arc<Evidence>>) -> TaskChange {
     let failures = if error.is_some() || record.has_failed { record.attempts } else { 0 };
     let record = TaskRecord { running: None, ..record.clone() }.text();
     TaskChange::Record { record, time, failures, error }
 }
 
+/// Replaces the task with a timer that calls `method` with `argument`.
 fn finish(method: &Arc<str>, argument: &str, time: i64) -> TaskChange {
     TaskChange::Finish { id: random_id(), method: method.clone(), args: format!("[{argument}]").into(), time }
 }

@@ -1,4 +1,7 @@
-//! Lets the attempts of a stopping process run for as long as the stop allows, and then gives them back (J5).
+//! Ends the attempts of a process that is stopping.
+//!
+//! An interrupted attempt must start over, so the attempts run on for as long as the stop allows. Those that are left
+//! are then *given back*: their records say that none is running, and they begin again elsewhere without using a try.
 
 use super::{StopReason, Tasks};
 use leasehold_objects_storage::ObjectId;
@@ -6,18 +9,22 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 
-/// How long giving back may take. After that, the owners find the attempts silent.
+/// How long giving back may take. An attempt whose end is not stored by then is replaced when its owner finds it
+/// silent.
 const GIVE_BACK_WITHIN: Duration = Duration::from_secs(2);
 /// How long a function that was told to stop may still use its quotas.
 const RETURN_WITHIN: Duration = Duration::from_millis(500);
-/// All shards may be without an owner for this long, on their way to the next.
+/// For this long, all shards may be without an owner only because they are moving. After that, no executor is taken to
+/// be left.
 const LONGEST_MOVE: Duration = Duration::from_secs(1);
 const LOOK_EVERY: Duration = Duration::from_millis(100);
 
 impl Tasks {
-    /// The process does not finish leaving before `delay` is dropped.
+    /// Stops the attempts when the process begins to leave. The process does not finish leaving before `delay` is
+    /// dropped.
     pub(super) async fn stop_with_process(self: Arc<Self>, delay: Box<dyn Send>) {
-        self.stop(self.shards.leaving().await).await;
+        let allowed = self.shards.leaving().await;
+        self.stop(allowed).await;
         self.stopped.set(()).ok();
         drop(delay);
     }
@@ -27,31 +34,45 @@ impl Tasks {
         self.stopped.wait().await;
     }
 
+    /// Waits for the running attempts for the time `allowed`, and gives back the rest (J5).
     async fn stop(&self, allowed: Duration) {
         self.state().is_stopping = true;
         let running = Vec::from_iter(self.state().attempts.values().cloned());
         let Some(first) = running.first() else { return };
         let all_settled = || futures::future::join_all(running.iter().map(|it| it.settled.wait()));
-        // A warning, because a holder logs nothing lower by default.
+
+        // This is a warning because a holder logs nothing lower by default.
         tracing::warn!(tasks = running.len(), ?allowed, "the stop waits for running tasks");
         tokio::select! {
             biased;
             _ = all_settled() => return,
             _ = timeout(allowed, self.no_executor_left(&first.object)) => {}
         }
+
         if self.shards.health().has_failed {
             self.state().end_in_crash();
         }
-        if let tasks @ 1.. = running.iter().filter(|it| it.interrupt(StopReason::GivenBack)).count() {
+        let mut tasks = 0_usize;
+        for attempt in &running {
+            if attempt.interrupt(StopReason::GivenBack) {
+                tasks += 1;
+            }
+        }
+        if tasks > 0 {
             tracing::warn!(tasks, "running tasks are given back, and begin again elsewhere");
         }
+
         let all_returned = futures::future::join_all(running.iter().map(|it| it.returned.wait()));
-        if tokio::join!(timeout(GIVE_BACK_WITHIN, all_settled()), timeout(RETURN_WITHIN, all_returned)).0.is_err() {
+        let (settled, _) = tokio::join!(timeout(GIVE_BACK_WITHIN, all_settled()), timeout(RETURN_WITHIN, all_returned));
+        if settled.is_err() {
             tracing::warn!("the ends of some tasks are not confirmed; their owners look at them after a lease");
         }
     }
 
-    /// Executors that only keep their quotas are still registered, and take no shard.
+    /// Returns when no executor is left that could own `object`.
+    ///
+    /// Other stopping executors stay registered to keep their quotas, but take no shard. So this also returns when no
+    /// shard has had an owner for a while.
     async fn no_executor_left(&self, object: &ObjectId) {
         let mut had_routes_at = Instant::now();
         while !self.client.finds_nobody(&object.key) && had_routes_at.elapsed() < LONGEST_MOVE {

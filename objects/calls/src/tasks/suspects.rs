@@ -1,7 +1,11 @@
-//! The slots of tasks that were in several crashes (J5). They are apart from those of messages, which must not wait so long.
+//! Limits how many *suspects* run together: tasks that were running in several crashes. The fewer run together, the
+//! clearer it is which of them causes the next crash.
 //!
-//! Each crash halves the slots in a suspect's record. Each success in this process doubles them, and so does each quiet
-//! period. Nothing here does I/O, reads a clock or awaits.
+//! A suspect's record has its *slots*: how many suspects may run together with it. Each crash halves them. Most
+//! suspects are innocent, so each success in this process doubles the limit again, and so does each *quiet period*
+//! without a crash. Suspected messages have a separate limit, because they must not wait as long as a task runs.
+//!
+//! Nothing here does I/O, reads a clock or awaits.
 
 use super::rules::SUSPECT_CRASHES;
 use leasehold_model::backoff::doubled;
@@ -9,30 +13,32 @@ use leasehold_persistence::objects::tasks::TaskRecord;
 use std::collections::HashMap;
 use std::time::Duration;
 
-/// So many doublings lift every limit.
+/// This many doublings allow more attempts than a process can run.
 const MAX_DOUBLINGS: u32 = 16;
-/// The quiet period of a new suspect. Each further crash doubles it, so a task that crashes late runs alone in the end.
+/// The quiet period of a new suspect. Each further crash doubles it, so even a task that crashes only after a long time
+/// runs alone in the end.
 const FIRST_QUIET: Duration = Duration::from_secs(10);
 const LONGEST_QUIET: Duration = Duration::from_secs(7 * 24 * 3600);
 
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Admission {
     Admitted,
-    /// The record of this attempt says that it runs alone, and must change first.
+    /// Not yet: the record of the attempt with this number says that it runs alone, and must change first.
     After(u64),
     Refused,
 }
 
 #[derive(Default)]
 pub(super) struct Suspects {
-    /// The slots and the crashes of each attempt, when it was admitted.
+    /// The running suspects by number, each with the slots and the crashes that its record had when it was admitted.
     running: HashMap<u64, (u32, u32)>,
-    /// The attempt that is to blame if the process ends.
+    /// The attempt whose record says that it runs alone. It is blamed if the process ends.
     lone: Option<u64>,
+    /// How many suspects have finished since the last known crash.
     successes: u32,
-    /// Since when suspects have been running.
+    /// Since when suspects have been running without a known crash.
     quiet_since: Duration,
-    /// The most crashes that a suspect has come with. One with more shows a new crash.
+    /// The crashes in the record that has last shown a new crash. A record with more shows another.
     most_crashes: u32,
 }
 
@@ -42,22 +48,37 @@ pub(super) fn note_company(record: &mut TaskRecord) {
 }
 
 impl Suspects {
-    /// Decides on the attempt `number` of any task. If it is admitted, `record` says whether it is a lone suspect.
+    /// Decides whether the attempt `number` may begin. A task that is no suspect always may. If a suspect is admitted,
+    /// `record` is changed to say whether it runs alone.
     pub fn admit(&mut self, now: Duration, number: u64, record: &mut TaskRecord) -> Admission {
+        // A record that shows a new crash cancels the doublings so far.
         if record.crashes == 1 || record.crashes > self.most_crashes {
-            (self.successes, self.quiet_since, self.most_crashes) = (0, now, record.crashes);
+            self.successes = 0;
+            self.quiet_since = now;
+            self.most_crashes = record.crashes;
         }
+
         let Some(slots) = record.suspect_slots else { return Admission::Admitted };
         if self.running.is_empty() {
             self.quiet_since = now;
         }
+
+        // The strictest values of this suspect and the running ones count.
         let own = (slots.max(1), record.crashes);
-        let (fewest, crashes) = self.running.values().fold(own, |all, it| (all.0.min(it.0), all.1.max(it.1)));
+        let (mut fewest, mut crashes) = own;
+        for (other_slots, other_crashes) in self.running.values() {
+            fewest = fewest.min(*other_slots);
+            crashes = crashes.max(*other_crashes);
+        }
+
         let quiet = doubled(FIRST_QUIET, crashes.saturating_sub(SUSPECT_CRASHES), LONGEST_QUIET);
         let periods = now.saturating_sub(self.quiet_since).div_duration_f64(quiet) as u32;
         let room = u64::from(fewest) << self.successes.saturating_add(periods).min(MAX_DOUBLINGS);
+        if self.running.len() as u64 >= room {
+            return Admission::Refused;
+        }
+
         match self.lone {
-            _ if self.running.len() as u64 >= room => return Admission::Refused,
             Some(lone) => return Admission::After(lone),
             None if slots == 1 && self.running.is_empty() => self.lone = Some(number),
             None => note_company(record),
@@ -66,9 +87,11 @@ impl Suspects {
         Admission::Admitted
     }
 
-    /// The stored record of this attempt does not say that it runs alone.
+    /// Notes that the stored record of the attempt `number` no longer says that it runs alone.
     pub fn allow_company(&mut self, number: u64) {
-        self.lone.take_if(|lone| *lone == number);
+        if self.lone == Some(number) {
+            self.lone = None;
+        }
     }
 
     pub fn end(&mut self, number: u64, has_finished: bool) {

@@ -1,4 +1,8 @@
-//! Has `status` name the tasks that Leasehold keeps waiting: suspects without a slot, and attempts that are held back.
+//! Has `status` name the tasks that Leasehold itself keeps waiting, since they show no error and still make no
+//! progress.
+//!
+//! These are suspects that get no slot, and attempts that are *held back*: their stopwatch has hardly moved for
+//! minutes, because they wait for a quota, an owner, the database or the CPU.
 
 use super::Tasks;
 use leasehold_actors::extension::LeaseExt;
@@ -11,10 +15,12 @@ use std::collections::HashMap;
 use std::time::Duration;
 use tokio::time::sleep;
 
-/// A waiting suspect asks for a slot more often than this.
+/// The time between two checks. A waiting suspect asks for a slot more often, so each check sees it.
 const LOOK_EVERY: Duration = Duration::from_secs(3);
+/// An attempt is reported after this long without progress.
 const HELD_BACK: Duration = Duration::from_secs(300);
-/// An attempt that uses this much time is not held back. Asking again and again takes less.
+/// An attempt has made progress once its stopwatch has advanced this much. Repeating a request that keeps waiting takes
+/// less.
 const PROGRESS: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
@@ -36,35 +42,47 @@ impl Cause {
     }
 }
 
-/// For each attempt, the time that it had used at its last progress, and when that was.
-type LastProgress = HashMap<u64, (Duration, Duration)>;
+/// The last progress of one attempt.
+struct LastProgress {
+    /// What its stopwatch showed.
+    used: Duration,
+    /// The storage's uptime at that moment.
+    at: Duration,
+}
 
 impl Tasks {
-    /// Shows one object for each task and cause. It does not return.
+    /// Shows one object for each task and cause. It never returns.
     pub(crate) async fn report_waiting(&self) {
-        let (mut shown, mut last) = (HashMap::new(), LastProgress::new());
+        let mut shown = HashMap::new();
+        let mut last = HashMap::new();
         loop {
             sleep(LOOK_EVERY).await;
+
             let mut earlier = std::mem::take(&mut shown);
             for ((cause, routine), (lease, object)) in self.take_waiting(&mut last) {
-                let (problem, which) = (cause.problem(&routine, &object), (cause, routine, object));
+                let problem = cause.problem(&routine, &object);
+                let which = (cause, routine, object);
                 let open = earlier.remove(&which).unwrap_or_else(|| lease.report(problem));
                 shown.insert(which, open);
             }
         }
     }
 
-    fn take_waiting(&self, last: &mut LastProgress) -> HashMap<(Cause, Routine), (Lease, ObjectId)> {
-        let (mut state, now) = (self.state(), self.storage.uptime());
+    /// One waiting object for each task and cause. Updates `last`, which has the last progress of each attempt by
+    /// number.
+    fn take_waiting(&self, last: &mut HashMap<u64, LastProgress>) -> HashMap<(Cause, Routine), (Lease, ObjectId)> {
+        let mut state = self.state();
+        let now = self.storage.uptime();
         let mut waiting =
             HashMap::from_iter(state.refused_suspects.drain().map(|(routine, it)| ((Cause::Suspect, routine), it)));
+
         last.retain(|number, _| state.attempts.contains_key(number));
         for (number, attempt) in state.attempts.iter().filter(|(_, it)| !it.end.initialized()) {
             let used = attempt.stopwatch.used();
-            let progress = last.entry(*number).or_insert((used, now));
-            if used.saturating_sub(progress.0) >= PROGRESS {
-                *progress = (used, now);
-            } else if now - progress.1 >= HELD_BACK {
+            let progress = last.entry(*number).or_insert(LastProgress { used, at: now });
+            if used.saturating_sub(progress.used) >= PROGRESS {
+                *progress = LastProgress { used, at: now };
+            } else if now - progress.at >= HELD_BACK {
                 let which = (Cause::HeldBack, attempt.routine.clone());
                 waiting.entry(which).or_insert_with(|| (attempt.lease.clone(), attempt.object.clone()));
             }
