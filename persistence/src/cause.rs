@@ -1,14 +1,16 @@
-//! The usual reasons why a database that runs does not serve, as errors and `status` name them (U17).
+//! The usual reasons why a running database does not serve requests, each with a name and a cure.
+//!
+//! Errors and `status` both take these texts from here, so that an operator sees the same words in each.
 
 use std::fmt;
 
-/// One such reason.
+/// A reason why a running database does not serve requests.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 #[non_exhaustive]
 pub enum Cause {
-    /// It refuses all writes.
+    /// The database refuses all writes.
     ReadOnly,
-    /// Its disk or its quota is used up.
+    /// The database's disk or quota is used up.
     DiskFull,
     /// Another transaction locks our tables.
     Locked,
@@ -21,7 +23,7 @@ pub enum Cause {
 }
 
 impl Cause {
-    /// Its usual name.
+    /// The name that errors and `status` show.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -34,7 +36,7 @@ impl Cause {
         }
     }
 
-    /// What to do about it. It fits the advice of a problem.
+    /// What an operator should do about the cause. The text is short enough to be the advice of a reported problem.
     #[must_use]
     pub const fn cure(self) -> &'static str {
         match self {

@@ -1,9 +1,9 @@
-//! Bytes as stored values: what `fuzz/` tries. Each must be a value or an error that says what is wrong.
+//! Entry points for the fuzzers in `fuzz/`. A decoder must turn any bytes into a value or an error, and never panic.
 
-/// Decodes `bytes` as the kind of value that the first one chooses.
+/// Decodes `bytes` as a stored value. The first byte chooses the kind of value.
 ///
 /// # Panics
-/// When a value is not written as it was read: that is the fault to be found.
+/// If a decoded value does not survive being encoded again, which is the bug that the fuzzer looks for.
 pub fn decode_any(bytes: &[u8]) {
     let Some((kind, rest)) = bytes.split_first() else { return };
     match kind {
@@ -21,9 +21,10 @@ pub fn decode_any(bytes: &[u8]) {
 /// Decodes `bytes` as a chunk of the archive layer, and as an object's path.
 ///
 /// # Panics
-/// When one is not written as it was read.
+/// If a decoded chunk or path does not survive being encoded again.
 pub fn decode_archive(bytes: &[u8]) {
     crate::oplog::layers::chunk::decode_any(bytes);
+
     let text = String::from_utf8_lossy(bytes);
     if let Some(path) = crate::oplog::layers::names::ObjectPath::parse(&text) {
         assert_eq!(path.to_string(), text);

@@ -1,8 +1,8 @@
 //! Stores behind small traits: [`ClusterStore`] for the manager, [`OplogStore`] for executors, and
 //! [`objects::ObjectStore`] for services.
 //!
-//! A database row never leaves this crate. Nothing here decides: a store applies a write under its
-//! condition, refuses it, or says that it does not know.
+//! A database row never leaves this crate. A store makes no decisions of its own: it applies a write if the write's
+//! condition holds, refuses it, or reports that the outcome is unknown.
 
 pub mod cause;
 pub mod cluster;

@@ -3,9 +3,10 @@
 use sqlx::SqlStr;
 use sqlx::migrate::{Migration, MigrationType, Migrator};
 
-/// A store's migrations, each as version, description and SQL. Stores keep a checksum of the SQL: never edit a released one.
+/// Builds a migrator from a store's migrations, each given as version, description and SQL.
 ///
-/// `sqlx::migrate!` does the same, but compiles sqlx, tokio, rustls and SQLite a second time.
+/// Stores keep a checksum of the SQL, so never edit a released migration. `sqlx::migrate!` would do the same job, but
+/// it compiles sqlx, tokio, rustls and SQLite a second time.
 pub(crate) fn migrator(migrations: &[(i64, &'static str, &'static str)]) -> Migrator {
     let migrations = migrations.iter().map(|&(version, description, sql)| {
         Migration::new(version, description.into(), MigrationType::Simple, SqlStr::from_static(sql), false)

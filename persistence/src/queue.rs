@@ -1,7 +1,7 @@
 //! The group-commit queue: it collects the calls of many agents or objects into batches, each for one durable write.
 //!
-//! A key has at most one call in the batches that are under way. So its calls keep their order, and the calls of a batch do
-//! not depend on each other. A call whose caller went away is carried out like any other.
+//! A key has at most one call in the batches that are under way. So its calls keep their order, and the calls of a
+//! batch do not depend on each other. A call whose caller went away is carried out like any other.
 
 use crate::oplog::Error;
 use std::collections::{HashSet, VecDeque};
@@ -11,10 +11,10 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 use xxhash_rust::xxh3::xxh3_64;
 
-/// Calls in the channel, and as many taken out of it. Further callers wait for room.
+/// The capacity of the channel, and also of [`Queue::waiting`]. Further callers wait for room.
 const MAX_WAITING: usize = 1024;
 
-/// No batch waits longer for calls that keep arriving.
+/// The longest time that [`Queue::gather`] waits for calls that keep arriving.
 const MAX_GATHERING: Duration = Duration::from_micros(500);
 
 /// Where the outcome of a call goes.
@@ -22,24 +22,24 @@ pub type Reply<T> = oneshot::Sender<Result<T, Error>>;
 
 /// What the queue must know of a call.
 pub trait Queued {
-    /// A hash of what it is about, such as [`hash`] of an agent's id.
+    /// The hash of the call's key, such as [`hash`] of an agent's id.
     fn key(&self) -> KeyHash;
-    /// Its size.
+    /// The call's size, which counts towards [`BatchLimits::bytes`].
     fn bytes(&self) -> usize;
 }
 
 /// How large a store wants its batches.
 #[derive(Debug, Clone, Copy)]
 pub struct BatchLimits {
-    /// The most calls.
+    /// The most calls in a batch.
     pub calls: usize,
-    /// A single call may have more.
+    /// The most bytes in a batch. A larger call gets a batch of its own.
     pub bytes: usize,
-    /// How often a batch yields in vain, for about 1 µs, while callers that were just answered have not come back.
+    /// How often [`Queue::gather`] yields without getting a new call before it gives up. A yield takes about 1 µs.
     pub idle_yields: usize,
 }
 
-/// A queue and its callers' side. `place` names the store in errors.
+/// Creates a queue and its callers' side. `place` names the store in errors.
 pub fn channel<J>(place: &str, limits: BatchLimits) -> (Submitter<J>, Queue<J>) {
     let (jobs, incoming) = mpsc::channel(MAX_WAITING);
     let submitter = Submitter { jobs, stopped: format!("{place}: the writer of this process has stopped") };
@@ -50,6 +50,7 @@ pub fn channel<J>(place: &str, limits: BatchLimits) -> (Submitter<J>, Queue<J>) 
 #[derive(Debug)]
 pub struct Submitter<J> {
     jobs: mpsc::Sender<J>,
+    /// The text of the error that callers get once the writer has stopped.
     stopped: String,
 }
 
@@ -87,7 +88,9 @@ pub struct BusyKeys(Vec<KeyHash>);
 pub struct Queue<J> {
     incoming: mpsc::Receiver<J>,
     limits: BatchLimits,
+    /// Calls that were taken from the channel and are in no batch yet, oldest first.
     waiting: VecDeque<(KeyHash, J)>,
+    /// The keys of the batches that are under way.
     busy: HashSet<KeyHash>,
     /// Calls finished since the last [`Queue::gather`].
     answered: usize,
@@ -98,7 +101,9 @@ fn keyed<J: Queued>(job: J) -> (KeyHash, J) {
 }
 
 impl<J: Queued> Queue<J> {
-    /// For a writer that finishes each batch before it asks for the next. `None` once the [`Submitter`] is gone and nothing waits.
+    /// Waits for the next batch. Returns `None` once the [`Submitter`] is gone and no call waits.
+    ///
+    /// The batch's keys are freed at once, so the writer must finish each batch before it asks for the next.
     pub async fn next_batch(&mut self) -> Option<Vec<J>> {
         if self.waiting.is_empty() && !self.receive().await {
             return None;
@@ -109,7 +114,9 @@ impl<J: Queued> Queue<J> {
         Some(batch)
     }
 
-    /// Waits for one more call; `false` if none can come. Never ready while too many wait. Safe to cancel.
+    /// Waits for one more call, and returns `false` if none can come. Never completes while the queue is full.
+    ///
+    /// This is safe to cancel.
     pub async fn receive(&mut self) -> bool {
         if self.waiting.len() >= MAX_WAITING {
             return std::future::pending().await;
@@ -119,40 +126,54 @@ impl<J: Queued> Queue<J> {
         true
     }
 
-    /// Takes calls in for as long as they keep arriving. Callers that were answered together come back together, and each group
-    /// that is cut in two costs one more commit.
+    /// Receives calls for as long as they keep arriving.
+    ///
+    /// Callers that were answered together tend to come back together, and splitting them between two batches costs one
+    /// more commit.
     pub async fn gather(&mut self) {
-        let (expected, began) = (std::mem::take(&mut self.answered), Instant::now());
+        let expected = std::mem::take(&mut self.answered);
+        let began = Instant::now();
+
         let mut idle_yields = 0;
         while idle_yields < self.limits.idle_yields {
             tokio::task::yield_now().await;
             let before = self.waiting.len();
             let arrived = std::iter::from_fn(|| self.incoming.try_recv().ok());
             self.waiting.extend(arrived.take(MAX_WAITING.saturating_sub(before)).map(keyed));
-            let (idle, full) = (self.waiting.len() == before, self.waiting.len() >= self.limits.calls);
-            if full || (idle && before >= expected) || began.elapsed() >= MAX_GATHERING {
+
+            let is_idle = self.waiting.len() == before;
+            let is_full = self.waiting.len() >= self.limits.calls;
+            if is_full || (is_idle && before >= expected) || began.elapsed() >= MAX_GATHERING {
                 return;
             }
-            idle_yields += usize::from(idle);
+            idle_yields += usize::from(is_idle);
         }
     }
 
-    /// Follows a batch of `answered` calls. If that and the waiting calls show the least of `callers` at work, it waits for
-    /// all of them or the most of `callers`, but no longer than `limit`.
+    /// After a batch of `answered` calls, waits up to `limit` for the active callers to queue their next calls.
+    ///
+    /// The active callers are those of that batch and those that wait already. If they are fewer than the start of
+    /// `callers`, this returns at once. The end of `callers` is the most calls that it waits for.
     pub async fn linger(&mut self, answered: usize, callers: RangeInclusive<usize>, limit: Duration) {
-        let at_work = (answered + self.waiting.len() + self.incoming.len()).min(*callers.end());
-        if callers.contains(&at_work) {
-            let fill = async { while self.waiting.len() < at_work && self.receive().await {} };
+        let active = (answered + self.waiting.len() + self.incoming.len()).min(*callers.end());
+        if callers.contains(&active) {
+            let fill = async { while self.waiting.len() < active && self.receive().await {} };
             tokio::time::timeout(limit, fill).await.ok();
         }
     }
 
-    /// Takes up to `calls` waiting calls, oldest first. `accept` is asked only about calls that are taken if it agrees.
+    /// Takes up to `calls` waiting calls, oldest first.
+    ///
+    /// `accept` is the last check of each call, so every call that it accepts is in the batch.
     pub fn take(&mut self, calls: usize, mut accept: impl FnMut(&J) -> bool) -> (Vec<J>, BusyKeys) {
         let calls = calls.min(self.limits.calls).min(self.waiting.len());
-        let (mut batch, mut keys, mut bytes) = (Vec::with_capacity(calls), Vec::with_capacity(calls), 0);
-        // A call that is left for later holds up the later calls of its key.
-        let (mut left, mut held_up) = (Vec::new(), HashSet::new());
+        let mut batch = Vec::with_capacity(calls);
+        let mut keys = Vec::with_capacity(calls);
+        let mut bytes = 0;
+
+        // A call that is skipped holds up the later calls of its key.
+        let mut skipped = Vec::new();
+        let mut held_up = HashSet::new();
         while batch.len() < calls
             && let Some((key, job)) = self.waiting.pop_front()
         {
@@ -164,10 +185,13 @@ impl<J: Queued> Queue<J> {
                 batch.push(job);
             } else {
                 held_up.insert(key);
-                left.push((key, job));
+                skipped.push((key, job));
             }
         }
-        left.into_iter().rev().for_each(|job| self.waiting.push_front(job));
+
+        for job in skipped.into_iter().rev() {
+            self.waiting.push_front(job);
+        }
         (batch, BusyKeys(keys))
     }
 
@@ -177,7 +201,9 @@ impl<J: Queued> Queue<J> {
         for key in keys {
             self.busy.remove(&key);
         }
-        again.into_iter().rev().for_each(|job| self.waiting.push_front(keyed(job)));
+        for job in again.into_iter().rev() {
+            self.waiting.push_front(keyed(job));
+        }
     }
 
     /// The calls that wait for a batch.

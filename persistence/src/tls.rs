@@ -17,8 +17,10 @@ use tower::{BoxError, Service, service_fn};
 /// Makes connections, encrypted or not.
 pub type Connector = BoxCloneSyncService<Uri, MaybeHttpsStream<TokioIo<TcpStream>>, BoxError>;
 
-/// Trusts the system's authorities and those in `ca_file`, which each connection reads again. Nothing is read unless
-/// `encrypted`. `within` bounds connecting, which a client may go on with after its request has ended.
+/// Builds a connector that trusts the system's certificate authorities and those in `ca_file`.
+///
+/// Each connection reads `ca_file` again. No certificates are read unless `encrypted` is set. `within` bounds the time
+/// to connect, because an HTTP client may go on connecting after its request has ended.
 ///
 /// # Errors
 /// What is wrong with the certificates.
@@ -32,17 +34,20 @@ pub fn connector(encrypted: bool, ca_file: Option<File>, within: Duration) -> Re
             );
         }
     }
-    let ca_file = ca_file.filter(|_| encrypted);
+
+    let ca_file = if encrypted { ca_file } else { None };
     let has_file = ca_file.is_some();
     let config = Reread::new(move || client(system.clone(), ca_file.as_ref()))?;
+
     Ok(BoxCloneSyncService::new(service_fn(move |uri| {
         let config = config.clone();
         async move {
             let mut tcp = HttpConnector::new();
             tcp.enforce_http(false);
             tcp.set_nodelay(true);
-            // Divided among the addresses of a name.
+            // The connector divides this time among the addresses that the host name resolves to.
             tcp.set_connect_timeout(Some(within));
+
             let config = if has_file { config.fresh().await } else { config.last() };
             let https = HttpsConnectorBuilder::new().with_tls_config(config).https_or_http().enable_http1();
             timeout(within, https.wrap_connector(tcp).call(uri)).await?
@@ -60,7 +65,9 @@ fn client(mut roots: RootCertStore, ca_file: Option<&File>) -> Result<ClientConf
     Ok(versions.with_root_certificates(roots).with_no_client_auth())
 }
 
-/// What to change if `error` comes from a handshake that waiting does not mend; `ca_key` is the setting that names a file of certificates.
+/// Says what to change if `error` comes from a TLS handshake that a retry would not mend.
+///
+/// `ca_key` is the name of the setting for the file of trusted certificates.
 #[must_use]
 pub fn lasting(error: &(dyn Error + 'static), ca_key: &str) -> Option<String> {
     if matches!(tls_error(error)?, rustls::Error::InvalidMessage(InvalidMessage::InvalidContentType)) {

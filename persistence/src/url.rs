@@ -1,4 +1,4 @@
-//! Where a store is. What an operator writes is read by `leasehold-config`.
+//! The location of a store. `leasehold-config` parses what an operator writes into a [`StoreUrl`].
 
 use leasehold_credentials::File;
 use leasehold_model::secret::without_password;
@@ -14,11 +14,12 @@ pub enum StoreUrl {
     Sqlite(PathBuf),
     /// `postgres://USER@HOST:PORT/DATABASE`, as libpq writes it.
     Postgres(String),
-    /// For oplogs.
+    /// A Redis server, which can store only oplogs.
     Redis {
         /// `redis://HOST:PORT/DATABASE`, or `rediss://` for TLS.
         url: String,
-        /// With `rediss://`: who signs the server's certificate, in PEM; `None`: somebody whom the system trusts.
+        /// With `rediss://`, the PEM file of the authority that signs the server's certificate. With `None`, the
+        /// system's authorities are trusted.
         ca_file: Option<PathBuf>,
     },
     /// `etcd:http://HOST:PORT,http://…`: one to 16 endpoints, `http` or `https`.

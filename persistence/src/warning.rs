@@ -1,24 +1,24 @@
-//! What an operator should know of a store that was opened: settings of the server that weaken what it promises.
+//! Warnings about settings of a database server that weaken a store's guarantees. They are found when it is opened.
 
 use std::fmt;
 
-/// A setting of the server that the store can work under and should not.
+/// A setting of the server that the store tolerates, but that an operator should change.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Warning {
     /// PostgreSQL's `fsync` or `full_page_writes` is off.
     PostgresUnsafe(&'static str),
     /// PostgreSQL's `synchronous_commit` is off for this role.
     PostgresAsynchronous,
-    /// Redis keeps no append-only file; `save` is what it has instead.
+    /// Redis keeps no append-only file, so it has at most its snapshots.
     RedisNoAppendOnly {
-        /// The setting, empty: it keeps nothing at all.
+        /// Redis' setting `save`. If it is empty, Redis keeps nothing on disk.
         save: String,
     },
     /// Redis' `appendfsync` is not `always`.
     RedisFsync(String),
     /// Redis' `no-appendfsync-on-rewrite` is on.
     RedisNoFsyncOnRewrite,
-    /// Redis may evict keys that expire. None of the store's do.
+    /// Redis may evict keys that expire. The store's own keys never expire.
     RedisEviction(String),
     /// The server does not show its settings.
     SettingsUnreadable(String),

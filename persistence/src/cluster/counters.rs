@@ -1,4 +1,4 @@
-//! How often a store was used: what tests and benches compare with what they allow.
+//! Counts how a store is used, so that tests and benchmarks can check their limits on reads and writes.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -21,11 +21,11 @@ pub struct Counts {
     pub loads: u64,
     /// Durable writes.
     pub commits: u64,
-    /// Writes that were not made, or not known to be.
+    /// Writes that failed, or whose outcome was unknown.
     pub refused: u64,
-    /// Outcomes asked for.
+    /// Lookups of a write's outcome.
     pub outcomes: u64,
-    /// Confirmations of the leadership asked for.
+    /// Requests to confirm the leadership.
     pub confirmations: u64,
     /// Rows written or removed by the durable writes, the head's included.
     pub rows: u64,

@@ -4,9 +4,9 @@ use leasehold_model::Revision;
 use leasehold_model::history::Entry;
 use std::io::{self, BufReader, Read};
 
-/// How many entries one read brings. A write may wait behind it.
+/// The most entries in one read. It is small because a write may have to wait for the read.
 pub(super) const PAGE: i64 = 64;
-/// Far above the largest entry.
+/// The limit on a decompressed entry, far above the largest real one.
 const MAX_BYTES: u64 = 4 << 20;
 
 pub(super) fn encode(entry: &Entry) -> Vec<u8> {
@@ -14,10 +14,14 @@ pub(super) fn encode(entry: &Entry) -> Vec<u8> {
     zstd::bulk::compress(&json, 1).expect("compressing in memory does not fail")
 }
 
-/// A damaged entry must not stop a manager. It is logged and read as empty, so that it is deleted in its turn.
+/// Decodes a stored entry.
+///
+/// A damaged entry must not stop a manager. It is logged and returned as an empty entry, which is later deleted like
+/// any other.
 pub(super) fn decode(revision: Revision, stored: &[u8]) -> Entry {
     let read = || -> io::Result<Entry> {
-        Ok(serde_json::from_reader(BufReader::new(zstd::Decoder::with_buffer(stored)?.take(MAX_BYTES)))?)
+        let json = zstd::Decoder::with_buffer(stored)?.take(MAX_BYTES);
+        Ok(serde_json::from_reader(BufReader::new(json))?)
     };
     read().map(|entry| Entry { revision, ..entry }).unwrap_or_else(|error| {
         tracing::warn!(revision = revision.0, %error, "an entry of the history cannot be read and is left out");

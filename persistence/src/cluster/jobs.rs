@@ -1,8 +1,7 @@
-//! The way to the one worker of a store with tables: jobs, done one at a time in the order in which they were asked for, so that the
-//! outcome of a write is only told after it.
+//! The queue of jobs for the one worker of an SQL store, which owns the connection.
 //!
-//! A job once begun is done to its end, whether or not anybody still waits for its answer: a caller that gives up leaves no
-//! transaction open.
+//! The worker does one job at a time, in order. So the lookup of a write's outcome never overtakes the write. A job
+//! runs to its end even if its caller has stopped waiting, so no transaction is left open.
 
 use super::{Counters, Error, Transaction};
 use leasehold_model::history::Entry;
@@ -11,7 +10,7 @@ use leasehold_model::{ClusterName, Revision, ShardCount};
 use std::sync::Arc;
 use tokio::sync::{mpsc, oneshot};
 
-/// Jobs that wait for the worker; further callers wait to ask.
+/// The most jobs that wait for the worker. Further callers wait for room.
 const MAX_JOBS: usize = 64;
 
 /// Where an answer goes.
@@ -43,11 +42,11 @@ pub(super) enum Job {
     },
 }
 
-/// Whoever has the connection.
+/// The owner of a store's connection, which carries out the jobs.
 pub(super) trait Worker {
     async fn load(&mut self, cluster: &ClusterName, shard_count: ShardCount) -> Result<ClusterState, Error>;
 
-    /// Answers how many rows were written.
+    /// Returns how many rows were written.
     async fn commit(&mut self, write: &Transaction) -> Result<u64, Error>;
 
     async fn history(&mut self, after: Revision) -> Result<Vec<Entry>, Error>;
@@ -60,8 +59,9 @@ pub(super) trait Worker {
 }
 
 impl Job {
-    pub async fn done_by(self, worker: &mut impl Worker, counters: &Counters) {
-        // An answer that nobody waits for any more is no error: the asker looks the outcome up.
+    /// Runs the job on `worker`, and sends the answer to its caller.
+    pub async fn run_on(self, worker: &mut impl Worker, counters: &Counters) {
+        // A caller that has stopped waiting is no error: it can look up the outcome of its write later.
         match self {
             Self::Load { cluster, shard_count, reply } => {
                 let _ = reply.send(worker.load(&cluster, shard_count).await);
@@ -88,7 +88,7 @@ impl Job {
     }
 }
 
-/// The callers' side. The worker ends when it is dropped, once what was asked for is done.
+/// The callers' side of the queue. When it is dropped, the worker finishes the queued jobs and ends.
 #[derive(Debug)]
 pub(super) struct Jobs {
     sender: mpsc::Sender<Job>,
@@ -136,18 +136,18 @@ impl Jobs {
         self.ask(|reply| Job::Sql { sql: sql.to_owned(), reply }, ended()).await
     }
 
-    /// Asks the worker for `job`; `lost` is the answer if it ends without one.
+    /// Queues `job` and waits for its answer. Returns `lost` if the worker ends without answering the queued job.
     async fn ask<T>(&self, job: impl FnOnce(Reply<T>) -> Job, lost: Error) -> Result<T, Error> {
         let (reply, answer) = oneshot::channel();
         if self.sender.send(job(reply)).await.is_err() {
-            // Never begun.
+            // The job was not queued, so it had no effect.
             return Err(ended());
         }
         answer.await.unwrap_or(Err(lost))
     }
 }
 
-/// What whoever opens a store is told when its worker ended before it said anything, and everybody after its end.
+/// The error for callers of a worker that has ended, also if it ended while it opened the store.
 pub(super) fn ended() -> Error {
     Error::Unavailable("the store's worker has ended".into())
 }

@@ -1,10 +1,10 @@
-//! A cluster store in memory, with a script of faults: what tests and simulations put under a manager.
+//! A cluster store in memory, with scripted faults, for tests and simulations of managers.
 //!
-//! Each [`MemoryClusterStore`] is one process's handle; [`MemoryClusterStore::another`] gives another process's handle on the same data.
-//! A handle's load or [`MemoryClusterStore::take_over`] ends the ownership of every older handle.
+//! Each [`MemoryClusterStore`] is one process's handle; [`MemoryClusterStore::another`] gives another process's handle
+//! on the same data. A handle's load or [`MemoryClusterStore::take_over`] ends the ownership of every older handle.
 //!
-//! Calls of one handle are applied in the order in which they were made, as by a database connection: the outcome
-//! of a write is not told before a delayed write was applied. A call whose future is dropped is applied all the same.
+//! The calls of one handle are applied in order, as on a database connection. So the lookup of a write's outcome waits
+//! for that write, even if it is delayed. A call is applied even if its future is dropped.
 
 mod script;
 mod stored;
@@ -18,7 +18,7 @@ use leasehold_model::history::Entry;
 use leasehold_model::poison::abort_or_recover;
 use leasehold_model::state::ClusterState;
 use leasehold_model::{ClusterName, Revision, ShardCount};
-use script::{Course, Script};
+use script::{CallPlan, Script};
 use std::sync::{Arc, Mutex, MutexGuard};
 use stored::Stored;
 use tokio::sync::oneshot;
@@ -27,8 +27,9 @@ use tokio::sync::oneshot;
 #[derive(Debug)]
 pub struct MemoryClusterStore {
     shared: Arc<Shared>,
+    /// The number of this handle, from 1. A newer handle has a higher one.
     token: u64,
-    /// Ends when the latest ordered call was applied.
+    /// Closes when the latest queued call of this handle has been applied.
     latest: Mutex<Option<oneshot::Receiver<()>>>,
 }
 
@@ -88,12 +89,12 @@ impl MemoryClusterStore {
         self.shared.lock().take_over(self.token)
     }
 
-    /// Lets the faults happen to the next call of `op` that has none yet. Several calls queue up.
+    /// Injects `faults` into the next call of `op` for which none are queued yet.
     pub fn inject(&self, op: Op, faults: impl IntoIterator<Item = Fault>) {
         self.shared.lock().script.queue(op, faults.into_iter().collect());
     }
 
-    /// Asks `choose` about every call for which nothing was injected. Replaces an earlier choice.
+    /// Lets `choose` pick the faults of each call for which none are queued. It replaces an earlier `choose`.
     pub fn inject_when(&self, choose: impl FnMut(&Call<'_>) -> Vec<Fault> + Send + 'static) {
         self.shared.lock().script.choose(Box::new(choose));
     }
@@ -103,12 +104,13 @@ impl MemoryClusterStore {
         self.shared.lock().script.clear();
     }
 
-    /// Puts the store on `timeline`, as a failover of PostgreSQL does. If that changes it after a load, every present handle
-    /// loses the ownership. [`Self::restore`] adds the loss of commits.
+    /// Puts the store on `timeline`, as a failover of PostgreSQL does. If that changes it after a load, every present
+    /// handle loses the ownership. [`Self::restore`] adds the loss of commits.
     pub fn set_timeline(&self, timeline: Option<u32>) {
         let mut inner = self.shared.lock();
-        if std::mem::replace(&mut inner.timeline, timeline) != timeline && self.shared.counters.read().loads > 0 {
-            inner.suffer(Fault::Depose);
+        let previous = std::mem::replace(&mut inner.timeline, timeline);
+        if previous != timeline && self.shared.counters.read().loads > 0 {
+            inner.apply_event(Fault::Depose);
         }
     }
 
@@ -128,7 +130,7 @@ impl MemoryClusterStore {
         self.shared.lock().stored = snapshot.0.clone();
     }
 
-    /// What is stored, without a fault, a count or a change of owner; `None` when nothing is.
+    /// The stored state, or `None` if the store is empty. This triggers no fault, count or change of owner.
     ///
     /// # Panics
     /// When what was committed breaks an invariant.
@@ -145,39 +147,51 @@ impl MemoryClusterStore {
         Arc::clone(&self.shared.counters)
     }
 
-    /// Queues a call behind the calls made before it. The receiver ends when it is its turn; dropping the sender ends its turn.
+    /// Queues a call behind this handle's earlier calls.
+    ///
+    /// The returned receiver, if any, closes when the previous call has been applied. Dropping the returned sender lets
+    /// the next call go on.
     fn queue_up(&self) -> (Option<oneshot::Receiver<()>>, oneshot::Sender<()>) {
         let (done, latest) = oneshot::channel();
         let before = self.latest.lock().unwrap_or_else(abort_or_recover).replace(latest);
         (before, done)
     }
 
-    /// Applies `apply` in this call's turn, with the faults that the script has for it.
+    /// Runs `apply` after this handle's earlier calls, with the faults that the script has for this call.
     async fn call<T: Send + 'static>(
         &self,
         op: Op,
         write: Option<&Transaction>,
         apply: impl FnOnce(&mut Inner) -> Result<T, Error> + Send + 'static,
     ) -> Result<T, Error> {
-        let course = self.shared.lock().script.course(op, self.token, write);
-        // A confirmation is a read of its own: it does not wait for writes.
-        let turn = (op != Op::Confirm).then(|| self.queue_up());
-        let (before, done) = turn.map_or((None, None), |(before, done)| (before, Some(done)));
-        let before = before.and_then(|mut before| match before.try_recv() {
-            Err(oneshot::error::TryRecvError::Empty) => Some(before),
-            Ok(()) | Err(oneshot::error::TryRecvError::Closed) => None,
-        });
-        let shared = Arc::clone(&self.shared);
-        if before.is_none() && !course.takes_time() {
-            return run(&shared, op, course, apply).1;
-        }
-        // A task of its own, so that the call is applied even when nobody waits for it any more.
-        let task = tokio::spawn(async move {
-            if let Some(before) = before {
-                let _ = before.await;
+        let plan = self.shared.lock().script.plan_call(op, self.token, write);
+
+        // A confirmation does not wait for writes, so it is not queued.
+        let mut unfinished_previous = None;
+        let mut done = None;
+        if op != Op::Confirm {
+            let (previous, sender) = self.queue_up();
+            done = Some(sender);
+            if let Some(mut previous) = previous
+                && previous.try_recv() == Err(oneshot::error::TryRecvError::Empty)
+            {
+                unfinished_previous = Some(previous);
             }
-            pause(course.before).await;
-            let (after, answer) = run(&shared, op, course, apply);
+        }
+
+        let shared = Arc::clone(&self.shared);
+        if unfinished_previous.is_none() && !plan.takes_time() {
+            return apply_with_faults(&shared, op, plan, apply);
+        }
+
+        // The call gets a task of its own, so that it is applied even if its caller stops waiting.
+        let task = tokio::spawn(async move {
+            if let Some(previous) = unfinished_previous {
+                let _ = previous.await;
+            }
+            pause(plan.before).await;
+            let after = plan.after;
+            let answer = apply_with_faults(&shared, op, plan, apply);
             drop(done);
             pause(after).await;
             answer
@@ -192,29 +206,31 @@ async fn pause(span: std::time::Duration) {
     }
 }
 
-/// Lets everything happen that happens at once, and says how long to hold the answer.
-fn run<T>(
+/// Runs `apply` with all faults of `plan` except the delays, which are the caller's job.
+fn apply_with_faults<T>(
     shared: &Shared,
     op: Op,
-    course: Course,
+    plan: CallPlan,
     apply: impl FnOnce(&mut Inner) -> Result<T, Error>,
-) -> (std::time::Duration, Result<T, Error>) {
+) -> Result<T, Error> {
     let mut inner = shared.lock();
-    for event in course.events {
-        inner.suffer(event);
+    for event in plan.events {
+        inner.apply_event(event);
     }
-    let answer = if let Some(why) = course.refuse {
+
+    let answer = if let Some(why) = plan.refuse {
         Err(Error::Unavailable(why))
-    } else if course.lose_request {
+    } else if plan.lose_request {
         Err(op.unknown("the request was lost".into()))
     } else {
         let answer = apply(&mut inner);
-        if course.lose_answer { Err(op.unknown("the answer was lost".into())) } else { answer }
+        if plan.lose_answer { Err(op.unknown("the answer was lost".into())) } else { answer }
     };
+
     if op == Op::Commit && answer.is_err() {
         Counters::add(&shared.counters.refused, 1);
     }
-    (course.after, answer)
+    answer
 }
 
 impl Inner {
@@ -234,8 +250,8 @@ impl Inner {
         }
     }
 
-    /// Lets happen what others do to the store.
-    fn suffer(&mut self, event: Fault) {
+    /// Applies a fault that changes the store itself, as another process or an operator would.
+    fn apply_event(&mut self, event: Fault) {
         match event {
             Fault::ForeignWrite => self.stored.write_foreign(),
             Fault::Wipe => self.stored = Stored::default(),
@@ -257,7 +273,8 @@ impl Inner {
 impl StateStore for MemoryClusterStore {
     async fn load(&self, cluster: &ClusterName, shard_count: ShardCount) -> Result<ClusterState, Error> {
         Counters::add(&self.shared.counters.loads, 1);
-        let (token, cluster) = (self.token, cluster.clone());
+        let token = self.token;
+        let cluster = cluster.clone();
         self.call(Op::Load, None, move |inner| {
             if let Some(head) = inner.stored.head() {
                 check_head(head, &cluster, shard_count)?;
@@ -270,7 +287,8 @@ impl StateStore for MemoryClusterStore {
 
     async fn commit(&self, write: &Transaction) -> Result<(), Error> {
         write.check()?;
-        let (token, counters) = (self.token, self.counters());
+        let token = self.token;
+        let counters = self.counters();
         let owned = write.clone();
         self.call(Op::Commit, Some(write), move |inner| {
             inner.owned_by(token)?;

@@ -1,4 +1,11 @@
-//! The manager's store.
+//! The managers' store, which keeps the cluster's state across restarts and changes of leader.
+//!
+//! Only one manager may write, and it must be able to learn the outcome of a write whose answer was lost. So each write
+//! is a [`Transaction`]: a compare-and-swap on the state's revision, with a unique *tag* by which it can be looked up.
+//! [`StateStore`] is the interface, with backends in memory, SQLite, PostgreSQL and etcd.
+//!
+//! The *head* is the row or key that has the cluster's name, its shard count, the revision and the last write's tag.
+//! *Records* are key-value pairs that are stored beside the shards and executors, such as those of quotas.
 
 pub mod compat;
 mod counters;
@@ -42,28 +49,37 @@ use std::sync::Arc;
 #[derive(Debug, Clone)]
 #[non_exhaustive]
 pub struct Transaction {
-    /// Unique to this write: how an unknown outcome is looked up.
+    /// Identifies this write, so that [`StateStore::outcome`] can look it up.
     pub tag: u128,
     /// The revision the writer believes is stored; 0 on an empty store.
     pub expected: Revision,
-    /// The revision after it.
+    /// The revision after this write.
     pub next: Revision,
-    /// What changes.
+    /// The changes of shards and executors.
     pub changes: Changes,
-    /// The cluster's oplog store, if it changes. [`StateStore::load`] gives it back by [`ClusterState::with_oplog_store`].
+    /// The cluster's oplog store, if it changes. [`StateStore::load`] gives it back by
+    /// [`ClusterState::with_oplog_store`].
     pub oplog_store: Option<OplogStoreRef>,
     /// Changes of the history. [`StateStore::history`] gives it back.
     pub history: HistoryWrite,
-    /// Changes of the records of quotas and gateways. [`StateStore::load`] gives them back by [`ClusterState::with_records`].
+    /// Changes of the records of quotas and gateways. [`StateStore::load`] gives them back by
+    /// [`ClusterState::with_records`].
     pub records: RecordChanges,
 }
 
 impl Transaction {
-    /// One that changes only shards and executors.
+    /// A transaction that changes only shards and executors.
     #[must_use]
     pub fn new(tag: u128, expected: Revision, next: Revision, changes: Changes) -> Self {
-        let (history, records) = Default::default();
-        Self { tag, expected, next, changes, oplog_store: None, history, records }
+        Self {
+            tag,
+            expected,
+            next,
+            changes,
+            oplog_store: None,
+            history: HistoryWrite::default(),
+            records: RecordChanges::default(),
+        }
     }
 
     /// Checks, before anything is written, what every store relies on.
@@ -78,22 +94,27 @@ impl Transaction {
             ShardState::Releasing { since, .. } => Some(since),
             ShardState::Unassigned | ShardState::Owned(_) => None,
         });
-        if let Some(giant) = [self.expected, self.next].into_iter().chain(releasing).find(|at| *at > Revision::MAX) {
-            return Err(Error::Incompatible(format!("revision {giant} is above the greatest, {}", Revision::MAX)));
+        let mut revisions = [self.expected, self.next].into_iter().chain(releasing);
+        if let Some(too_high) = revisions.find(|revision| *revision > Revision::MAX) {
+            return Err(Error::Incompatible(format!("revision {too_high} is above the greatest, {}", Revision::MAX)));
         }
+
         assert!(self.next > self.expected, "a write from revision {} to {}", self.expected, self.next);
-        let first = self.changes.first.as_ref().map(|head| head.revision);
-        let due = (self.expected == Revision(0)).then_some(self.next);
-        assert_eq!(first, due, "the head of a write from revision {} to {}", self.expected, self.next);
+
+        // The first write brings a head, and no other write does.
+        let head_revision = self.changes.first.as_ref().map(|head| head.revision);
+        let required = (self.expected == Revision(0)).then_some(self.next);
+        assert_eq!(head_revision, required, "the head of a write from revision {} to {}", self.expected, self.next);
         Ok(())
     }
 
-    /// About how many bytes of rows it carries, for measuring.
+    /// An estimate of the size of the rows that this write carries, for [`Counters`].
     pub(crate) fn bytes(&self) -> u64 {
         const HEAD: usize = 48;
         const SHARD: usize = 48;
         const EXECUTOR: usize = 96;
         const ID: usize = 16;
+
         let texts: usize = (self.changes.executors.values())
             .map(|row| row.name.as_str().len() + row.address.as_str().len() + row.zone.as_ref().map_or(0, String::len))
             .sum();
@@ -112,27 +133,27 @@ impl Transaction {
     }
 }
 
-/// What became of a write, or of a question to the store.
+/// Why a write or a read of the store failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
     /// Somebody else wrote: this process does not own the store any more. Nothing was written.
     #[error("the store is at revision {found}, not {expected}: another process wrote")]
     Conflict {
-        /// The writer's belief.
+        /// The revision that the writer expected.
         expected: Revision,
-        /// What is stored.
+        /// The revision that is stored.
         found: Revision,
     },
-    /// This process provably does not lead, or another process holds the store (says who).
+    /// This process provably does not lead, or another process owns the store. The text says which.
     #[error("not the owner of the store: {0}")]
     NotOwner(String),
     /// Provably nothing was written; the same may succeed later (locked, full, read-only, unreachable).
     #[error("the store is unavailable: {0}")]
     Unavailable(String),
-    /// It may or may not have been written: look it up with [`StateStore::outcome`].
+    /// The write may or may not be stored. Look it up with [`StateStore::outcome`].
     #[error("outcome unknown: {0}")]
     Unknown(String),
-    /// What is stored cannot be right; says where. The process must not start or go on.
+    /// The stored data is invalid. The process must not start or go on.
     #[error("corrupt store at {place}: {what}")]
     Corrupt {
         /// Which file, table, row or column.
@@ -140,25 +161,25 @@ pub enum Error {
         /// What is wrong with it.
         what: String,
     },
-    /// Cannot be served as configured or by this build: an unknown schema version, another shard count, another cluster, a path
-    /// at which no file can be.
+    /// The store cannot be used with this configuration or build. For example, it has an unknown schema version,
+    /// another shard count or another cluster's name, or its path is invalid.
     #[error("{0}")]
     Incompatible(String),
 }
 
-/// What an operator can do about an error.
+/// What a caller can do about an [`Error`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Class {
     /// Waiting may help.
     Retry,
-    /// Must be looked up.
+    /// The write's outcome must be looked up.
     Unknown,
     /// The leadership or the process ends.
     Fatal,
 }
 
 impl Error {
-    /// What to do about it.
+    /// What a caller can do about this error.
     #[must_use]
     pub const fn class(&self) -> Class {
         match self {
@@ -174,10 +195,12 @@ impl Error {
 /// Dropping a returned future must be safe: the write then has an unknown outcome.
 #[async_trait]
 pub trait StateStore: Send + Sync + 'static {
-    /// Reads the state linearizably; on an empty store, the empty state of `cluster` with `shard_count` shards at revision 0.
+    /// Reads the state linearizably; on an empty store, the empty state of `cluster` with `shard_count` shards at
+    /// revision 0.
     ///
     /// # Errors
-    /// [`Error::Incompatible`] when the store has another cluster name or shard count; [`Error::Corrupt`] with the place.
+    /// [`Error::Incompatible`] when the store has another cluster name or shard count; [`Error::Corrupt`] with the
+    /// place.
     async fn load(&self, cluster: &ClusterName, shard_count: ShardCount) -> Result<ClusterState, Error>;
 
     /// Writes all of `write` or nothing, only if the store is at `write.expected` and this process owns it.
@@ -186,8 +209,8 @@ pub trait StateStore: Send + Sync + 'static {
     /// Three kinds: refused (nothing written), unavailable (nothing written), unknown.
     async fn commit(&self, write: &Transaction) -> Result<(), Error>;
 
-    /// Whether [`Transaction::records`] are stored, all or none with their write, and loaded again. If not, a manager refuses
-    /// quotas, pins, the pause and gateways with tunnels.
+    /// Whether [`Transaction::records`] are stored, all or none with their write, and loaded again. If not, a manager
+    /// refuses quotas, pins, the pause and gateways with tunnels.
     fn keeps_records(&self) -> bool;
 
     /// The next few entries of the history after this revision, oldest first. Empty when there are no more.
@@ -196,24 +219,24 @@ pub trait StateStore: Send + Sync + 'static {
     /// Whatever the store said.
     async fn history(&self, after: Revision) -> Result<Vec<Entry>, Error>;
 
-    /// Whether the write tagged `tag` is the last one stored. Asked only by its writer, before it writes anything else.
+    /// Whether the write tagged `tag` is the last one stored. Only its writer asks, before it writes anything else.
     ///
-    /// `false` is a promise: the write is not stored and never will be, whatever of it is still under way. A store that cannot see that by itself
-    /// (an answer that was lost, a transaction that its server still holds) fences the write off before it answers, or fails with
-    /// [`Error::Unavailable`] and is asked again.
+    /// `false` is a promise: the write is not stored and never will be, even if its request is still under way. If a
+    /// store cannot tell, as when its server still has the transaction open, it first makes sure that the write can no
+    /// longer be stored. Or it fails with [`Error::Unavailable`], and is asked again.
     ///
     /// # Errors
-    /// As [`StateStore::load`]; `Unknown` is not an answer to this question.
+    /// As [`StateStore::load`]. It never fails with [`Error::Unknown`].
     async fn outcome(&self, tag: u128) -> Result<bool, Error>;
 
-    /// R7: confirms, by a linearizable check that begins now, that this process still owns the store.
+    /// Confirms, by a linearizable check that begins now, that this process still owns the store (R7).
     ///
     /// # Errors
     /// [`Error::NotOwner`] when it provably does not; anything else when it could not be confirmed.
     async fn confirm_leadership(&self) -> Result<(), Error>;
 
-    /// The PostgreSQL timeline on which this leadership reads and writes. On any other its calls fail with [`Error::NotOwner`].
-    /// `None` if the store has no timelines, or refuses to say.
+    /// The PostgreSQL timeline on which this leadership reads and writes. On any other its calls fail with
+    /// [`Error::NotOwner`]. `None` if the store has no timelines, or refuses to say.
     ///
     /// # Errors
     /// Whatever the store said.
@@ -226,14 +249,14 @@ pub trait StateStore: Send + Sync + 'static {
         0
     }
 
-    /// Forgets history that nothing needs, up to and including `upto`. A failure delays nothing.
+    /// Discards the database's old versions of the state, up to and including `upto`. A failure delays no write.
     ///
     /// # Errors
     /// Whatever the store said.
     async fn compact(&self, upto: Revision) -> Result<(), Error>;
 }
 
-/// Refuses a `url` with which no server could be reached, without trying to.
+/// Refuses a malformed `url`, without connecting to it.
 ///
 /// # Errors
 /// [`Error::Incompatible`], as [`open`] would.
@@ -247,7 +270,7 @@ pub fn check(url: &StoreUrl) -> Result<(), Error> {
     }
 }
 
-/// Refuses a `url` whose file has no folder to be in, without making anything. Asks the file system, which may hang.
+/// Refuses the `url` of a file whose folder does not exist. This creates nothing, but blocks on the file system.
 ///
 /// # Errors
 /// [`Error::Incompatible`], as [`open`] would.
@@ -261,14 +284,14 @@ pub fn check_folder(url: &StoreUrl) -> Result<(), Error> {
     }
 }
 
-/// Opens the store of `cluster` at `url` and takes ownership of it. `address` is where this process will be reached over
-/// gRPC; a second process that finds the store taken shows it.
+/// Opens the store of `cluster` at `url` and takes ownership of it. `address` is where this process will be reached
+/// over gRPC; a second process that finds the store taken shows it.
 ///
 /// # Errors
 /// [`Error::Incompatible`] when the backend was not built in (names the cargo feature), otherwise as
 /// [`SqliteClusterStore::open`] and [`PostgresClusterStore::open`].
 pub async fn open(url: &StoreUrl, cluster: &ClusterName, address: Option<&str>) -> Result<Arc<dyn StateStore>, Error> {
-    // Some of it is of use only to a backend that may not be built in.
+    // Avoids a warning in builds without the backends that use these arguments.
     let _ = (cluster, address);
     match url {
         StoreUrl::Memory => Ok(Arc::new(MemoryClusterStore::new())),
@@ -299,7 +322,7 @@ pub async fn open(url: &StoreUrl, cluster: &ClusterName, address: Option<&str>) 
     }
 }
 
-/// Refuses to serve a store that was written for another cluster or shard count (case 37), saying both.
+/// Refuses a store that was written for another cluster or shard count. The error names both values.
 pub(crate) fn check_head(stored: &Head, cluster: &ClusterName, shard_count: ShardCount) -> Result<(), Error> {
     if stored.cluster != *cluster {
         return Err(Error::Incompatible(format!(

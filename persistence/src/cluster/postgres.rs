@@ -1,7 +1,11 @@
-//! A cluster store in a PostgreSQL database, for a manager that runs alone or was elected. Many clusters share one database.
+//! A cluster store in a PostgreSQL database, for a manager that runs alone or was elected. Many clusters share one
+//! database.
 //!
-//! Ownership is a session advisory lock on a connection of its own (see `lock`), and a token in the cluster's row that
-//! every write compares (see `writer`): docs/internals/decisions/0007. What is acknowledged is on the server's disk.
+//! The owner holds an advisory lock on one connection (see `lock`), and writes on a second one (see `writer`), so that
+//! a blocked write does not hold up confirmations of the leadership. The lock could be lost just before a write, so
+//! each write also checks the owner's token in the cluster's row. `docs/internals/decisions/0007` has the alternatives.
+//!
+//! An acknowledged write is on the server's disk.
 
 pub(crate) mod lock;
 mod rows;
@@ -25,11 +29,11 @@ use tokio::task::JoinSet;
 /// How a store is opened.
 #[derive(Debug, Clone)]
 pub struct Options {
-    /// Where this process is reached over gRPC, shown to whoever finds the store taken.
+    /// This process's gRPC address. Another process that finds the store taken shows it in its error.
     pub address: Option<String>,
     /// How long making a connection may take. 5 s by default.
     pub connect_timeout: Duration,
-    /// How long a statement waits for a lock that somebody has on a row or a table, and an opening for the ownership. 2 s by default.
+    /// How long to wait for a lock on a row or a table, or for the store's advisory lock. 2 s by default.
     pub lock_timeout: Duration,
     /// How long the server works on one statement. 5 s by default.
     pub statement_timeout: Duration,
@@ -55,7 +59,7 @@ impl Default for Options {
     }
 }
 
-/// The store. Dropping it lets go of the ownership, once what was asked of it is done.
+/// The managers' store in PostgreSQL. Dropping it gives up the ownership, once the queued jobs are done.
 #[derive(Debug)]
 pub struct PostgresClusterStore {
     cluster: ClusterName,
@@ -63,40 +67,46 @@ pub struct PostgresClusterStore {
     lock: LockHandle,
     timeline: Option<u32>,
     system: u64,
-    /// Empty with one host, and after an election, which watches by itself.
+    /// The tasks that watch the URL's hosts for a promoted replica. It is empty if the URL has one host, and for an
+    /// elected manager, whose election does the watching.
     _promotions: JoinSet<()>,
 }
 
 impl PostgresClusterStore {
-    /// Opens the store of `cluster` at `url` (`postgres://USER@HOST:PORT/DATABASE?sslmode=verify-full&sslrootcert=FILE`; the password
-    /// also from PGPASSWORD or a passfile), makes its tables if there are none, and takes ownership of it. Works inside a tokio runtime.
+    /// Opens the store of `cluster` at `url`
+    /// (`postgres://USER@HOST:PORT/DATABASE?sslmode=verify-full&sslrootcert=FILE`; the password also from PGPASSWORD or
+    /// a passfile), makes its tables if there are none, and takes ownership of it. Works inside a tokio runtime.
     ///
     /// # Errors
-    /// [`Error::NotOwner`] when another process has it, naming whom; [`Error::Incompatible`] when the URL, the
-    /// credentials, a certificate or the database are wrong, when a newer build wrote the tables, or when a pooler in transaction mode is
-    /// between; [`Error::Corrupt`] when the tables are not as we made them; [`Error::Unavailable`] otherwise.
+    /// [`Error::NotOwner`], which names the owner, if another process has the store. [`Error::Incompatible`] if the
+    /// URL, the credentials, a certificate or the database are wrong, if a newer build wrote the tables, or if a pooler
+    /// is in transaction mode. [`Error::Corrupt`] if the tables were altered. Otherwise [`Error::Unavailable`].
     pub async fn open(url: &str, cluster: &ClusterName, options: Options) -> Result<Self, Error> {
         let server = Arc::new(setup::server(url, cluster, &options)?);
-        let (holder, second) = (server.connect_first().await?, server.connect_first().await?);
-        let (mut holder, mut second) = (holder.connection, second.connection);
-        durability::check(&server, &mut holder).await?;
-        setup::session(&server, &mut holder).await?;
-        setup::session(&server, &mut second).await?;
-        let key = lock::take(&server, cluster, &mut holder).await?;
-        setup::tables(&server, &mut holder).await?;
+        let mut lock_connection = server.connect_first().await?.connection;
+        let mut write_connection = server.connect_first().await?.connection;
+        durability::check(&server, &mut lock_connection).await?;
+        setup::session(&server, &mut lock_connection).await?;
+        setup::session(&server, &mut write_connection).await?;
+
+        let key = lock::take(&server, cluster, &mut lock_connection).await?;
+        setup::tables(&server, &mut lock_connection).await?;
         let token = uuid::Uuid::new_v4().into_bytes();
-        let title = lock::take_over(&server, cluster, &mut holder, token, options.address.as_deref()).await?;
-        let (lock, runtime) =
-            (lock::spawn(&server, holder, key, title.timeline, options.lock_silence), Handle::current());
+        let title = lock::take_over(&server, cluster, &mut lock_connection, token, options.address.as_deref()).await?;
+        let lock = lock::spawn(&server, lock_connection, key, title.timeline, options.lock_silence);
+
+        let runtime = Handle::current();
         let promotions = if server.host_count() > 1 {
             promotions::watch(&server, &runtime, promotions::MANAGER)
         } else {
             JoinSet::new()
         };
-        Ok(Self { _promotions: promotions, ..Self::owning(server, cluster, (lock, title), second, &runtime) })
+        let store = Self::owning(server, cluster, (lock, title), write_connection, &runtime);
+        Ok(Self { _promotions: promotions, ..store })
     }
 
-    /// The store of whoever has taken over. It writes on `runtime`, by `connection`.
+    /// Builds the store for a manager that has the lock and has taken over. Its writer runs on `runtime`, and uses
+    /// `connection`.
     pub(crate) fn owning(
         server: Arc<Server>,
         cluster: &ClusterName,
@@ -104,9 +114,11 @@ impl PostgresClusterStore {
         connection: PgConnection,
         runtime: &Handle,
     ) -> Self {
-        let (cluster, counters) = (cluster.clone(), Arc::<Counters>::default());
+        let cluster = cluster.clone();
+        let counters = Arc::<Counters>::default();
         let (jobs, received) = Jobs::new(&counters);
-        runtime.spawn(writer::run((server, cluster.clone()), connection, title, (lock.clone(), counters), received));
+        let writer = writer::Writer::new(server, cluster.clone(), lock.clone(), title, connection);
+        runtime.spawn(writer::run(writer, counters, received));
         Self { cluster, jobs, lock, timeline: title.timeline, system: title.system, _promotions: JoinSet::new() }
     }
 
@@ -162,8 +174,8 @@ impl StateStore for PostgresClusterStore {
         self.jobs.outcome(tag).await
     }
 
-    /// On the connection that holds the lock, one query for everybody who waits; no table is touched, so that a table
-    /// that somebody has locked ends no lease.
+    /// Asks on the lock's connection, with one query for all callers that wait. The query reads none of our tables, so
+    /// leases can be renewed while one of them is locked.
     async fn confirm_leadership(&self) -> Result<(), Error> {
         Counters::add(&self.jobs.counters().confirmations, 1);
         self.lock.confirm().await

@@ -1,4 +1,7 @@
-//! The state as rows, and rows as the state: what the databases with tables share.
+//! Converts between the cluster's state and the rows of its tables, for both SQLite and PostgreSQL.
+//!
+//! Each value is checked as it is read. An invalid one becomes an [`Error::Corrupt`] that names its table, row and
+//! column.
 
 use super::{Error, check_head};
 use leasehold_model::message::Weight;
@@ -9,7 +12,7 @@ use leasehold_model::{
 };
 use std::fmt::Display;
 
-/// The bits of a number that was checked to fit, or is bounded by its type.
+/// Converts a number for a signed column. The caller must know that it fits, from a check or from its type.
 pub(super) fn signed(value: u64) -> i64 {
     i64::try_from(value).unwrap_or_else(|_| panic!("{value} was not checked before it was written"))
 }
@@ -23,7 +26,7 @@ pub(super) fn state_columns(state: &ShardState) -> (&'static str, Option<i64>) {
     }
 }
 
-/// The columns of one row, NULL as `None`; what cannot be read is said in words.
+/// Reads the columns of one row by name. NULL is `None`, and an error is the text that says what is wrong.
 pub(super) trait Columns {
     fn integer(&self, name: &str) -> Result<Option<i64>, String>;
     fn flag(&self, name: &str) -> Result<Option<bool>, String>;
@@ -31,7 +34,7 @@ pub(super) trait Columns {
     fn bytes(&self, name: &str) -> Result<Option<&[u8]>, String>;
 }
 
-/// One stored row, which knows how to say where it is.
+/// One stored row, with its place for errors.
 struct Stored<'a> {
     row: &'a dyn Columns,
     place: String,
@@ -42,7 +45,7 @@ impl Stored<'_> {
         Error::Corrupt { place: format!("{}, column {column}", self.place), what: what.to_string() }
     }
 
-    /// A column that may not be NULL, turned into `T` by `decode`.
+    /// Converts the `value` of the column `name` with `decode`. NULL is an error.
     fn decode<C, T, E: Display>(
         &self,
         name: &str,
@@ -78,9 +81,8 @@ fn decode_head(row: &Stored<'_>) -> Result<Head, Error> {
     Ok(Head {
         cluster: row.text("cluster", |text| ClusterName::new(text))?,
         shard_count: row.integer("shard_count", |count| {
-            u32::try_from(count)
-                .map_err(|why| why.to_string())
-                .and_then(|it| ShardCount::new(it).map_err(|e| e.to_string()))
+            let count = u32::try_from(count).map_err(|why| why.to_string())?;
+            ShardCount::new(count).map_err(|why| why.to_string())
         })?,
         revision: Revision(row.unsigned("revision")?),
     })
@@ -127,8 +129,7 @@ fn decode_executor(row: &Stored<'_>) -> Result<Executor, Error> {
 pub(super) struct StateReader {
     store: String,
     shard_count: ShardCount,
-    /// Whether there was a head.
-    stored: bool,
+    has_head: bool,
     rows: StateRows,
     oplog_store: Option<OplogStoreRef>,
     records: Vec<(String, String)>,
@@ -140,7 +141,8 @@ impl StateReader {
     /// Begins with the head's row; `store` names the store in errors.
     ///
     /// # Errors
-    /// Another cluster's or shard count's head, before anything else is read: its rows are none of our business.
+    /// If the head is invalid, or has another cluster's name or shard count. That is checked before any other row is
+    /// read.
     pub fn new(
         store: &str,
         head: Option<&dyn Columns>,
@@ -152,14 +154,15 @@ impl StateReader {
         if let Some(head) = &head {
             check_head(head, cluster, shard_count)?;
         }
+
         let oplog_store = row.as_ref().map_or(Ok(None), decode_oplog_store)?;
-        let stored = head.is_some();
+        let has_head = head.is_some();
         let empty = || Head { cluster: cluster.clone(), shard_count, revision: Revision(0) };
         let rows = StateRows::new(head.unwrap_or_else(empty));
         Ok(Self {
             store: store.to_owned(),
             shard_count,
-            stored,
+            has_head,
             rows,
             oplog_store,
             records: Vec::new(),
@@ -181,13 +184,16 @@ impl StateReader {
         let mut row = Stored { row, place: format!("{}, table shards", self.store) };
         let number = row.integer("shard", Ok::<_, String>)?;
         row.place = format!("{}, table shards, row {number}", self.store);
+
         let shard = u32::try_from(number).ok().and_then(|number| self.shard_count.shard(number).ok());
         let shard: ShardId =
             shard.ok_or_else(|| row.corrupt("shard", format!("not below shard_count {}", self.shard_count)))?;
+
         let decoded = decode_shard(&row)?;
         if let Some(executor) = decoded.state.executor().filter(|executor| !self.rows.has_executor(*executor)) {
             return Err(row.corrupt("executor", format!("{executor} is not in table executors")));
         }
+
         self.rows.shard(shard, decoded).map_err(|broken| row.corrupt("shard", broken))?;
         self.shards += 1;
         Ok(())
@@ -202,13 +208,13 @@ impl StateReader {
     }
 
     pub fn finish(self) -> Result<ClusterState, Error> {
-        if !self.stored && self.executors + self.shards > 0 {
+        if !self.has_head && self.executors + self.shards > 0 {
             return Err(Error::Corrupt {
                 place: format!("{}, table head", self.store),
                 what: format!("no row, beside {} executors and {} shards", self.executors, self.shards),
             });
         }
-        if !self.stored
+        if !self.has_head
             && let Some((key, _)) = self.records.first()
         {
             return Err(Error::Corrupt {
@@ -216,6 +222,7 @@ impl StateReader {
                 what: format!("no row, beside record {key}"),
             });
         }
+
         let state = self.rows.finish().map(|state| state.with_oplog_store(self.oplog_store));
         let state = state.map_err(|broken| Error::Corrupt { place: self.store.clone(), what: broken.to_string() })?;
         state.with_records(self.records).map_err(|damaged| Error::Corrupt {

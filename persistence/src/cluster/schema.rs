@@ -1,4 +1,4 @@
-//! Versions of a store's tables.
+//! The schema versions of the SQL stores' tables.
 
 #[cfg(feature = "sqlite")]
 use {
@@ -7,8 +7,8 @@ use {
     sqlx::migrate::{MigrateError, Migrator},
 };
 
-/// The version of a cluster store that has held a quota. It has no migration: the write of the first quota records it, so that
-/// older managers can use the store until then. The next migration is number 3.
+/// The version of a cluster store that has held a quota. It has no migration: the write of the first quota records it,
+/// so that older managers can use the store until then. The next migration is number 3.
 pub(super) const WITH_QUOTAS: i64 = 2;
 
 /// Refuses a store that a newer build wrote: `newest` is the version of its tables.
@@ -23,7 +23,7 @@ pub(super) fn refuse_newer(place: &str, newest: i64, migrations: &Migrator) -> R
     Ok(())
 }
 
-/// An error of bringing the schema up to date; `unwritten` is what an error of a statement means.
+/// Converts the error of a migration. `unwritten` converts the error of a single statement.
 #[allow(
     clippy::wildcard_enum_match_arm,
     reason = "the type is open: whatever is added, the schema is not known to be right"

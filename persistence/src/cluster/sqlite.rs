@@ -22,8 +22,8 @@ use std::thread;
 use std::time::Duration;
 use tokio::sync::oneshot;
 
-/// How long dropping the store waits until the file is let go of: long enough for a commit in flight on a healthy disk, short enough for a process
-/// that wants to end on a hung one.
+/// How long dropping the store waits for the file to be released. That is enough for a commit on a healthy disk, and a
+/// hung disk does not keep the process from ending.
 const MAX_CLOSING: Duration = Duration::from_secs(2);
 
 /// How a store is opened.
@@ -32,7 +32,7 @@ pub struct Options {
     /// How long to wait for a lock that another process has on the database. 2 s by default; above that the call is
     /// answered [`Error::Unavailable`].
     pub busy_timeout: Duration,
-    /// Where this process is reached over gRPC, shown to whoever finds the store taken.
+    /// This process's gRPC address. Another process that finds the store taken shows it in its error.
     pub address: Option<String>,
 }
 
@@ -54,7 +54,7 @@ pub(super) fn check_folder(path: &Path) -> Result<(), Error> {
     owner::check_folder(&absolute(path)?)
 }
 
-/// The store. Dropping it lets go of the file, once what was asked of it is done.
+/// The managers' store in SQLite. Dropping it releases the file, once the queued jobs are done.
 #[derive(Debug)]
 pub struct SqliteClusterStore {
     /// `None` only while it is being dropped.
@@ -68,16 +68,18 @@ impl SqliteClusterStore {
     /// Opens the file at `path`, creating it if there is none, and takes ownership of it.
     ///
     /// # Errors
-    /// [`Error::NotOwner`] when another process has it, naming whom; [`Error::Corrupt`] when it is damaged or no database;
-    /// [`Error::Incompatible`] when another application or a newer build wrote it, or no file can be at `path` (there is no such
-    /// folder, this user may not write there); [`Error::Unavailable`] when it cannot be opened otherwise or is locked. A file that is
-    /// refused is not changed.
+    /// [`Error::NotOwner`] when another process has it, naming whom; [`Error::Corrupt`] when it is damaged or no
+    /// database; [`Error::Incompatible`] when another application or a newer build wrote it, or no file can be at
+    /// `path` (there is no such folder, this user may not write there); [`Error::Unavailable`] when it cannot be opened
+    /// otherwise or is locked. A file that is refused is not changed.
     pub async fn open(path: impl AsRef<Path>, options: Options) -> Result<Self, Error> {
-        // Absolute: the process may change its directory, and SQLite takes names that begin with "file:" for URIs.
+        // Make the path absolute, because the process may change its directory, and because SQLite treats a name that
+        // begins with "file:" as a URI.
         let path = absolute(path.as_ref())?;
         if path.to_str().is_none() {
             return Err(Error::Incompatible(format!("{} is not UTF-8, which SQLite needs", path.display())));
         }
+
         let counters = Arc::<Counters>::default();
         let (jobs, received) = Jobs::new(&counters);
         let (opened, title) = oneshot::channel();
@@ -89,6 +91,7 @@ impl SqliteClusterStore {
                 drop(alive);
             })
             .map_err(|why| Error::Unavailable(format!("cannot start the store's thread: {why}")))?;
+
         let title = title.await.unwrap_or_else(|_| Err(jobs::ended()))?;
         Ok(Self { jobs: Some(jobs), title, ended: Mutex::new(ended) })
     }
@@ -99,7 +102,7 @@ impl SqliteClusterStore {
         Arc::clone(self.jobs().counters())
     }
 
-    /// Runs `sql` on the store's own connection, for tests of faults that only a pragma can bring about.
+    /// Runs `sql` on the store's own connection, for tests of faults that only a pragma can cause.
     ///
     /// # Errors
     /// What SQLite says.
@@ -116,7 +119,7 @@ impl SqliteClusterStore {
 impl Drop for SqliteClusterStore {
     fn drop(&mut self) {
         self.jobs = None;
-        // Whoever opens the file next, in this process too, finds it free.
+        // Wait for the worker to end, so that the file is free for whoever opens it next, even in this process.
         let ended = self.ended.get_mut().unwrap_or_else(abort_or_recover);
         let _ = ended.recv_timeout(MAX_CLOSING);
     }
@@ -144,7 +147,8 @@ impl StateStore for SqliteClusterStore {
         self.jobs().outcome(tag).await
     }
 
-    /// The lock cannot be lost while the file is open; what can happen is that the name leads to another file by now.
+    /// The lock cannot be lost while the file is open. So this only checks that the worker runs, and that the path
+    /// still leads to the locked file.
     async fn confirm_leadership(&self) -> Result<(), Error> {
         let jobs = self.jobs();
         Counters::add(&jobs.counters().confirmations, 1);

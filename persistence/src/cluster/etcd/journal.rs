@@ -1,8 +1,8 @@
-//! Makes operations all-or-none that do not fit one transaction.
+//! The journal, which makes a list of operations atomic although it does not fit into one transaction.
 //!
-//! They are first stored as a list, in pieces, then carried out, and then the pieces are deleted. A new leader that finds
-//! every piece carries the list out again before it reads the state. If a piece is missing, either none of the operations
-//! was carried out or all were, and it only deletes the other pieces.
+//! They are first stored as a list, in pieces, then carried out, and then the pieces are deleted. A new leader that
+//! finds every piece carries the list out again before it reads the state. If a piece is missing, either none of the
+//! operations was carried out or all were, and it only deletes the other pieces.
 
 use super::keys::Keys;
 use super::load::{Kind, Pairs, not_ours, pages};
@@ -13,27 +13,32 @@ use crate::cluster::Error;
 use crate::etcd::Failure;
 use std::ops::Range;
 
-/// Smaller than a chunk of shards, so every etcd that can be used takes a piece.
+/// The size of a piece. It is below that of a chunk of shards, so any etcd that accepts chunks accepts pieces.
 const PIECE_BYTES: usize = 16 << 10;
 
-/// `ops` with a journal around those in `atomic`, whose values are JSON.
+/// Adds a journal to `ops`: its pieces are put before the operations in `atomic`, and deleted after them.
+///
+/// The values of those operations must be JSON.
 pub(super) fn around(keys: &Keys, mut ops: Vec<Op>, atomic: Range<usize>) -> Vec<Op> {
     let list: Vec<_> = (ops[atomic.clone()].iter())
         .map(|op| (keys.relative(&op.key), op.value.as_deref().map(String::from_utf8_lossy)))
         .collect();
     let list = encode(&list);
+
     let pieces = list.len().div_ceil(PIECE_BYTES);
     let piece = |at, value| Op { key: keys.journal_piece(at, pieces), value };
+    // Insert the deletions first, so that `atomic.start` stays valid.
     ops.splice(atomic.end..atomic.end, (0..pieces).map(|at| piece(at, None)));
     let puts = list.chunks(PIECE_BYTES).enumerate().map(|(at, bytes)| piece(at, Some(bytes.to_vec())));
     ops.splice(atomic.start..atomic.start, puts);
     ops
 }
 
-/// What is left to do for the pieces that were found.
+/// The operations that finish a stored journal: its list if all `pieces` are there, and then their deletion.
 fn remaining(keys: &Keys, pieces: Pairs) -> Result<Vec<Op>, Error> {
     let mut ops = Vec::new();
-    if pieces.iter().enumerate().all(|(at, (key, _))| *key == keys.journal_piece(at, pieces.len())) {
+    let is_complete = pieces.iter().enumerate().all(|(at, (key, _))| *key == keys.journal_piece(at, pieces.len()));
+    if is_complete {
         let list: Vec<u8> = pieces.iter().flat_map(|(_, bytes)| bytes).copied().collect();
         let list: Vec<(String, Option<String>)> =
             serde_json::from_slice(&list).map_err(|why| corrupt(&keys.journal(), why))?;
@@ -45,9 +50,10 @@ fn remaining(keys: &Keys, pieces: Pairs) -> Result<Vec<Op>, Error> {
 
 /// Finishes or discards the journal of a leader that ended in mid-write. It is safe to repeat.
 pub(super) async fn recover(wire: &Wire, limits: &mut Limits) -> Result<(), Error> {
-    // Each round halves a limit.
+    // Start again with a halved limit whenever etcd refuses a transaction as too large.
     'smaller: loop {
-        // Read as it is now: only the leader writes, and the transactions below check that this is the leader.
+        // These reads need no common revision: only the leader writes, and each transaction below checks that this
+        // process leads.
         let seen = wire.look().await?;
         let pieces = pages(wire, Kind::Journal, 0).await?;
         let pieces = pieces.ok_or_else(|| Error::Unavailable("etcd: compacted while the journal was read".into()))?;
@@ -56,13 +62,16 @@ pub(super) async fn recover(wire: &Wire, limits: &mut Limits) -> Result<(), Erro
             return Err(not_ours());
         }
         let head = seen.head.ok_or_else(|| corrupt(&wire.keys.head(), format!("there is none, beside {first}")))?;
+
         let mut changed_at = seen.changed_at;
         for ops in groups_of(remaining(&wire.keys, pieces)?, *limits) {
             let part = Part { ops, head: head.clone() };
             match wire.send(changed_at, &part).await {
                 Sent::Landed(at) => changed_at = at,
-                Sent::Not(seen) if !seen.leads => return Err(not_ours()),
-                Sent::Not(_) => return Err(Error::Unavailable("etcd: the head changed during recovery".into())),
+                Sent::ConditionFailed(seen) if !seen.leads => return Err(not_ours()),
+                Sent::ConditionFailed(_) => {
+                    return Err(Error::Unavailable("etcd: the head changed during recovery".into()));
+                }
                 Sent::Failed(Failure::TooLarge(limit, why)) => {
                     *limits = limits.tightened(limit, &part).ok_or_else(|| super::indivisible(limit, &why, &part))?;
                     continue 'smaller;

@@ -1,4 +1,6 @@
-//! Where things are stored.
+//! The names of a cluster's keys in etcd. They all begin with the cluster's prefix.
+//!
+//! Shards are stored in *chunks*: one key has [`CHUNK`] consecutive shards.
 
 use crate::etcd::prefix;
 use leasehold_model::state::CHUNK;
@@ -19,7 +21,7 @@ impl Keys {
         format!("{}head", self.prefix)
     }
 
-    /// A key of its own: builds that do not know it would refuse another field in the head.
+    /// The key of the cluster's oplog store. It is no field of the head, because older builds refuse unknown fields.
     pub fn oplog_store(&self) -> String {
         format!("{}oplog-store", self.prefix)
     }
@@ -39,7 +41,7 @@ impl Keys {
         format!("{}history/", self.prefix)
     }
 
-    /// Padded, so that they stand in order.
+    /// The key of a history entry. The revision is padded, so that the keys sort by it.
     pub fn history_entry(&self, revision: Revision) -> String {
         format!("{}{:019}", self.history(), revision.0)
     }
@@ -58,7 +60,7 @@ impl Keys {
         self.absolute("journal/")
     }
 
-    /// `at` counts from 0.
+    /// The key of the journal's piece with the index `at`. The key itself counts from 1.
     pub fn journal_piece(&self, at: usize, pieces: usize) -> String {
         format!("{}{:06}-of-{pieces:06}", self.journal(), at + 1)
     }
@@ -72,7 +74,7 @@ impl Keys {
         format!("{}{relative}", self.prefix)
     }
 
-    /// Two digits, so that they stand in order.
+    /// The key of a chunk. Its number is padded, so that the keys sort by it.
     pub fn chunk(&self, chunk: usize) -> String {
         format!("{}{chunk:02}", self.chunks())
     }

@@ -7,8 +7,8 @@ use crate::cluster::{Error, check_head};
 use leasehold_model::state::{ClusterState, Head, StateRows};
 use leasehold_model::{ClusterName, Revision, ShardCount, ShardId};
 
-/// How often a load begins anew when the revision that it reads at is compacted meanwhile.
-const MAX_BEGINNINGS: usize = 8;
+/// How often a load is tried if etcd keeps compacting the revision that it reads.
+const MAX_LOAD_ATTEMPTS: usize = 8;
 
 pub(super) type Pairs = Vec<(String, Vec<u8>)>;
 
@@ -21,7 +21,7 @@ pub(super) enum Kind {
     Journal,
 }
 
-/// The state, and what the head was then.
+/// Reads the state. Also returns the head as it was at that moment.
 pub(super) async fn load(
     wire: &Wire,
     cluster: &ClusterName,
@@ -30,14 +30,14 @@ pub(super) async fn load(
     load_as_of(wire, cluster, shard_count, || wire.look()).await
 }
 
-/// As [`load`], of the revision that `look` says, which is asked anew when that is compacted meanwhile.
+/// As [`load`], at the etcd revision that `look` returns. If that is compacted meanwhile, `look` is called again.
 async fn load_as_of<F: Future<Output = Result<Seen, Error>>>(
     wire: &Wire,
     cluster: &ClusterName,
     shard_count: ShardCount,
     look: impl Fn() -> F,
 ) -> Result<(ClusterState, Seen), Error> {
-    for _ in 0..MAX_BEGINNINGS {
+    for _ in 0..MAX_LOAD_ATTEMPTS {
         let seen = look().await?;
         if !seen.leads {
             return Err(not_ours());
@@ -54,11 +54,13 @@ async fn load_as_of<F: Future<Output = Result<Seen, Error>>>(
                 );
             }
         }
+
         let Some(executors) = pages(wire, Kind::Executors, seen.at).await? else { continue };
         let Some(chunks) = pages(wire, Kind::Chunks, seen.at).await? else { continue };
         let Some(records) = pages(wire, Kind::Records, seen.at).await? else { continue };
         let Page::Keys(oplog_store, _) = wire.oplog_store(seen.at).await? else { continue };
         let oplog_store = oplog_store.first().map(|(key, value)| decode_oplog_store(key, value)).transpose()?;
+
         let is_stored = stored.is_some();
         let head = stored.map_or_else(
             || Head { cluster: cluster.clone(), shard_count, revision: Revision(0) },
@@ -70,14 +72,15 @@ async fn load_as_of<F: Future<Output = Result<Seen, Error>>>(
         let state = assemble(&wire.keys, head, executors, chunks)?.with_oplog_store(oplog_store);
         return Ok((with_records(&wire.keys, state, records)?, seen));
     }
-    Err(Error::Unavailable(format!("etcd: compacted under {MAX_BEGINNINGS} attempts to read the state")))
+    Err(Error::Unavailable(format!("etcd: compacted under {MAX_LOAD_ATTEMPTS} attempts to read the state")))
 }
 
 pub(super) fn not_ours() -> Error {
     Error::NotOwner("the election's key is gone, or another leader's".into())
 }
 
-/// Everything of a kind at `revision`; nothing when that is compacted.
+/// Reads all keys of `kind` at the etcd revision `revision`, where 0 means now. Returns `None` if that revision was
+/// compacted.
 pub(super) async fn pages(wire: &Wire, kind: Kind, revision: i64) -> Result<Option<Pairs>, Error> {
     let mut all = Pairs::new();
     // A chunk is at most 100 KiB, a piece of the journal 16 KiB, an executor or a record about 1 KiB.
@@ -87,13 +90,15 @@ pub(super) async fn pages(wire: &Wire, kind: Kind, revision: i64) -> Result<Opti
         Kind::Records => (wire.keys.records(), 1024),
         Kind::Journal => (wire.keys.journal(), 64),
     };
+
     let mut from = prefix.clone();
     loop {
         let page = wire.page(&prefix, from, revision, keys_a_page).await?;
         let Page::Keys(keys, more) = page else { return Ok(None) };
         all.extend(keys);
         match all.last() {
-            // The next key in order is this one with a zero byte behind it. Each page has a key at least, so this ends.
+            // The smallest key after `last` is `last` with a zero byte appended. A page has at least one key, so the
+            // loop ends.
             Some((last, _)) if more => from = format!("{last}\0"),
             _ => return Ok(Some(all)),
         }
@@ -106,6 +111,7 @@ pub(super) fn assemble(keys: &Keys, head: Head, executors: Pairs, chunks: Pairs)
         let id = keys.executor_of(&key).ok_or_else(|| corrupt(&key, "is no executor's key"))?;
         rows.executor(id, decode_executor(&key, &value)?);
     }
+
     for (key, value) in chunks {
         let chunk = keys.chunk_of(&key).ok_or_else(|| corrupt(&key, "is no chunk's key"))?;
         for (shard, row) in decode_chunk(&key, Keys::first_shard(chunk), &value)? {
@@ -125,7 +131,8 @@ fn with_records(keys: &Keys, state: ClusterState, stored: Pairs) -> Result<Clust
     let prefix = keys.records().len();
     let mut records = Vec::with_capacity(stored.len());
     for (key, value) in stored {
-        records.push((key[prefix..].to_owned(), String::from_utf8(value).map_err(|why| corrupt(&key, why))?));
+        let value = String::from_utf8(value).map_err(|why| corrupt(&key, why))?;
+        records.push((key[prefix..].to_owned(), value));
     }
     state.with_records(records).map_err(|damaged| corrupt(&keys.record(&damaged.key), damaged.what))
 }

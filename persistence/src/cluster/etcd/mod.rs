@@ -1,9 +1,14 @@
 //! The cluster store on etcd, for managers of which one is elected to lead.
 //!
-//! Every transaction holds only while the leader's key is the one that this leader's election created and the head was last
-//! changed by this store. A change too large for one transaction is stored in parts (`plan`); a write whose outcome is in doubt
-//! stays with the store as *pending*, and nothing else is done before it is settled: its remaining parts are stored if its
-//! first one is, and otherwise it is fenced off by a new head, so that a request that still waits somewhere can never land.
+//! Every transaction has two conditions: the leader's key is still the one that this leader's election created, and the
+//! head has not changed since this store last saw it. A write that is too large for one transaction is split into
+//! *parts* (see `plan`). A part has *landed* once etcd has stored it.
+//!
+//! A write whose outcome is unknown stays *pending*, and the store *settles* it before the next load or write. If its
+//! first part has landed, the other parts are stored too. Otherwise the store *fences* the write: it rewrites the head,
+//! so that a request that is still under way fails its condition.
+//!
+//! etcd has revisions of its own. They are `i64` here, and the cluster's are [`Revision`].
 
 #[cfg(feature = "fuzzing")]
 pub(crate) mod fuzzing;
@@ -26,15 +31,15 @@ use load::not_ours;
 use plan::{Limits, Part, Planned, Rows};
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicI64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex as Short};
+use std::sync::{Arc, Mutex as SyncMutex};
 use tokio::sync::Mutex;
 use values::HeadValue;
 use wire::{LeaderCheck, Seen, Sent, Wire};
 
 /// How many commits are remembered with their etcd revision, for compaction.
-const MAX_MARKS: usize = 64;
-/// How often settling looks anew when what it saw changed under it.
-const MAX_LOOKS: usize = 8;
+const MAX_REMEMBERED_COMMITS: usize = 64;
+/// How often settling a write reads the head before it gives up.
+const MAX_SETTLE_ROUNDS: usize = 8;
 
 /// One leadership's handle on the store.
 #[derive(Debug)]
@@ -44,10 +49,10 @@ pub struct EtcdClusterStore {
     counters: Arc<Counters>,
     inner: Mutex<Inner>,
     /// Commits with the etcd revision that they made, oldest first.
-    marks: Short<VecDeque<(Revision, i64)>>,
+    recent_commits: SyncMutex<VecDeque<(Revision, i64)>>,
     /// The revision of the last compaction that etcd carried out or refused.
     compacted: AtomicI64,
-    /// Parts after which a commit stops, for tests.
+    /// For tests: a commit stops once this many of its parts have landed.
     interrupt_after: AtomicUsize,
 }
 
@@ -55,7 +60,7 @@ pub struct EtcdClusterStore {
 struct Inner {
     known: Option<Known>,
     pending: Option<Pending>,
-    /// What etcd has taken so far, or not refused.
+    /// The size limits of a transaction. They shrink when etcd refuses one as too large.
     limits: Limits,
 }
 
@@ -74,7 +79,7 @@ struct Pending {
     tag: u128,
     expected: Revision,
     planned: Planned,
-    /// What is counted when it is complete.
+    /// With `bytes`, what is added to the counters when the write is complete.
     rows: u64,
     bytes: u64,
     /// How many parts are known to be stored.
@@ -87,13 +92,13 @@ struct Pending {
     in_doubt: bool,
 }
 
-/// Why a write does not go on.
+/// Why a pending write could not be completed.
 enum Stuck {
     /// The next part was provably not written.
     NotWritten(String),
-    /// It may have been.
+    /// The next part may have been written.
     Unknown(String),
-    /// Nothing more of it can ever be written.
+    /// No further part can be written. [`StateStore::commit`] also uses this for a write that could not begin.
     Over(Error),
 }
 
@@ -107,10 +112,10 @@ pub struct EtcdTraffic {
 }
 
 impl EtcdClusterStore {
-    /// The store of `cluster`, written for as long as `leader` stands.
+    /// The store of `cluster`, which can write for as long as the key `leader` exists.
     ///
     /// # Panics
-    /// When `leader` has no creation revision: a key that does not exist would pass for it.
+    /// If `leader` has no creation revision. etcd would then take a missing key for the leader's.
     #[must_use]
     pub fn new(connection: EtcdConnection, cluster: &ClusterName, leader: LeaderKey) -> Self {
         assert!(leader.create_revision > 0, "a leader's key without a creation revision");
@@ -119,7 +124,7 @@ impl EtcdClusterStore {
             wire: Wire::new(connection, Keys::of(cluster), Some(leader)),
             counters: Arc::default(),
             inner: Mutex::default(),
-            marks: Short::default(),
+            recent_commits: SyncMutex::default(),
             compacted: AtomicI64::new(0),
             interrupt_after: AtomicUsize::new(usize::MAX),
         }
@@ -141,25 +146,27 @@ impl EtcdClusterStore {
         }
     }
 
-    /// Lets the next writes stop with an unknown outcome once this many of their parts are stored, as if the process died there.
+    /// Lets the next writes stop with an unknown outcome once this many of their parts are stored, as if the process
+    /// died there.
     #[cfg(feature = "conformance")]
     pub fn interrupt_after(&self, parts: Option<usize>) {
         self.interrupt_after.store(parts.unwrap_or(usize::MAX), Ordering::Relaxed);
     }
 
-    /// Stores what is left of the pending write. `Ok` when all of it is stored; it is not pending any more then.
-    async fn drive(&self, inner: &mut Inner) -> Result<(), Stuck> {
+    /// Stores the remaining parts of the pending write. After `Ok`, the write is complete and nothing is pending.
+    async fn send_parts(&self, inner: &mut Inner) -> Result<(), Stuck> {
         while let Some(pending) = &mut inner.pending
             && let Some(part) = pending.planned.parts.get(pending.landed)
         {
             if pending.landed >= self.interrupt_after.load(Ordering::Relaxed) {
                 return Err(Stuck::Unknown("interrupted by a test".into()));
             }
-            // Set before the call: whoever drops the future leaves the doubt behind.
+
+            // Set this before the call, so that it stays set if the future is dropped.
             pending.in_doubt = true;
             match self.wire.send(pending.changed_at, part).await {
                 Sent::Landed(at) => pending.has_landed(pending.landed + 1, at),
-                Sent::Not(seen) => pending.meets(seen).map_err(Stuck::Over)?,
+                Sent::ConditionFailed(seen) => pending.on_condition_failed(seen).map_err(Stuck::Over)?,
                 Sent::Failed(Failure::NotSent(why) | Failure::Refused(why) | Failure::Compacted(why)) => {
                     pending.in_doubt = false;
                     return Err(Stuck::NotWritten(why));
@@ -180,7 +187,7 @@ impl EtcdClusterStore {
                     pending.planned.split_smaller(&self.wire.keys, pending.landed, inner.limits);
                 }
                 Sent::Failed(Failure::Unknown(why)) => return Err(Stuck::Unknown(why)),
-                // The server is done with it, so what is stored now says whether it was stored.
+                // The server has finished with the request, so the head now shows whether the part landed.
                 Sent::Failed(Failure::Ended(why)) => {
                     let seen = self.wire.look().await.map_err(|error| Stuck::Unknown(error.to_string()))?;
                     if !pending.advances_to(&seen) {
@@ -190,40 +197,42 @@ impl EtcdClusterStore {
                 }
             }
         }
+
         self.complete(inner);
         Ok(())
     }
 
-    /// The pending write is stored.
+    /// Records that all parts of the pending write have landed.
     fn complete(&self, inner: &mut Inner) {
         let Some(pending) = inner.pending.take() else { return };
         self.counters.committed(pending.rows, pending.bytes);
         let head = pending.planned.parts.into_iter().next_back().map(|part| part.head);
         let rows = pending.planned.after;
-        self.mark(rows.revision, pending.changed_at);
+        self.remember_commit(rows.revision, pending.changed_at);
         inner.known = Some(Known { rows, head, changed_at: pending.changed_at });
     }
 
-    fn mark(&self, revision: Revision, at: i64) {
-        let mut marks = self.marks.lock().unwrap_or_else(abort_or_recover);
-        marks.push_back((revision, at));
-        if marks.len() > MAX_MARKS {
-            marks.pop_front();
+    fn remember_commit(&self, revision: Revision, etcd_revision: i64) {
+        let mut commits = self.recent_commits.lock().unwrap_or_else(abort_or_recover);
+        commits.push_back((revision, etcd_revision));
+        if commits.len() > MAX_REMEMBERED_COMMITS {
+            commits.pop_front();
         }
     }
 
-    /// Finds out what became of the pending write, if there is one, and makes it final: whether it is stored.
+    /// Makes the outcome of the pending write final, if there is such a write. Returns whether it is stored.
     ///
     /// # Errors
-    /// [`Error::Unavailable`] when that could not be learnt; the write is still pending. A fatal one when nothing more can be
-    /// written.
+    /// [`Error::Unavailable`] if the outcome could not be learnt, and then the write is still pending. A fatal error if
+    /// nothing more can be written.
     async fn settle(&self, inner: &mut Inner) -> Result<bool, Error> {
-        for _ in 0..MAX_LOOKS {
+        for _ in 0..MAX_SETTLE_ROUNDS {
             let Some(pending) = &mut inner.pending else { return Ok(false) };
             if pending.landed == 0 && !pending.in_doubt {
                 inner.pending = None;
                 return Ok(false);
             }
+
             let seen = self.wire.look().await?;
             if pending.advances_to(&seen) || pending.landed > 0 {
                 return self.finish(inner).await;
@@ -232,15 +241,18 @@ impl EtcdClusterStore {
                 inner.pending = None;
                 return Err(not_ours());
             }
+
             let is_fenced = seen.head.as_ref().is_some_and(|head| head.fenced == Some(pending.tag.into()));
             if is_fenced || seen.changed_at != pending.changed_at {
-                // Whatever changed the head, the write's condition can never hold again.
+                // The head has changed, so the write's condition can never hold again.
                 if is_fenced && let Some(known) = &mut inner.known {
-                    (known.head, known.changed_at) = (seen.head, seen.changed_at);
+                    known.head = seen.head;
+                    known.changed_at = seen.changed_at;
                 }
                 inner.pending = None;
                 return Ok(false);
             }
+
             self.fence(pending).await?;
         }
         Err(Error::Unavailable("etcd: the head kept changing while a write was looked up".into()))
@@ -248,7 +260,7 @@ impl EtcdClusterStore {
 
     /// Stores what is left of a write whose first part is stored.
     async fn finish(&self, inner: &mut Inner) -> Result<bool, Error> {
-        match self.drive(inner).await {
+        match self.send_parts(inner).await {
             Ok(()) => Ok(true),
             Err(Stuck::NotWritten(why) | Stuck::Unknown(why)) => Err(Error::Unavailable(why)),
             Err(Stuck::Over(error)) => {
@@ -258,24 +270,26 @@ impl EtcdClusterStore {
         }
     }
 
-    /// Changes the head, and nothing in it that counts, so that the pending write can never land. The next look shows whether that was done.
+    /// Rewrites the head without changing the state, so that the pending write can never land. The next read of the
+    /// head shows whether that worked.
     async fn fence(&self, pending: &Pending) -> Result<(), Error> {
         let rows = &pending.planned.after;
         let before = pending.before.as_ref();
         let head = HeadValue::fencing(before, &rows.cluster, rows.shard_count, pending.tag);
         match self.wire.send(pending.changed_at, &Part { ops: Vec::new(), head }).await {
-            Sent::Landed(_) | Sent::Not(_) => Ok(()),
+            Sent::Landed(_) | Sent::ConditionFailed(_) => Ok(()),
             Sent::Failed(failed) => Err(Error::Unavailable(failed.why().to_owned())),
         }
     }
 
-    /// Begins `write` on top of what is known.
+    /// Plans `write` on top of the known rows, and makes it the pending write.
     async fn begin(&self, inner: &mut Inner, write: &Transaction) -> Result<(), Error> {
         self.settle(inner).await?;
+
         let found = inner.known.as_ref().map(|known| known.rows.revision);
         let found = match found {
             Some(found) if found == write.expected => found,
-            // Never loaded, or the caller believes something else than what this store wrote last.
+            // Nothing was loaded yet, or the caller expects another revision than this store saw last.
             Some(_) | None => {
                 let seen = self.wire.look().await?;
                 if !seen.leads {
@@ -287,6 +301,7 @@ impl EtcdClusterStore {
         let Some(known) = inner.known.as_ref().filter(|known| known.rows.revision == write.expected) else {
             return Err(Error::Conflict { expected: write.expected, found });
         };
+
         inner.pending = Some(Pending {
             tag: write.tag,
             expected: write.expected,
@@ -302,9 +317,10 @@ impl EtcdClusterStore {
     }
 }
 
-/// A part that holds one key, and is refused for its size.
+/// The error for a part that etcd refuses as too large although it has only one key beside the head.
 fn indivisible(limit: Limit, why: &str, part: &Part) -> Error {
-    let (keys, bytes) = (part.ops.len() + 1, part.ops.iter().map(plan::Op::bytes).sum::<usize>());
+    let keys = part.ops.len() + 1;
+    let bytes: usize = part.ops.iter().map(plan::Op::bytes).sum();
     Error::Incompatible(format!(
         "{why}: a write of {keys} keys and {bytes} bytes cannot be split further; raise etcd's {}",
         limit.flag()
@@ -319,10 +335,12 @@ impl Seen {
 
 impl Pending {
     fn has_landed(&mut self, landed: usize, at: i64) {
-        (self.landed, self.changed_at, self.in_doubt) = (landed, at, false);
+        self.landed = landed;
+        self.changed_at = at;
+        self.in_doubt = false;
     }
 
-    /// Takes in that a part of this write was stored that was not known to be; whether that is so.
+    /// If the head shows that more parts of this write have landed than was known, records that and returns `true`.
     fn advances_to(&mut self, seen: &Seen) -> bool {
         let part = seen.head.as_ref().filter(|head| head.has(self.tag)).map_or(0, |head| head.part);
         let advances = part > self.landed;
@@ -332,8 +350,8 @@ impl Pending {
         advances
     }
 
-    /// The condition of the next part did not hold: because it is stored already, or because there is nothing more to be stored.
-    fn meets(&mut self, seen: Seen) -> Result<(), Error> {
+    /// Handles a part whose condition failed. That is an error, unless the part had landed already.
+    fn on_condition_failed(&mut self, seen: Seen) -> Result<(), Error> {
         if self.advances_to(&seen) {
             return Ok(());
         }
@@ -344,7 +362,8 @@ impl Pending {
     }
 }
 
-/// Refuses what is stored for another cluster or shard count, as a load does, without leading: what a standby asks at its start.
+/// Refuses a store that has another cluster's name or shard count. A standby checks this when it starts, so it works
+/// without the leadership.
 ///
 /// # Errors
 /// As [`StateStore::load`].
@@ -365,7 +384,7 @@ impl StateStore for EtcdClusterStore {
     async fn load(&self, cluster: &ClusterName, shard_count: ShardCount) -> Result<ClusterState, Error> {
         Counters::add(&self.counters.loads, 1);
         let mut inner = self.inner.lock().await;
-        // Nothing of an earlier write may land behind what is read now.
+        // Settle first, so that no earlier write can land after the state was read.
         self.settle(&mut inner).await?;
         if *cluster != self.cluster {
             return Err(Error::Incompatible(format!(
@@ -374,9 +393,11 @@ impl StateStore for EtcdClusterStore {
                 cluster.as_str()
             )));
         }
+
         journal::recover(&self.wire, &mut inner.limits).await?;
         let (state, seen) = load::load(&self.wire, cluster, shard_count).await?;
-        self.mark(state.revision, seen.changed_at);
+
+        self.remember_commit(state.revision, seen.changed_at);
         let mut rows = Rows::of(&state);
         rows.excludes_older_managers = seen.head.as_ref().is_some_and(HeadValue::excludes_older_managers);
         inner.known = Some(Known { rows, head: seen.head, changed_at: seen.changed_at });
@@ -388,12 +409,13 @@ impl StateStore for EtcdClusterStore {
         let mut inner = self.inner.lock().await;
         let begun = self.begin(&mut inner, write).await;
         let stuck = match begun {
-            Ok(()) => match self.drive(&mut inner).await {
+            Ok(()) => match self.send_parts(&mut inner).await {
                 Ok(()) => return Ok(()),
                 Err(stuck) => stuck,
             },
             Err(error) => Stuck::Over(error),
         };
+
         Counters::add(&self.counters.refused, 1);
         let landed = inner.pending.as_ref().map_or(0, |pending| pending.landed);
         match stuck {
@@ -401,12 +423,12 @@ impl StateStore for EtcdClusterStore {
                 inner.pending = None;
                 Err(Error::Unavailable(why))
             }
-            // The first parts are stored: it is neither written nor not, until `outcome` has stored the rest.
+            // The write may be partly stored. `outcome` will complete it or fence it.
             Stuck::NotWritten(why) | Stuck::Unknown(why) => {
                 Err(Error::Unknown(format!("{why} ({landed} parts stored)")))
             }
             Stuck::Over(error) => {
-                // An earlier write that could not be settled stays.
+                // An earlier write that could not be settled stays pending.
                 if !matches!(error, Error::Unavailable(_)) {
                     inner.pending = None;
                 }
@@ -445,22 +467,26 @@ impl StateStore for EtcdClusterStore {
         }
     }
 
-    /// Leaves the last `compaction_retention_revisions` of etcd's revisions before the commit of `upto`. To spare etcd the
-    /// work, nothing is done for less than a tenth of them.
+    /// Compacts etcd, but keeps its last `compaction_retention_revisions` revisions before the commit of `upto`.
+    ///
+    /// To spare etcd the work, this does nothing until at least a tenth of that number can be discarded.
     async fn compact(&self, upto: Revision) -> Result<(), Error> {
         let retention = self.wire.connection.options().compaction_retention_revisions;
         let Ok(retention @ 1..) = i64::try_from(retention) else { return Ok(()) };
-        let mark = {
-            let marks = self.marks.lock().unwrap_or_else(abort_or_recover);
-            marks.iter().rev().find(|(revision, _)| *revision <= upto).map(|(_, at)| *at)
+
+        let committed_at = {
+            let commits = self.recent_commits.lock().unwrap_or_else(abort_or_recover);
+            commits.iter().rev().find(|(revision, _)| *revision <= upto).map(|(_, at)| *at)
         };
-        let Some(target) = mark.map(|at| at - retention) else { return Ok(()) };
+        let Some(committed_at) = committed_at else { return Ok(()) };
+        let target = committed_at - retention;
         let before = self.compacted.load(Ordering::Relaxed);
         if target <= 0 || target - before < (retention / 10).max(1) {
             return Ok(());
         }
+
         let outcome = self.wire.compact(target).await;
-        // A refusal lasts, so it is not asked for and logged again after every write.
+        // A refusal counts as done too. Otherwise it would be repeated and logged after every write.
         if matches!(outcome, Ok(()) | Err(Error::Incompatible(_))) {
             self.compacted.fetch_max(target, Ordering::Relaxed);
         }

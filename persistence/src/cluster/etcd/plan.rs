@@ -1,7 +1,8 @@
-//! The rows as they are stored, and how a change of them becomes transactions.
+//! Turns a write into etcd transactions, which are limited in size.
 //!
-//! A change that is too large for one transaction is split in an order of which every beginning is a sound state (`leasehold_model::rows`).
-//! Shards are stored in chunks: those of one chunk change together. Records have no such order: the `journal` makes them all-or-none.
+//! A write that is too large for one transaction is split into *parts*. The writer may die between them, so the
+//! operations are ordered such that the state is valid after each one (see `leasehold_model::rows`). The shards of one
+//! chunk change together. Records have no such order, so the `journal` makes their changes atomic.
 
 use super::journal;
 use super::keys::Keys;
@@ -18,9 +19,9 @@ use std::sync::Arc;
 /// The most that a transaction holds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Limits {
-    /// The head's operation is one of them.
+    /// The most operations, including the one that writes the head.
     pub operations: usize,
-    /// Of keys and values.
+    /// The most bytes of keys and values.
     pub bytes: usize,
 }
 
@@ -32,19 +33,24 @@ impl Default for Limits {
 }
 
 impl Limits {
-    /// Half of what was refused for being above `limit`; nothing when it holds one key beside the head, which cannot be split.
+    /// Lowers `limit` to half the size of the `refused` part. Returns `None` if that part cannot be split, because it
+    /// has only one key beside the head.
     pub fn tightened(self, limit: Limit, refused: &Part) -> Option<Self> {
         let operations = refused.ops.len() + 1;
         let bytes: usize = refused.ops.iter().map(Op::bytes).sum();
-        (operations > 2).then(|| match limit {
+        if operations <= 2 {
+            return None;
+        }
+        Some(match limit {
             Limit::Operations => Self { operations: operations.div_ceil(2), ..self },
             Limit::Bytes => Self { bytes: (HEAD_BYTES + bytes) / 2, ..self },
         })
     }
 }
 
-/// What an operation takes beside its key and value, and what the head with the conditions takes; generously.
+/// A generous estimate of an operation's size without its key and value.
 const OPERATION_BYTES: usize = 24;
+/// A generous estimate of the size of the head and the transaction's conditions.
 const HEAD_BYTES: usize = 2048;
 
 /// The rows of one revision.
@@ -71,7 +77,7 @@ impl Op {
     }
 }
 
-/// One transaction: all of it, with the head.
+/// One transaction: some operations, and the head that is written with them.
 #[derive(Debug)]
 pub(super) struct Part {
     pub ops: Vec<Op>,
@@ -81,11 +87,11 @@ pub(super) struct Part {
 /// A write as transactions.
 #[derive(Debug)]
 pub(super) struct Planned {
-    /// At least one.
+    /// The transactions in order. There is at least one.
     pub parts: Vec<Part>,
-    /// What is stored after the last.
+    /// The rows after the last part.
     pub after: Rows,
-    /// Which operations of the only part need a journal if it is split.
+    /// The operations that need a journal if the write is split. This is `None` once the journal has been added.
     atomic: Option<Range<usize>>,
 }
 
@@ -102,13 +108,13 @@ impl Rows {
         }
     }
 
-    /// What `write` makes of these rows, and the operations for it in an order of which every beginning is sound.
+    /// Returns the rows after `write`, and the operations that lead there. The state is valid after each operation.
     fn apply(&self, keys: &Keys, write: &Transaction) -> (Self, Vec<Op>) {
         let mut after = Self { revision: write.next, ..self.clone() };
         let mut ops = Vec::new();
         let mut rows = write.changes.rows(|id| self.executors.get(&id)).peekable();
         while let Some(row) = rows.next() {
-            ops.push(match row {
+            let op = match row {
                 RowChange::Executor(id, row) => {
                     let value = Some(encode_executor(&row));
                     after.executors.insert(id, row);
@@ -118,6 +124,7 @@ impl Rows {
                     let at = shard.index() / CHUNK;
                     let chunk = Arc::make_mut(&mut after.chunks[at]);
                     chunk[shard.index() % CHUNK] = row;
+                    // One operation writes the whole chunk, so take in its other changed shards too.
                     while let Some(RowChange::Shard(shard, row)) = rows.peek()
                         && shard.index() / CHUNK == at
                     {
@@ -130,51 +137,61 @@ impl Rows {
                     after.executors.remove(&id);
                     Op { key: keys.executor(id), value: None }
                 }
-            });
+            };
+            ops.push(op);
         }
         (after, ops)
     }
 
-    /// `write` as transactions. Every part's head has the revision after the write: nothing is told of it before the last part is stored,
-    /// and a successor, which has revisions of its own, may find releases of that revision in an earlier part.
+    /// Splits `write` into transactions.
+    ///
+    /// The head of every part has the revision after the write. An earlier part may already have shards that are
+    /// releasing since that revision, and a successor must count on from it. Nobody learns of the revision before the
+    /// last part is stored.
     ///
     /// # Panics
     /// When the write changes a shard that does not exist.
     pub fn plan(&self, keys: &Keys, write: &Transaction, limits: Limits) -> Planned {
         let (mut after, mut ops) = self.apply(keys, write);
         if let Some(store) = &write.oplog_store {
-            // First, so that no executor is stored without the oplog store that it brought.
+            // This goes first, so that no executor is stored without the oplog store that it named when it joined.
             ops.insert(0, Op { key: keys.oplog_store(), value: Some(encode_oplog_store(store)) });
         }
+
         let records = &write.records;
         after.excludes_older_managers |= records.excludes_older_managers;
-        // An older manager would lead from the rows without finishing a journal. While one may follow, rows stay out of it.
+        // An older manager would lead from the stored rows without finishing a journal. So while one may still take
+        // over, the journal covers only the records.
         let atomic_from = if after.excludes_older_managers { 0 } else { ops.len() };
         ops.extend(
             records.put.iter().map(|(key, value)| Op { key: keys.record(key), value: Some(value.clone().into()) }),
         );
         ops.extend(records.delete.iter().map(|key| Op { key: keys.record(key), value: None }));
         let atomic = (!records.is_empty()).then_some(atomic_from..ops.len());
-        // Last, so that no entry is stored without the change that it tells of.
+
+        // The history goes last, so that no entry is stored without the change that it describes.
         for entry in &write.history.put {
             ops.push(Op { key: keys.history_entry(entry.revision), value: Some(history::encode(entry)) });
         }
         ops.extend(write.history.delete.iter().map(|revision| Op { key: keys.history_entry(*revision), value: None }));
+
         if let Some(first) = &write.changes.first {
-            (after.cluster, after.shard_count) = (first.cluster.clone(), first.shard_count);
+            after.cluster = first.cluster.clone();
+            after.shard_count = first.shard_count;
         }
         let head = Head { cluster: after.cluster.clone(), shard_count: after.shard_count, revision: after.revision };
         let mut head = HeadValue::new(&head, write.tag, 0, 0);
         if after.excludes_older_managers {
             head.exclude_older_managers();
         }
+
         let mut planned = Planned { parts: vec![Part { ops, head }], after, atomic };
         planned.split_smaller(keys, 0, limits);
         planned
     }
 }
 
-/// `ops` in their order, as many to a transaction as the limits allow.
+/// Divides `ops`, in order, into groups that are as large as `limits` allow.
 pub(super) fn groups_of(ops: Vec<Op>, limits: Limits) -> Vec<Vec<Op>> {
     let mut groups = vec![Vec::new()];
     let mut bytes = HEAD_BYTES;
@@ -191,7 +208,7 @@ pub(super) fn groups_of(ops: Vec<Op>, limits: Limits) -> Vec<Vec<Op>> {
     groups
 }
 
-/// `ops` as parts, numbered as those behind the first `landed`.
+/// Divides `ops` into parts, whose numbers follow those of the `landed` parts that are stored already.
 fn parts_of(ops: Vec<Op>, limits: Limits, landed: usize, head: &HeadValue) -> Vec<Part> {
     let groups = groups_of(ops, limits);
     let parts = landed + groups.len();
@@ -200,28 +217,33 @@ fn parts_of(ops: Vec<Op>, limits: Limits, landed: usize, head: &HeadValue) -> Ve
 }
 
 impl Planned {
-    /// Splits what is behind the first `landed` parts into smaller ones. What is stored of it keeps its numbers.
+    /// Divides the operations after the first `landed` parts anew, to fit `limits`. Stored parts keep their numbers.
     pub fn split_smaller(&mut self, keys: &Keys, landed: usize, limits: Limits) {
         let left = self.parts.split_off(landed);
         let Some(first) = left.first() else { return };
         let head = first.head.clone();
         let ops = |parts: Vec<Part>| parts.into_iter().flat_map(|part| part.ops).collect();
         let mut parts = parts_of(ops(left), limits, landed, &head);
-        if let Some(atomic) = self.atomic.take_if(|_| parts.len() > 1) {
+
+        if parts.len() > 1
+            && let Some(atomic) = self.atomic.take()
+        {
             parts = parts_of(journal::around(keys, ops(parts), atomic), limits, landed, &head);
         }
         self.parts.extend(parts);
     }
 }
 
-/// etcd refuses a transaction that names a key twice: an old life that is superseded and removed in one is only removed.
+/// Leaves out the puts of keys that `ops` also deletes, because etcd refuses a transaction that has both.
+///
+/// That happens when one transaction both supersedes and removes an executor.
 fn without_what_is_deleted_at_once(ops: &[Op]) -> impl Iterator<Item = &Op> {
     let deleted: HashSet<&str> = ops.iter().filter(|op| op.value.is_none()).map(|op| op.key.as_str()).collect();
     ops.iter().filter(move |op| op.value.is_none() || !deleted.contains(op.key.as_str()))
 }
 
 impl Part {
-    /// The operations, the head's last, as this leadership writes them.
+    /// The part's operations, followed by the put of the head, which names `leadership` as its writer.
     pub fn with_head(&self, keys: &Keys, leadership: i64) -> impl Iterator<Item = Op> {
         let mut head = self.head.clone();
         head.leadership = leadership;

@@ -1,7 +1,7 @@
 //! The values of the keys: readable JSON, each with the number of its schema.
 //!
-//! A chunk's value groups its shards by who has them, so `etcdctl get` answers "what does this executor hold", and 1024 shards take 20 KiB
-//! instead of 100.
+//! A chunk's value groups its shards by owner. So `etcdctl get` shows what an executor holds, and 1024 shards take 20
+//! KiB instead of 100.
 
 use crate::cluster::Error;
 use leasehold_model::message::Weight;
@@ -63,16 +63,17 @@ pub(super) struct HeadValue {
     pub shard_count: ShardCount,
     /// 0 only where a first write was fenced off and nothing was written since.
     pub revision: Revision,
-    /// Of the last write; none at revision 0.
+    /// The tag of the last write. There is none at revision 0.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub tag: Option<Tag>,
-    /// Which part of that write was stored last, of how many.
+    /// The number of that write's last stored part, from 1. The write has `parts` in all.
     pub part: usize,
     pub parts: usize,
-    /// Which leadership wrote this: when its key was created, in etcd's counting. So etcd's own history shows who wrote what.
+    /// The etcd revision at which the writer's leader key was created. With it, etcd's history shows which leader wrote
+    /// what.
     #[serde(default)]
     pub leadership: i64,
-    /// The tag of a write that was in doubt and can never land any more, since this value was written in front of it.
+    /// The tag of a write whose outcome was unknown. This head was written to make that write's condition fail.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub fenced: Option<Tag>,
 }
@@ -93,14 +94,14 @@ impl HeadValue {
         }
     }
 
-    /// The same, after another part.
+    /// This head with other numbers for `part` and `parts`.
     pub fn at_part(&self, part: usize, parts: usize) -> Self {
         Self { part, parts, ..self.clone() }
     }
 
-    /// `before`, or nothing, with `tag` kept out for good.
+    /// The head that fences the write `tag`: a copy of `before`, or an empty head if there was none.
     pub fn fencing(before: Option<&Self>, cluster: &ClusterName, shard_count: ShardCount, tag: u128) -> Self {
-        let nothing = || Self {
+        let empty = || Self {
             schema: SCHEMA,
             cluster: cluster.clone(),
             shard_count,
@@ -111,7 +112,7 @@ impl HeadValue {
             leadership: 0,
             fenced: None,
         };
-        Self { fenced: Some(tag.into()), ..before.cloned().unwrap_or_else(nothing) }
+        Self { fenced: Some(tag.into()), ..before.cloned().unwrap_or_else(empty) }
     }
 
     pub const fn excludes_older_managers(&self) -> bool {
@@ -158,15 +159,15 @@ struct Released {
     since: Revision,
 }
 
-/// The value of a chunk: `first..first + 1024`. Shards that are not named are unassigned and never were.
+/// The value of the chunk with the shards `first..first + 1024`. A shard that it omits has never had an owner.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct ChunkValue {
-    /// Looked at before the rest, in [`decode`].
+    /// [`decode`] checks this field before it reads the others.
     #[serde(rename = "schema")]
     _schema: u32,
     first: u32,
-    /// Per executor: shard to epoch.
+    /// The epoch of each owned shard, grouped by owner.
     owned: BTreeMap<ExecutorId, BTreeMap<u32, ShardEpoch>>,
     #[serde(default)]
     releasing: BTreeMap<ExecutorId, BTreeMap<u32, Released>>,
@@ -174,7 +175,9 @@ struct ChunkValue {
     unassigned: BTreeMap<u32, ShardEpoch>,
 }
 
-/// Shards with what is said of each, ascending, as a map: in a first assignment there are too many to build maps of them.
+/// Shards in ascending order, each with a value, which are serialized as a map.
+///
+/// A first assignment has so many shards that building real maps would be too slow.
 struct Listed<T>(Vec<(u32, T)>);
 
 impl<T> Default for Listed<T> {
@@ -203,8 +206,8 @@ struct ChunkListed {
 
 /// The value of the chunk that begins with shard `first`.
 pub(super) fn encode_chunk(first: u32, rows: &[Shard]) -> Vec<u8> {
-    let (owned, releasing) = (BTreeMap::new(), BTreeMap::new());
-    let mut value = ChunkListed { schema: SCHEMA, first, owned, releasing, unassigned: None };
+    let mut value =
+        ChunkListed { schema: SCHEMA, first, owned: BTreeMap::new(), releasing: BTreeMap::new(), unassigned: None };
     let mut next = first;
     for run in rows.chunk_by(|one, other| one.state == other.state) {
         let epochs = (next..).zip(run).map(|(shard, row)| (shard, row.epoch));
@@ -234,6 +237,7 @@ pub(super) fn decode_chunk(key: &str, first: u32, bytes: &[u8]) -> Result<Vec<(u
     if value.first != first {
         return Err(corrupt(key, format!("first is {}, not {first}", value.first)));
     }
+
     let owned = value.owned.into_iter().flat_map(|(owner, shards)| {
         let row = move |(shard, epoch)| (shard, Shard { epoch, state: ShardState::Owned(owner) });
         shards.into_iter().map(row)
@@ -246,6 +250,7 @@ pub(super) fn decode_chunk(key: &str, first: u32, bytes: &[u8]) -> Result<Vec<(u
     });
     let unassigned =
         (value.unassigned.into_iter()).map(|(shard, epoch)| (shard, Shard { epoch, state: ShardState::Unassigned }));
+
     let mut rows: Vec<_> = owned.chain(releasing).chain(unassigned).collect();
     rows.sort_by_key(|(shard, _)| *shard);
     if let Some(twice) = rows.windows(2).find(|pair| pair[0].0 == pair[1].0) {
@@ -272,7 +277,7 @@ struct ExecutorValue {
 }
 
 pub(super) fn encode_executor(row: &Executor) -> Vec<u8> {
-    // Every field by name: one that is added must not be forgotten here.
+    // Name every field, so that the compiler notices a new one.
     let Executor { name, address, zone, weight, lease_length, key_hash, draining, superseded, registered_at_ms } =
         row.clone();
     encode(&ExecutorValue {
@@ -310,8 +315,8 @@ pub(super) fn decode_executor(key: &str, bytes: &[u8]) -> Result<Executor, Error
 /// [`Error::Corrupt`], [`Error::Incompatible`].
 pub(super) fn decode_head(key: &str, bytes: &[u8]) -> Result<HeadValue, Error> {
     let value: HeadValue = decode_up_to(HEAD_WITH_QUOTAS, key, bytes)?;
-    let sound = value.part <= value.parts && (value.revision == Revision(0)) == value.tag.is_none();
-    if sound && value.revision <= Revision::MAX {
+    let is_consistent = value.part <= value.parts && (value.revision == Revision(0)) == value.tag.is_none();
+    if is_consistent && value.revision <= Revision::MAX {
         Ok(value)
     } else {
         Err(corrupt(key, format!("revision, tag and part disagree: {value:?}")))
@@ -326,12 +331,13 @@ fn decode<T: DeserializeOwned>(key: &str, bytes: &[u8]) -> Result<T, Error> {
     decode_up_to(SCHEMA, key, bytes)
 }
 
-/// Looks at the schema's number first: of a newer value nothing else is known.
+/// Decodes a value whose schema is at most `newest`. The schema is read first, because a newer value may have any form.
 fn decode_up_to<T: DeserializeOwned>(newest: u32, key: &str, bytes: &[u8]) -> Result<T, Error> {
     #[derive(Deserialize)]
     struct Schema {
         schema: u32,
     }
+
     let Schema { schema } = serde_json::from_slice(bytes).map_err(|why| corrupt(key, why))?;
     if schema > newest {
         return Err(Error::Incompatible(format!(
@@ -341,6 +347,7 @@ fn decode_up_to<T: DeserializeOwned>(newest: u32, key: &str, bytes: &[u8]) -> Re
     if schema < SCHEMA {
         return Err(corrupt(key, format!("schema {schema} never was")));
     }
+
     serde_json::from_slice(bytes).map_err(|why| corrupt(key, why))
 }
 

@@ -1,7 +1,9 @@
-//! The transactions themselves: each under the leader's key, each read a linearizable one.
+//! The requests that the cluster store sends to etcd.
+//!
+//! Each write is conditional on the leader's key and on the head, and each read is linearizable.
 
 use super::keys::Keys;
-use super::plan::{Op, Part};
+use super::plan::Part;
 use super::values::{HeadValue, corrupt, decode_head};
 use crate::cluster::{Error, history};
 use crate::etcd::{EtcdConnection, Failure, LeaderKey};
@@ -13,13 +15,13 @@ use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 /// The largest answer that is accepted: far above the largest page.
 const MAX_ANSWER: usize = 16 << 20;
 
-/// What stands in the way of a write, or what a look found.
+/// The leader's key and the head, as a read or a transaction whose condition failed found them.
 #[derive(Debug, Clone)]
 pub(super) struct Seen {
     /// Whether the leader's key is the one that was created by our election.
     pub leads: bool,
-    /// The head, and the etcd revision of its last change; 0 if there is none.
     pub head: Option<HeadValue>,
+    /// The etcd revision of the head's last change, or 0 if there is no head.
     pub changed_at: i64,
     /// etcd's revision when this was seen.
     pub at: i64,
@@ -30,8 +32,8 @@ pub(super) struct Seen {
 pub(super) enum Sent {
     /// Stored, at this etcd revision.
     Landed(i64),
-    /// Its condition did not hold.
-    Not(Seen),
+    /// Nothing was stored, because the leader's key or the head had changed.
+    ConditionFailed(Seen),
     Failed(Failure),
 }
 
@@ -46,7 +48,7 @@ pub(super) struct Traffic {
 pub(super) enum Page {
     /// Keys in order, and whether there are more.
     Keys(Vec<(String, Vec<u8>)>, bool),
-    /// The revision is gone: begin anew.
+    /// etcd has compacted the revision, so the listing must start again.
     Compacted,
 }
 
@@ -56,7 +58,8 @@ pub(super) struct Wire {
     pub keys: Keys,
     pub leader: Option<LeaderKey>,
     pub traffic: Traffic,
-    /// The newest change of the head that this process wrote or saw: an etcd that knows only an older one was restored from a backup.
+    /// The etcd revision of the newest change of the head that this process wrote or saw. If etcd later shows an older
+    /// one, it was restored from a backup.
     newest: AtomicI64,
 }
 
@@ -66,7 +69,7 @@ pub(super) enum LeaderCheck {
     Leads,
     /// The election's key is gone, or another leader's.
     Deposed,
-    /// The key stands, under a head that is older than one that this leadership has seen.
+    /// The leader's key exists, but the head is older than one that this leadership has seen.
     Restored,
 }
 
@@ -75,17 +78,18 @@ impl Wire {
         Self { connection, keys, leader, traffic: Traffic::default(), newest: AtomicI64::new(0) }
     }
 
-    /// Holds as long as the leader's key is the one that our election created.
+    /// The condition that the leader's key is the one that our election created. It is empty without a `leader`.
     fn leads(&self) -> Vec<Compare> {
-        let of =
+        let is_unchanged =
             |leader: &LeaderKey| Compare::create_revision(leader.key.clone(), CompareOp::Equal, leader.create_revision);
-        self.leader.iter().map(of).collect()
+        self.leader.iter().map(is_unchanged).collect()
     }
 
     /// Stores `part` if we lead and the head was last changed at `head_changed_at`.
     pub async fn send(&self, head_changed_at: i64, part: &Part) -> Sent {
         let answer = self.connection.call(|mut client| {
-            // Made for each attempt, of which there is mostly one: a part is too large to be copied for another that never comes.
+            // Build the transaction anew for each attempt. Retries are rare, and a part is too large to copy in
+            // advance.
             let txn = self.storing(head_changed_at, part);
             async move { client.txn(txn).await }
         });
@@ -95,27 +99,30 @@ impl Wire {
                 self.newest.fetch_max(revision(&answer), Ordering::AcqRel);
                 Sent::Landed(revision(&answer))
             }
-            // The answer is no doubt: nothing was written. What it shows must be readable, though.
+            // Nothing was written, even if the head in the answer cannot be decoded.
             Ok(answer) => match self.seen(&answer) {
-                Ok(seen) => Sent::Not(seen),
+                Ok(seen) => Sent::ConditionFailed(seen),
                 Err(error) => Sent::Failed(Failure::Refused(error.to_string())),
             },
         }
     }
 
+    /// Builds the transaction for [`Self::send`], and counts it as traffic.
     fn storing(&self, head_changed_at: i64, part: &Part) -> Txn {
         let mut compares = self.leads();
         compares.push(Compare::mod_revision(self.keys.head(), CompareOp::Equal, head_changed_at));
         let leadership = self.leader.as_ref().map_or(0, |leader| leader.create_revision);
+
         let mut bytes = 0;
-        let op = |op: Op| {
+        let mut ops = Vec::new();
+        for op in part.with_head(&self.keys, leadership) {
             bytes += op.key.len() + op.value.as_ref().map_or(0, Vec::len);
-            match op.value {
+            ops.push(match op.value {
                 Some(value) => TxnOp::put(op.key, value, None),
                 None => TxnOp::delete(op.key, None),
-            }
-        };
-        let ops: Vec<_> = part.with_head(&self.keys, leadership).map(op).collect();
+            });
+        }
+
         self.traffic.transactions.fetch_add(1, Ordering::Relaxed);
         self.traffic.bytes.fetch_add(bytes as u64, Ordering::Relaxed);
         Txn::new().when(compares).and_then(ops).or_else(self.look_ops())
@@ -158,12 +165,15 @@ impl Wire {
         self.leader.as_ref().is_some_and(ours)
     }
 
-    /// R7: whether we lead, by a read that begins now. A transaction without a range would be answered by any member out of its own
-    /// data, however old: the read of the keys makes it linearizable. The election's key alone is not enough: a backup that is restored
-    /// under a running leader brings the key back, and an older state with it.
+    /// Checks whether this process leads, by a read that begins now.
+    ///
+    /// The transaction must read keys to be linearizable: with only a condition, any member of etcd would answer from
+    /// its own data, however old. It reads the head as well as the leader's key, because restoring a backup under a
+    /// running leader brings back the key together with an older state.
     pub async fn confirm(&self) -> Result<LeaderCheck, Error> {
         let Some(leader) = &self.leader else { return Ok(LeaderCheck::Deposed) };
         let newest = self.newest.load(Ordering::Acquire);
+
         let read = |key: &[u8]| TxnOp::get(key, Some(GetOptions::new().with_keys_only()));
         let reads = [read(&leader.key), read(self.keys.head().as_bytes())];
         let txn = Txn::new().when(self.leads()).and_then(reads.clone()).or_else(reads);
@@ -175,30 +185,36 @@ impl Wire {
         if !answer.succeeded() {
             return Ok(LeaderCheck::Deposed);
         }
+
         let gets = answer.op_responses();
         let pairs = gets.iter().flat_map(|read| match read {
             TxnOpResponse::Get(read) => read.kvs(),
             TxnOpResponse::Put(_) | TxnOpResponse::Delete(_) | TxnOpResponse::Txn(_) => &[],
         });
-        let head = pairs.filter(|pair| pair.key() == self.keys.head().as_bytes()).map(KeyValue::mod_revision).max();
-        Ok(if head.unwrap_or(0) >= newest { LeaderCheck::Leads } else { LeaderCheck::Restored })
+        let head_changed_at =
+            pairs.filter(|pair| pair.key() == self.keys.head().as_bytes()).map(KeyValue::mod_revision).max();
+        Ok(if head_changed_at.unwrap_or(0) >= newest { LeaderCheck::Leads } else { LeaderCheck::Restored })
     }
 
     /// The next entries of the history, as they are now.
     pub async fn history(&self, after: Revision) -> Result<Vec<Entry>, Error> {
-        let (prefix, from) = (self.keys.history(), self.keys.history_entry(after.next()));
+        let prefix = self.keys.history();
+        let from = self.keys.history_entry(after.next());
         let Page::Keys(pairs, _) = self.page(&prefix, from, 0, history::PAGE).await? else {
             return Err(Error::Unavailable("etcd: compacted while the history was read".into()));
         };
-        let entry = |(key, value): (String, Vec<u8>)| {
+
+        let mut entries = Vec::with_capacity(pairs.len());
+        for (key, value) in pairs {
             let revision = key.strip_prefix(&prefix).and_then(|number| number.parse().ok()).map(Revision);
             let revision = revision.filter(|revision| self.keys.history_entry(*revision) == key);
-            Ok(history::decode(revision.ok_or_else(|| corrupt(&key, "is no key of the history"))?, &value))
-        };
-        pairs.into_iter().map(entry).collect()
+            let revision = revision.ok_or_else(|| corrupt(&key, "is no key of the history"))?;
+            entries.push(history::decode(revision, &value));
+        }
+        Ok(entries)
     }
 
-    /// The keys under `prefix` from `from` on, as they were at `revision`; 0 is now.
+    /// Reads up to `limit` keys under `prefix`, starting with `from`, at the etcd revision `revision`. 0 means now.
     pub async fn page(&self, prefix: &str, from: String, revision: i64, limit: i64) -> Result<Page, Error> {
         // Every prefix ends with '/', and '0' is the byte after it.
         let end = format!("{}0", prefix.trim_end_matches('/'));
@@ -213,7 +229,8 @@ impl Wire {
 
     async fn get(&self, from: String, options: GetOptions) -> Result<Page, Error> {
         let answer = self.connection.call(|client| {
-            let (from, options) = (from.clone(), options.clone());
+            let from = from.clone();
+            let options = options.clone();
             let mut client = client.kv_client().max_decoding_message_size(MAX_ANSWER);
             async move { client.get(from, Some(options)).await }
         });
@@ -222,6 +239,7 @@ impl Wire {
             Err(Failure::Compacted(_)) => return Ok(Page::Compacted),
             Err(other) => return Err(Error::Unavailable(other.why().to_owned())),
         };
+
         let more = answer.more();
         let pair = |pair: KeyValue| {
             let (key, value) = pair.into_key_value();
@@ -230,11 +248,11 @@ impl Wire {
         Ok(Page::Keys(answer.take_kvs().into_iter().map(pair).collect(), more))
     }
 
-    /// Forgets history up to `revision`.
+    /// Makes etcd discard its old versions of all keys, up to `revision`.
     pub async fn compact(&self, revision: i64) -> Result<(), Error> {
         let answer = self.connection.call(|mut client| async move { client.compact(revision, None).await });
         match answer.await {
-            // Somebody has gone further already.
+            // `Compacted` means that etcd is already compacted beyond `revision`.
             Ok(_) | Err(Failure::Compacted(_)) => Ok(()),
             Err(Failure::Refused(why)) => Err(Error::Incompatible(format!(
                 "{why}: etcd 3.4.42, 3.5.28, 3.6 and later let only root compact, and history grows until etcd is full; start \

@@ -1,4 +1,4 @@
-//! The faults that a store in memory can be told to have.
+//! The faults that tests can inject into the calls of a store in memory.
 
 use super::Snapshot;
 use crate::cluster::{Error, Transaction};
@@ -22,7 +22,7 @@ pub enum Op {
 }
 
 impl Op {
-    /// How a call of this kind says that it does not know: only a write has an outcome.
+    /// The error for a call of this kind that got no answer. Only a commit has an unknown outcome.
     pub(super) fn unknown(self, why: String) -> Error {
         match self {
             Self::Commit => Error::Unknown(why),
@@ -31,26 +31,27 @@ impl Op {
     }
 }
 
-/// What happens to one call. Several can happen to the same call, whatever the order in which they are given.
+/// A fault of one call. A call can have several, and their order in the list does not matter, except among those that
+/// change the store.
 #[derive(Debug, Clone)]
 pub enum Fault {
-    /// It takes this long before it is applied (counts on tokio's clock).
+    /// The call waits this long, on tokio's clock, before it is applied.
     DelayBefore(Duration),
-    /// It is applied, and its answer takes this long (counts on tokio's clock).
+    /// The call is applied, and its answer is delayed this long on tokio's clock.
     DelayAfter(Duration),
-    /// It is refused with [`Error::Unavailable`]; nothing is applied.
+    /// The call is refused with [`Error::Unavailable`], and nothing is applied.
     Refuse(String),
-    /// It never arrives; a commit is answered [`Error::Unknown`], another call [`Error::Unavailable`].
+    /// The call never arrives. A commit fails with [`Error::Unknown`], and another call with [`Error::Unavailable`].
     LoseRequest,
-    /// It is applied, and answered as if lost.
+    /// The call is applied, but fails as with [`Fault::LoseRequest`].
     LoseAnswer,
-    /// Just before it, somebody who respects no ownership writes to the store: its revision rises by one.
+    /// Just before the call, a writer that ignores the ownership raises the store's revision by one.
     ForeignWrite,
-    /// Just before it, the store is wiped.
+    /// Just before the call, the store is wiped.
     Wipe,
-    /// Just before it, a backup is put back.
+    /// Just before the call, a backup is restored.
     Restore(Snapshot),
-    /// Just before it, another process takes the store over.
+    /// Just before the call, another process takes the store over.
     Depose,
 }
 
@@ -84,33 +85,36 @@ impl fmt::Debug for Script {
 
 /// What will happen to one call.
 #[derive(Debug, Default)]
-pub(super) struct Course {
+pub(super) struct CallPlan {
+    /// The delay before the call is applied.
     pub before: Duration,
+    /// The delay of its answer.
     pub after: Duration,
+    /// The faults that change the store just before the call.
     pub events: Vec<Fault>,
     pub refuse: Option<String>,
     pub lose_request: bool,
     pub lose_answer: bool,
 }
 
-impl Course {
+impl CallPlan {
     pub const fn takes_time(&self) -> bool {
         !self.before.is_zero() || !self.after.is_zero()
     }
 
     fn from_faults(faults: Vec<Fault>) -> Self {
-        let mut course = Self::default();
+        let mut plan = Self::default();
         for fault in faults {
             match fault {
-                Fault::DelayBefore(span) => course.before += span,
-                Fault::DelayAfter(span) => course.after += span,
-                Fault::Refuse(why) => course.refuse = Some(why),
-                Fault::LoseRequest => course.lose_request = true,
-                Fault::LoseAnswer => course.lose_answer = true,
-                Fault::ForeignWrite | Fault::Wipe | Fault::Restore(_) | Fault::Depose => course.events.push(fault),
+                Fault::DelayBefore(span) => plan.before += span,
+                Fault::DelayAfter(span) => plan.after += span,
+                Fault::Refuse(why) => plan.refuse = Some(why),
+                Fault::LoseRequest => plan.lose_request = true,
+                Fault::LoseAnswer => plan.lose_answer = true,
+                Fault::ForeignWrite | Fault::Wipe | Fault::Restore(_) | Fault::Depose => plan.events.push(fault),
             }
         }
-        course
+        plan
     }
 }
 
@@ -128,12 +132,13 @@ impl Script {
         self.choose = None;
     }
 
-    pub fn course(&mut self, op: Op, handle: u64, write: Option<&Transaction>) -> Course {
+    /// Counts a call and picks its faults: the next queued ones, or else those that `choose` returns.
+    pub fn plan_call(&mut self, op: Op, handle: u64, write: Option<&Transaction>) -> CallPlan {
         let calls = self.calls.entry(op).or_default();
         let call = Call { op, number: *calls, handle, write };
         *calls += 1;
         let queued = self.queued.get_mut(&op).and_then(VecDeque::pop_front);
         let faults = queued.or_else(|| self.choose.as_mut().map(|choose| choose(&call)));
-        Course::from_faults(faults.unwrap_or_default())
+        CallPlan::from_faults(faults.unwrap_or_default())
     }
 }

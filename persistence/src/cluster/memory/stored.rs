@@ -12,9 +12,10 @@ use std::sync::Arc;
 #[derive(Debug, Clone)]
 pub struct Snapshot(pub(super) Stored);
 
-/// Kept as rows, not as a state: so a write that forgets a changed row is noticed at the next load.
+/// The stored data. It is kept as rows, so that the next load notices a write that omits a changed row.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Stored {
+    /// The head, and the tag of the last write.
     head: Option<(Head, u128)>,
     shards: BTreeMap<ShardId, Shard>,
     executors: BTreeMap<ExecutorId, Arc<Executor>>,
@@ -23,7 +24,7 @@ pub(super) struct Stored {
     records: BTreeMap<String, String>,
 }
 
-/// The tag of writes by others: no writer of ours mints it.
+/// The tag of a simulated foreign write. No manager uses it.
 const FOREIGN: u128 = u128::MAX;
 
 impl Stored {
@@ -50,35 +51,44 @@ impl Stored {
         self.history.range(after.next()..).map(|(_, entry)| Entry::clone(entry)).collect()
     }
 
-    /// Applies `write` if its condition holds; answers how many rows it changed.
+    /// Applies `write` if the store is at the expected revision. Returns how many rows it changed.
     pub fn apply(&mut self, write: &Transaction) -> Result<u64, Error> {
         let found = self.head().map_or(Revision(0), |head| head.revision);
         if found != write.expected {
             return Err(Error::Conflict { expected: write.expected, found });
         }
+
         let changes = &write.changes;
         match &mut self.head {
-            Some((head, tag)) => (head.revision, *tag) = (write.next, write.tag),
+            Some((head, tag)) => {
+                head.revision = write.next;
+                *tag = write.tag;
+            }
             None => self.head = changes.first.clone().map(|head| (head, write.tag)),
         }
-        self.oplog_store = write.oplog_store.clone().or(self.oplog_store.take());
+        if let Some(store) = &write.oplog_store {
+            self.oplog_store = Some(store.clone());
+        }
+
         self.history.extend(write.history.put.iter().map(|entry| (entry.revision, Arc::clone(entry))));
         for revision in &write.history.delete {
             self.history.remove(revision);
         }
         write.records.apply_to(&mut self.records);
+
         self.shards.extend(&changes.shards);
         self.executors.extend(changes.executors.iter().map(|(id, row)| (*id, Arc::clone(row))));
-        changes.removed.iter().for_each(|id| {
+        for id in &changes.removed {
             self.executors.remove(id);
-        });
+        }
         Ok(write.rows())
     }
 
-    /// Somebody else commits, changing nothing but the revision; on an empty store there is nothing to change.
+    /// Simulates another writer's commit, which only raises the revision. An empty store stays empty.
     pub fn write_foreign(&mut self) {
         if let Some((head, tag)) = &mut self.head {
-            (head.revision, *tag) = (head.revision.next(), FOREIGN);
+            head.revision = head.revision.next();
+            *tag = FOREIGN;
         }
     }
 }

@@ -1,8 +1,8 @@
-//! The ownership: a session advisory lock, and the task that keeps the connection which holds it.
+//! Ownership of the store: a session advisory lock, and the task that keeps the lock's connection.
 //!
-//! The lock lives exactly as long as the server's session: while a query on that very connection is answered, and says that
-//! the session holds the lock, nobody else has taken over on that server. It is taken once; a connection that is lost is not made anew,
-//! because in between somebody else may have owned the store.
+//! The lock lives as long as the server's session. So if a query on that connection says that the session holds the
+//! lock, no other manager has taken over on that server. A lost connection is never replaced, because another manager
+//! may have owned the store in between.
 
 use crate::cluster::Error;
 use crate::cluster::rows::signed;
@@ -19,17 +19,17 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::AbortHandle;
 use tokio::time::Instant;
 
-/// Callers that wait for one query; further ones wait to ask.
-const MAX_ASKING: usize = 1024;
-/// Why a lock is not held that was given up.
+/// The most requests that one query answers, and the capacity of their queue. Further callers wait for room.
+const MAX_REQUESTS: usize = 1024;
+/// The reason that callers get after the lock was released on purpose.
 const RELEASED: &str = "the leadership was given up";
 
-/// What the owner's writes are known by.
+/// The proof of ownership that a manager gets when it takes over, and that its writes present.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Title {
-    /// The cluster's row.
+    /// The id of the cluster's row in the table `head`.
     pub id: i32,
-    /// Made by this opening, and compared by each of its writes.
+    /// The token of this takeover. Each write compares it with the one in the cluster's row.
     pub owner: [u8; 16],
     /// The timeline of the server that has the lock, unless it refuses to say.
     pub timeline: Option<u32>,
@@ -41,7 +41,7 @@ pub(crate) struct Title {
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Heartbeat {
     pub title: Title,
-    /// For how long from its start it lets the owner grant.
+    /// How long the owner may grant leases, counted from the start of this heartbeat.
     pub ttl: Ttl,
 }
 
@@ -55,18 +55,19 @@ async fn key(server: &Server, cluster: &ClusterName, connection: &mut PgConnecti
     server.bounded(key).await.map_err(|failed| server.unwritten(&server.place, &failed).into())
 }
 
-/// Takes the lock on `connection`, waiting for it as long as for any other: its last holder may just be ending. Answers its key.
+/// Takes the lock on `connection`, and returns its key. It waits up to the lock timeout, because the previous owner may
+/// be just ending.
 pub(super) async fn take(server: &Server, cluster: &ClusterName, connection: &mut PgConnection) -> Result<i64, Error> {
     let key = key(server, cluster, connection).await?;
     match server.bounded(query("SELECT pg_advisory_lock($1)").bind(key).execute(&mut *connection)).await {
         Ok(_) => Ok(key),
         // lock_not_available
-        Err(failed) if code(&failed) == Some("55P03") => Err(holder_of(server, cluster, connection, key).await),
+        Err(failed) if code(&failed) == Some("55P03") => Err(held_by_another(server, cluster, connection, key).await),
         Err(failed) => Err(server.unwritten(&server.place, &failed).into()),
     }
 }
 
-/// Takes the lock if it is free now, and answers its key.
+/// Takes the lock and returns its key, or returns `None` if it is not free now.
 pub(crate) async fn try_take(
     server: &Server,
     cluster: &ClusterName,
@@ -74,35 +75,41 @@ pub(crate) async fn try_take(
 ) -> Result<Option<i64>, Error> {
     let key = key(server, cluster, connection).await?;
     let taken = server.bounded(query_scalar("SELECT pg_try_advisory_lock($1)").bind(key).fetch_one(connection)).await;
-    taken.map(|taken: bool| taken.then_some(key)).map_err(|failed| server.unwritten(&server.place, &failed).into())
+    let is_taken: bool = taken.map_err(|failed| server.unwritten(&server.place, &failed))?;
+    Ok(is_taken.then_some(key))
 }
 
-/// Says who holds the lock, as far as can be told. The same key in another database is another lock.
-async fn holder_of(server: &Server, cluster: &ClusterName, connection: &mut PgConnection, key: i64) -> Error {
-    let holder = format!(
+/// The error for a lock that another session holds. It names that session as far as the server tells.
+async fn held_by_another(server: &Server, cluster: &ClusterName, connection: &mut PgConnection, key: i64) -> Error {
+    // Look only in this database: the same key in another database is another lock.
+    let find_session = format!(
         "SELECT a.pid, a.application_name, host(a.client_addr), \
          to_char(a.backend_start AT TIME ZONE 'UTC', 'YYYY-MM-DD\"T\"HH24:MI:SS\"Z\"') \
          FROM pg_locks l JOIN pg_stat_activity a USING (pid) WHERE l.locktype = 'advisory' AND l.granted AND l.objsubid = 1 \
          AND a.datname = current_database() AND ((l.classid::bigint << 32) | l.objid::bigint) = '{key}' LIMIT 1"
     );
-    let row = server.bounded(fetch_as_login(connection, &holder)).await;
+    let row = server.bounded(fetch_as_login(connection, &find_session)).await;
     let who = row.ok().flatten().map_or_else(
         || "another session".to_owned(),
         |(pid, name, host, since): (i32, Option<String>, Option<String>, Option<String>)| {
-            let [name, since] = [name, since].map(|it| it.unwrap_or_else(|| "?".to_owned()));
+            let name = name.as_deref().unwrap_or("?");
+            let since = since.as_deref().unwrap_or("?");
             format!("session {pid} ({name}) from {} since {since}", host.as_deref().unwrap_or("a local socket"))
         },
     );
+
     let stored = query("SELECT owner_address FROM head WHERE cluster = $1").bind(cluster.as_str());
     let stored = server.bounded(stored.fetch_optional(connection)).await.ok().flatten();
     let address = stored.and_then(|row| row.try_get::<Option<String>, _>(0).ok().flatten());
     let address = address.map_or(String::new(), |address| format!(", gRPC {address}"));
+
     let advice = "to run several managers, set leadership.standbys = true on all of them";
     Error::NotOwner(format!("{} is held by {who}{address}; {advice}", server.place))
 }
 
-/// Writes the token `owner` into the cluster's row, on the connection that holds the lock: from then on no earlier owner's write
-/// lands, not even one that is still under way.
+/// Writes the token `owner` into the cluster's row. `connection` must hold the lock.
+///
+/// From then on no write of an earlier owner succeeds, not even one that is still under way.
 pub(crate) async fn take_over(
     server: &Server,
     cluster: &ClusterName,
@@ -114,10 +121,11 @@ pub(crate) async fn take_over(
          ON CONFLICT (cluster) DO UPDATE \
          SET owner = excluded.owner, writer = excluded.writer, owner_address = excluded.owner_address RETURNING id";
     let take = query_scalar(TAKE).bind(cluster.as_str()).bind(owner).bind(address);
-    // `fetch_one` may return before the commit.
+    // Use `fetch_all`, because `fetch_one` may return before the commit.
     let id =
         server.bounded(async { take.fetch_all(&mut *connection).await?.pop().ok_or(sqlx::Error::RowNotFound) }).await;
     let id = id.map_err(|failed| server.unwritten(&format!("{}, table head", server.place), &failed))?;
+
     let timeline = server.timeline(connection).await?;
     if timeline.is_none() {
         tracing::warn!(
@@ -129,29 +137,34 @@ pub(crate) async fn take_over(
     Ok(Title { id, owner, timeline, system: server.system(connection).await? })
 }
 
-/// A question to the lock's task, with a heartbeat to commit if the lock is held.
-type Asking = (Option<Heartbeat>, oneshot::Sender<Result<(), Error>>);
+/// A request to the lock's task to confirm the lock, and then to commit the heartbeat if there is one.
+type Request = (Option<Heartbeat>, oneshot::Sender<Result<(), Error>>);
 
-/// The way to the lock's task.
+/// A handle on the task that keeps the lock.
 #[derive(Debug, Clone)]
 pub(crate) struct LockHandle {
-    asking: mpsc::Sender<Asking>,
+    requests: mpsc::Sender<Request>,
+    /// Why the lock was lost, once it is.
     lost: Arc<OnceLock<String>>,
     confirmed: watch::Receiver<Instant>,
     task: Option<AbortHandle>,
 }
 
 impl LockHandle {
-    /// A handle of no lock.
+    /// A handle that behaves as if its lock had been released.
     pub fn released() -> Self {
-        let (lost, confirmed) = (Arc::new(RELEASED.to_owned().into()), watch::channel(Instant::now()).1);
-        Self { asking: mpsc::channel(1).0, lost, confirmed, task: None }
+        Self {
+            requests: mpsc::channel(1).0,
+            lost: Arc::new(OnceLock::from(RELEASED.to_owned())),
+            confirmed: watch::channel(Instant::now()).1,
+            task: None,
+        }
     }
 
-    /// Whether the lock is held, by a query that begins from now on.
+    /// Confirms that the lock is held, by a query that begins after this call.
     ///
     /// # Errors
-    /// [`Error::NotOwner`] from the loss on; [`Error::Unavailable`] when the server could not say.
+    /// [`Error::NotOwner`] once the lock is lost. [`Error::Unavailable`] if the server could not tell.
     pub async fn confirm(&self) -> Result<(), Error> {
         self.ask(None).await
     }
@@ -169,7 +182,7 @@ impl LockHandle {
         *self.confirmed.borrow()
     }
 
-    /// Whether it is known to be lost. It asks nobody.
+    /// Whether the lock is known to be lost. This sends no query.
     pub fn is_lost(&self) -> bool {
         self.lost.get().is_some()
     }
@@ -182,13 +195,15 @@ impl LockHandle {
     /// Releases the lock for the reason `why`. Returns the error that callers get from now on.
     pub fn end(&self, why: String) -> Error {
         self.lost.get_or_init(|| why);
-        self.task.iter().for_each(AbortHandle::abort);
+        if let Some(task) = &self.task {
+            task.abort();
+        }
         self.lost()
     }
 
     async fn ask(&self, heartbeat: Option<Heartbeat>) -> Result<(), Error> {
         let (reply, answer) = oneshot::channel();
-        if self.asking.send((heartbeat, reply)).await.is_err() {
+        if self.requests.send((heartbeat, reply)).await.is_err() {
             return Err(self.lost());
         }
         answer.await.unwrap_or_else(|_| Err(self.lost()))
@@ -201,8 +216,8 @@ impl LockHandle {
     }
 }
 
-/// The connection, while it holds the lock.
-struct Holder {
+/// The session that holds the lock, as the lock's task owns it.
+struct LockSession {
     connection: PgConnection,
     key: i64,
     server: Arc<Server>,
@@ -211,7 +226,7 @@ struct Holder {
     confirmations: watch::Sender<Instant>,
 }
 
-impl Holder {
+impl LockSession {
     async fn confirm(&mut self) -> Result<(), Error> {
         const HELD: &str = "SELECT FROM pg_locks WHERE locktype = 'advisory' AND granted AND objsubid = 1 \
              AND pid = pg_backend_pid() AND ((classid::bigint << 32) | objid::bigint) = $1";
@@ -222,7 +237,7 @@ impl Holder {
         Ok(())
     }
 
-    /// Only reads the cluster's row, so that it does not wait for a long write.
+    /// Commits a heartbeat. It only reads the cluster's row in `head`, so that it does not wait for a long write.
     async fn beat(&mut self, Heartbeat { title, ttl }: Heartbeat) -> Result<(), Error> {
         const BEAT: &str = "INSERT INTO heartbeats (cluster, owner, number, ttl_ms, server) \
              SELECT id, owner, 1, $3, pg_postmaster_start_time() FROM head WHERE id = $1 AND owner = $2 \
@@ -232,11 +247,12 @@ impl Holder {
         self.expect_row(beat, "its row in table head is gone, or says that another manager took over").await
     }
 
-    /// Runs `statement`. If it answers no row, the ownership is lost for the reason `otherwise`.
+    /// Runs `statement`. If it returns no row, the ownership is lost for the reason `otherwise`.
     async fn expect_row(&mut self, statement: Query<'_, Postgres, PgArguments>, otherwise: &str) -> Result<(), Error> {
         if let Some(why) = self.lost.get() {
             return Err(Error::NotOwner(why.clone()));
         }
+
         let place = &self.server.place;
         let answer = within(self.silence, statement.fetch_all(&mut self.connection)).await;
         let is_kept = keeps_session(&answer);
@@ -249,35 +265,39 @@ impl Holder {
                 "{place}: the session that held the lock has ended ({failed}); another manager may own the store by now"
             ),
         };
+
         tracing::error!(why, "the store's lock is lost");
         Err(Error::NotOwner(self.lost.get_or_init(|| why).clone()))
     }
 
-    async fn run(mut self, mut asked: mpsc::Receiver<Asking>) {
+    async fn run(mut self, mut requests: mpsc::Receiver<Request>) {
         let mut waiting = Vec::new();
-        // All who asked before the query begins are answered by it.
-        while self.lost.get().is_none() && asked.recv_many(&mut waiting, MAX_ASKING).await > 0 {
+        // One query answers all requests that arrived before it began.
+        while self.lost.get().is_none() && requests.recv_many(&mut waiting, MAX_REQUESTS).await > 0 {
             let confirmed = self.confirm().await;
-            // Those who wait for no commit come first.
+            // Answer the plain confirmations first, so that they do not wait for a heartbeat's commit.
             waiting.sort_by_key(|(heartbeat, _)| heartbeat.is_some());
             for (heartbeat, reply) in waiting.drain(..) {
                 let answer = match heartbeat {
                     Some(heartbeat) if confirmed.is_ok() => self.beat(heartbeat).await,
                     Some(_) | None => confirmed.clone(),
                 };
-                // Who does not wait any more needs no answer.
+                // The caller may have stopped waiting.
                 let _ = reply.send(answer);
             }
         }
+
         if self.lost.get().is_none() {
-            // Said to the server, so that the next owner need not wait until it notices.
+            // Close the session properly, so that the server frees the lock at once for the next owner.
             let _ = within(self.silence, self.connection.close()).await;
         }
     }
 }
 
-/// Gives the connection to a task, which ends when every handle is gone. W10: it also ends as soon as a server on a later
-/// timeline than `timeline` is seen to accept writes.
+/// Starts the task that keeps `connection`, which must hold the lock.
+///
+/// The task ends when every handle is gone. It also ends as soon as a server on a later timeline than `timeline` is
+/// seen to accept writes, because the lock is then on a former primary.
 pub(crate) fn spawn(
     server: &Arc<Server>,
     connection: PgConnection,
@@ -285,24 +305,27 @@ pub(crate) fn spawn(
     timeline: Option<u32>,
     silence: Duration,
 ) -> LockHandle {
-    let (asking, asked) = mpsc::channel(MAX_ASKING);
+    let (requests, received) = mpsc::channel(MAX_REQUESTS);
     let lost = Arc::<OnceLock<String>>::default();
     let place = server.place.clone();
     let (confirmations, confirmed) = watch::channel(Instant::now());
-    let holder =
-        Holder { connection, key, server: Arc::clone(server), silence, lost: Arc::clone(&lost), confirmations };
-    let (primary, reason) = (server.primary.clone(), Arc::clone(&lost));
+    let session =
+        LockSession { connection, key, server: Arc::clone(server), silence, lost: Arc::clone(&lost), confirmations };
+
+    let primary = server.primary.clone();
+    let reason = Arc::clone(&lost);
     let replaced = async move {
         let why = format!("{place}: {}", primary.wait_until_replaced(timeline).await);
         tracing::error!(why, "the store's lock is on a former primary");
         reason.get_or_init(|| why);
     };
+
     let task = tokio::spawn(async move {
         tokio::select! {
             biased;
             () = replaced => {}
-            () = holder.run(asked) => {}
+            () = session.run(received) => {}
         }
     });
-    LockHandle { asking, lost, confirmed, task: Some(task.abort_handle()) }
+    LockHandle { requests, lost, confirmed, task: Some(task.abort_handle()) }
 }

@@ -1,4 +1,4 @@
-//! The statements on the tables of a cluster.
+//! The SQL that writes and reads a cluster's rows in PostgreSQL.
 
 use super::lock::Title;
 use crate::cluster::rows::{Columns, StateReader, signed, state_columns};
@@ -8,18 +8,34 @@ use crate::postgres::{Failed, Server};
 use futures::TryStreamExt;
 use leasehold_model::history::Entry;
 use leasehold_model::oplog_store::OplogStoreRef;
-use leasehold_model::state::ClusterState;
+use leasehold_model::state::{ClusterState, Executor};
 use leasehold_model::{ClusterName, Revision, ShardCount};
 use sqlx::postgres::{PgConnection, PgRow};
 use sqlx::{Row, query, raw_sql};
 
-/// Makes the connection numbered $3 the one that may write, and so ends every earlier one's right to. Waits for what an earlier
-/// one has under way, up to the lock timeout.
+/// Makes the connection with the number `$3` the only one that may write for the cluster `$1` and the owner `$2`.
+///
+/// It waits, up to the lock timeout, for a write that an earlier connection still has under way.
 pub(super) const REJOIN: &str = "UPDATE head SET writer = $3 WHERE id = $1 AND owner = $2 AND writer < $3";
 
-/// A whole write in one statement, which is one transaction and one round trip. Everything else depends on the row of the
-/// condition: without it nothing is changed. A row that another transaction is changing is waited for, and the
-/// condition is then asked of what that one has left (isolation level "read committed").
+/// Builds the statement of a whole write, which is one transaction and one round trip.
+///
+/// The step `condition` updates the head if its owner, writer and revision are the expected ones. Every other step
+/// joins with its result, so nothing changes if the condition fails. If another transaction is changing the head,
+/// PostgreSQL waits for it and then checks the condition on the new row (isolation level "read committed").
+///
+/// | Step | Does | Parameters |
+/// | --- | --- | --- |
+/// | `condition` | checks the head | `$1` cluster's id, `$2` owner, `$3` writer, `$4` expected revision |
+/// | | updates the head | `$5` revision, `$6` tag, `$7` shard count, `$24` and `$25` oplog store |
+/// | `removed` | deletes executors | `$8` their ids |
+/// | `executor` | upserts executors | `$9` to `$18`, one array for each column |
+/// | `shard` | upserts shards | `$19` to `$23`, one array for each column |
+/// | `recorded` | upserts history entries | `$26` revisions, `$27` entries |
+/// | `forgotten` | deletes history entries | `$28` revisions |
+///
+/// NULL in `$7`, `$24` or `$25` keeps the stored value. The result is the number of changed rows, without those of the
+/// history. `$more` adds steps, and `$more_rows` adds their counts.
 macro_rules! write_statement {
     ($more:literal, $more_rows:literal) => {
         concat!("\
@@ -56,8 +72,11 @@ WITH condition AS ( \
     };
 }
 
-/// Does not name the table `records`, which a cluster without records lacks.
+/// A write without records. It does not name the table `records`, which is only created for the first record.
 const WRITE: &str = write_statement!("", "");
+
+/// A write with records. `put` upserts the keys `$29` with the values `$30`, and `deleted` deletes the keys `$31`.
+/// Unless `$32` is NULL, `raised` records it as a schema version, which older managers refuse.
 const WRITE_WITH_RECORDS: &str = write_statement!(
     ", put AS ( \
     INSERT INTO records (cluster, key, value) \
@@ -72,27 +91,26 @@ const WRITE_WITH_RECORDS: &str = write_statement!(
     " + (SELECT count(*) FROM put) + (SELECT count(*) FROM deleted)"
 );
 
-/// Writes, if the store is at the expected revision and `title` with this connection owns it; answers how many rows, 0 if not.
+/// Stores `write` if the head has the expected revision, the token of `title` and the connection's number `writer`.
+///
+/// Returns how many rows changed, which is 0 if that condition failed.
 pub(super) async fn write(
     connection: &mut PgConnection,
-    (title, writer): (Title, i64),
+    title: Title,
+    writer: i64,
     write: &Transaction,
 ) -> Result<u64, sqlx::Error> {
     let changes = &write.changes;
     let executors: Vec<_> = changes.executors.iter().collect();
     let shards: Vec<_> = changes.shards.iter().collect();
     let states: Vec<_> = shards.iter().map(|(_, row)| state_columns(&row.state)).collect();
-    let column = |of: fn(&leasehold_model::state::Executor) -> String| -> Vec<String> {
-        executors.iter().map(|(_, row)| of(row)).collect()
-    };
-    let number = |of: fn(&leasehold_model::state::Executor) -> i64| -> Vec<i64> {
-        executors.iter().map(|(_, row)| of(row)).collect()
-    };
-    let flag = |of: fn(&leasehold_model::state::Executor) -> bool| -> Vec<bool> {
-        executors.iter().map(|(_, row)| of(row)).collect()
-    };
+    let column = |of: fn(&Executor) -> String| -> Vec<String> { executors.iter().map(|(_, row)| of(row)).collect() };
+    let number = |of: fn(&Executor) -> i64| -> Vec<i64> { executors.iter().map(|(_, row)| of(row)).collect() };
+    let flag = |of: fn(&Executor) -> bool| -> Vec<bool> { executors.iter().map(|(_, row)| of(row)).collect() };
+
     let records = &write.records;
     let mut statement = query(if records.is_empty() { WRITE } else { WRITE_WITH_RECORDS })
+        // $1 to $7: the head.
         .bind(title.id)
         .bind(title.owner)
         .bind(writer)
@@ -100,7 +118,9 @@ pub(super) async fn write(
         .bind(signed(write.next.0))
         .bind(write.tag.to_be_bytes())
         .bind(changes.first.as_ref().map(|head| i64::from(head.shard_count.get())))
+        // $8: the removed executors.
         .bind(changes.removed.iter().map(ToString::to_string).collect::<Vec<_>>())
+        // $9 to $18: the new and changed executors.
         .bind(executors.iter().map(|(id, _)| id.to_string()).collect::<Vec<_>>())
         .bind(column(|row| row.name.as_str().to_owned()))
         .bind(column(|row| row.address.as_str().to_owned()))
@@ -111,22 +131,27 @@ pub(super) async fn write(
         .bind(flag(|row| row.draining))
         .bind(flag(|row| row.superseded))
         .bind(number(|row| row.registered_at_ms))
+        // $19 to $23: the changed shards.
         .bind(shards.iter().map(|(shard, _)| i64::from(shard.0)).collect::<Vec<_>>())
         .bind(shards.iter().map(|(_, row)| signed(row.epoch.get())).collect::<Vec<_>>())
         .bind(states.iter().map(|(state, _)| *state).collect::<Vec<_>>())
         .bind(shards.iter().map(|(_, row)| row.state.executor().map(|it| it.to_string())).collect::<Vec<_>>())
         .bind(states.iter().map(|(_, since)| *since).collect::<Vec<_>>())
+        // $24 and $25: the oplog store.
         .bind(write.oplog_store.as_ref().map(|store| store.mark().to_string()))
         .bind(write.oplog_store.as_ref().map(OplogStoreRef::location))
+        // $26 to $28: the history.
         .bind(write.history.put.iter().map(|entry| signed(entry.revision.0)).collect::<Vec<_>>())
         .bind(write.history.put.iter().map(|entry| history::encode(entry)).collect::<Vec<_>>())
         .bind(write.history.delete.iter().map(|revision| signed(revision.0)).collect::<Vec<_>>());
     if !records.is_empty() {
+        // $29 to $32: the records, and the schema version.
         let (keys, values): (Vec<&str>, Vec<&str>) = records.put.iter().map(|(key, value)| (&**key, &**value)).unzip();
         let version = records.excludes_older_managers.then_some(schema::WITH_QUOTAS);
         statement = statement.bind(keys).bind(values).bind(&records.delete).bind(version);
     }
-    // To the end of the answer, which comes after the commit; the row alone comes before it.
+
+    // Read to the end of the answer, which comes after the commit. The row itself arrives before the commit.
     let rows = statement.fetch_all(connection).await?;
     let rows: i64 = rows.first().ok_or(sqlx::Error::RowNotFound)?.try_get(0)?;
     Ok(u64::try_from(rows).unwrap_or(0))
@@ -170,7 +195,8 @@ impl Columns for PgRow {
 pub(super) async fn read_state(
     connection: &mut PgConnection,
     server: &Server,
-    (title, cluster): (Title, &ClusterName),
+    title: Title,
+    cluster: &ClusterName,
     shard_count: ShardCount,
 ) -> Result<ClusterState, Error> {
     let place = &server.place;
@@ -179,6 +205,7 @@ pub(super) async fn read_state(
     };
     let begin = raw_sql("BEGIN ISOLATION LEVEL REPEATABLE READ, READ ONLY").execute(&mut *connection).await;
     begin.map_err(unreadable("head"))?;
+
     let head =
         "SELECT cluster, shard_count, revision, oplog_mark, oplog_location, owner = $2 AS ours FROM head WHERE id = $1";
     let heads =
@@ -187,21 +214,24 @@ pub(super) async fn read_state(
     if !ours {
         return Err(Error::NotOwner(format!("{place}: its row in table head is gone, or another manager's")));
     }
-    // Before the first write there is a row, for the ownership, but no head in the model's sense.
+    // A takeover creates the row before the first write. At revision 0 the store still counts as empty.
     let head = heads.first().filter(|row| row.integer("revision") != Ok(Some(0))).map(|row| row as &dyn Columns);
     let mut state = StateReader::new(place, head, cluster, shard_count)?;
-    // One row at a time: all at once take many times the memory of the state that is made of them.
+
+    // Stream the rows: fetching all at once would take many times the memory of the resulting state.
     let mut rows = query("SELECT * FROM executors WHERE cluster = $1").bind(title.id).fetch(&mut *connection);
     while let Some(row) = rows.try_next().await.map_err(unreadable("executors"))? {
         state.executor(&row)?;
     }
     drop(rows);
+
     let shards = "SELECT shard, epoch, state, executor, since FROM shards WHERE cluster = $1 ORDER BY shard";
     let mut rows = query(shards).bind(title.id).fetch(&mut *connection);
     while let Some(row) = rows.try_next().await.map_err(unreadable("shards"))? {
         state.shard(&row)?;
     }
     drop(rows);
+
     // A store that has held a quota must have the table.
     const HAS_RECORDS: &str =
         "SELECT 1 WHERE to_regclass('records') IS NOT NULL UNION SELECT 1 FROM _sqlx_migrations WHERE version = $1";
@@ -213,11 +243,12 @@ pub(super) async fn read_state(
             state.record(&row)?;
         }
     }
+
     raw_sql("COMMIT").execute(connection).await.map_err(unreadable("head"))?;
     state.finish()
 }
 
-/// Ends the transaction of a reading that was given up; whether it did.
+/// Rolls back the transaction of a read that failed. Returns whether that worked.
 pub(super) async fn end(connection: &mut PgConnection) -> bool {
     raw_sql("ROLLBACK").execute(connection).await.is_ok()
 }

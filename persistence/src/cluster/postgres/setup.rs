@@ -21,7 +21,7 @@ const KEEPALIVES: Keepalives = Keepalives { idle: 3, interval: 1, count: 3 };
 /// The database of `cluster`.
 ///
 /// # Errors
-/// [`Error::Incompatible`] when `url` is none, or names a file that cannot be used.
+/// [`Error::Incompatible`] if `url` is malformed, or names a file that cannot be used.
 pub(crate) fn server(url: &str, cluster: &ClusterName, options: &Options) -> Result<Server, Error> {
     let application = match &options.address {
         Some(address) => format!("leasehold-manager {address}"),

@@ -1,8 +1,9 @@
 //! The task that owns the working connection and does one job at a time.
 //!
-//! A job once begun is done to its end, whether or not anybody still waits for its answer. A connection that is lost is made
-//! anew, and the cluster's row is told so before anything else is asked on it (see [`rows::REJOIN`]): what may still be under way on
-//! the old one has landed by then, or never will.
+//! A job runs to its end even if its caller has stopped waiting. A lost connection is replaced, but a write may still
+//! be under way on the old one. So each connection has a number, which every write compares with the cluster's row. A
+//! new connection *joins* by storing its number there (see [`rows::REJOIN`]). After that, the old connection's write
+//! has either been committed or never will be.
 
 use super::lock::{LockHandle, Title};
 use super::{rows, setup};
@@ -21,18 +22,18 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
-/// Reading the whole state is several answers; each batch of rows would be too fine a measure.
-const LOADING: u32 = 3;
+/// A load may take this many times as long as one answer, because it consists of several queries.
+const LOAD_TIMEOUT_FACTOR: u32 = 3;
 
-struct Writer {
+pub(super) struct Writer {
     server: Arc<Server>,
     cluster: ClusterName,
     lock: LockHandle,
     title: Title,
-    /// Counts connections: which of them may write.
-    writer: i64,
+    /// The number of the current connection. Only the connection whose number is in the cluster's row may write.
+    connection_number: i64,
     connection: Option<PgConnection>,
-    /// Whether the cluster's row knows the connection.
+    /// Whether the cluster's row has the current connection's number.
     joined: bool,
     /// Whether the last connection was closed for being read-only, so that nothing can be under way on it.
     was_read_only: bool,
@@ -41,36 +42,39 @@ struct Writer {
 }
 
 /// Does the jobs until every sender is gone.
-pub(super) async fn run(
-    (server, cluster): (Arc<Server>, ClusterName),
-    connection: PgConnection,
-    title: Title,
-    (lock, counters): (LockHandle, Arc<Counters>),
-    mut jobs: mpsc::Receiver<Job>,
-) {
-    let connection = Some(connection);
-    let mut writer = Writer {
-        server,
-        cluster,
-        lock,
-        title,
-        writer: 0,
-        connection,
-        joined: false,
-        was_read_only: false,
-        has_records: false,
-    };
+pub(super) async fn run(mut writer: Writer, counters: Arc<Counters>, mut jobs: mpsc::Receiver<Job>) {
     while let Some(job) = jobs.recv().await {
-        job.done_by(&mut writer, &counters).await;
+        job.run_on(&mut writer, &counters).await;
     }
-    // The lock goes after this connection: its handle is dropped with the writer.
+
+    // Close this connection before the lock is released, which happens when `writer` drops its handle.
     if let Some(connection) = writer.connection.take() {
         let _ = timeout(writer.server.timeouts().connect, connection.close()).await;
     }
 }
 
 impl Writer {
-    /// Takes the connection out, made anew if it was given up, and known to the cluster's row.
+    pub(super) fn new(
+        server: Arc<Server>,
+        cluster: ClusterName,
+        lock: LockHandle,
+        title: Title,
+        connection: PgConnection,
+    ) -> Self {
+        Self {
+            server,
+            cluster,
+            lock,
+            title,
+            connection_number: 0,
+            connection: Some(connection),
+            joined: false,
+            was_read_only: false,
+            has_records: false,
+        }
+    }
+
+    /// Confirms the lock and takes the connection out of `self`. It reconnects and joins first if that is needed.
     async fn connection(&mut self) -> Result<PgConnection, Error> {
         self.lock.confirm().await?;
         let place = format!("{}, table head", self.server.place);
@@ -78,11 +82,12 @@ impl Writer {
             Some(connection) => connection,
             None => self.reconnect().await?,
         };
+
         if !self.joined {
             self.check_timeline(&mut connection).await?;
-            // Counted up before it is tried: a rejoining whose answer was lost must not be taken for this one.
-            self.writer += 1;
-            let join = query(rows::REJOIN).bind(self.title.id).bind(self.title.owner).bind(self.writer);
+            // Each attempt gets a new number, so that an earlier one whose answer was lost is not mistaken for it.
+            self.connection_number += 1;
+            let join = query(rows::REJOIN).bind(self.title.id).bind(self.title.owner).bind(self.connection_number);
             let joined = self.server.bounded(join.execute(&mut connection)).await;
             let joined = joined.map_err(|failed| self.server.failure(&place, &failed))?;
             if joined.rows_affected() == 0 {
@@ -93,14 +98,19 @@ impl Writer {
         Ok(connection)
     }
 
-    /// After a read-only connection the new one takes its number, so that the store can be read while the primary refuses writes.
-    /// One on a replica does not: it must fail to rejoin, because its reads may be stale.
+    /// Opens a new connection.
+    ///
+    /// If the last one was closed for being read-only, the new one keeps its number and need not join, which would be a
+    /// write. So the store can be read while the primary refuses writes. A connection to a replica must still try to
+    /// join, and fail, because its reads may be stale.
     async fn reconnect(&mut self) -> Result<PgConnection, Error> {
-        let (server, takes_number) = (&self.server, std::mem::take(&mut self.was_read_only));
+        let server = &self.server;
+        let keeps_number = std::mem::take(&mut self.was_read_only);
         self.joined = false;
         let mut fresh = server.connect().await.map_err(|failed| server.failure(&server.place, &failed))?.connection;
         setup::session(server, &mut fresh).await?;
-        if takes_number {
+
+        if keeps_number {
             self.check_timeline(&mut fresh).await?;
             let is_primary = server.bounded(query_scalar("SELECT NOT pg_is_in_recovery()").fetch_one(&mut fresh)).await;
             self.joined = is_primary.map_err(|failed| server.failure(&server.place, &failed))?;
@@ -108,9 +118,11 @@ impl Writer {
         Ok(fresh)
     }
 
-    /// A promoted replica has this owner's token too, but not its lock.
+    /// Gives up the lock if `connection` is on another timeline. A promoted replica has this owner's token too, but not
+    /// its lock.
     async fn check_timeline(&self, connection: &mut PgConnection) -> Result<(), Error> {
-        let (Some(own), place) = (self.title.timeline, &self.server.place) else { return Ok(()) };
+        let Some(own) = self.title.timeline else { return Ok(()) };
+        let place = &self.server.place;
         match self.server.timeline(connection).await? {
             Some(found) if found == own => Ok(()),
             Some(found) => Err(self.lock.end(format!("{place}: the server is on timeline {found}, the lock on {own}"))),
@@ -134,17 +146,19 @@ impl Writer {
         answer
     }
 
-    /// Why the condition of `write` did not hold. Nothing was written.
+    /// Finds out why the condition of `write` failed, and returns that as an error.
     async fn refusal(&mut self, write: &Transaction) -> Error {
         let mut connection = match self.connection().await {
             Ok(connection) => connection,
             Err(error) => return error,
         };
+
         let asked = query("SELECT revision FROM head WHERE id = $1 AND owner = $2 AND writer = $3")
             .bind(self.title.id)
             .bind(self.title.owner)
-            .bind(self.writer);
+            .bind(self.connection_number);
         let answer = self.server.bounded(asked.fetch_all(&mut connection)).await;
+
         let place = format!("{}, table head", self.server.place);
         let found = self
             .keep(connection, answer)
@@ -162,14 +176,19 @@ impl Writer {
 impl Worker for Writer {
     async fn load(&mut self, cluster: &ClusterName, shard_count: ShardCount) -> Result<ClusterState, Error> {
         let mut connection = self.connection().await?;
-        let patience: Duration = self.server.timeouts().silence * LOADING;
+        let patience: Duration = self.server.timeouts().silence * LOAD_TIMEOUT_FACTOR;
         let place = &self.server.place;
-        let state =
-            timeout(patience, rows::read_state(&mut connection, &self.server, (self.title, cluster), shard_count))
-                .await;
+        let read = rows::read_state(&mut connection, &self.server, self.title, cluster, shard_count);
+        let state = timeout(patience, read).await;
         let state = state.unwrap_or_else(|_| Err(self.server.unwritten(place, &Failed::Silent(patience)).into()));
-        // After an error a transaction may be open: the next job takes a fresh connection.
-        if state.is_ok() || matches!(state, Err(Error::Incompatible(_))) && rows::end(&mut connection).await {
+
+        // After an error a transaction may be open. Unless it is rolled back, the next job needs a fresh connection.
+        let is_usable = match &state {
+            Ok(_) => true,
+            Err(Error::Incompatible(_)) => rows::end(&mut connection).await,
+            Err(_) => false,
+        };
+        if is_usable {
             self.connection = Some(connection);
         }
         state
@@ -189,6 +208,7 @@ impl Worker for Writer {
             query("SELECT tag FROM head WHERE id = $1 AND owner = $2").bind(self.title.id).bind(self.title.owner);
         let answer = self.server.bounded(asked.fetch_all(&mut connection)).await;
         let found = self.keep(connection, answer).map_err(|failed| self.server.unwritten(&place, &failed))?;
+
         let Some(row) = found.first() else { return Err(self.displaced()) };
         let stored: Option<&[u8]> =
             row.try_get("tag").map_err(|error| self.server.unwritten(&place, &Failed::Sql(error)))?;
@@ -199,6 +219,7 @@ impl Worker for Writer {
         if let Some(first) = write.changes.first.as_ref().filter(|head| head.cluster != self.cluster) {
             return Err(Error::Incompatible(format!("a head of cluster {} for {}", first.cluster, self.server.place)));
         }
+
         if !self.has_records && !write.records.is_empty() {
             let mut connection = self.connection().await?;
             let added = self.server.bounded(add_table(&mut connection, rows::RECORDS)).await;
@@ -206,8 +227,10 @@ impl Worker for Writer {
                 .map_err(|failed| self.server.unwritten(&format!("{}, table records", self.server.place), &failed))?;
             self.has_records = true;
         }
+
         let mut connection = self.connection().await?;
-        let written = self.server.bounded(rows::write(&mut connection, (self.title, self.writer), write)).await;
+        let statement = rows::write(&mut connection, self.title, self.connection_number, write);
+        let written = self.server.bounded(statement).await;
         let rows = self.keep(connection, written).map_err(|failed| self.server.failed_write(&failed))?;
         if rows == 0 {
             return Err(self.refusal(write).await);

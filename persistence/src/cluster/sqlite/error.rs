@@ -1,4 +1,4 @@
-//! What an error of SQLite means to a manager.
+//! Classifies SQLite's errors by whether the write may have been stored.
 
 use crate::cluster::Error;
 
@@ -23,17 +23,20 @@ fn primary_code(error: &sqlx::Error) -> Option<i32> {
     extended_code(error).map(|code| code & 0xff)
 }
 
-/// Whether the disk did not say that it has what was written to the log. The transaction is whole there, and this connection
-/// will not read it: whoever opens the file next does.
+/// Whether a sync of the write-ahead log failed.
+///
+/// The whole transaction may then be in the log. This connection does not see it, but the next one to open the file
+/// does.
 pub(super) fn sync_failed(error: &sqlx::Error) -> bool {
     matches!(extended_code(error), Some(code::IOERR_FSYNC | code::IOERR_DIR_FSYNC))
 }
 
-/// An error after which provably nothing was written: every one before COMMIT, once the transaction was rolled back.
+/// Converts an error after which nothing was written. That is true of every error before COMMIT, after a rollback.
 pub(super) fn unwritten(place: &str, error: &sqlx::Error) -> Error {
     let corrupt = || Error::Corrupt { place: place.to_owned(), what: error.to_string() };
     match primary_code(error) {
-        // Our statements are fixed and tested: if one is wrong here or meets a constraint, tables or rows are not as we made them.
+        // Our statements are fixed and tested. If one is invalid or breaks a constraint, the tables or rows were
+        // altered.
         Some(code::CORRUPT | code::NOT_A_DATABASE | code::ERROR | code::CONSTRAINT | code::MISMATCH) => corrupt(),
         Some(_) => Error::Unavailable(format!("{place}: {error}")),
         None if matches!(error, sqlx::Error::ColumnDecode { .. } | sqlx::Error::Decode(_)) => corrupt(),
@@ -41,11 +44,11 @@ pub(super) fn unwritten(place: &str, error: &sqlx::Error) -> Error {
     }
 }
 
-/// An error of COMMIT itself. `rolled_back`: the transaction was still open afterwards and was rolled back then.
+/// Converts an error of COMMIT itself. `rolled_back` says that the transaction was still open, and was rolled back.
 ///
-/// Two leave no doubt. "Busy" is said before anything is written. "Full" is the disk's refusal of a part of the log, of which the
-/// last is what makes it a transaction: no recovery finds it whole, and SQLite has rolled it back by itself. Any other write or a sync
-/// that failed may have put the whole transaction into the log, where a recovery finds it.
+/// Two errors prove that nothing was stored. SQLite reports "busy" before it writes anything. After "full", the log
+/// lacks the transaction's last frame, so recovery ignores it. After any other error the whole transaction may be in
+/// the log, where recovery would find it.
 pub(super) fn at_commit(place: &str, error: &sqlx::Error, rolled_back: bool) -> Error {
     match primary_code(error) {
         Some(code::BUSY) if rolled_back => Error::Unavailable(format!("{place}: {error}")),

@@ -1,12 +1,11 @@
 //! Exclusive ownership of a database file for the life of a process.
 //!
-//! The lock is a `flock` on the database file itself, taken before SQLite opens it. It goes away with the process,
-//! however that ends, so there is no stale lock to clean up; and it does not meet SQLite's own locks, which are of
-//! another kind (`fcntl`).
+//! The lock is a `flock` on the database file itself, taken before SQLite opens it. It ends with the process, so there
+//! is never a stale lock to clean up. It does not conflict with SQLite's own locks, which use `fcntl`.
 //!
-//! One thing must never happen: opening that file once more and closing it again, anywhere in this process. Closing any
-//! descriptor of a file drops all `fcntl` locks that the process has on it, SQLite's included, without a sign. Hence
-//! [`HELD`], which refuses a second opening without touching the file.
+//! This process must never open and close the file a second time: closing any descriptor of a file silently drops all
+//! `fcntl` locks that the process has on it, including SQLite's. So [`HELD`] lists the owned files, and a second
+//! attempt is refused without opening the file.
 
 use crate::cluster::Error;
 use leasehold_model::poison::abort_or_recover;
@@ -29,16 +28,16 @@ impl From<&Metadata> for Identity {
     }
 }
 
-/// The files that this process owns. Global because what it guards, the process's `fcntl` locks, is.
+/// The files that this process owns. The set is global because `fcntl` locks belong to the whole process.
 static HELD: Mutex<BTreeSet<Identity>> = Mutex::new(BTreeSet::new());
 
 fn held() -> MutexGuard<'static, BTreeSet<Identity>> {
     HELD.lock().unwrap_or_else(abort_or_recover)
 }
 
-/// Who holds a store, as written beside it.
+/// Describes the process that owns a store. It is kept in the file `<database>.owner`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-struct Holder {
+struct OwnerNote {
     pid: u32,
     host: String,
     /// RFC 3339, for people.
@@ -46,7 +45,7 @@ struct Holder {
     address: Option<String>,
 }
 
-impl Holder {
+impl OwnerNote {
     fn this_process(address: Option<&str>) -> Self {
         Self {
             pid: std::process::id(),
@@ -57,34 +56,36 @@ impl Holder {
     }
 }
 
-/// The name of the file itself, through whatever links `path` leads to it: SQLite keeps its own files beside that, too.
+/// Resolves the symbolic links in `path`. SQLite also keeps its own files beside the resolved path.
 fn real(path: &Path) -> PathBuf {
     fs::canonicalize(path).unwrap_or_else(|_| path.to_owned())
 }
 
-/// A name beside the file itself, the same for everybody who comes to it.
+/// The resolved `path` with `suffix` appended, which is the same whichever link a process uses.
 fn beside(path: &Path, suffix: &str) -> PathBuf {
     let mut name = real(path).into_os_string();
     name.push(suffix);
     PathBuf::from(name)
 }
 
-/// Says who holds `path`, as far as can be told.
-fn holder_of(path: &Path) -> Error {
-    let holder = fs::read(beside(path, ".owner")).ok().and_then(|text| serde_json::from_slice::<Holder>(&text).ok());
-    let who = holder.map_or_else(
+/// The error for a file that is owned already. It names the owner if its note can be read.
+fn already_owned(path: &Path) -> Error {
+    let note = fs::read(beside(path, ".owner")).ok().and_then(|text| serde_json::from_slice::<OwnerNote>(&text).ok());
+    let who = note.map_or_else(
         || "another process, which left no readable note of itself".into(),
-        |Holder { pid, host, since, address }| {
+        |OwnerNote { pid, host, since, address }| {
             let address = address.map_or(String::new(), |address| format!(", gRPC {address}"));
             format!("process {pid} on {host} since {since}{address}")
         },
     );
-    let (named, real) = (path.display(), real(path));
+
+    let named = path.display();
+    let real = real(path);
     let also = if real == path { String::new() } else { format!(" (that is {})", real.display()) };
     Error::NotOwner(format!("{named}{also} is held by {who}"))
 }
 
-/// What an error of the file system means: whether waiting may help, or the path has to be corrected first.
+/// Converts an error of opening the file: `Incompatible` if the path must be corrected, or else `Unavailable`.
 fn unopened(path: &Path, why: &io::Error) -> Error {
     let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty());
     match (why.kind(), folder) {
@@ -104,10 +105,12 @@ fn unopened(path: &Path, why: &io::Error) -> Error {
     }
 }
 
-/// Refuses a `path` that is a folder, or whose parent is not one. What else may be wrong shows only to who opens it.
+/// Refuses a `path` that is a folder, or whose parent is not one. Other problems show only when the file is opened.
 pub(super) fn check_folder(path: &Path) -> Result<(), Error> {
+    if path.is_dir() {
+        return Err(unopened(path, &io::ErrorKind::IsADirectory.into()));
+    }
     let why = match path.parent().map(fs::metadata) {
-        _ if path.is_dir() => io::ErrorKind::IsADirectory,
         Some(Ok(metadata)) if !metadata.is_dir() => io::ErrorKind::NotADirectory,
         Some(Err(why)) if [io::ErrorKind::NotFound, io::ErrorKind::NotADirectory].contains(&why.kind()) => why.kind(),
         Some(Ok(_) | Err(_)) | None => return Ok(()),
@@ -115,7 +118,7 @@ pub(super) fn check_folder(path: &Path) -> Result<(), Error> {
     Err(unopened(path, &why.into()))
 }
 
-/// What can be asked of an ownership from any thread.
+/// Identifies the locked file, so that any thread can check that it is still in place.
 #[derive(Debug, Clone)]
 pub(super) struct Title {
     path: PathBuf,
@@ -144,7 +147,7 @@ impl Title {
 #[derive(Debug)]
 pub(super) struct Ownership {
     title: Title,
-    /// Kept for its lock; closed last.
+    /// The file is kept open for its lock. It is `None` only during the drop.
     file: Option<File>,
 }
 
@@ -152,30 +155,33 @@ impl Ownership {
     /// Takes the file at `path`, creating it if there is none. `path` is absolute.
     ///
     /// # Errors
-    /// [`Error::NotOwner`] when somebody has it, naming whom; [`Error::Incompatible`] when no file can be at such a path, or none
-    /// that this user may write; [`Error::Unavailable`] when it cannot be opened otherwise.
+    /// [`Error::NotOwner`] when somebody has it, naming whom; [`Error::Incompatible`] when no file can be at such a
+    /// path, or none that this user may write; [`Error::Unavailable`] when it cannot be opened otherwise.
     pub fn take(path: &Path, address: Option<&str>) -> Result<Self, Error> {
         let unavailable = |why: io::Error| unopened(path, &why);
         let mut held = held();
         if fs::metadata(path).is_ok_and(|metadata| held.contains(&Identity::from(&metadata))) {
-            return Err(holder_of(path));
+            return Err(already_owned(path));
         }
+
         let file = File::options().read(true).write(true).create(true).truncate(false).open(path);
         let file = file.map_err(unavailable)?;
         match file.try_lock() {
             Ok(()) => {}
-            // Closing the file here is harmless: it is not among those held, so SQLite has no lock on it.
-            Err(TryLockError::WouldBlock) => return Err(holder_of(path)),
+            // Closing the file here is harmless: this process does not own it, so SQLite has no lock on it.
+            Err(TryLockError::WouldBlock) => return Err(already_owned(path)),
             Err(TryLockError::Error(why)) => return Err(unavailable(why)),
         }
+
         let identity = Identity::from(&file.metadata().map_err(unavailable)?);
         let title = Title { path: path.to_owned(), identity };
-        // Its previous owner may have been replaced between the opening and the lock.
+        // The file may have been replaced between opening and locking it.
         title.check()?;
         held.insert(identity);
         drop(held);
+
         let ownership = Self { title, file: Some(file) };
-        ownership.sign(address);
+        ownership.write_note(address);
         Ok(ownership)
     }
 
@@ -187,10 +193,11 @@ impl Ownership {
         &self.title.path
     }
 
-    /// Notes beside the file who has it. Only for people: the lock does not depend on it.
-    fn sign(&self, address: Option<&str>) {
-        let note = serde_json::to_vec(&Holder::this_process(address)).expect("texts and numbers serialize");
-        let (draft, target) = (beside(self.path(), ".owner.new"), beside(self.path(), ".owner"));
+    /// Writes the [`OwnerNote`]. It serves only error messages: the lock does not depend on it.
+    fn write_note(&self, address: Option<&str>) {
+        let note = serde_json::to_vec(&OwnerNote::this_process(address)).expect("texts and numbers serialize");
+        let draft = beside(self.path(), ".owner.new");
+        let target = beside(self.path(), ".owner");
         if let Err(error) = fs::write(&draft, note).and_then(|()| fs::rename(&draft, &target)) {
             tracing::warn!(path = %target.display(), %error, "cannot note who holds the store");
         }
@@ -200,7 +207,7 @@ impl Ownership {
 impl Drop for Ownership {
     fn drop(&mut self) {
         let mut held = held();
-        // A file that took this one's name belongs to somebody else, and so does the note.
+        // If the file was replaced, the note may belong to the new file's owner.
         if self.title.check().is_ok() {
             let _ = fs::remove_file(beside(self.path(), ".owner"));
         }

@@ -1,4 +1,4 @@
-//! The state as rows, and rows as the state.
+//! The SQL that writes and reads the cluster's rows in SQLite.
 
 use super::error::unwritten;
 use crate::cluster::rows::{Columns, StateReader, signed, state_columns};
@@ -13,7 +13,7 @@ use sqlx::{Either, Executor as _, QueryBuilder, Row, Sqlite, query};
 
 /// Rows in one statement. At ten columns they stay below SQLite's 32,766 parameters.
 const ROWS_PER_STATEMENT: usize = 2048;
-/// Statements with at most so many rows are worth keeping prepared.
+/// A write with at most this many rows is kept as a prepared statement.
 const KEPT_ROWS: usize = 8;
 
 /// Where in a write something failed.
@@ -26,18 +26,19 @@ pub(super) enum Failed {
     Commit(sqlx::Error),
 }
 
-/// Fails where the statement before it changed no row: nothing behind it is carried out then. (The least integer has no absolute value.)
+/// Aborts the script unless the previous statement changed one row. It fails by an overflow: the smallest integer has
+/// no absolute value.
 const OR_FAIL: &str = "SELECT abs(iif(changes() = 1, 1, -9223372036854775807 - 1))";
 
 /// The statements of one write.
 struct Script {
     sql: QueryBuilder<Sqlite>,
-    /// What each is about.
+    /// For each statement, what it works on, such as [`HEAD`]. Errors name that, and it decides which rows are counted.
     about: Vec<&'static str>,
 }
 
 impl Script {
-    /// The builder, where the next statement belongs.
+    /// Begins the next statement, and returns the builder to write it into.
     fn next(&mut self, about: &'static str) -> &mut QueryBuilder<Sqlite> {
         if !self.about.is_empty() {
             self.sql.push("; ");
@@ -55,13 +56,17 @@ const RECORDS: &str = "table records";
 const SCHEMA: &str = "schema";
 const COMMIT: &str = "commit";
 
-/// A whole write in one call, since each call goes to another thread and back. Immediate: a transaction that read first would be refused
-/// at once when it wants to write beside another writer.
+/// Builds a whole write as one script, because each call to SQLite goes to another thread and back.
+///
+/// The transaction is immediate: one that began as a read would fail without waiting if another connection writes.
 fn script(write: &Transaction) -> Script {
     let changes = &write.changes;
     let mut script = Script { sql: QueryBuilder::new(""), about: Vec::new() };
     script.next(HEAD).push("BEGIN IMMEDIATE");
-    let (sql, tag) = (script.next(HEAD), write.tag.to_be_bytes().to_vec());
+
+    // The condition: write the head, and abort unless that changed a row.
+    let sql = script.next(HEAD);
+    let tag = write.tag.to_be_bytes().to_vec();
     if let Some(head) = &changes.first {
         sql.push("INSERT INTO head (id, cluster, shard_count, revision, tag) VALUES (1, ");
         sql.push_bind(head.cluster.as_str().to_owned()).push(", ").push_bind(i64::from(head.shard_count.get()));
@@ -71,10 +76,12 @@ fn script(write: &Transaction) -> Script {
         sql.push(" WHERE id = 1 AND revision = ").push_bind(signed(write.expected.0));
     }
     script.next(HEAD).push(OR_FAIL);
+
     if let Some(store) = &write.oplog_store {
         let sql = script.next(HEAD).push("UPDATE head SET oplog_mark = ").push_bind(store.mark().to_string());
         sql.push(", oplog_location = ").push_bind(store.location().to_owned());
     }
+
     let removed: Vec<_> = changes.removed.iter().collect();
     for ids in removed.chunks(ROWS_PER_STATEMENT) {
         let sql = script.next(EXECUTORS);
@@ -89,10 +96,12 @@ fn script(write: &Transaction) -> Script {
     for chunk in executors.chunks(ROWS_PER_STATEMENT) {
         upsert_executors(script.next(EXECUTORS), chunk.iter().map(|(id, row)| (**id, &***row)));
     }
+
     let shards: Vec<_> = changes.shards.iter().collect();
     for chunk in shards.chunks(ROWS_PER_STATEMENT) {
         upsert_shards(script.next(SHARDS), chunk);
     }
+
     for entry in &write.history.put {
         let sql = script.next(HISTORY).push("INSERT OR REPLACE INTO history (revision, entry) VALUES (");
         sql.push_bind(signed(entry.revision.0)).push(", ").push_bind(history::encode(entry)).push(")");
@@ -100,14 +109,17 @@ fn script(write: &Transaction) -> Script {
     for revision in &write.history.delete {
         script.next(HISTORY).push("DELETE FROM history WHERE revision = ").push_bind(signed(revision.0));
     }
+
     if !write.records.is_empty() {
         write_records(&mut script, &write.records);
     }
+
     script.next(COMMIT).push("COMMIT");
     script
 }
 
-/// The table is made with the first record. Lists are bound as JSON, so the statements are the same for any number of records.
+/// The table is made with the first record. Lists are bound as JSON, so the statements are the same for any number of
+/// records.
 fn write_records(script: &mut Script, records: &RecordChanges) {
     const CREATE: &str =
         "CREATE TABLE IF NOT EXISTS records (key TEXT PRIMARY KEY, value TEXT NOT NULL) STRICT, WITHOUT ROWID";
@@ -115,6 +127,7 @@ fn write_records(script: &mut Script, records: &RecordChanges) {
     const DELETE: &str = "DELETE FROM records WHERE key IN (SELECT list.value FROM json_each(";
     const VERSION: &str =
         "INSERT OR IGNORE INTO _sqlx_migrations (version, description, success, checksum, execution_time) VALUES (";
+
     script.next(SCHEMA).push(CREATE);
     script.next(RECORDS).push(PUT).push_bind(serde_json::json!(records.put).to_string()).push(")");
     script.next(RECORDS).push(DELETE).push_bind(serde_json::json!(records.delete).to_string()).push(") AS list)");
@@ -123,28 +136,38 @@ fn write_records(script: &mut Script, records: &RecordChanges) {
     }
 }
 
-/// Writes everything, the condition first, and commits; answers how many rows. Whoever gets an error rolls back.
+/// Runs and commits the script of `write`. Returns how many rows changed. After an error, the caller must roll back.
 pub(super) async fn write(connection: &mut SqliteConnection, write: &Transaction) -> Result<u64, Failed> {
+    // The indexes of the script's statements that write the head and check the result.
+    const WRITE_HEAD: usize = 1;
+    const CHECK_HEAD: usize = 2;
+
     let Script { mut sql, about } = script(write);
     let changes = &write.changes;
     let kept = changes.removed.len() + changes.executors.len() + changes.shards.len() <= KEPT_ROWS;
-    // One result for each statement that was carried out.
+
+    // The stream has one result for each statement that succeeded.
     let mut results = connection.fetch_many(sql.build().persistent(kept));
-    let (mut done, mut head, mut rows) = (0, 0, 0);
+    let mut done = 0;
+    let mut head_rows = 0;
+    let mut rows = 0;
     loop {
         match results.try_next().await {
             Ok(None) => return Ok(rows),
             Ok(Some(Either::Right(_))) => {}
             Ok(Some(Either::Left(result))) => {
-                // What a statement that changes nothing by its kind is said to have affected is the statement's before it.
+                // Count only statements that change rows. For any other, SQLite repeats the previous statement's count.
                 match about.get(done) {
-                    Some(&HEAD) if done == 1 => (head, rows) = (result.rows_affected(), result.rows_affected()),
+                    Some(&HEAD) if done == WRITE_HEAD => {
+                        head_rows = result.rows_affected();
+                        rows = head_rows;
+                    }
                     Some(&(EXECUTORS | SHARDS | RECORDS)) => rows += result.rows_affected(),
                     Some(_) | None => {}
                 }
                 done += 1;
             }
-            Err(_) if done == 2 && head == 0 => return Err(Failed::Conflict),
+            Err(_) if done == CHECK_HEAD && head_rows == 0 => return Err(Failed::Conflict),
             Err(error) => {
                 return Err(match about.get(done) {
                     Some(&COMMIT) | None => Failed::Commit(error),
@@ -198,7 +221,7 @@ fn upsert_shards(sql: &mut QueryBuilder<Sqlite>, rows: &[(&ShardId, &Shard)]) {
 }
 
 impl Columns for SqliteRow {
-    // As options, because sqlx would read NULL as 0 or as empty.
+    // Columns are read as options, because sqlx would otherwise read NULL as 0 or as empty.
     fn integer(&self, name: &str) -> Result<Option<i64>, String> {
         self.try_get(name).map_err(|error| error.to_string())
     }
@@ -221,10 +244,10 @@ impl Columns for SqliteRow {
     }
 }
 
-/// Adds the columns for the cluster's oplog store unless they are there. This is no migration: builds that do not know the columns
-/// ignore them, but would refuse a newer schema version.
+/// Adds the columns for the cluster's oplog store unless they are there. This is no migration: builds that do not know
+/// the columns ignore them, but would refuse a newer schema version.
 pub(super) async fn add_oplog_columns(connection: &mut SqliteConnection) -> Result<(), sqlx::Error> {
-    // A table that is gone is reported by the load.
+    // If the table itself is missing, the load reports that.
     const LACKING: &str = "SELECT 1 FROM sqlite_schema WHERE name = 'head' \
         AND NOT EXISTS (SELECT 1 FROM pragma_table_info('head') WHERE name = 'oplog_mark')";
     const ADD: &str = "BEGIN IMMEDIATE; ALTER TABLE head ADD COLUMN oplog_mark TEXT; \
@@ -235,7 +258,7 @@ pub(super) async fn add_oplog_columns(connection: &mut SqliteConnection) -> Resu
     Ok(())
 }
 
-/// No migration either, for the same reason.
+/// Creates the table `history`. This is no migration, because older builds would refuse a newer schema version.
 pub(super) const ADD_HISTORY: &str =
     "CREATE TABLE IF NOT EXISTS history (revision INTEGER PRIMARY KEY, entry BLOB NOT NULL) STRICT";
 
@@ -247,7 +270,7 @@ pub(super) async fn read_history(
     page.bind(signed(after.0)).bind(history::PAGE).fetch_all(connection).await.map(history::decode_rows)
 }
 
-/// Reads the whole state. The caller has a transaction open, so that it is one state.
+/// Reads the whole state. The caller must have a transaction open, so that all rows are of one revision.
 pub(super) async fn read_state(
     connection: &mut SqliteConnection,
     file: &str,
@@ -261,12 +284,14 @@ pub(super) async fn read_state(
     let heads = heads.map_err(unreadable(HEAD))?;
     let head = heads.first().map(|row| row as &dyn Columns);
     let mut state = StateReader::new(file, head, cluster, shard_count)?;
-    // One row at a time: all at once take many times the memory of the state that is made of them.
+
+    // Stream the rows: fetching all at once would take many times the memory of the resulting state.
     let mut rows = query("SELECT * FROM executors").fetch(&mut *connection);
     while let Some(row) = rows.try_next().await.map_err(unreadable(EXECUTORS))? {
         state.executor(&row)?;
     }
     drop(rows);
+
     // A store that has held a quota must have the table.
     const HAS_RECORDS: &str =
         "SELECT 1 FROM sqlite_schema WHERE name = 'records' UNION SELECT 1 FROM _sqlx_migrations WHERE version = ?";
@@ -277,6 +302,7 @@ pub(super) async fn read_state(
             state.record(&row)?;
         }
     }
+
     let mut rows = query("SELECT shard, epoch, state, executor, since FROM shards ORDER BY shard").fetch(connection);
     while let Some(row) = rows.try_next().await.map_err(unreadable(SHARDS))? {
         state.shard(&row)?;

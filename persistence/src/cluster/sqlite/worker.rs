@@ -28,21 +28,22 @@ static MIGRATIONS: LazyLock<Migrator> = LazyLock::new(|| {
 /// `PRAGMA application_id` of our files; `migrations/cluster` sets it.
 const APPLICATION_ID: i64 = 0x4c53_4863;
 
-/// Files of at most so many pages (4 KiB each) are checked whole when they are opened: a few milliseconds. Of larger ones
-/// only what is loaded is, which is every row.
+/// A file of at most this many pages (4 KiB each) gets an integrity check when it is opened, which takes a few
+/// milliseconds. In a larger file, only the rows are checked, as they are loaded.
 const CHECKED_PAGES: i64 = 512;
 
 struct Worker {
-    // Before the ownership, so that even a panic closes them in this order.
+    // This field comes before `ownership`, so that the connection is dropped first, even in a panic.
     connection: Option<SqliteConnection>,
-    /// A sync of the log failed: what is in it is to be settled before anything is said or written.
+    /// Whether a sync of the log failed. If so, [`Worker::settle`] must run before the next read or write.
     unsettled: bool,
     options: SqliteConnectOptions,
     file: String,
     ownership: Ownership,
 }
 
-/// The body of the thread: opens, says so, works until every sender of `jobs` is gone, closes.
+/// The body of the thread. It opens the store, reports the result to `opened`, and does jobs until their sender is
+/// gone.
 pub(super) fn run(
     path: &Path,
     options: &Options,
@@ -58,8 +59,9 @@ pub(super) fn run(
         }
     };
     let _ = opened.send(Ok(worker.ownership.title().clone()));
+
     while let Some(job) = jobs.blocking_recv() {
-        block_on(job.done_by(&mut worker, &counters));
+        block_on(job.run_on(&mut worker, &counters));
     }
     worker.close();
 }
@@ -71,12 +73,13 @@ impl Worker {
             .filename(path)
             .synchronous(SqliteSynchronous::Full)
             .foreign_keys(false)
-            // In KiB: the state is in memory already, so that pages are read once, when the store is opened.
+            // 256 KiB is enough: the manager keeps the state in memory, so most pages are read only once.
             .pragma("cache_size", "-256")
             // A WAL that grew while a reader held up checkpoints is cut back to 8 MiB, twice its usual size.
             .pragma("journal_size_limit", "8388608")
             .busy_timeout(options.busy_timeout)
             .disable_statement_logging();
+
         let file = path.display().to_string();
         let mut worker = Self { connection: None, unsettled: false, options, file, ownership };
         let prepared = block_on(worker.prepare());
@@ -87,12 +90,13 @@ impl Worker {
         Ok(worker)
     }
 
-    /// Opens the connection, and looks at the file before anything is written to it.
+    /// Opens the connection, checks the file, and brings its schema up to date.
     async fn prepare(&mut self) -> Result<(), Error> {
         let file = self.file.clone();
         let connection = self.connection().await?;
         check_file(connection, &file).await?;
-        // Only now: the switch to WAL, which the file remembers, is the first write.
+
+        // Switching to WAL is the first write to the file, so it comes after the check.
         let mode = query("PRAGMA journal_mode = WAL").fetch_one(&mut *connection).await;
         let mode = mode.and_then(|row| row.try_get::<String, _>(0)).map_err(|error| unwritten(&file, &error))?;
         if mode != "wal" {
@@ -100,9 +104,11 @@ impl Worker {
                 "{file}: the file system allows no write-ahead log (got {mode:?})"
             )));
         }
+
         MIGRATIONS.run(&mut *connection).await.map_err(|error| schema::migration(&file, &error, unwritten))?;
         rows::add_oplog_columns(connection).await.map_err(|error| unwritten(&file, &error))?;
         raw_sql(rows::ADD_HISTORY).execute(connection).await.map_err(|error| unwritten(&file, &error))?;
+
         // SQLite has opened the file by its name: make sure that it was the locked one.
         self.ownership.title().check()
     }
@@ -119,8 +125,10 @@ impl Worker {
         Ok(self.connection.as_mut().expect("opened above"))
     }
 
-    /// After a sync that failed: what the recovery on opening found in the log goes into the database and is synced there, so that
-    /// neither this process nor one after a crash sees anything else than what is said from now on.
+    /// Makes the outcome of a commit final after its sync failed.
+    ///
+    /// On reconnecting, SQLite has recovered what is in the log. A checkpoint syncs that into the database, so that a
+    /// crash cannot change what this process reports from now on.
     async fn settle(&mut self) -> Result<(), Error> {
         let connection = self.connection.as_mut().expect("called with one");
         let moved = query("PRAGMA wal_checkpoint(TRUNCATE)").fetch_one(connection).await;
@@ -142,7 +150,7 @@ impl Worker {
         }
     }
 
-    /// What the store holds instead of what `write` expected.
+    /// The error for a `write` whose expected revision is wrong. It reads the stored revision.
     async fn conflict(&mut self, write: &Transaction) -> Error {
         let place = format!("{}, table head", self.file);
         let connection = match self.connection().await {
@@ -159,16 +167,17 @@ impl Worker {
         }
     }
 
-    /// Ends an open transaction, and makes sure that none is open; otherwise gives the connection up, which ends it too.
-    /// Answers whether there was one to roll back.
+    /// Rolls back the open transaction, and returns whether there was one.
+    ///
+    /// If a transaction may still be open afterwards, this closes the connection, which ends it.
     async fn roll_back(&mut self) -> bool {
         let Some(connection) = &mut self.connection else { return false };
         let ended = raw_sql("ROLLBACK").execute(&mut *connection).await.is_ok();
         if !ended {
-            // Either SQLite had rolled back by itself, or it is in trouble: only without a transaction can one begin.
-            let probe = raw_sql("BEGIN").execute(&mut *connection).await.is_ok()
+            // SQLite may have rolled back by itself. BEGIN tests that, since it fails inside a transaction.
+            let is_clean = raw_sql("BEGIN").execute(&mut *connection).await.is_ok()
                 && raw_sql("ROLLBACK").execute(&mut *connection).await.is_ok();
-            if !probe && let Some(connection) = self.connection.take() {
+            if !is_clean && let Some(connection) = self.connection.take() {
                 let _ = connection.close().await;
             }
         }
@@ -202,7 +211,7 @@ impl jobs::Worker for Worker {
     }
 
     async fn commit(&mut self, write: &Transaction) -> Result<u64, Error> {
-        // A file that was deleted would take the write and lose it.
+        // A write to a deleted file would succeed and be lost.
         self.ownership.title().check()?;
         let file = self.file.clone();
         let connection = self.connection().await?;
@@ -210,17 +219,19 @@ impl jobs::Worker for Worker {
             Ok(rows) => return Ok(rows),
             Err(failed) => failed,
         };
+
         let rolled_back = self.roll_back().await;
         if let rows::Failed::Commit(error) = &failed
             && sync_failed(error)
         {
             self.unsettled = true;
-            // Rolling back may have given it up already.
+            // Reconnect, so that SQLite recovers the log. `roll_back` may have closed the connection already.
             if let Some(connection) = self.connection.take() {
-                // Closing may fail at the same disk again; then the log stays, for the next opening.
+                // If closing fails on the same disk error, the log stays for the next connection.
                 let _ = connection.close().await;
             }
         }
+
         Err(match failed {
             rows::Failed::Conflict => self.conflict(write).await,
             rows::Failed::At(table, error) => unwritten(&format!("{file}, {table}"), &error),
@@ -239,7 +250,7 @@ impl jobs::Worker for Worker {
 /// Refuses, without writing, a file that is not ours, is damaged, or was written by a newer build.
 async fn check_file(connection: &mut SqliteConnection, file: &str) -> Result<(), Error> {
     let wrong = |error: sqlx::Error| unwritten(file, &error);
-    // What sqlx lays down before the first migration does not make the file somebody else's.
+    // sqlx creates `_sqlx_migrations` before the first migration, so a file with only that table counts as empty.
     const FACTS: &str = "SELECT \
         (SELECT application_id FROM pragma_application_id) AS application, \
         (SELECT page_count FROM pragma_page_count) AS pages, \
@@ -247,11 +258,15 @@ async fn check_file(connection: &mut SqliteConnection, file: &str) -> Result<(),
         (SELECT count(*) FROM sqlite_schema WHERE name = '_sqlx_migrations') AS migrated";
     let facts = query(FACTS).fetch_one(&mut *connection).await.map_err(wrong)?;
     let fact = |name: &str| facts.try_get::<i64, _>(name).map_err(wrong);
-    if fact("application")? != APPLICATION_ID && (fact("application")? != 0 || fact("objects")? > 0) {
+
+    let application = fact("application")?;
+    let is_empty = application == 0 && fact("objects")? == 0;
+    if application != APPLICATION_ID && !is_empty {
         return Err(Error::Incompatible(format!("{file} is a SQLite database, but no store of a shard-manager")));
     }
+
     if fact("pages")? <= CHECKED_PAGES {
-        // The structure only: a value that breaks a constraint is found by loading it, which names the row.
+        // Check only the structure. The load finds a value that breaks a constraint, and names its row.
         raw_sql("PRAGMA ignore_check_constraints = ON").execute(&mut *connection).await.map_err(wrong)?;
         let verdict = query("PRAGMA quick_check(1)").fetch_one(&mut *connection).await.map_err(wrong)?;
         raw_sql("PRAGMA ignore_check_constraints = OFF").execute(&mut *connection).await.map_err(wrong)?;
@@ -260,6 +275,7 @@ async fn check_file(connection: &mut SqliteConnection, file: &str) -> Result<(),
             return Err(Error::Corrupt { place: file.to_owned(), what: verdict });
         }
     }
+
     if fact("migrated")? > 0 {
         let newest = query("SELECT coalesce(max(version), 0) FROM _sqlx_migrations").fetch_one(connection).await;
         let newest: i64 = newest.map_err(wrong)?.try_get(0).map_err(wrong)?;
