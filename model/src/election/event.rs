@@ -1,10 +1,10 @@
-//! What an [`super::Election`] hears and what it asks for.
+//! The inputs and outputs of [`super::Election`].
 
 use crate::ids::Address;
 use crate::time::{Tick, Ttl};
 use std::fmt;
 
-/// One stay in the queue, as the store names it: on etcd the id of its lease, on PostgreSQL the start of its row token.
+/// Identifies one candidacy in the store. On etcd it is the id of the lease, and on PostgreSQL the start of the row token.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct CandidacyId(pub i64);
 
@@ -19,7 +19,7 @@ impl fmt::Display for CandidacyId {
 pub struct Leading {
     /// Whose place it is.
     pub candidacy: CandidacyId,
-    /// When the place was taken, in the store's own counting; with it every write of the leadership is conditional.
+    /// When the place was taken, by the store's own counter. Every write of the leadership is conditional on it.
     pub since: i64,
     /// Where it is reached over gRPC.
     pub address: Address,
@@ -49,7 +49,7 @@ pub enum Event {
     Observed(Result<Option<Leading>, String>),
     /// [`Effect::AskLeader`] was answered.
     LeaderAnswered(CandidacyId),
-    /// Nothing of the leadership answers, pushes or writes any more; says why it ended.
+    /// The leadership's actors have ended, so nothing answers, pushes or writes for it any more. The text says why.
     Ended(CandidacyId, String),
     /// The leader asks that a standby take its place.
     Yield(CandidacyId),
@@ -68,13 +68,13 @@ pub enum Effect {
     Join(Ttl),
     /// Take a place in the queue under this lease, unless it has one.
     Enlist(CandidacyId),
-    /// Keep the lease alive: one call, bounded.
+    /// Keep the lease alive, with one call that has a timeout.
     KeepAlive(CandidacyId),
-    /// Say who is first once it is somebody else than this.
+    /// Report who is first in the queue, as soon as that differs from this value.
     Observe(Option<Leading>),
     /// Lead, until this instant at the latest. Answered by [`Event::Ended`], once, whatever happens.
     Lead(Leading, Tick),
-    /// Ask whoever leads in this process whether it works.
+    /// Ask the leader's actor whether it works.
     AskLeader(CandidacyId),
     /// The leadership lasts until this instant.
     Extend(Tick),
@@ -82,11 +82,11 @@ pub enum Effect {
     TakeDown(End),
     /// End the lease and the place in the queue.
     Leave(CandidacyId),
-    /// Callers are sent here.
+    /// Send callers to this leader. `None` if no other process is known to lead.
     Follow(Option<Address>),
     /// Wake up then. Replaces what was armed before.
     Arm(Tick),
-    /// Tell people.
+    /// Log this.
     Note(Note),
     /// Everything is given up.
     Exit,
@@ -97,9 +97,9 @@ pub enum Effect {
 pub enum End {
     /// The process is to end, or its leader yields: the write in flight may finish first.
     Asked,
-    /// It is lost; says how.
+    /// The leadership is lost. The text says how.
     Lost(String),
-    /// What leads does not answer, so that nobody waits until it has ended; says for how long.
+    /// The leader's actor does not answer, so nobody should wait for it to end. The text says for how long.
     Silent(String),
 }
 
@@ -135,7 +135,7 @@ impl Call {
     }
 }
 
-/// Something worth telling.
+/// Something worth a log line.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Note {
     /// A call failed and will be repeated.

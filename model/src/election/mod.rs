@@ -1,9 +1,10 @@
-//! The decisions of a candidacy: one manager process standing for leadership, leading, and standing again.
+//! Elects the leader: one manager process stands for leadership, leads, and stands again.
 //!
-//! The store keeps a queue of candidacies, each under a lease of its own; the first in the queue leads. A process joins (opens a lease),
-//! enlists (takes its place), keeps the lease alive, and observes who is first. Whoever holds a leadership measures it on its own clock, from
-//! before the keepalive was sent, by the ttl that the store granted, less the allowance (cases 14, 41): so it ends here before it
-//! ends in the store.
+//! The store keeps a queue of *candidacies*, each under a lease of its own, and the first in the queue leads. A process
+//! *joins* (opens a lease), *enlists* (takes a place in the queue), keeps the lease alive, and *observes* who is first.
+//!
+//! A leader measures its lease on its own clock. It counts the ttl that the store granted, less an allowance for clock
+//! drift, from before the keepalive was sent. So a leadership ends in this process before it ends in the store.
 //!
 //! ```text
 //!            joined              observed: first in the queue              ended here
@@ -12,11 +13,11 @@
 //!  └────────┴────────────┴────────────────────────────────────────────────────────────────────┘ a pause between
 //! ```
 //!
-//! A leadership is lost when its lease is gone, when its key is gone, or when a full lease period has passed without an acknowledged
-//! keepalive. A call that failed is none of these: it is repeated (cases 23, 27).
+//! A leadership is lost when its lease or its key is gone from the store, or when no keepalive has been acknowledged for
+//! a whole lease. A call that fails is only repeated.
 //!
-//! A leader that works for nobody must not be kept in office by whoever keeps its lease alive: with each keepalive it is asked whether it
-//! works, and one that has not answered for `patience` is given up (R45).
+//! Keepalives must not keep a stuck leader in office. So with each keepalive, the leader's actor is asked whether it
+//! works. If it has not answered for [`Settings::patience`], the leadership is given up.
 
 mod event;
 mod yielding;
@@ -32,9 +33,9 @@ use std::time::Duration;
 /// What an operator can set.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct Settings {
-    /// The ttl that is asked for. The one that is granted counts.
+    /// The length of the lease to ask for. The store may grant another, which then applies.
     pub ttl: Ttl,
-    /// By how much clocks may differ in rate (R9).
+    /// How much the rates of two clocks may differ.
     pub allowance: Allowance,
     /// For how long a leader may answer nothing before it is given up.
     pub patience: Duration,
@@ -49,7 +50,7 @@ fn pause(failures: u32) -> Duration {
     backoff::doubled(FIRST_PAUSE, failures.saturating_sub(1), LONGEST_PAUSE)
 }
 
-/// A call that is repeated: when next, or under way.
+/// The state of a call that is made again and again.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 enum Repeat {
     Due(Tick),
@@ -59,7 +60,7 @@ enum Repeat {
 }
 
 impl Repeat {
-    /// Whether it is due; it then counts as under way.
+    /// If the call is due, marks it as under way and returns true.
     fn take(&mut self, now: Tick) -> bool {
         let due = matches!(self, Self::Due(at) if *at <= now);
         if due {
@@ -89,16 +90,16 @@ enum Role {
 struct Membership {
     id: CandidacyId,
     lease: HolderLease,
-    /// As granted last.
+    /// The length that the store granted last.
     ttl: Ttl,
     keepalive: Repeat,
-    /// Before the keepalive under way was sent.
+    /// The instant before the last keepalive was sent. Its answer is counted from then.
     noted: Tick,
     enlist: Repeat,
     role: Role,
-    /// Since when its leader has not answered whether it works.
+    /// When the leader's actor was asked whether it works, if it has not answered yet.
     asked: Option<Tick>,
-    /// The store said that the lease is gone: there is nothing to leave.
+    /// Whether the store has said that the lease is gone, so that no call is needed to leave.
     gone: bool,
 }
 
@@ -111,7 +112,7 @@ enum Stage {
     Stopped,
 }
 
-/// The state machine; see the module.
+/// The state machine of one manager process in the election.
 #[derive(Debug, Clone, Hash)]
 pub struct Election {
     settings: Settings,
@@ -122,12 +123,15 @@ pub struct Election {
     failures: u32,
     observe: Repeat,
     observe_failures: u32,
-    /// Since when nothing was observed, while observations fail.
+    /// When observations began to fail. `None` if the last one succeeded.
     blind_since: Option<Tick>,
+    /// Who was first in the queue at the last observation.
     leader: Option<Leading>,
     /// The newest candidacy of this process.
     own: Option<CandidacyId>,
+    /// The address in the last [`Effect::Follow`].
     followed: Option<Address>,
+    /// The instant that the timer is set for.
     armed: Option<Tick>,
     absence: yielding::Absence,
 }
@@ -153,7 +157,7 @@ impl Election {
         }
     }
 
-    /// From this instant on this process does not lead, whatever it has heard; `None` while it does not lead anyway.
+    /// When this process's leadership ends unless it is extended. `None` while it does not lead.
     #[must_use]
     pub const fn leads_until(&self) -> Option<Tick> {
         match &self.stage {
@@ -162,9 +166,10 @@ impl Election {
         }
     }
 
-    /// Takes in what happened. A deadline that has passed counts before whatever is heard after it.
+    /// Handles an event, and appends the effects to `out`. A deadline that has passed is handled before the event.
     pub fn step(&mut self, now: Tick, event: Event, out: &mut Vec<Effect>) {
         self.expire(now, out);
+
         match event {
             Event::Timer => self.armed = None,
             Event::Joined(result) => self.joined(now, result, out),
@@ -178,6 +183,7 @@ impl Election {
             Event::MayStand(may_stand) => self.may_stand = may_stand,
             Event::Stop => self.stop(now, out),
         }
+
         if !self.may_stand {
             self.withdraw(now, out);
         }
@@ -195,16 +201,17 @@ impl Election {
         }
     }
 
+    /// Ends the candidacy if its lease has lapsed, or if its leader's actor is stuck.
     fn expire(&mut self, now: Tick, out: &mut Vec<Effect>) {
         let Stage::In(member) = &self.stage else { return };
         if member.role != Role::TakingDown && !member.lease.is_live(now) {
             let why = format!("no keepalive was acknowledged for a whole lease of {:?}", member.ttl.as_duration());
             return self.lose(now, why, out);
         }
-        self.give_up_the_silent(now, out);
+        self.give_up_if_silent(now, out);
     }
 
-    /// When a leader that was asked whether it works is given up.
+    /// When the leadership is given up, unless the leader's actor answers before.
     fn silent_at(&self) -> Option<Tick> {
         match &self.stage {
             Stage::In(Membership { role: Role::Leading, asked, .. }) => {
@@ -214,7 +221,7 @@ impl Election {
         }
     }
 
-    fn give_up_the_silent(&mut self, now: Tick, out: &mut Vec<Effect>) {
+    fn give_up_if_silent(&mut self, now: Tick, out: &mut Vec<Effect>) {
         if self.silent_at().is_none_or(|at| now < at) {
             return;
         }
@@ -231,6 +238,7 @@ impl Election {
         }
     }
 
+    /// Counts and logs a failed call. Returns the pause before its retry.
     fn failed(&mut self, call: Call, why: String, out: &mut Vec<Effect>) -> Duration {
         self.failures = self.failures.saturating_add(1);
         out.push(Effect::Note(Note::Failed(call, why)));
@@ -238,7 +246,7 @@ impl Election {
     }
 
     fn joined(&mut self, now: Tick, result: Result<(CandidacyId, Ttl), String>, out: &mut Vec<Effect>) {
-        // A lease that was granted to somebody who has stopped asking holds no place, and ends by itself.
+        // A lease that arrives after this process has stopped joining has no place in the queue, and lapses by itself.
         let Stage::Joining { noted } = self.stage else { return };
         match result {
             Ok((id, ttl)) => {
@@ -271,7 +279,10 @@ impl Election {
         let enlist = match result {
             Ok(Kept::Held(())) => Repeat::Idle,
             Ok(Kept::Gone) => return self.lease_gone(now, id, out),
-            Err(why) => Repeat::Due(now.plus(self.failed(Call::Enlist, why, out))),
+            Err(why) => {
+                let pause = self.failed(Call::Enlist, why, out);
+                Repeat::Due(now.plus(pause))
+            }
         };
         if let Some(member) = self.member(id) {
             member.enlist = enlist;
@@ -286,21 +297,23 @@ impl Election {
             Ok(Kept::Held(ttl)) => ttl,
             Ok(Kept::Gone) => return self.lease_gone(now, id, out),
             Err(why) => {
-                let again = Repeat::Due(now.plus(self.failed(Call::KeepAlive, why, out)));
+                let pause = self.failed(Call::KeepAlive, why, out);
                 if let Some(member) = self.member(id) {
-                    member.keepalive = again;
+                    member.keepalive = Repeat::Due(now.plus(pause));
                 }
                 return;
             }
         };
+
         self.failures = 0;
         let allowance = self.settings.allowance;
         let Some(member) = self.member(id) else { return };
         member.lease.grant(member.noted, ttl, allowance);
         member.ttl = ttl;
         member.keepalive = Repeat::Due(member.noted.plus(ttl.as_duration() / 3));
+
         match member.role {
-            // Somebody may have deleted its place; enlisting twice does nothing.
+            // Enlist again, in case somebody has deleted the place in the queue. If not, the call changes nothing.
             Role::Candidate if member.enlist == Repeat::Idle => member.enlist = Repeat::Due(now),
             Role::Candidate | Role::TakingDown => {}
             Role::Leading => out.push(Effect::Extend(member.lease.deadline())),
@@ -330,11 +343,13 @@ impl Election {
                 return;
             }
         };
+
         self.observe_failures = 0;
         self.blind_since = None;
         self.observe = Repeat::Due(now);
         self.leader.clone_from(&leader);
         self.stay_out(now);
+
         let Stage::In(member) = &mut self.stage else { return };
         let first = leader.filter(|leader| leader.candidacy == member.id);
         match (member.role, first) {
@@ -348,36 +363,43 @@ impl Election {
         }
     }
 
-    /// Whom an observation need not tell of. After one that failed a standby takes any answer: it must hear that the same leader still
-    /// leads. A leader goes on waiting for the end of its own place.
+    /// The leader to pass to [`Effect::Observe`], which answers once somebody else is first.
+    ///
+    /// After a failed observation, a standby passes `None`, because it must learn even that the same leader still leads.
+    /// A leader keeps waiting for the loss of its own place.
     fn known_leader(&self) -> Option<&Leading> {
-        self.leader.as_ref().filter(|_| self.blind_since.is_none() || self.leads_until().is_some())
+        if self.blind_since.is_some() && self.leads_until().is_none() {
+            return None;
+        }
+        self.leader.as_ref()
     }
 
-    /// When the leader that was observed last is known to be one no longer: a lease after the store was last heard, it either has the
-    /// store's ear, which this process has not, or no lease.
+    /// When to forget the last observed leader: one lease after observations began to fail. By then that leader may have
+    /// lost its lease.
     fn leader_known_until(&self) -> Option<Tick> {
         let granted = match &self.stage {
             Stage::In(member) => member.ttl,
             Stage::Out { .. } | Stage::Joining { .. } | Stage::Leaving { .. } | Stage::Stopped => self.settings.ttl,
         };
-        let since = self.blind_since.filter(|_| self.leader.is_some())?;
-        Some(since.plus(granted.as_duration()))
+        match (&self.leader, self.blind_since) {
+            (Some(_), Some(since)) => Some(since.plus(granted.as_duration())),
+            (None, _) | (_, None) => None,
+        }
     }
 
-    /// Nobody is sent for ever to a leader that nobody has seen for a lease.
+    /// Forgets a leader that has not been observed for a lease, so that callers are not sent to it forever.
     fn forget_leader(&mut self, now: Tick) {
         if self.leader_known_until().is_some_and(|until| until <= now) {
             self.leader = None;
         }
     }
 
-    /// The candidacy is over. A leadership's actors end first; whoever only waited leaves at once.
+    /// Ends a candidacy that is lost. A leader first takes down its actors, and a mere candidate leaves at once.
     fn lose(&mut self, now: Tick, why: String, out: &mut Vec<Effect>) {
         let Stage::In(member) = &mut self.stage else { return };
         match member.role {
             Role::Candidate => {
-                let (id, gone) = (member.id, member.gone);
+                let Membership { id, gone, .. } = *member;
                 self.failures = self.failures.saturating_add(1);
                 out.push(Effect::Note(Note::CandidacyLost(why)));
                 self.depart(now, id, gone, out);
@@ -402,10 +424,10 @@ impl Election {
         self.depart(now, id, gone, out);
     }
 
-    /// Gives the place in the queue up, so that nobody waits for a lease that nobody keeps alive.
+    /// Gives up the place in the queue, so that the next candidate need not wait for the lease to lapse.
     fn depart(&mut self, now: Tick, id: CandidacyId, gone: bool, out: &mut Vec<Effect>) {
         if gone {
-            return self.out(now, out);
+            return self.finish_candidacy(now, out);
         }
         let give_up_at = now.plus(self.settings.ttl.as_duration());
         self.stage = Stage::Leaving { id, attempt: Repeat::UnderWay, give_up_at };
@@ -417,15 +439,17 @@ impl Election {
         if id != left {
             return;
         }
-        let Err(why) = result else { return self.out(now, out) };
+        let Err(why) = result else { return self.finish_candidacy(now, out) };
+
         let pause = self.failed(Call::Leave, why, out);
         if self.stopping || now >= give_up_at {
-            return self.out(now, out);
+            return self.finish_candidacy(now, out);
         }
         self.stage = Stage::Leaving { id, attempt: Repeat::Due(now.plus(pause)), give_up_at };
     }
 
-    fn out(&mut self, now: Tick, out: &mut Vec<Effect>) {
+    /// Exits if the process is stopping, and otherwise schedules the next candidacy.
+    fn finish_candidacy(&mut self, now: Tick, out: &mut Vec<Effect>) {
         if self.stopping {
             self.stage = Stage::Stopped;
             out.push(Effect::Exit);
@@ -442,10 +466,10 @@ impl Election {
         self.stopping = true;
         self.observe = Repeat::Idle;
         match &mut self.stage {
-            Stage::Out { .. } | Stage::Joining { .. } => self.out(now, out),
+            Stage::Out { .. } | Stage::Joining { .. } => self.finish_candidacy(now, out),
             Stage::In(_) => self.withdraw(now, out),
             Stage::Leaving { attempt: Repeat::UnderWay, .. } | Stage::Stopped => {}
-            Stage::Leaving { .. } => self.out(now, out),
+            Stage::Leaving { .. } => self.finish_candidacy(now, out),
         }
     }
 
@@ -454,7 +478,7 @@ impl Election {
         let Stage::In(member) = &mut self.stage else { return };
         match member.role {
             Role::Candidate => {
-                let (id, gone) = (member.id, member.gone);
+                let Membership { id, gone, .. } = *member;
                 self.depart(now, id, gone, out);
             }
             Role::Leading => {
@@ -469,13 +493,14 @@ impl Election {
         if !self.stopping && self.observe.take(now) {
             out.push(Effect::Observe(self.known_leader().cloned()));
         }
+
         match &mut self.stage {
             Stage::Out { retry_at } if self.may_stand && *retry_at <= now => {
                 self.stage = Stage::Joining { noted: now };
                 out.push(Effect::Join(self.settings.ttl));
             }
             Stage::In(member) => {
-                // The last write of a leadership that was asked to end needs its lease as long as it takes.
+                // Keepalives go on while a leader that was asked to end takes down, because its last write needs the lease.
                 if member.keepalive.take(now) {
                     member.noted = now;
                     out.push(Effect::KeepAlive(member.id));
@@ -497,7 +522,7 @@ impl Election {
         }
     }
 
-    /// Tells where callers should go; never to a candidacy of this process.
+    /// Tells the shell where to send callers, if that has changed. They are never sent to this process's own candidacy.
     fn follow(&mut self, out: &mut Vec<Effect>) {
         let own = |leading: &Leading| self.own == Some(leading.candidacy);
         let elsewhere = self.leader.as_ref().filter(|leading| !own(leading)).map(|leading| &leading.address);
@@ -507,6 +532,7 @@ impl Election {
         }
     }
 
+    /// Sets the timer for the earliest instant at which something is due.
     fn arm(&mut self, out: &mut Vec<Effect>) {
         let stage = match &self.stage {
             Stage::Out { retry_at } => [self.may_stand.then_some(*retry_at), None, None],
@@ -517,6 +543,7 @@ impl Election {
             Stage::Leaving { attempt, .. } => [attempt.at(), None, None],
             Stage::Joining { .. } | Stage::Stopped => [None, None, None],
         };
+
         let others = [self.observe.at(), self.leader_known_until(), self.silent_at()];
         let earliest = stage.into_iter().chain(others).flatten().min();
         if let Some(at) = earliest

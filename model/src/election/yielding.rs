@@ -1,4 +1,6 @@
-//! W7: a leader that executors cannot reach gives way, and stays out of the election for a pause that doubles.
+//! Lets a leader that executors cannot reach give way to a standby.
+//!
+//! The process then stays out of the election for a pause, which doubles each time that it yields.
 
 use super::{CandidacyId, Effect, Election, End, Role, Stage};
 use crate::backoff;
@@ -27,12 +29,14 @@ impl Election {
         let Some(member) = self.member(id).filter(|member| member.role == Role::Leading) else { return };
         member.role = Role::TakingDown;
         out.push(Effect::TakeDown(End::Asked));
+
         let count = if now.since(self.absence.until) < LONGEST_PAUSE { self.absence.count } else { 0 };
         let pause = backoff::doubled(self.settings.ttl.as_duration() * FIRST_PAUSE_LEASES, count, LONGEST_PAUSE);
         self.absence = Absence { until: now.plus(pause), count: count.saturating_add(1) };
     }
 
-    /// Puts the next candidacy off while another process leads. If none does for half a lease, any leader is better than none.
+    /// Delays the next candidacy during the pause after yielding. If no other process leads, the delay is only half a lease,
+    /// because any leader is better than none.
     pub(super) fn stay_out(&mut self, now: Tick) {
         let another_leads = self.leader.as_ref().is_some_and(|leader| Some(leader.candidacy) != self.own);
         let until = self.absence.until;

@@ -1,7 +1,8 @@
-//! C1: whether a shard is to blame for its refusals, or the hosts and their storage.
+//! Decides whether a shard is to blame for its refusals, or the hosts and their storage are.
 //!
-//! A shard is bad once two hosts that serve other shards have refused it, and one that refused it has loaded another
-//! since the first refusal. If no load shows that by itself, one move is tried despite the windows.
+//! A shard is *bad* once two hosts that serve other shards have refused it, and one of the refusing hosts has loaded
+//! another shard since the first refusal. That load shows that storage works. The refusals may have filled every window,
+//! so that no such load happens. Then one move, the *trial*, is allowed despite the windows.
 
 use crate::ids::{ExecutorName, ShardId};
 use crate::time::Tick;
@@ -15,6 +16,7 @@ struct Case {
     since: Tick,
     /// Who refused it, and whether each serves other shards.
     refusers: BTreeMap<ExecutorName, bool>,
+    /// Whether one of the refusers has loaded another shard since the first refusal.
     storage_works: bool,
 }
 
@@ -24,14 +26,14 @@ enum Trial {
     #[default]
     NotDue,
     Open,
-    /// There is no other until some shard has loaded.
+    /// The trial has been made. There is no other until some shard has loaded.
     Spent,
 }
 
 #[derive(Debug, Clone, Default)]
 pub(super) struct Blame {
     cases: OrdMap<ShardId, Case>,
-    /// The cases with two refusers, oldest first.
+    /// The cases with at least two refusers, oldest first.
     undecided: OrdSet<(Tick, ShardId)>,
     /// What each name has refused since its last load.
     since_load: OrdMap<ExecutorName, BTreeSet<ShardId>>,
@@ -40,35 +42,43 @@ pub(super) struct Blame {
 }
 
 impl Blame {
-    /// `loaded_at` is when the host last loaded a shard, if it serves any. Returns whether `shard` has turned out bad.
+    /// Records that `name` has refused `shard`, and returns whether the shard has turned out bad. `loaded_at` is when the host
+    /// last loaded a shard, or `None` if it serves none.
     pub fn refused(&mut self, now: Tick, shard: ShardId, name: &ExecutorName, loaded_at: Option<Tick>) -> bool {
         let case =
             self.cases.entry(shard).or_insert(Case { since: now, refusers: BTreeMap::new(), storage_works: false });
         *case.refusers.entry(name.clone()).or_default() |= loaded_at.is_some();
         case.storage_works |= loaded_at >= Some(case.since);
-        self.undecided.extend((case.refusers.len() > 1).then_some((case.since, shard)));
+        if case.refusers.len() > 1 {
+            self.undecided.insert((case.since, shard));
+        }
         self.since_load.entry(name.clone()).or_default().insert(shard);
         self.decide(shard)
     }
 
-    /// `name` has loaded a shard. Returns those that have turned out bad.
+    /// Records that `name` has loaded a shard. Returns the shards that it had refused and that have now turned out bad.
     pub fn loaded(&mut self, name: &ExecutorName) -> BTreeSet<ShardId> {
         if self.trial == Trial::Spent {
             self.trial = Trial::NotDue;
         }
-        let mut shards = self.since_load.remove(name).unwrap_or_default();
-        shards.retain(|shard| {
-            let case = &mut self.cases[shard];
+
+        let mut bad = BTreeSet::new();
+        for shard in self.since_load.remove(name).unwrap_or_default() {
+            let case = &mut self.cases[&shard];
             case.refusers.insert(name.clone(), true);
             case.storage_works = true;
-            self.decide(*shard)
-        });
-        shards
+            if self.decide(shard) {
+                bad.insert(shard);
+            }
+        }
+        bad
     }
 
+    /// Marks `shard` as bad if its case proves that. Returns whether it did.
     fn decide(&mut self, shard: ShardId) -> bool {
         let case = &self.cases[&shard];
-        let is_bad = case.storage_works && case.refusers.values().filter(|serves| **serves).nth(1).is_some();
+        let serving_refusers = case.refusers.values().filter(|serves| **serves).count();
+        let is_bad = case.storage_works && serving_refusers >= 2;
         if is_bad {
             self.forget(shard);
             self.bad.insert(shard);
@@ -83,15 +93,22 @@ impl Blame {
         if self.undecided.is_empty() {
             self.trial = Trial::NotDue;
         }
+
         for name in case.refusers.keys() {
-            if self.since_load.get_mut(name).is_some_and(|shards| shards.remove(&shard) && shards.is_empty()) {
+            let Some(shards) = self.since_load.get_mut(name) else { continue };
+            let was_listed = shards.remove(&shard);
+            if was_listed && shards.is_empty() {
                 self.since_load.remove(name);
             }
         }
     }
 
+    /// When to allow a trial: half a lease after the first refusal of the oldest undecided shard.
     pub fn trial_due(&self, lease: Duration) -> Option<Tick> {
-        self.undecided.get_min().filter(|_| self.trial == Trial::NotDue).map(|(since, _)| since.plus(lease / 2))
+        if self.trial != Trial::NotDue {
+            return None;
+        }
+        self.undecided.get_min().map(|(since, _)| since.plus(lease / 2))
     }
 
     pub const fn open_trial(&mut self) {

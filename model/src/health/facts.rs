@@ -6,20 +6,23 @@ use crate::plan::{Input, Loading};
 use crate::time::Tick;
 
 impl Health {
-    /// Lets time pass. Returns the executors whose objections may have changed.
+    /// Applies what has become due by now. Returns the executors whose objections may have changed.
     pub fn review(&mut self, input: &Input<'_>) -> Vec<ExecutorId> {
         self.windows.forget_old(input.now);
         if self.blame.trial_due(self.rules.lease).is_some_and(|due| due <= input.now) {
             self.blame.open_trial();
             self.relieved.extend(self.windows.failures.keys().cloned());
         }
+
         let is_settled = |shard: &ShardId| input.is_accepted(*shard) && !self.suspects().contains(shard);
         for shard in Vec::from_iter(self.offers.shards().filter(is_settled)) {
             self.offers.forget(shard);
         }
+
         let mut changed = self.roll_call.expire(input.now);
         self.findings.extend(changed.iter().filter_map(|id| input.name(*id).cloned()).map(Finding::Silent));
-        changed.extend(std::mem::take(&mut self.relieved).iter().filter_map(|name| Some(input.state.named(name)?.0)));
+        let relieved = std::mem::take(&mut self.relieved);
+        changed.extend(relieved.iter().filter_map(|name| input.state.named(name)).map(|(id, _)| id));
         changed
     }
 
@@ -38,29 +41,41 @@ impl Health {
     pub fn loaded(&mut self, input: &Input<'_>, id: ExecutorId, count: usize) {
         let Some(name) = input.name(id) else { return };
         self.loaded_at.insert(id, input.now);
-        self.blame.loaded(name).into_iter().for_each(|shard| self.found_bad(shard));
+        for shard in self.blame.loaded(name) {
+            self.found_bad(shard);
+        }
         if !self.windows.is_paused(input.now, name) {
             self.windows.grow(id, count);
         }
     }
 
-    /// Reads the refusals of the taker `id`. Returns whether it refuses other shards than before. Those of an older host
-    /// never expire, because no window would protect the shards that it is tried with.
+    /// Reads the refusals in the report of the taker `id`. Returns whether it refuses other shards than before.
     pub fn read_refusals(&mut self, input: &Input<'_>, id: ExecutorId) -> bool {
-        self.refusals.read(input.now, id, input.hosts.report(id), input.paced(id).map(|_| self.rules.lease * 2))
+        // The refusals of a host that reports no progress never expire. It has no window to limit the harm of a retry.
+        let first_duration = input.paced(id).map(|_| self.rules.lease * 2);
+        self.refusals.read(input.now, id, input.hosts.report(id), first_duration)
     }
 
-    /// `shard` is out of service because `id` has refused it. Refusing it again before anybody has served it is no news.
-    pub fn refused(&mut self, input: &Input<'_>, loading: &Loading, (id, shard): (ExecutorId, ShardId), why: &str) {
-        let Some(name) = input.name(id).filter(|_| !self.bad().contains(&shard)) else { return };
-        // Its load has ended, and the process has not.
+    /// Records that `shard` is out of service because `id` has refused it.
+    pub fn refused(&mut self, input: &Input<'_>, loading: &Loading, id: ExecutorId, shard: ShardId, why: &str) {
+        let Some(name) = input.name(id) else { return };
+        if self.bad().contains(&shard) {
+            return;
+        }
+
+        // The process has survived the load, so the shard is not suspected of crashes.
         self.suspects.forget(shard);
+
+        // A repeated refusal counts as no new failure, unless somebody has served the shard in between.
         if !self.windows.has_failed(name, shard) {
-            self.fail(input.now, (id, name), format!("shard {shard} did not load: {why}"));
+            self.fail(input.now, id, name, format!("shard {shard} did not load: {why}"));
             self.windows.charge(input.now, name, shard);
         }
-        let serves = input.state.held_by(id).owned.len() > loading.count(id).max(1);
-        if self.blame.refused(input.now, shard, name, serves.then(|| self.loaded_at(id).unwrap_or(Tick::ZERO))) {
+
+        let serves_others = input.state.held_by(id).owned.len() > loading.count(id).max(1);
+        let loaded_at = serves_others.then(|| self.loaded_at(id).unwrap_or(Tick::ZERO));
+        let is_bad = self.blame.refused(input.now, shard, name, loaded_at);
+        if is_bad {
             self.found_bad(shard);
         }
     }
@@ -70,18 +85,25 @@ impl Health {
         self.findings.push(Finding::Bad(shard));
     }
 
-    /// The process `id` has ended while it was `loading` these. A crash counts once, in however many ways it is noticed.
+    /// Records that the process `id` has ended while it was loading the shards in `loading`. A crash counts once, in however
+    /// many ways it is noticed.
     pub fn crashed(&mut self, input: &Input<'_>, id: ExecutorId, loading: &[ShardId], how: &str) {
-        let (None, Some(name), Some(first)) = (self.crashed.insert(id), input.name(id), loading.first()) else {
+        let is_counted = self.crashed.insert(id).is_some();
+        if is_counted {
             return;
-        };
+        }
+        let Some(name) = input.name(id) else { return };
+        let Some(first) = loading.first() else { return };
+
         let others = if loading.len() > 1 { format!(" and {} more", loading.len() - 1) } else { String::new() };
-        self.fail(input.now, (id, name), format!("shard {first}{others} did not load: {how}"));
+        self.fail(input.now, id, name, format!("shard {first}{others} did not load: {how}"));
         for shard in loading.iter().filter(|shard| !self.blame.bad.contains(*shard)) {
             self.windows.charge(input.now, name, *shard);
         }
+
         let before = self.suspects().len();
-        if let Some(shard) = self.suspects.crashed(input.now, name, self.loaded_at.remove(&id), loading) {
+        let loaded_at = self.loaded_at.remove(&id);
+        if let Some(shard) = self.suspects.crashed(input.now, name, loaded_at, loading) {
             self.findings.push(Finding::Parked(shard, self.suspects.to_park[&shard].clone()));
             self.close_case(shard);
         } else if self.suspects().len() > before {
@@ -112,8 +134,8 @@ impl Health {
         self.offers.forget(shard);
     }
 
-    /// A move to this host has failed. Its window starts again, after a pause.
-    pub fn fail(&mut self, now: Tick, (id, name): (ExecutorId, &ExecutorName), why: String) {
+    /// Records that a move to this host has failed. Moves to it pause, and its window shrinks to one shard.
+    pub fn fail(&mut self, now: Tick, id: ExecutorId, name: &ExecutorName, why: String) {
         self.windows.reset(id);
         self.windows.fail(now, self.rules.lease, name, why.clone());
         self.findings.push(Finding::MoveFailed(name.clone(), why));
@@ -131,7 +153,7 @@ impl Health {
         }
     }
 
-    /// Nothing is on its way to `id` any more.
+    /// Shrinks the window of `id` to one shard, because nothing is on its way there any more.
     pub fn end_series(&mut self, id: ExecutorId) {
         self.windows.reset(id);
     }
@@ -141,9 +163,14 @@ impl Health {
         self.offers.take(now, self.rules.lease, shard)
     }
 
-    /// `id` is about to get its part of many shards. Returns whether to prompt it. An older host would not answer.
+    /// Adds `id`, which is about to get its part of many shards, to the roll call. Returns whether to prompt it for a renewal.
     pub fn ask(&mut self, input: &Input<'_>, id: ExecutorId) -> bool {
-        input.paced(id).and(input.hosts.heard_at(id)).is_some_and(|at| self.roll_call.ask(input.now, id, at))
+        // A host that reports no progress is of an older release, and would not answer.
+        if input.paced(id).is_none() {
+            return false;
+        }
+        let Some(heard_at) = input.hosts.heard_at(id) else { return false };
+        self.roll_call.ask(input.now, id, heard_at)
     }
 
     /// `id` has renewed. Returns whether it owed an answer.

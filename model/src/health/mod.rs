@@ -1,7 +1,15 @@
-//! What has failed, who is to blame, and so who may not take a shard.
+//! Keeps shards away from hosts that would fail them, and finds the shards that fail on every host.
 //!
-//! [`Health::objection`] gives the reason. The planner asks for its levels one by one, and views quote it.
-//! This file has the questions, and `facts` has what changes the answers. Nothing here is stored or ends a lease.
+//! [`Health`] remembers failed loads, refusals and crashes. From them it derives an [`Objection`]: a reason why a host may
+//! not take a shard. The planner obeys objections, and views quote them. Nothing here is stored or ends a lease. This
+//! file has the queries, and `facts` has the updates.
+//!
+//! - A host's *window* limits how many shards may be out of service on their way to it.
+//! - A shard that a host has failed to load is *charged* to that host's window until somebody serves it.
+//! - A shard is *bad* if hosts that can load other shards refuse it. It is charged to nobody.
+//! - A shard is a *suspect* if it was loading in two crashes. It is *parked* if it turns out to cause them.
+//! - An *offer* is another attempt to assign a shard that is expected to fail.
+//! - A *roll call* asks hosts to show that they are alive before they get many shards.
 
 mod blame;
 mod facts;
@@ -38,7 +46,7 @@ pub enum Finding {
     Silent(ExecutorName),
 }
 
-/// See the module. A copy shares nearly all of it.
+/// What the leader remembers of failures. Cloning is cheap, because a clone shares nearly all of it.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Health {
     rules: Rules,
@@ -57,14 +65,15 @@ pub(crate) struct Health {
     findings: Vec<Finding>,
 }
 
-/// The rest follows from the reports, or only paces moves. The model checker need not tell states apart by it.
+/// Hashes only the offers. The other fields follow from the hosts' reports or only pace moves, so the model checker need
+/// not tell states apart by them.
 impl Hash for Health {
     fn hash<H: Hasher>(&self, state: &mut H) {
         self.offers.hash(state);
     }
 }
 
-/// What a choice among takers must know of them.
+/// What the planner must know about the hosts when it chooses one to take a shard.
 #[derive(Clone, Copy)]
 pub(crate) struct Takers<'a> {
     health: &'a Health,
@@ -86,7 +95,7 @@ impl Health {
         Self { rules, ..Self::default() }
     }
 
-    /// The strongest reason why `id` may not take `shard`, or without one, any shard.
+    /// The strongest reason why `id` may not take `shard`. If `shard` is `None`, only reasons that apply to every shard count.
     pub fn objection(
         &self,
         input: &Input<'_>,
@@ -100,17 +109,21 @@ impl Health {
             .or_else(|| self.against_moves(input, loading, id))
     }
 
-    /// The level [`Bar::Keeping`].
+    /// The reason why `id` must give up its shards, if any. See [`Bar::Keeping`].
     pub fn against_keeping(input: &Input<'_>, id: ExecutorId) -> Option<Objection> {
         let Some(row) = input.state.executor(id) else { return Some(Objection::Unregistered) };
         let progress = input.hosts.progress(id);
         let unfit = input.hosts.report(id).and_then(|report| report.unfit.as_deref());
+        let has_failed = progress.is_some_and(|it| it.failed);
+
         if row.superseded {
             Some(Objection::Superseded)
         } else if row.draining {
             Some(Objection::Draining)
-        } else if let Some(why) = unfit.or(progress.filter(|it| it.failed).map(|_| "its application has failed")) {
+        } else if let Some(why) = unfit {
             Some(Objection::Unfit(why.to_owned()))
+        } else if has_failed {
+            Some(Objection::Unfit("its application has failed".to_owned()))
         } else if progress.is_some_and(|it| it.stopping) {
             Some(Objection::Stopping)
         } else {
@@ -131,32 +144,38 @@ impl Health {
         self.refusals.holds(input.now, id, shard).then(|| Objection::Refused(refusal.reason.clone()))
     }
 
-    /// The level [`Bar::Moves`].
+    /// The reason why no served shard may move to `id` now, if any. See [`Bar::Moves`].
     pub fn against_moves(&self, input: &Input<'_>, loading: &Loading, id: ExecutorId) -> Option<Objection> {
-        input.hosts.objection(id).filter(|it| it.bar() == Bar::Moves).or_else(|| {
-            let (now, (_, name)) = (input.now, input.paced(id)?);
-            if let Some(failures) = self.failures().get(name).filter(|it| now < it.paused_until) {
-                Some(Objection::Paused(failures.paused_until.since(now), failures.why.clone()))
-            } else if self.charged(now, name) > 0 && self.window_room(input, loading, id) == 0 {
-                Some(Objection::WindowFull)
-            } else if self.stalls_at(loading, id).is_some_and(|at| at <= now) {
-                Some(Objection::Stalled)
-            } else {
-                loading.among(id, self.suspects()).next().map(Objection::LoadingSuspect)
-            }
-        })
+        if let Some(objection) = input.hosts.objection(id)
+            && objection.bar() == Bar::Moves
+        {
+            return Some(objection);
+        }
+
+        let now = input.now;
+        let (_, name) = input.paced(id)?;
+        if let Some(failures) = self.failures().get(name).filter(|it| now < it.paused_until) {
+            Some(Objection::Paused(failures.paused_until.since(now), failures.why.clone()))
+        } else if self.charged(now, name) > 0 && self.window_room(input, loading, id) == 0 {
+            Some(Objection::WindowFull)
+        } else if self.stalls_at(loading, id).is_some_and(|at| at <= now) {
+            Some(Objection::Stalled)
+        } else {
+            loading.among(id, self.suspects()).next().map(Objection::LoadingSuspect)
+        }
     }
 
     pub const fn takers<'a>(&'a self, input: &Input<'a>) -> Takers<'a> {
         Takers { health: self, hosts: input.hosts }
     }
 
-    /// How many more shards may be out of service on their way to `id`, beside those that it loads (P2).
+    /// How many more shards may be out of service on their way to `id`, besides those that it is loading.
     pub fn window_room(&self, input: &Input<'_>, loading: &Loading, id: ExecutorId) -> usize {
         let Some((_, name)) = input.paced(id) else { return usize::MAX };
         self.windows.size(id).saturating_sub(self.count_loading(loading, id) + self.charged(input.now, name))
     }
 
+    /// How many failed shards count against the window of `name`. None do while a trial move is allowed.
     fn charged(&self, now: Tick, name: &ExecutorName) -> usize {
         if self.blame.is_trial_open() { 0 } else { self.windows.charged(now, name) }
     }
@@ -177,7 +196,7 @@ impl Health {
         self.windows
             .changes_at(name)
             .chain(self.stalls_at(loading, id))
-            .chain(self.refusals.by(id).map(|it| it.1.until))
+            .chain(self.refusals.by(id).map(|(_, refused)| refused.until))
     }
 
     /// When an offer, a trial or the end of a roll call is due next.

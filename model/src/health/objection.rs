@@ -22,15 +22,15 @@ pub(crate) enum Objection {
     Lagging,
     NoTunnel,
     NotFound,
-    /// No gateway reaches it.
+    /// No gateway reaches it, but it keeps its shards.
     Unreachable,
-    /// The same, and others can take its shards.
+    /// No gateway reaches it, and it must give up its shards.
     Emptied,
     Unprobed,
     WasUnreachable,
     Parked,
     Refused(String),
-    /// For this much longer, after this failure.
+    /// Moves to it are paused for this much longer, because of this failure.
     Paused(Duration, String),
     /// The shards that it has failed fill its window.
     WindowFull,
@@ -41,11 +41,11 @@ pub(crate) enum Objection {
 /// What an objection rules out, from the least up. Each includes those before it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Bar {
-    /// Gaining a shard that is served. It gets an unserved one as a last resort, and does not settle.
+    /// No served shard may move to the host. It gets an unserved one only as a last resort, and does not settle.
     Moves,
-    /// Gaining a shard. It keeps what it has, up to its share.
+    /// The host may gain no shard. It keeps what it has, up to its share.
     Gaining,
-    /// Keeping its shards.
+    /// The host must give up its shards.
     Keeping,
 }
 

@@ -1,6 +1,8 @@
-//! C3: which hosts the gateways reach, and what follows for placement.
+//! Keeps shards away from hosts that renew their leases, but that no gateway can reach.
 //!
-//! Only gateways whose probes reach some host have a vote. While there is none, nothing is held against any host.
+//! Gateways probe the hosts and report the results. A host is unreachable if it fails the probes of all voting gateways.
+//! A gateway *votes* only if its probes reach some host, because otherwise the gateway itself may be cut off. While no
+//! gateway votes, nothing is held against any host. To *empty* an unreachable host is to move its shards away.
 
 use super::Objection;
 use crate::backoff::doubled;
@@ -20,7 +22,7 @@ use std::time::Duration;
 
 /// After this long without a report, a gateway is overdue.
 const OVERDUE_AFTER: Duration = Duration::from_secs(7);
-/// How long it still counts once the leader has noticed that. A leader that stood still hears from it meanwhile.
+/// How long an overdue gateway's report still counts. If it was the leader that paused, a new report arrives in this time.
 const LAST_CHANCE: Duration = Duration::from_secs(3);
 /// How long a host that was unreachable waits for served shards after it has passed a probe. Each relapse doubles it.
 const FIRST_PAUSE: Duration = Duration::from_secs(2);
@@ -49,6 +51,7 @@ pub(crate) struct Complaint<'a> {
     pub why: &'a str,
 }
 
+/// When a report stops counting: [`OVERDUE_AFTER`] after it arrived, plus [`LAST_CHANCE`] from when that is noticed.
 #[derive(Debug, Clone, Copy)]
 struct Expiry {
     at: Tick,
@@ -60,21 +63,26 @@ impl Expiry {
         Self { at: now.plus(OVERDUE_AFTER), is_overdue: false }
     }
 
-    /// `None` once it has run out.
+    /// The expiry as of `now`, or `None` once it has run out.
     fn advance(self, now: Tick) -> Option<Self> {
         if now < self.at {
             return Some(self);
         }
-        (!self.is_overdue).then(|| Self { at: now.plus(LAST_CHANCE), is_overdue: true })
+        if self.is_overdue {
+            return None;
+        }
+        Some(Self { at: now.plus(LAST_CHANCE), is_overdue: true })
     }
 }
 
+/// What one gateway has reported.
 #[derive(Debug, Clone)]
 struct Gateway {
     expiry: Expiry,
     from: Option<IpAddr>,
     votes: bool,
     unreachable: Arc<BTreeMap<ExecutorId, Fault>>,
+    /// The hosts that this gateway does not probe.
     skipped: OrdSet<ExecutorId>,
 }
 
@@ -84,11 +92,11 @@ struct Relapses {
     paused_until: Tick,
 }
 
-/// See the module. Cheap to clone.
+/// The gateways' reports, and the verdicts that follow from them. Cheap to clone.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Reachability {
     gateways: OrdMap<GatewayId, Gateway>,
-    /// Runs from the last report with a vote. `None`: no gateway probes.
+    /// The expiry of the last report from a voting gateway. `None` if no gateway probes.
     probing: Option<Expiry>,
     verdicts: OrdMap<ExecutorId, Verdict>,
     relapses: OrdMap<ExecutorId, Relapses>,
@@ -98,7 +106,7 @@ pub(crate) struct Reachability {
     identified: OrdSet<ExecutorId>,
     /// The hosts of which some gateway complains.
     suspects: OrdSet<ExecutorId>,
-    /// Whether the gateways say something else than at the last review.
+    /// Whether the reports have changed since the last review.
     has_news: bool,
     /// Whose verdicts have changed since the last review.
     changed: Vec<ExecutorId>,
@@ -131,7 +139,7 @@ impl Reachability {
         self.verdict(id) == Some(Verdict::Emptied)
     }
 
-    /// What the next leader must know, if `state` does not say it.
+    /// The command that stores whether gateways probe, if `state` is out of date. The next leader needs to know that.
     pub fn unstored(&self, state: &ClusterState) -> Option<Command> {
         (self.is_probing() != state.is_probed()).then_some(Command::SetProbing(self.is_probing()))
     }
@@ -146,15 +154,19 @@ impl Reachability {
             return None;
         }
         let mut faults = self.gateways.values().filter_map(|it| Some((it.from, it.unreachable.get(&id)?)));
-        faults.next().map(|(from, fault)| Complaint { gateways: 1 + faults.count(), from, why: &fault.why })
+        let (from, fault) = faults.next()?;
+        Some(Complaint { gateways: 1 + faults.count(), from, why: &fault.why })
     }
 
     /// What the gateways say whose probes reach no host at all.
     pub fn cut_off(&self) -> Option<Complaint<'_>> {
         let without_vote = self.gateways.values().filter(|it| !it.votes);
-        let mut faults =
-            without_vote.filter_map(|it| Some((it.from, it.unreachable.values().find(|fault| !fault.fails_calls)?)));
-        faults.next().map(|(from, fault)| Complaint { gateways: 1 + faults.count(), from, why: &fault.why })
+        let mut faults = without_vote.filter_map(|gateway| {
+            let fault = gateway.unreachable.values().find(|fault| !fault.fails_calls)?;
+            Some((gateway.from, fault))
+        });
+        let (from, fault) = faults.next()?;
+        Some(Complaint { gateways: 1 + faults.count(), from, why: &fault.why })
     }
 
     /// Takes in a host that this leader has not known.
@@ -177,41 +189,58 @@ impl Reachability {
     pub fn hear(&mut self, now: Tick, state: &ClusterState, report: Report) -> Result<ReportAnswer, Refusal> {
         let Report { gateway: id, from, reaches_some: votes, unreachable, findings, cluster } = report;
         if cluster != state.cluster {
-            let (expected, actual) = (state.cluster.to_string(), cluster.to_string());
-            return Err(Refusal::Mismatch { what: Mismatch::Cluster, expected, actual });
+            return Err(Refusal::Mismatch {
+                what: Mismatch::Cluster,
+                expected: state.cluster.to_string(),
+                actual: cluster.to_string(),
+            });
         }
         let known = self.gateways.remove(&id);
         if self.gateways.len() >= MAX_GATEWAYS {
-            let (resource, limit) = ("gateways that report".to_owned(), MAX_GATEWAYS as u64);
-            return Err(Refusal::Overloaded { resource, used: limit, limit });
+            let limit = MAX_GATEWAYS as u64;
+            return Err(Refusal::Overloaded { resource: "gateways that report".to_owned(), used: limit, limit });
         }
+
         let mut answer = ReportAnswer { is_first: known.is_none(), ..ReportAnswer::default() };
         self.has_news |= known.as_ref().is_none_or(|it| it.votes != votes || *it.unreachable != unreachable);
         let mut skipped = known.map(|it| it.skipped).unwrap_or_default();
         if skipped.len() > 2 * state.executors().len() {
             skipped = skipped.into_iter().filter(|id| state.executor(*id).is_some()).collect();
         }
+
         for (host, finding) in findings.into_iter().filter(|(host, _)| state.executor(*host).is_some()) {
             match finding {
-                Finding::Skipped => self.has_news |= skipped.insert(host).is_none(),
+                Finding::Skipped => {
+                    let is_new = skipped.insert(host).is_none();
+                    self.has_news |= is_new;
+                }
+                // The host has given its id before, so an answer without the id came from another process.
                 Finding::Answered if self.identified.contains(&host) => answer.mistaken.push(host),
                 Finding::Answered | Finding::Identified => {
-                    self.identified.extend((finding == Finding::Identified).then_some(host));
+                    if finding == Finding::Identified {
+                        self.identified.insert(host);
+                    }
                     skipped.remove(&host);
                     self.pass(now, host);
                 }
             }
         }
+
+        // Ask the gateway to probe the hosts that are in doubt, unless it has already said how they fare.
         let is_open = |id: &&ExecutorId| !unreachable.contains_key(id) && !skipped.contains(*id);
         let open = self.suspects.iter().chain(self.verdicts.keys()).filter(is_open);
         answer.wanted = open.take(MAX_HOSTS).copied().collect();
+
         let expiry = Expiry::starting(now);
-        self.probing = votes.then_some(expiry).or(self.probing);
+        if votes {
+            self.probing = Some(expiry);
+        }
         self.gateways.insert(id, Gateway { expiry, from, votes, unreachable: Arc::new(unreachable), skipped });
         Ok(answer)
     }
 
-    /// A probe has reached `id`. A newcomer that was slow to open its port gets no pause.
+    /// Records that a probe has reached `id`. An unreachable host is now paused, unless it is a newcomer that was only slow
+    /// to open its port.
     fn pass(&mut self, now: Tick, id: ExecutorId) {
         if self.newcomers.remove(&id).is_some() {
             self.set(id, None);
@@ -253,12 +282,17 @@ impl Reachability {
         for (id, gateway) in self.gateways.clone().iter().filter(|(_, it)| it.expiry.at <= now) {
             match gateway.expiry.advance(now) {
                 Some(expiry) => self.gateways[id].expiry = expiry,
-                None => self.has_news |= self.gateways.remove(id).is_some(),
+                None => {
+                    self.gateways.remove(id);
+                    self.has_news = true;
+                }
             }
         }
+
         for (id, _) in Vec::from_iter(self.pauses().filter(|(_, until)| *until <= now)) {
             self.set(id, None);
         }
+
         self.probing = self.probing.and_then(|expiry| expiry.advance(now));
         if !self.is_probing() {
             self.changed.extend(std::mem::take(&mut self.verdicts).keys());
@@ -266,6 +300,7 @@ impl Reachability {
         }
     }
 
+    /// Recomputes the suspects, and marks as unreachable each host that fails the probes of all gateways that probe it.
     fn count_votes(&mut self, state: &ClusterState) {
         let gateways = self.gateways.clone();
         // Probes that reach nobody prove nothing: the gateway may be cut off, or the hosts may not speak HTTP.
@@ -273,18 +308,22 @@ impl Reachability {
             gateways.values().flat_map(|it| it.unreachable.iter().filter(|(_, fault)| it.votes || fault.fails_calls));
         let suspects = BTreeSet::from_iter(faults.map(|(id, _)| *id).filter(|id| state.executor(*id).is_some()));
         self.suspects = suspects.iter().copied().collect();
+
         let voters = Vec::from_iter(gateways.values().filter(|it| it.votes));
         if voters.is_empty() || !self.is_probing() {
             return;
         }
+
         for id in Vec::from_iter(self.verdicts.keys().copied().chain(suspects)) {
-            let vote = |it: &&Gateway| match it.unreachable.get(&id) {
+            // For each gateway that probes this host: whether the probes fail.
+            let vote = |gateway: &&Gateway| match gateway.unreachable.get(&id) {
                 Some(fault) if fault.fails_probes => Some(true),
-                Some(_) | None => (!it.skipped.contains(&id)).then_some(false),
+                Some(_) | None if gateway.skipped.contains(&id) => None,
+                Some(_) | None => Some(false),
             };
             let mut votes = voters.iter().filter_map(vote).peekable();
             if votes.peek().is_none() {
-                // No probe will ever reach it.
+                // Every gateway skips this host, so no probe could ever clear it.
                 self.newcomers.remove(&id);
                 self.set(id, None);
             } else if votes.all(|fails| fails) && !self.is_unreachable(id) {
@@ -293,20 +332,24 @@ impl Reachability {
         }
     }
 
-    /// Empties half of the hosts at most. Newcomers without shards count on neither side.
+    /// Chooses the unreachable hosts that give up their shards: at most half of all hosts. Newcomers without shards are left
+    /// out of both counts.
     fn choose_emptied(&mut self, state: &ClusterState, has_taker: bool) {
         if self.verdicts.is_empty() {
             return;
         }
+
         let is_idle = |id: &ExecutorId| {
             let held = state.held_by(*id);
             self.newcomers.contains(id) && held.owned.is_empty() && held.releasing.is_empty()
         };
+        // Hosts that are being emptied come first, so that the choice is stable.
         let with = |wanted| self.verdicts.iter().filter(move |(_, it)| **it == wanted).map(|(id, _)| *id);
         let hosts = Vec::from_iter(with(Verdict::Emptied).chain(with(Verdict::Unreachable)).filter(|id| !is_idle(id)));
         if hosts.is_empty() {
             return;
         }
+
         let idle = self.newcomers.iter().filter(|id| is_idle(id)).count();
         let most = if has_taker { state.executors().len().saturating_sub(idle) / 2 } else { 0 };
         for (place, id) in hosts.into_iter().enumerate() {
@@ -323,6 +366,8 @@ impl Reachability {
             Some(verdict) => self.verdicts.insert(id, verdict),
             None => self.verdicts.remove(&id),
         };
-        self.changed.extend((before != verdict).then_some(id));
+        if before != verdict {
+            self.changed.push(id);
+        }
     }
 }

@@ -1,4 +1,4 @@
-//! The shards that takers have refused (P3), and when a shard that nobody will take is offered again (E4).
+//! Remembers which hosts have refused which shards, and paces the offers of a shard that nobody will take.
 
 use crate::backoff::doubled;
 use crate::host_report::HostReport;
@@ -54,8 +54,9 @@ impl Refusals {
         self.by_host.get(&id).into_iter().flatten().map(move |shard| (*shard, self.by_shard[shard][&id]))
     }
 
-    /// Replaces the refusals of `id`. A new one lasts for `first`, or for good without it, and each repeat twice as long.
-    /// Returns whether it refuses other shards than before.
+    /// Replaces the refusals of `id` with those in `report`. Returns whether it refuses other shards than before.
+    ///
+    /// A first refusal holds back moves for `first`, or forever if that is `None`. Each repeated one lasts twice as long.
     pub(super) fn read(
         &mut self,
         now: Tick,
@@ -63,23 +64,33 @@ impl Refusals {
         report: Option<&HostReport>,
         first: Option<Duration>,
     ) -> bool {
-        let (before, mut shards) = (self.by_host.remove(&id).unwrap_or_default(), Vec::new());
+        let before = self.by_host.remove(&id).unwrap_or_default();
+        let mut shards = Vec::new();
         for (&shard, refusal) in report.iter().flat_map(|report| &report.refusals) {
             shards.push(shard);
             let earlier = self.get(id, shard);
             if earlier.is_none_or(|it| it.epoch != refusal.epoch) {
                 let repeats = earlier.map_or(0, |it| it.repeats.saturating_add(1));
-                let until = first.map_or(Tick::NEVER, |it| now.plus(doubled(it, repeats, LONGEST_REFUSAL.max(it))));
+                let until = match first {
+                    Some(first) => now.plus(doubled(first, repeats, LONGEST_REFUSAL.max(first))),
+                    None => Tick::NEVER,
+                };
                 self.by_shard.entry(shard).or_default().insert(id, Refused { epoch: refusal.epoch, until, repeats });
             }
         }
+
         for shard in before.iter().filter(|shard| shards.binary_search(shard).is_err()) {
-            if self.by_shard.get_mut(shard).is_some_and(|by| by.remove(&id).is_some() && by.is_empty()) {
+            let Some(refusers) = self.by_shard.get_mut(shard) else { continue };
+            let was_listed = refusers.remove(&id).is_some();
+            if was_listed && refusers.is_empty() {
                 self.by_shard.remove(shard);
             }
         }
+
         let changed = before != shards;
-        self.by_host.extend((!shards.is_empty()).then_some((id, shards)));
+        if !shards.is_empty() {
+            self.by_host.insert(id, shards);
+        }
         changed
     }
 }
@@ -107,7 +118,8 @@ impl Offers {
     /// Whether `shard` is offered now. Pauses double, from a sixth of a lease to two leases.
     pub fn take(&mut self, now: Tick, lease: Duration, shard: ShardId) -> bool {
         let offer = self.0.entry(shard).or_insert(Offer { pause: lease / 6, due: None });
-        let is_due = *offer.due.get_or_insert(now.plus(offer.pause)) <= now;
+        let due = *offer.due.get_or_insert(now.plus(offer.pause));
+        let is_due = due <= now;
         if is_due {
             *offer = Offer { pause: doubled(offer.pause, 1, lease * 2), due: None };
         }

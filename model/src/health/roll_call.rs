@@ -1,4 +1,7 @@
-//! C4: hosts that are about to get many shards show first that they are alive.
+//! Asks hosts that are about to get many shards to show first that they are alive.
+//!
+//! A host that has died keeps its lease for a while, and shards given to it would stay unserved until the lease lapses.
+//! So the host is prompted to renew. If it does not do so in time, it counts as silent and gains no shards.
 
 use crate::ids::ExecutorId;
 use crate::time::Tick;
@@ -7,7 +10,7 @@ use std::time::Duration;
 
 /// How long a host has to answer.
 const PATIENCE: Duration = Duration::from_millis(500);
-/// A host that was heard this recently is not asked. So those that answered get the part of the silent without more delay.
+/// A host that was heard this recently is not asked. So a host that has just answered can take a silent host's part at once.
 const RECENT: Duration = Duration::from_secs(1);
 /// The most hosts that are asked at a time. Thousands of answers would be late because of each other.
 const MAX_ASKED: usize = 256;
@@ -22,7 +25,9 @@ impl RollCall {
     /// Returns whether `id` is to be prompted.
     pub fn ask(&mut self, now: Tick, id: ExecutorId, heard_at: Tick) -> bool {
         let asks = now.since(heard_at) >= RECENT && self.asked_until.len() < MAX_ASKED && !self.awaits(id);
-        self.asked_until.extend(asks.then(|| (id, now.plus(PATIENCE))));
+        if asks {
+            self.asked_until.insert(id, now.plus(PATIENCE));
+        }
         asks
     }
 
@@ -36,7 +41,9 @@ impl RollCall {
 
     /// Returns whether `id` owed an answer.
     pub fn forget(&mut self, id: ExecutorId) -> bool {
-        self.asked_until.remove(&id).is_some() | self.silent.remove(&id).is_some()
+        let was_asked = self.asked_until.remove(&id).is_some();
+        let was_silent = self.silent.remove(&id).is_some();
+        was_asked || was_silent
     }
 
     pub fn next_deadline(&self) -> Option<Tick> {

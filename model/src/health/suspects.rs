@@ -1,4 +1,7 @@
-//! C2: finding the shard whose load ends processes.
+//! Finds the shard whose load crashes processes.
+//!
+//! A shard that was loading in two crashes is a *suspect*, and the planner then has it loaded alone. It is parked once it
+//! has crashed two executors in that way, each of which had shown that it can load other shards.
 
 use crate::ids::{ExecutorName, ShardId};
 use crate::time::Tick;
@@ -7,7 +10,7 @@ use imbl::{OrdMap, OrdSet};
 /// The crashes in which one shard was loading, since it was last served.
 #[derive(Debug, Clone)]
 pub(crate) struct Crashes {
-    /// A process that has loaded another shard since then can load others.
+    /// The time of the first crash. A process that has loaded a shard since then has shown that it can load others.
     pub first_at: Tick,
     /// Whether a process has ended while it loaded only this suspect.
     pub alone: bool,
@@ -26,10 +29,14 @@ pub(super) struct Suspects {
 
 impl Suspects {
     pub fn get(&self, shard: ShardId) -> Option<&Crashes> {
-        self.crashes.get(&shard).filter(|_| self.shards.contains(&shard))
+        if !self.shards.contains(&shard) {
+            return None;
+        }
+        self.crashes.get(&shard)
     }
 
-    /// A process has ended while it was `loading` these. It last loaded a shard at `loaded_at`. Returns the shard to park.
+    /// Records that a process has ended while it was loading the shards in `loading`. It last finished a load at `loaded_at`.
+    /// Returns the shard to park, if any.
     pub fn crashed(
         &mut self,
         now: Tick,
@@ -42,12 +49,20 @@ impl Suspects {
         {
             let crashes = &mut self.crashes[&shard];
             crashes.alone = true;
-            // Otherwise every load may end its process, as when storage is down.
-            loaded_at.filter(|at| *at >= crashes.first_at)?;
-            let other = Some(&*crashes.victim.get_or_insert_with(|| name.clone())).filter(|it| *it != name)?;
+
+            // Without a successful load since the first crash, every load may be crashing, as when storage is down.
+            if loaded_at.is_none_or(|at| at < crashes.first_at) {
+                return None;
+            }
+
+            let other = &*crashes.victim.get_or_insert_with(|| name.clone());
+            if other == name {
+                return None;
+            }
             self.to_park.insert(shard, format!("the leader (loading it ended {other} and {name})"));
             return Some(shard);
         }
+
         for &shard in loading {
             if self.crashes.contains_key(&shard) {
                 self.shards.insert(shard);

@@ -1,4 +1,7 @@
-//! Slow start (P2): how many shards may be out of service on their way to a host, and the pause after a failure.
+//! Starts the moves to a host slowly, so that a broken host harms few shards.
+//!
+//! A host's *window* is how many shards may be out of service on their way to it. It starts at one, and grows with each
+//! shard that the host serves. After a failure, moves to the host pause, and the window starts at one again.
 
 use crate::backoff::doubled;
 use crate::deadlines::Deadlines;
@@ -18,7 +21,7 @@ const MAX_DOUBLINGS: u32 = 6;
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Failures {
     pub paused_until: Tick,
-    /// The last one, for people.
+    /// The reason of the last failure, for people.
     pub why: String,
     /// How many pauses they have caused.
     pub pauses: u32,
@@ -28,7 +31,7 @@ pub(crate) struct Failures {
     unserved: BTreeMap<ShardId, Tick>,
 }
 
-/// The window belongs to a process, and the failures to its name.
+/// The windows and failures of all hosts. A window belongs to a process. Failures belong to a name, and outlast a restart.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Windows {
     /// By how much a window has grown in the present series of moves.
@@ -69,7 +72,7 @@ impl Windows {
         self.failed_by.get(&shard).is_some_and(|names| names.contains(name))
     }
 
-    /// `shard` counts against the window of `name`, which has just failed, until somebody serves it.
+    /// Counts `shard`, which `name` has just failed to load, against that host's window until somebody serves it.
     pub fn charge(&mut self, now: Tick, name: &ExecutorName, shard: ShardId) {
         self.failed_by.entry(shard).or_default().insert(name.clone());
         self.failures.entry(name.clone()).or_default().unserved.insert(shard, now.plus(REMEMBERED));
@@ -79,7 +82,9 @@ impl Windows {
     pub fn discharge(&mut self, shard: ShardId) -> BTreeSet<ExecutorName> {
         let names = self.failed_by.remove(&shard).unwrap_or_default();
         for name in &names {
-            self.failures.get_mut(name).map(|failures| failures.unserved.remove(&shard));
+            if let Some(failures) = self.failures.get_mut(name) {
+                failures.unserved.remove(&shard);
+            }
         }
         names
     }
@@ -89,7 +94,8 @@ impl Windows {
         let names = self.discharge(shard);
         for name in &names {
             if let Some(failures) = self.failures.get_mut(name) {
-                (failures.paused_until, failures.pauses) = (Tick::ZERO, failures.pauses.saturating_sub(1));
+                failures.paused_until = Tick::ZERO;
+                failures.pauses = failures.pauses.saturating_sub(1);
             }
         }
         names

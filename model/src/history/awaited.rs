@@ -1,4 +1,7 @@
-//! A transfer whose shards are not all served yet. Its time not served is written when they are.
+//! Measures how long the shards of a transfer were not served.
+//!
+//! The entry is written when the shards are assigned, but the gap ends only when the new owner serves them. So the entry
+//! is completed later. If some shards take much longer than others, the transfer is split.
 
 use super::recorder::runs;
 use super::{Entry, MAX_RUNS, MAX_TRANSFERS, Transfer};
@@ -10,15 +13,15 @@ use std::time::Duration;
 /// Shards that come into service within this time share one line of the history, with the time of the last.
 const TOGETHER: Duration = Duration::from_millis(500);
 
-/// See the module.
+/// A transfer whose shards are not all served yet.
 #[derive(Debug)]
 pub(super) struct Awaited {
     pub revision: Revision,
-    /// Its place in the entry.
+    /// The index of the transfer in its entry.
     transfer: usize,
     /// When its shards were last served.
     pub since: Tick,
-    /// Ascending.
+    /// The shards that are not served yet, ascending.
     pending: Vec<(ShardId, ShardEpoch)>,
     /// The shards that are served and not written yet, and when the first and the last of them came into service.
     served: Vec<(ShardId, ShardEpoch)>,
@@ -44,18 +47,20 @@ impl Awaited {
         self.pending.iter().any(|(shard, _)| ended(*shard))
     }
 
-    /// The wait has `ended` at `now` for some shards. Returns their transfer.
+    /// Ends the wait for the shards that `ended` selects, and updates `entry`. Returns the transfer that lists them.
     pub fn end<'a>(&mut self, now: Tick, entry: &'a mut Entry, ended: impl Fn(ShardId) -> bool) -> &'a Transfer {
         let runs_listed: usize = entry.transfers.iter().map(|it| it.shards.len()).sum();
         let has_room = entry.transfers.len() < MAX_TRANSFERS && runs_listed + self.served.len() * 2 <= MAX_RUNS;
         if !self.served.is_empty() && now.since(self.first) > TOGETHER && has_room {
             self.split(entry);
         }
+
         if self.served.is_empty() {
             self.first = now;
         }
         self.last = now;
         self.served.extend(self.pending.extract_if(.., |(shard, _)| ended(*shard)));
+
         let transfer = &mut entry.transfers[self.transfer];
         transfer.not_served_ms = self.pending.is_empty().then(|| millis(now.since(self.since)));
         transfer
@@ -68,7 +73,9 @@ impl Awaited {
             Transfer { count, shards: runs(shards).collect(), not_served_ms, ..entry.transfers[self.transfer].clone() }
         };
         self.served.sort_unstable();
-        let (closed, rest) = (with(&self.served, Some(millis(self.last.since(self.since)))), with(&self.pending, None));
+        let closed = with(&self.served, Some(millis(self.last.since(self.since))));
+        let rest = with(&self.pending, None);
+
         entry.transfers[self.transfer] = closed;
         self.transfer = entry.transfers.len();
         entry.transfers.push(rest);

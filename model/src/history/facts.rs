@@ -38,9 +38,9 @@ pub struct Motive {
 /// A time in which an executor served none of these shards, although it kept their epochs.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct Lapse {
-    /// Who.
+    /// The executor whose lease lapsed.
     pub executor: ExecutorId,
-    /// Ascending.
+    /// Its shards, ascending.
     pub shards: Vec<ShardId>,
     /// When its lease lapsed.
     pub since: Tick,

@@ -1,5 +1,7 @@
-//! The history of ownership: one entry for each commit that moved shards, removed an executor or took an operator's request. No decision of the
-//! protocol depends on it.
+//! The history of ownership, which tells operators what moved, why, and for how long it was not served.
+//!
+//! There is one [`Entry`] for each commit that moved shards, removed an executor or took an operator's request. The
+//! [`Recorder`] writes the entries, and a [`Query`] selects them. No decision of the protocol depends on the history.
 
 mod awaited;
 mod facts;
@@ -16,7 +18,7 @@ use std::sync::Arc;
 
 /// How many entries are kept.
 pub const KEPT: usize = 10_000;
-/// The most transfers that an entry tells apart, and the most names that it lists as gone.
+/// The most transfers that an entry lists separately, and the most names that it lists as gone.
 pub const MAX_TRANSFERS: usize = 256;
 /// The most runs that an entry lists. Further shards are only counted.
 pub const MAX_RUNS: usize = 8192;
@@ -43,9 +45,9 @@ pub struct Run(pub u32, pub u32, pub u64);
 /// Shards that went from one owner to another for one cause.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Transfer {
-    /// How many. 0 for an operator's request, which moves nothing by itself.
+    /// The number of shards. It is 0 for an operator's request, which moves nothing by itself.
     pub count: u32,
-    /// Which, ascending. Incomplete if the entry has reached [`MAX_RUNS`].
+    /// The shards, ascending. The list is incomplete if the entry has reached [`MAX_RUNS`].
     pub shards: Vec<Run>,
     /// The last owner, if one is known.
     pub from: Option<ExecutorName>,
@@ -57,7 +59,7 @@ pub struct Transfer {
     pub asked_by: Option<String>,
     /// When the last owner was last known to serve them, in Unix milliseconds.
     pub since_ms: Option<i64>,
-    /// From then until the new owner served them. `None`: unknown.
+    /// The time from `since_ms` until the new owner served the shards. `None` if that is unknown.
     pub not_served_ms: Option<u64>,
 }
 
@@ -84,7 +86,10 @@ impl Query {
         let transfers: Vec<_> = entry.transfers.iter().filter_map(|transfer| self.narrow(transfer)).collect();
         let wanted = |name: &&ExecutorName| self.shard.is_none() && self.executor.as_ref().is_none_or(|it| it == *name);
         let left: Vec<_> = entry.left.iter().filter(wanted).cloned().collect();
-        (transfers.len() + left.len() > 0).then_some(Entry { transfers, left, ..*entry })
+        if transfers.is_empty() && left.is_empty() {
+            return None;
+        }
+        Some(Entry { transfers, left, ..*entry })
     }
 
     fn narrow(&self, transfer: &Transfer) -> Option<Transfer> {
@@ -99,14 +104,18 @@ impl Query {
     /// The first selected entries that fit into one answer. Empty when there are no more.
     #[must_use]
     pub fn page(&self, entries: &[Arc<Entry>]) -> Vec<Entry> {
+        let mut page = Vec::new();
         let mut bytes = 0;
-        let fits = |entry: &Entry| {
-            let before = bytes;
+        for entry in entries.iter().filter_map(|entry| self.select(entry)) {
+            if bytes >= PAGE_BYTES {
+                break;
+            }
+            // This is a generous estimate of the entry's encoded size.
             bytes += entry.transfers.iter().map(|it| 4096 + 24 * it.shards.len()).sum::<usize>();
             bytes += 160 * entry.left.len();
-            before < PAGE_BYTES
-        };
-        entries.iter().filter_map(|entry| self.select(entry)).take_while(fits).collect()
+            page.push(entry);
+        }
+        page
     }
 }
 
@@ -117,6 +126,7 @@ pub fn not_served(entries: &[Arc<Entry>], since_ms: i64) -> BTreeMap<&ExecutorNa
     let mut gaps: Vec<_> =
         transfers.filter_map(|it| Some((it.since_ms?, it.not_served_ms?, it.from.as_ref()?))).collect();
     gaps.sort_unstable();
+
     let mut sums = BTreeMap::new();
     for (start, length, name) in gaps {
         let (sum, counted_until) = sums.entry(name).or_insert((0, since_ms));

@@ -1,4 +1,8 @@
 //! Turns commits into entries, and measures how long shards were not served.
+//!
+//! An entry is stored in the same write as the changes that it describes. [`Recorder::prepare`] builds it before the
+//! write, and [`Recorder::commit`] takes it in once the write has succeeded. A shard's *loss* of its owner is remembered
+//! until the shard has a new one, so that one transfer can name both owners.
 
 use super::awaited::Awaited;
 use super::{Entry, KEPT, LastWord, MAX_RUNS, MAX_TRANSFERS, Motive, Remark, Run, Transfer};
@@ -39,6 +43,7 @@ struct Loss {
     from: ExecutorName,
     cause: String,
     asked_by: Option<String>,
+    /// When the shard was last served, if that is known.
     since: Option<Tick>,
 }
 
@@ -47,7 +52,7 @@ struct Loss {
 struct Known<'a> {
     refused: bool,
     motive: Option<&'a Motive>,
-    /// Set if this owner never served it: when the one before did.
+    /// If this owner never served the shard: when the owner before it last did.
     unserved_since: Option<Tick>,
 }
 
@@ -56,7 +61,7 @@ struct Known<'a> {
 pub struct Prepared {
     /// What to store.
     pub write: HistoryWrite,
-    /// `None`: the shard has an owner again.
+    /// The changes to `History::losses`. `None` means that the shard has an owner again.
     losses: BTreeMap<ShardId, Option<Arc<Loss>>>,
     awaited: Vec<(ExecutorId, Awaited)>,
     removed: BTreeSet<ExecutorId>,
@@ -65,6 +70,7 @@ pub struct Prepared {
     now: Tick,
 }
 
+/// Shards with their epochs, grouped by how they lost the last owner and by their new owner. A group becomes a transfer.
 type Groups = BTreeMap<(Option<Arc<Loss>>, Option<ExecutorId>), Vec<(ShardId, ShardEpoch)>>;
 
 /// The history at one moment. A copy shares all of it.
@@ -137,18 +143,23 @@ impl Recorder {
         self.requesters.insert(executor, by);
     }
 
-    /// What to store with `changes`, which follow `before`. Nothing changes here until [`Self::commit`].
+    /// What to store with `changes`, which apply to the state `before`. The recorder changes only in [`Self::commit`].
     #[must_use]
     pub fn prepare(&self, now: Tick, at_ms: i64, before: &ClusterState, changes: &Changes) -> Prepared {
         let mut prepared = Prepared { removed: changes.removed.clone(), now, ..Prepared::default() };
         let revision = before.revision.next();
         let name = |id| changes.executors.get(&id).or_else(|| before.executor(id)).map(|row| row.name.clone());
         let mut groups = self.group(now, before, changes, &mut prepared).into_iter();
-        let (mut transfers, mut room) = (Vec::new(), MAX_RUNS);
+
+        let mut transfers = Vec::new();
+        let mut room = MAX_RUNS;
         for ((loss, to), shards) in groups.by_ref().take(MAX_TRANSFERS) {
             let since = loss.as_ref().and_then(|loss| loss.since);
-            let awaited = since.map(|since| Awaited::new(revision, transfers.len(), since, shards.clone()));
-            prepared.awaited.extend(to.zip(awaited));
+            if let Some(since) = since
+                && let Some(to) = to
+            {
+                prepared.awaited.push((to, Awaited::new(revision, transfers.len(), since, shards.clone())));
+            }
             transfers.push(Transfer {
                 from: loss.as_ref().map(|loss| loss.from.clone()),
                 to: to.and_then(name),
@@ -157,33 +168,36 @@ impl Recorder {
                 ..transfer(&shards, loss.as_ref().map_or("had no owner", |loss| &loss.cause), &mut room)
             });
         }
+
         let mut rest: Vec<_> = groups.flat_map(|(_, shards)| shards).collect();
         if !rest.is_empty() {
             rest.sort_unstable();
             transfers.push(transfer(&rest, "further moves, with too many owners to list", &mut room));
         }
+
         let remarks = self.remarks.iter().take(MAX_TRANSFERS);
-        transfers.extend(remarks.map(|remark| remarked(remark, (now, at_ms), before, &mut room)));
+        transfers.extend(remarks.map(|remark| remarked(remark, now, at_ms, before, &mut room)));
+
         let gone = changes.removed.iter().filter_map(|id| before.executor(*id)).filter(|row| !row.superseded);
         let left: Vec<_> = gone.map(|row| row.name.clone()).take(MAX_TRANSFERS).collect();
         let HistoryWrite { put, delete } = &mut prepared.write;
         if transfers.len() + left.len() > 0 {
             put.push(Arc::new(Entry { revision, at_ms, transfers, left }));
         }
-        delete.extend(
-            self.history
-                .entries
-                .keys()
-                .take((self.history.entries.len() + put.len()).saturating_sub(KEPT).min(CATCH_UP)),
-        );
+
+        // Delete the oldest entries, and store those again that have changed. Each write does only a few of both.
+        let surplus = (self.history.entries.len() + put.len()).saturating_sub(KEPT);
+        delete.extend(self.history.entries.keys().take(surplus.min(CATCH_UP)));
         let unsaved = self.unsaved.iter().filter(|revision| !delete.contains(revision));
         put.extend(unsaved.filter_map(|revision| self.history.entries.get(revision)).take(CATCH_UP).cloned());
         prepared
     }
 
-    /// Groups the shards whose holder or epoch changes, and notes in `prepared` which are left without an owner.
+    /// Groups the shards whose executor or epoch changes, and notes in `prepared` which are left without an owner.
     fn group(&self, now: Tick, before: &ClusterState, changes: &Changes, prepared: &mut Prepared) -> Groups {
-        let (mut shared, mut new) = (BTreeMap::new(), BTreeMap::new());
+        // Find the new losses. Shards that are lost in the same way share one `Loss`.
+        let mut shared = BTreeMap::new();
+        let mut new = BTreeMap::new();
         for step in changes.moves.iter().filter(|step| !self.history.losses.contains_key(&step.shard)) {
             let Some(id) = step.from.state.executor() else { continue };
             let word = self.last_words.get(&id);
@@ -192,6 +206,7 @@ impl Recorder {
             if unserved_since.is_some() {
                 prepared.abandoned.entry(id).or_default().insert(step.shard);
             }
+
             let known = Known {
                 refused: word.is_some_and(|word| word.refused.contains(&step.shard)),
                 motive: word.and_then(|word| word.motives.get(&step.shard)),
@@ -202,11 +217,14 @@ impl Recorder {
                 new.entry(step.shard).or_insert_with(|| Arc::clone(loss));
             }
         }
+
         let mut groups = Groups::new();
         for (shard, row) in &changes.shards {
-            let (loss, owner) = (self.history.losses.get(shard).or_else(|| new.get(shard)).cloned(), row.state.owner());
+            let loss = self.history.losses.get(shard).or_else(|| new.get(shard)).cloned();
+            let owner = row.state.owner();
             if loss.is_some() {
-                prepared.losses.insert(*shard, loss.clone().filter(|_| owner.is_none()));
+                let open_loss = if owner.is_none() { loss.clone() } else { None };
+                prepared.losses.insert(*shard, open_loss);
             }
             // A release that has only begun is recorded when it ends.
             if owner.is_some() || before.shard(*shard).and_then(|old| old.state.executor()) != row.state.executor() {
@@ -216,12 +234,16 @@ impl Recorder {
         groups
     }
 
+    /// Why and since when the shard of `step` is not served by its last owner.
     fn loss(&self, now: Tick, before: &ClusterState, step: &Move, known: Known<'_>) -> Option<Arc<Loss>> {
         let id = step.from.state.executor()?;
-        let (row, word) = (before.executor(id)?, self.last_words.get(&id));
-        let (heard_at, lapsed_at) = (word.and_then(|word| word.heard_at), word.and_then(|word| word.lapsed_at));
+        let row = before.executor(id)?;
+        let word = self.last_words.get(&id);
+        let heard_at = word.and_then(|word| word.heard_at);
+        let lapsed_at = word.and_then(|word| word.lapsed_at);
         let stopping = word.and_then(|word| word.stopping);
         let Motive { cause: planned, mut asked_by, cold } = known.motive.cloned().unwrap_or_default();
+
         let (cause, since) = match step.cause {
             Cause::Reaped => (LEASE_LAPSED.to_owned(), heard_at),
             Cause::Replaced => (RESTARTED.to_owned(), heard_at),
@@ -246,17 +268,24 @@ impl Recorder {
                 (if cold { format!("{cause}, cold: preparing took too long") } else { cause }, Some(since))
             }
         };
-        // The start of a release that an earlier leader began is unknown.
-        let since = step.from.state.owner().and(known.unserved_since.or(lapsed_at).or(since));
+
+        let since = match step.from.state.owner() {
+            Some(_) => known.unserved_since.or(lapsed_at).or(since),
+            // An earlier leader began this release, at an unknown time.
+            None => None,
+        };
         Some(Arc::new(Loss { from: row.name.clone(), cause, asked_by, since }))
     }
 
-    /// The write is stored.
-    pub fn commit(&mut self, Prepared { write, losses, awaited, removed, abandoned, now }: Prepared) {
+    /// Takes in what was prepared, once its write is stored.
+    pub fn commit(&mut self, prepared: Prepared) {
+        let Prepared { write, losses, awaited, removed, abandoned, now } = prepared;
+
         for entry in write.put {
             self.history.version += 1;
-            // It may have changed again during the write.
-            if *self.history.entries.entry(entry.revision).or_insert_with(|| Arc::clone(&entry)) == entry {
+            // An entry that has changed again during the write stays unsaved.
+            let current = self.history.entries.entry(entry.revision).or_insert_with(|| Arc::clone(&entry));
+            if *current == entry {
                 self.unsaved.remove(&entry.revision);
             }
         }
@@ -264,18 +293,21 @@ impl Recorder {
             self.history.entries.remove(revision);
             self.unsaved.remove(revision);
         }
+
         for (shard, loss) in losses {
             match loss {
                 Some(loss) => self.history.losses.insert(shard, loss),
                 None => self.history.losses.remove(&shard),
             };
         }
+
         for (owner, shards) in abandoned {
             self.end_waits(now, owner, Revision::MAX, |shard| shards.contains(&shard));
         }
         for (owner, awaited) in awaited {
             self.awaited.entry(owner).or_default().push(awaited);
         }
+
         for id in &removed {
             self.awaited.remove(id);
             self.last_words.remove(id);
@@ -283,8 +315,8 @@ impl Recorder {
         }
     }
 
-    /// `owner` serves what it was granted up to `applied`, except the ascending shards that it is `loading`. Returns whose
-    /// shards are served again, and after how long.
+    /// Records that `owner` serves all that it was granted up to the revision `applied`, except the shards in `loading`,
+    /// which must be ascending. Returns the gaps that this ends, each with the former owner and its length.
     pub fn served(
         &mut self,
         now: Tick,
@@ -304,22 +336,26 @@ impl Recorder {
     ) -> Vec<(ExecutorName, Duration)> {
         let Some(awaited) = self.awaited.get_mut(&owner) else { return Vec::new() };
         let mut gaps = Vec::new();
-        awaited.retain_mut(|it| {
-            if it.revision > applied || !it.concerns(&ended) {
+        awaited.retain_mut(|wait| {
+            if wait.revision > applied || !wait.concerns(&ended) {
                 return true;
             }
-            let Some(entry) = self.history.entries.get_mut(&it.revision).map(Arc::make_mut) else { return false };
-            gaps.extend(it.end(now, entry, &ended).from.clone().map(|from| (from, now.since(it.since))));
-            self.unsaved.insert(it.revision);
+            let Some(entry) = self.history.entries.get_mut(&wait.revision).map(Arc::make_mut) else { return false };
+
+            let transfer = wait.end(now, entry, &ended);
+            if let Some(from) = &transfer.from {
+                gaps.push((from.clone(), now.since(wait.since)));
+            }
+            self.unsaved.insert(wait.revision);
             self.history.version += 1;
-            !it.is_over()
+            !wait.is_over()
         });
         gaps
     }
 }
 
 /// The line for `remark`. `now` and `at_ms` are the same instant.
-fn remarked(remark: &Remark, (now, at_ms): (Tick, i64), state: &ClusterState, room: &mut usize) -> Transfer {
+fn remarked(remark: &Remark, now: Tick, at_ms: i64, state: &ClusterState, room: &mut usize) -> Transfer {
     match remark {
         Remark::Request(request) => request.remark(state),
         Remark::Lapse(lapse) => {
@@ -339,10 +375,14 @@ fn remarked(remark: &Remark, (now, at_ms): (Tick, i64), state: &ClusterState, ro
 /// The ascending `shards` as runs.
 pub(super) fn runs(shards: &[(ShardId, ShardEpoch)]) -> impl Iterator<Item = Run> {
     let runs = shards.chunk_by(|(one, epoch), (next, next_epoch)| one.0 + 1 == next.0 && epoch == next_epoch);
-    runs.map(|run| Run(run[0].0.0, run[run.len() - 1].0.0, run[0].1.get()))
+    runs.map(|run| {
+        let (first, epoch) = run[0];
+        let (last, _) = run[run.len() - 1];
+        Run(first.0, last.0, epoch.get())
+    })
 }
 
-/// Lists at most `room` runs of the ascending `shards`, and takes them off `room`.
+/// A transfer of the ascending `shards`. It lists at most `room` runs, and subtracts those from `room`.
 fn transfer(shards: &[(ShardId, ShardEpoch)], cause: &str, room: &mut usize) -> Transfer {
     let runs: Vec<_> = runs(shards).take(*room).collect();
     *room -= runs.len();

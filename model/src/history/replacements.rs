@@ -1,15 +1,14 @@
-//! Which of the names that left were replaced by new names, as in a rollout. Nobody waits for those.
+//! Finds the executors that left and were replaced under new names, as in a rollout. They are not reported as missing.
 //!
-//! Each new name replaces one that left at most, so a fleet that has shrunk always misses somebody, until
-//! the operator forgets that name.
+//! Departures are matched with arrivals. Each new name replaces at most one that left, so a fleet that has shrunk misses
+//! somebody until the operator forgets that name.
 //!
-//! | The new name came | It replaces the one that left |
-//! | --- | --- |
-//! | after that one's last sign of life | always |
-//! | before | if that one was asked to stop and they did not start together, or if the whole fleet has been exchanged |
+//! - A name that came after the last sign of life of the one that left can always replace it.
+//! - A name that came before can replace it in two cases: the one that left was asked to stop and the two did not start
+//!   together, or the whole fleet has been exchanged.
 
-use super::History;
 use super::recorder::{LEASE_LAPSED, RESTARTED, STOPPED, UNFIT};
+use super::{History, Transfer};
 use crate::ids::ExecutorName;
 use crate::state::ClusterState;
 use std::collections::{BTreeMap, BTreeSet};
@@ -19,7 +18,7 @@ const WITHIN_MS: i64 = 15 * 60 * 1000;
 /// Names that came within this time started together.
 const TOGETHER_MS: i64 = 10_000;
 
-/// How long before the end of its lease an executor is taken to have failed at most, if that leader never heard it.
+/// If the time of an executor's failure is unknown, it is taken to be at most this long before its lease ended.
 const UNHEARD_MS: i64 = 10 * 60 * 1000;
 
 /// What is known of one name, in Unix milliseconds.
@@ -29,7 +28,7 @@ struct Stay {
     came: Option<i64>,
     /// Whether it was there before the history begins.
     is_old: bool,
-    /// When it left for good. After a failure, the time of that.
+    /// When it left for good. If it left by a failure, the time of the failure.
     left: Option<i64>,
     /// When it last took or handed over a shard.
     moved: Option<i64>,
@@ -41,31 +40,68 @@ struct Stay {
     is_forgotten: bool,
 }
 
+impl Stay {
+    /// When the name came, or `None` if it was there before the history begins.
+    const fn arrival(&self) -> Option<i64> {
+        if self.is_old { None } else { self.came }
+    }
+
+    /// Records that the name lost the shards of `transfer` at `at_ms`.
+    fn note_loss(&mut self, transfer: &Transfer, at_ms: i64) {
+        let is_failure = [LEASE_LAPSED, RESTARTED, UNFIT].iter().any(|cause| transfer.cause.starts_with(cause));
+        if is_failure {
+            // A lapse is recorded long after the failure, so the last move serves as the last sign of life.
+            let last_move = if transfer.cause.starts_with(LEASE_LAPSED) { self.moved } else { None };
+            let last_sign = last_move.map(|at| at.saturating_add(1).max(at_ms.saturating_sub(UNHEARD_MS)));
+            self.failed = Some(transfer.since_ms.or(last_sign).unwrap_or(at_ms));
+        } else {
+            self.failed = None;
+            self.moved = Some(at_ms);
+        }
+        self.is_stopping |= transfer.cause.starts_with(STOPPED);
+    }
+
+    /// Records that the name gained shards at `at_ms`.
+    fn note_gain(&mut self, at_ms: i64) {
+        self.came = self.came.or(Some(at_ms));
+        self.moved = Some(at_ms);
+        self.failed = None;
+        self.is_stopping = false;
+    }
+}
+
 impl History {
-    /// See the module. It reads the whole history.
+    /// The names that left and were replaced. This reads the whole history.
     pub(crate) fn replaced<'a>(&'a self, state: &'a ClusterState) -> BTreeSet<&'a ExecutorName> {
         let stays = self.stays(state);
-        let came = |stay: &Stay| stay.came.filter(|_| !stay.is_old);
-        let mut arrivals = BTreeSet::from_iter(stays.iter().filter_map(|(name, it)| Some((came(it)?, Some(*name)))));
-        let awaited = stays.iter().filter(|(_, it)| !it.is_forgotten);
-        let departures = BTreeSet::from_iter(awaited.filter_map(|(name, it)| Some((it.left?, *name))));
-        let oldest_present = state.executors().map(|(_, row)| came(&stays[&row.name])).min().flatten();
-        let is_of_old_fleet = |stay: &Stay| came(stay) < oldest_present && oldest_present <= stay.left;
-        let old_fleet = Vec::from_iter(stays.values().filter(|stay| is_of_old_fleet(stay)).map(came));
-        // The oldest host alone is no fleet, and nor are the first of those that started one by one.
+        let mut arrivals =
+            BTreeSet::from_iter(stays.iter().filter_map(|(name, stay)| Some((stay.arrival()?, Some(*name)))));
+        let awaited = stays.iter().filter(|(_, stay)| !stay.is_forgotten);
+        let departures = BTreeSet::from_iter(awaited.filter_map(|(name, stay)| Some((stay.left?, *name))));
+
+        // The old fleet is the names that came before every present executor, and left after the first of those came.
+        let oldest_present = state.executors().map(|(_, row)| stays[&row.name].arrival()).min().flatten();
+        let is_of_old_fleet = |stay: &Stay| stay.arrival() < oldest_present && oldest_present <= stay.left;
+        let old_fleet = Vec::from_iter(stays.values().filter(|stay| is_of_old_fleet(stay)).map(Stay::arrival));
+
+        // A fleet has at least two hosts, which came well before the present ones or all at once. Otherwise they may just
+        // be the first of the present fleet, whose hosts started one by one.
         let is_apart = |at: &Option<i64>| at.map(|at| at.saturating_add(TOGETHER_MS)) <= oldest_present;
         let is_exchanged =
             old_fleet.len() > 1 && (old_fleet.iter().all(is_apart) || old_fleet.iter().all(|at| *at == old_fleet[0]));
+
+        // Match each departure, oldest first, with the earliest arrival that may replace it.
         let mut replaced = BTreeSet::new();
         for (left, name) in departures {
             let stay = &stays[name];
-            let after_start = |ms| came(stay).map_or(i64::MIN, |came| came.saturating_add(ms));
+            let after_start = |ms| stay.arrival().map_or(i64::MIN, |came| came.saturating_add(ms));
             let earliest = match oldest_present {
                 Some(oldest) if is_exchanged && is_of_old_fleet(stay) => oldest,
                 _ if (stay.failed.is_some() && !stay.is_stopping) || (stay.came.is_none() && !stay.is_old) => left,
                 _ => after_start(TOGETHER_MS).min(left),
             };
             let earliest = earliest.max(after_start(1)).max(left.saturating_sub(WITHIN_MS));
+
             let next = arrivals.range((earliest, None)..).next().copied();
             if let Some(arrival) = next.filter(|(at, _)| at.saturating_sub(left) <= WITHIN_MS) {
                 arrivals.remove(&arrival);
@@ -75,24 +111,17 @@ impl History {
         replaced
     }
 
+    /// What the history and `state` say of each name.
     fn stays<'a>(&'a self, state: &'a ClusterState) -> BTreeMap<&'a ExecutorName, Stay> {
         let mut stays = BTreeMap::<_, Stay>::new();
         for entry in self.entries() {
             for transfer in entry.transfers.iter().filter(|it| it.count > 0) {
                 if let Some(from) = &transfer.from {
                     let stay = stays.entry(from).or_insert(Stay { is_old: true, ..Stay::default() });
-                    let failed = [LEASE_LAPSED, RESTARTED, UNFIT].iter().any(|cause| transfer.cause.starts_with(cause));
-                    let last_sign = stay.moved.filter(|_| transfer.cause.starts_with(LEASE_LAPSED));
-                    let last_sign =
-                        last_sign.map(|at| at.saturating_add(1).max(entry.at_ms.saturating_sub(UNHEARD_MS)));
-                    stay.failed = failed.then(|| transfer.since_ms.or(last_sign).unwrap_or(entry.at_ms));
-                    stay.moved = if failed { stay.moved } else { Some(entry.at_ms) };
-                    stay.is_stopping |= transfer.cause.starts_with(STOPPED);
+                    stay.note_loss(transfer, entry.at_ms);
                 }
                 if let Some(to) = &transfer.to {
-                    let stay = stays.entry(to).or_default();
-                    stay.moved = Some(entry.at_ms);
-                    (stay.came, stay.failed, stay.is_stopping) = (stay.came.or(Some(entry.at_ms)), None, false);
+                    stays.entry(to).or_default().note_gain(entry.at_ms);
                 }
             }
             for name in &entry.left {
@@ -101,10 +130,12 @@ impl History {
                 stay.is_forgotten = state.is_forgotten(name, entry.revision);
             }
         }
+
         for (_, row) in state.executors() {
             let stay = stays.entry(&row.name).or_default();
-            // A spare that has come back is not new.
-            stay.is_old |= stay.left.take().is_some() && stay.came.is_none();
+            // An executor that never had shards, left and came back is not new.
+            let had_left = stay.left.take().is_some();
+            stay.is_old |= had_left && stay.came.is_none();
             stay.came = Some(stay.came.map_or(row.registered_at_ms, |came| came.min(row.registered_at_ms)));
         }
         stays

@@ -1,4 +1,4 @@
-//! Registering and renewing: one call in flight, one place that retries (R11, R13).
+//! Registers and renews. At most one call is in flight, and this module alone decides when to repeat one.
 
 use super::event::{Attempt, Effect, Exit, Identity, Life, Loss, Note, Purpose, Request};
 use super::leaving::Manner;
@@ -15,7 +15,7 @@ use crate::set::Holdings;
 use crate::time::Tick;
 use std::time::Duration;
 
-/// The least time from a grant to the next renewal: a lease that is always heard too late must not make it spin.
+/// The least time from a grant to the next renewal. It prevents a busy loop if every grant arrives already expired.
 const LEAST_GAP: Duration = Duration::from_millis(20);
 
 /// The longest deadline of an attempt to register, unless `call_deadline_floor` is longer.
@@ -34,11 +34,15 @@ enum Verdict {
     Leave { code: u8, deregister: bool },
 }
 
-/// R16 and the error contract. `registering`: a call that is wrong in itself cannot come right when it registers; a renewal's may (its claim changes).
+/// Decides what to do about a refusal.
+///
+/// A malformed registration is final, because a retry would send the same. A malformed renewal is retried, because its
+/// claim changes.
 const fn verdict(refusal: &Refusal, registering: bool) -> Verdict {
     match refusal {
         Refusal::UnknownExecutor | Refusal::Unheard => Verdict::NewLife,
-        // Two processes of one name are a mistake of configuration: restarted by a supervisor they would displace each other for ever.
+        // Two processes with one name are a configuration mistake. If a supervisor restarted them, they would displace
+        // each other forever.
         Refusal::Superseded => Verdict::Leave { code: 78, deregister: true },
         Refusal::Mismatch { .. } => Verdict::Leave { code: 78, deregister: false },
         Refusal::BadCredential(_) => Verdict::Leave { code: 77, deregister: false },
@@ -74,19 +78,24 @@ impl Holder {
         if self.call.is_some() || !self.renews() {
             return;
         }
+
         let attempt = self.attempt(now);
-        self.in_turn &= self.next_call.take().is_some_and(|at| at <= now);
-        self.again = false;
-        self.asked = true;
+        let scheduled_at = self.next_call.take();
+        self.is_on_schedule &= scheduled_at.is_some_and(|at| at <= now);
+        self.must_call_again = false;
+        self.has_asked_to_register = true;
+
         let request = match self.following {
             None => Request::Register(Box::new(self.registration())),
             Some(following) => Request::Renew(Box::new(self.renewal(following))),
         };
-        let within = if self.ttl.is_none() { self.first_deadline() } else { self.within() };
+
+        let within = if self.ttl.is_none() { self.first_deadline() } else { self.call_timeout() };
         out.push(Effect::Call { attempt, request, within });
         self.await_answer(now, out);
     }
 
+    /// Numbers a new call, and records it as the one in flight.
     pub(super) fn attempt(&mut self, now: Tick) -> Attempt {
         self.attempts += 1;
         let attempt = Attempt { number: self.attempts, noted: now, executor: self.life.executor };
@@ -120,8 +129,8 @@ impl Holder {
         }
     }
 
-    /// R13: how long one attempt may take.
-    pub(super) fn within(&self) -> Duration {
+    /// The timeout of one call to a manager.
+    pub(super) fn call_timeout(&self) -> Duration {
         let floor = self.settings.call_deadline_floor;
         let plain = self.ttl.map_or(floor, |ttl| attempt_deadline(ttl, floor));
         self.witnessed_lease().map_or(plain, |lease| lease / 2)
@@ -133,6 +142,7 @@ impl Holder {
         (self.settings.registration_patience / 6).min(LONGEST_REGISTRATION).max(self.settings.call_deadline_floor)
     }
 
+    /// Whether the current phase sends registrations or renewals.
     fn renews(&self) -> bool {
         match &self.phase {
             Phase::Active => true,
@@ -141,13 +151,13 @@ impl Holder {
         }
     }
 
-    /// Calls at once, or as soon as the call in flight is answered: that one's claim was made before.
+    /// Calls at once. If a call is in flight, calls again after its answer, because its claim may be out of date.
     pub(super) fn call_at_once(&mut self, now: Tick, out: &mut Vec<Effect>) {
-        self.again = self.call.is_some();
+        self.must_call_again = self.call.is_some();
         self.call(now, out);
     }
 
-    /// Calls within `spread` from now, unless it would anyway: who is in charge is what any answer tells (R18).
+    /// Calls at a random time within `spread`, unless a call is in flight or is due sooner.
     pub(super) fn call_soon(&mut self, now: Tick, spread: Duration, out: &mut Vec<Effect>) {
         let at = now.plus(self.random.jitter().of(spread));
         if self.call.is_none() && self.next_call.is_none_or(|next| at < next) {
@@ -156,11 +166,12 @@ impl Holder {
     }
 
     pub(super) fn call_later(&mut self, at: Tick, out: &mut Vec<Effect>) {
-        (self.next_call, self.in_turn) = (Some(at), false);
+        self.next_call = Some(at);
+        self.is_on_schedule = false;
         out.push(Effect::Arm { purpose: Purpose::Call, at });
     }
 
-    /// A registration or renewal ended. An answer to a call that was given up on still counts if it is a grant (R3).
+    /// Handles the end of a registration or renewal. A grant counts even if its call had been given up.
     pub(super) fn answered(
         &mut self,
         now: Tick,
@@ -175,8 +186,9 @@ impl Holder {
         if attempt.executor != self.life.executor || !self.renews() {
             return;
         }
+
         match result {
-            // A late answer of a manager that may be deposed since: another may have given away what its set names (R18).
+            // Ignore a late grant from another manager. That manager may have been deposed, and its shards given away.
             Ok(grant) if !expected && self.following.is_some_and(|it| it.manager != grant.set.manager) => {}
             Ok(grant) => self.granted(now, attempt, &grant, out),
             Err(error) if expected => self.failed(now, error, out),
@@ -187,7 +199,10 @@ impl Holder {
     /// What the quota accounts need to know about `grant`, after the step that took it. `None` if it was for another life.
     #[must_use]
     pub fn receipt(&self, attempt: Attempt, grant: &Grant) -> Option<Receipt> {
-        (attempt.executor == self.life.executor).then(|| Receipt {
+        if attempt.executor != self.life.executor {
+            return None;
+        }
+        Some(Receipt {
             manager: grant.set.manager,
             followed: self.following.is_some_and(|following| following.manager == grant.set.manager),
             seq: grant.seq,
@@ -198,14 +213,16 @@ impl Holder {
         })
     }
 
+    /// Applies a grant: its set, its lease, and the time of the next renewal.
     fn granted(&mut self, now: Tick, attempt: Attempt, grant: &Grant, out: &mut Vec<Effect>) {
         let set = &grant.set;
         if self.is_other_count(set.shard_count) {
             return self.refuse_count(now, set.shard_count, out);
         }
+
         let before = self.following.map(|following| following.manager);
         let ttl = self.usable_ttl(grant);
-        let counts = self.lease.grant(attempt.noted, ttl, self.settings.allowance);
+        let is_accepted = self.lease.grant(attempt.noted, ttl, self.settings.allowance);
         self.follow(grant, before, out);
         self.size_fence(set.shard_count, out);
         if set.revision >= self.applied() {
@@ -213,27 +230,32 @@ impl Holder {
             self.keep_only = grant.keep_only;
         }
         self.continue_drain(out);
-        // Admission of what is lost closes before the lease is made longer (R20).
+
+        // Close the shards that the set lacks before the fence gets the later deadline.
         self.apply(set, out);
-        if counts {
-            (self.failures, self.was_shed) = (0, false);
-            (self.ttl, self.timeline) = (Some(ttl), grant.timeline.or(self.timeline));
+        if is_accepted {
+            self.failures = 0;
+            self.was_shed = false;
+            self.ttl = Some(ttl);
+            self.timeline = grant.timeline.or(self.timeline);
             self.take_terms(attempt.noted, grant, out);
             self.ever_granted = true;
             self.arm(now, out);
         }
         self.open_waiting(out);
-        if self.again {
+
+        if self.must_call_again {
             self.call(now, out);
-        } else if self.call.is_none() && (counts || self.next_call.is_none()) {
-            let schedule = if self.in_turn { renew_at } else { spread_renewal };
+        } else if self.call.is_none() && (is_accepted || self.next_call.is_none()) {
+            let schedule = if self.is_on_schedule { renew_at } else { spread_renewal };
             let at = schedule(now, self.lease.deadline(), self.random.jitter());
             self.call_later(at.max(now.plus(LEAST_GAP)), out);
-            self.in_turn = true;
+            self.is_on_schedule = true;
         }
     }
 
-    /// R18: whoever answers is followed; another process's revisions start over.
+    /// Follows the manager that sent `grant`. If that is another manager than before, revisions and grants count from
+    /// zero.
     fn follow(&mut self, grant: &Grant, before: Option<ManagerId>, out: &mut Vec<Effect>) {
         let manager = grant.set.manager;
         if before != Some(manager) {
@@ -245,6 +267,7 @@ impl Holder {
         }
     }
 
+    /// Handles a failed registration or renewal: leaves, starts a new life, or schedules a retry.
     fn failed(&mut self, now: Tick, error: CallError, out: &mut Vec<Effect>) {
         if let CallError::Refused(refusal) = &error {
             // The leader cannot dial a follower to see that it is alive. A retry with a higher number shows that.
@@ -252,7 +275,7 @@ impl Holder {
                 self.report.number += 1;
             }
             match verdict(refusal, self.following.is_none()) {
-                // Its lease still runs, so there is time to flush.
+                // The lease is still live, so there is time to finish running work.
                 Verdict::Again if is_wrong_service(refusal) && !self.is_leaving() => {
                     let exit = Exit { code: 78, why: format!("the manager refused for good: {refusal}") };
                     return self.leave(now, exit, Manner::in_order(self.settings.handoff_grace), out);
@@ -265,21 +288,25 @@ impl Holder {
                 }
             }
         }
+
         // A running executor keeps trying: a renewed certificate is read without a restart.
         if error.is_certificate_refused() && !self.ever_granted {
             let exit = Exit { code: 77, why: format!("manager {}: {error}", self.settings.managers) };
             return self.leave(now, exit, Manner::at_once(false), out);
         }
+
         self.failures = self.failures.saturating_add(1);
         self.last_failure = Some(error.to_string());
-        self.again = false;
+        self.must_call_again = false;
         let next = now.plus(self.pause_after(now, &error));
         out.push(Effect::Note(Note::AttemptFailed { failures: self.failures, next, error }));
         self.call_later(next, out);
     }
 
-    /// Once a manager has shed a registration, further ones back off for long, also if they go unanswered. There is no lease
-    /// to lose, and each attempt takes time from those that would succeed.
+    /// The pause before the retry of a call that failed with `error`.
+    ///
+    /// Once a busy manager has shed a registration, the pauses grow long, also after attempts that get no answer. There
+    /// is no lease to lose, and each attempt takes the manager's time from those that would succeed.
     fn pause_after(&mut self, now: Tick, error: &CallError) -> Duration {
         let hint = match (self.following, error) {
             (None, CallError::Refused(shed @ Refusal::Overloaded { .. })) => shed.retry_after().unwrap_or_default(),
@@ -287,36 +314,43 @@ impl Holder {
             _ => return self.pause(now),
         };
         self.was_shed = true;
+
         // Several attempts must fit before a first registration is given up.
         let longest = if self.ever_granted { LONGEST_BUSY_PAUSE } else { self.patience_until.since(now) / 4 };
         let pause = backoff::doubled(FIRST_PAUSE, self.failures.saturating_mul(2), longest.min(LONGEST_BUSY_PAUSE));
         hint + pause - self.random.jitter().of(pause)
     }
 
-    /// R13. Also never longer than one attempt, so that an executor without a lease does not sleep through a short one.
+    /// The usual pause before a retry. Without witnesses it is at most the timeout of a call, so that an executor that
+    /// lacks a lease does not pause for longer than a short lease would last.
     fn pause(&mut self, now: Tick) -> Duration {
         if let Some(pause) = self.witnessed_pause(now) {
             return pause;
         }
         let left = self.lease.deadline().since(now);
-        retry_pause(self.failures, left, self.random.jitter()).min(self.within())
+        retry_pause(self.failures, left, self.random.jitter()).min(self.call_timeout())
     }
 
-    /// R16, R46: the fence closes, everything is swept, and another life registers.
+    /// Handles the loss of the registration: closes the fence, sweeps every shard, and asks for a new life.
     fn unregistered(&mut self, now: Tick, refusal: &Refusal, out: &mut Vec<Effect>) {
         out.push(Effect::Note(Note::Unregistered { refusal: refusal.clone() }));
         self.failures = if self.following.is_none() { self.failures.saturating_add(1) } else { 0 };
+
         self.end_lease(out);
         self.tell_lost(Loss::Unregistered, |_, _| true, out);
         self.lose(Duration::ZERO, |_, _| Some(Loss::Unregistered), out);
-        (self.following, self.advice, self.stored_ttl) = (None, None, None);
-        self.again = false;
+
+        self.following = None;
+        self.advice = None;
+        self.stored_ttl = None;
+        self.must_call_again = false;
         self.next_call = None;
         self.fenced.clear();
         self.floors.clear();
         // The next life may join a restored store, where the epochs of these refusals mean nothing.
         self.report.refusals.clear();
         self.shards.assign(&Holdings::default());
+
         if let Phase::Leaving(leaving) = &mut self.phase {
             leaving.deregister = false;
             return;
@@ -324,19 +358,23 @@ impl Holder {
         if self.is_stopping() {
             return self.leave(now, super::stopping::asked_to_stop(), Manner::at_once(false), out);
         }
+
         self.phase = Phase::Unborn;
         out.push(Effect::AskIdentity);
     }
 
-    /// A new life is here. One that was not asked for is ignored: a life ends only by a refusal.
-    pub(super) fn reborn(&mut self, now: Tick, life: Life, out: &mut Vec<Effect>) {
+    /// Registers with a new life. A life that was not asked for is ignored, because only a refusal ends the current
+    /// one.
+    pub(super) fn begin_life(&mut self, now: Tick, life: Life, out: &mut Vec<Effect>) {
         if self.phase != Phase::Unborn {
             return;
         }
+
         self.phase = Phase::Active;
         self.previous_life = Some(self.life.executor);
         self.life = life;
-        self.asked = false;
+        self.has_asked_to_register = false;
+
         if self.failures == 0 {
             self.call(now, out);
         } else {

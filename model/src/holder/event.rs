@@ -1,4 +1,4 @@
-//! What happens to a holder, and what it wants done.
+//! The inputs and outputs of [`Holder::step`](super::Holder::step).
 
 use super::host::HostEvent;
 use crate::error::{CallError, Refusal};
@@ -14,7 +14,7 @@ use crate::time::Tick;
 use crate::witness::{ExtensionAnswer, ExtensionRequest};
 use std::time::Duration;
 
-/// What an executor is told to be, the same for all its lives.
+/// How an executor describes itself to managers. It is the same in all its lives.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct Identity {
     /// The cluster it joins.
@@ -35,12 +35,12 @@ pub struct Identity {
     pub program: Program,
 }
 
-/// One life: an id and its secret, both fresh. A holder whose registration is gone asks for another (R16).
+/// One life: a fresh id and its secret. An executor whose registration is gone asks for another life.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct Life {
     /// The id.
     pub executor: ExecutorId,
-    /// The secret (R36).
+    /// The secret that authenticates this life's calls.
     pub lease_key: LeaseKey,
     /// How it gets its sets.
     pub kind: ExecutorKind,
@@ -49,9 +49,9 @@ pub struct Life {
 /// One call to the manager.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct Attempt {
-    /// Counts the calls of one holder.
+    /// The call's number, counted over all lives of this executor.
     pub number: u64,
-    /// The instant before the call was first polled (R2).
+    /// An instant before the request was sent. The lease is counted from it.
     pub noted: Tick,
     /// The life that asks.
     pub executor: ExecutorId,
@@ -62,30 +62,30 @@ pub struct Attempt {
 pub struct WitnessCall {
     /// Which witness.
     pub witness: Address,
-    /// The instant before the call was first polled.
+    /// An instant before the request was sent. An extension is counted from it.
     pub noted: Tick,
     /// The life that asks.
     pub executor: ExecutorId,
 }
 
-/// Names a sweep or a recovery until it is done.
+/// Identifies a sweep or a recovery until it is done.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct WorkId(pub u64);
 
-/// Names a push until it is answered.
+/// Identifies a push until it is answered.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Token(pub u64);
 
-/// One timer per purpose; arming one again replaces it.
+/// What a timer is for. There is one timer per purpose, and arming it again replaces it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Purpose {
     /// The next call to the manager.
     Call,
     /// The end of the lease.
     Lapse,
-    /// The end of `registration_patience` (R38).
+    /// The end of `registration_patience`.
     Patience,
-    /// The longest wait for sweeps or for the deregistration on the way out (R37).
+    /// The end of a wait while stopping: for the drain, for sweeps, or for the deregistration.
     Leave,
     /// The next call to the witnesses.
     Witnesses,
@@ -99,13 +99,13 @@ pub enum Event {
         /// Any number.
         seed: u64,
     },
-    /// An armed instant may have come; the holder compares for itself.
+    /// A timer fired. It may be early or out of date, so the state machine checks the time itself.
     Timer(Purpose),
     /// A registration or renewal ended.
     Answered {
         /// Which call.
         attempt: Attempt,
-        /// How.
+        /// The grant, or why there is none.
         result: Result<Grant, CallError>,
     },
     /// A witness answered.
@@ -114,19 +114,19 @@ pub enum Event {
     Deregistered {
         /// Which call.
         attempt: Attempt,
-        /// How.
+        /// Whether it succeeded.
         result: Result<(), CallError>,
     },
     /// A manager pushed a set.
     Pushed {
-        /// To answer it by.
+        /// The token for [`Effect::AnswerPush`].
         token: Token,
-        /// Whether it carries the hash of this life's secret (R36).
+        /// Whether the push carries the hash of this life's secret.
         proven: bool,
         /// The push.
         push: Push,
     },
-    /// No agent of these shards is left, while others of the same sweep may still drain. Only an early word: [`Event::Swept`] follows.
+    /// Some shards of a running sweep have no agents left. [`Event::Swept`] still follows when the whole sweep is over.
     Cleared {
         /// Which sweep.
         id: WorkId,
@@ -137,9 +137,9 @@ pub enum Event {
     Swept(WorkId),
     /// A recovery is over.
     Recovered(WorkId),
-    /// Storage refused a write (F6).
+    /// Storage refused a write because of its epoch.
     Fenced {
-        /// Whose oplog.
+        /// The shard that was written to.
         shard: ShardId,
         /// The epoch it was written under.
         held: ShardEpoch,
@@ -148,7 +148,7 @@ pub enum Event {
     },
     /// The host says what it can serve.
     Host(HostEvent),
-    /// The stream that brought a follower its sets has ended: another manager may lead.
+    /// The stream that pushes sets to a library host has ended, so another manager may lead now.
     StreamEnded,
     /// A quota needs a renewal now, or the leader has hinted at one.
     RenewNow,
@@ -156,7 +156,7 @@ pub enum Event {
     NewIdentity(Life),
     /// The agents' host is gone: nothing can be swept or recovered any more.
     HostGone,
-    /// The process was asked to stop (R37). Asked a second time, it stops at once.
+    /// The process was asked to stop. Asked a second time, it stops at once.
     Shutdown,
 }
 
@@ -165,13 +165,14 @@ pub enum Event {
 pub enum Request {
     /// Introduces this life. The shell fills in the tunnel, and whether it can call witnesses.
     Register(Box<Registration>),
-    /// Claims and asks for more time. The shell fills in the condition, the quotas, and whether it can call witnesses.
+    /// Sends the claim and asks for a longer lease. The shell fills in the condition, the quotas, and whether it can
+    /// call witnesses.
     Renew(Box<Renewal>),
     /// Gives everything back. The shell fills in the quotas.
     Deregister(Deregistration),
 }
 
-/// How the process part ends, and why.
+/// How the executor ends, and why.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct Exit {
     /// The exit code: 0 asked for, 1 failed, 69 nobody answered, 77 not permitted, 78 the configuration is at fault.
@@ -183,27 +184,27 @@ pub struct Exit {
 /// What is to be done.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Effect {
-    /// Call the manager, once, for at most `within`; never retried below this.
+    /// Call the manager once. The shell must not retry.
     Call {
-        /// To answer it by.
+        /// Identifies the call in the event that reports its end.
         attempt: Attempt,
         /// What to ask.
         request: Request,
-        /// Then the outcome is unknown.
+        /// The timeout. After it, the outcome is unknown.
         within: Duration,
     },
     /// Call a witness, once. Only an answer is reported, as [`Event::Witnessed`].
     AskWitness {
-        /// To answer it by.
+        /// Identifies the call in [`Event::Witnessed`].
         call: WitnessCall,
         /// What to ask.
         request: ExtensionRequest,
-        /// Then the call is given up.
+        /// The timeout.
         within: Duration,
     },
     /// Witnesses have extended the lease to this instant. Quota allotments last as long.
     Extended(Tick),
-    /// Stop waiting for the call in flight (R17).
+    /// Stop waiting for the call in flight.
     CancelCall,
     /// Wake up at an instant.
     Arm {
@@ -232,30 +233,30 @@ pub enum Effect {
     },
     /// Stop the agents of these shards; running invocations may take `grace`.
     Sweep {
-        /// To report by.
+        /// Identifies the sweep in [`Event::Cleared`] and [`Event::Swept`].
         id: WorkId,
         /// What was given up or lost.
         shards: Vec<(ShardId, ShardEpoch)>,
-        /// Zero stops them at once.
+        /// How long running invocations may take. Zero stops them at once.
         grace: Duration,
     },
     /// Start the agents of these shards.
     Recover {
-        /// To report by.
+        /// Identifies the recovery in [`Event::Recovered`].
         id: WorkId,
         /// What was gained.
         shards: Vec<(ShardId, ShardEpoch)>,
     },
     /// Answer a push.
     AnswerPush {
-        /// Which.
+        /// The token of [`Event::Pushed`].
         token: Token,
-        /// With what.
+        /// The answer.
         answer: Result<PushAnswer, Refusal>,
     },
-    /// Make a fresh life and report it.
+    /// Create a fresh life, and report it with [`Event::NewIdentity`].
     AskIdentity,
-    /// End the process part.
+    /// End the executor.
     Exit(Exit),
     /// Something worth a log line.
     Note(Note),
@@ -296,19 +297,19 @@ impl Loss {
 /// Why a push was not applied.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Ignored {
-    /// No grant was heard yet (case 10).
+    /// This life has not received a grant yet.
     TooEarly,
-    /// Another manager is followed (R18).
+    /// The executor follows another manager.
     Foreign,
-    /// A newer set was applied (R19).
+    /// A newer set has been applied.
     Stale,
     /// The executor leaves.
     Leaving,
-    /// It was not meant for this life.
+    /// The push was meant for another life.
     OtherLife,
-    /// It did not prove itself (R36).
+    /// The push lacked the hash of this life's secret.
     Unproven,
-    /// Its shard count differs (R23).
+    /// The push has another shard count.
     ShardCount,
 }
 
@@ -333,34 +334,35 @@ impl Ignored {
 pub enum Note {
     /// A shard is admitted.
     ShardGained {
-        /// Which.
+        /// The shard.
         shard: ShardId,
         /// At which epoch.
         epoch: ShardEpoch,
-        /// By which set.
+        /// The revision of the set that assigns it.
         revision: Revision,
     },
-    /// The time for the drain of a stop is over, and the rest moves cold.
+    /// The time for draining before a stop is over. The remaining shards move without being prepared by their next
+    /// owners.
     DrainCutShort {
         /// How many shards are left.
         left: usize,
-        /// About how long all would have taken. `None` if none has moved.
+        /// An estimate of how long the whole drain would have taken. `None` if no shard has moved.
         needed: Option<Duration>,
     },
     /// A shard is not admitted any more.
     ShardClosed {
-        /// Which.
+        /// The shard.
         shard: ShardId,
         /// At which epoch it was held.
         epoch: ShardEpoch,
-        /// As of which set.
+        /// The revision of the last set applied.
         revision: Revision,
         /// Why.
         cause: Loss,
     },
     /// No agent of a shard is left; it is not claimed any more at this epoch.
     ShardSwept {
-        /// Which.
+        /// The shard.
         shard: ShardId,
         /// At which epoch it was held.
         epoch: ShardEpoch,
@@ -387,14 +389,14 @@ pub enum Note {
     },
     /// A leader grants again.
     RodeThrough,
-    /// Another manager process answered than before.
+    /// The executor follows another manager process than before.
     Following {
-        /// Which.
+        /// The manager that it follows now.
         manager: ManagerId,
-        /// Which before.
+        /// The manager that it followed before, if any.
         before: Option<ManagerId>,
     },
-    /// A grant's set was not applied: a newer one was (R19).
+    /// A grant's set was not applied, because a newer set had been.
     SetStale {
         /// The grant's revision.
         revision: Revision,
@@ -429,14 +431,14 @@ pub enum Note {
         /// What was said.
         error: CallError,
     },
-    /// The registration is gone; a new life begins (R16).
+    /// The registration is gone, and a new life begins.
     Unregistered {
         /// What the manager said.
         refusal: Refusal,
     },
     /// Storage refused a write.
     WriteFenced {
-        /// Whose oplog.
+        /// The shard that was written to.
         shard: ShardId,
         /// The epoch it was written under.
         held: ShardEpoch,

@@ -1,4 +1,7 @@
-//! What a holder hears from its host about single shards and about its fitness, and how it tells the host of a loss.
+//! The exchange with the host, which loads and serves the shards.
+//!
+//! The host reports the shards that it cannot serve and whether it is fit, and renewals pass that on to the leader. In
+//! turn, the host is told when it has lost shards.
 
 use super::Holder;
 use super::event::{Effect, Loss};
@@ -9,7 +12,7 @@ use crate::time::Tick;
 /// Beyond this many refusals the reasons are left out, so that a renewal fits one message even if all shards are refused.
 const MAX_REASONS: usize = 1024;
 
-/// What a host tells its holder. An event about an epoch that is not assigned any more is ignored.
+/// What a host tells the lease holder. An event about an epoch that is not assigned any more is ignored.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum HostEvent {
     /// The host serves the shard. This withdraws its refusal of an earlier offer.
@@ -19,7 +22,7 @@ pub enum HostEvent {
         /// The epoch of the assignment.
         epoch: ShardEpoch,
     },
-    /// The host cannot serve the shard. The holder closes it and asks for its sweep.
+    /// The host cannot serve the shard. The shard is closed and swept.
     Refused {
         /// Which shard.
         shard: ShardId,
@@ -28,7 +31,7 @@ pub enum HostEvent {
         /// Why, for people.
         reason: String,
     },
-    /// The host has lost the shard by itself, and needs a higher epoch to load it again (E8).
+    /// The host has lost the shard by itself, and needs a higher epoch to load it again.
     Dropped {
         /// Which shard.
         shard: ShardId,
@@ -45,7 +48,7 @@ pub enum HostEvent {
     /// Whether the host has stepped aside for others. It then asks no witness, so that its shards move even if it cannot
     /// reach their leader.
     StepsAside(bool),
-    /// The objects database of the host has so many partitions.
+    /// The number of partitions in the host's database of objects.
     Partitions(std::num::NonZeroU32),
 }
 
@@ -56,7 +59,9 @@ impl Holder {
         &self.report
     }
 
-    /// Before the start: the first registration says that the host is unfit, so it gets no shard until [`HostEvent::Fit`].
+    /// Makes the first registration say that the host is unfit, so that it gets no shard until [`HostEvent::Fit`]. Call
+    /// this
+    /// before [`Event::Started`](super::Event::Started).
     pub fn begin_unfit(&mut self, reason: &str) {
         self.report.unfit = Some(valid_reason(reason));
         self.report.number += 1;
@@ -74,17 +79,27 @@ impl Holder {
             }
             HostEvent::Refused { shard, epoch, reason } => self.refuse_shard(shard, epoch, &reason, out),
             HostEvent::Dropped { shard, epoch } => {
-                return self.ask_for_higher_epoch(now, shard, (epoch, Some(epoch)), out);
+                return self.ask_for_higher_epoch(now, shard, epoch, Some(epoch), out);
             }
-            HostEvent::Unfit(reason) => self.report.unfit.replace(valid_reason(&reason)) != self.report.unfit,
-            HostEvent::Partitions(count) => return self.identity.program.partitions = Some(count),
+            HostEvent::Unfit(reason) => {
+                let before = self.report.unfit.replace(valid_reason(&reason));
+                before != self.report.unfit
+            }
+            HostEvent::Partitions(count) => {
+                self.identity.program.partitions = Some(count);
+                return;
+            }
             HostEvent::StepsAside(steps_aside) => {
                 self.steps_aside = steps_aside;
                 return self.arm_witnesses(out);
             }
-            HostEvent::NeedsQuotas(needs) => return self.needs_quotas = needs,
+            HostEvent::NeedsQuotas(needs) => {
+                self.needs_quotas = needs;
+                return;
+            }
             HostEvent::Fit => self.report.unfit.take().is_some(),
         };
+
         if changed {
             self.report.number += 1;
             self.open_waiting(out);
@@ -92,7 +107,7 @@ impl Holder {
         }
     }
 
-    /// Returns whether the refusal is new.
+    /// Records the host's refusal of a shard, and closes the shard. Returns whether the refusal is new.
     fn refuse_shard(&mut self, shard: ShardId, epoch: ShardEpoch, reason: &str, out: &mut Vec<Effect>) -> bool {
         let refusals = &mut self.report.refusals;
         let reason = match refusals.get(&shard) {
@@ -106,12 +121,15 @@ impl Holder {
         true
     }
 
-    /// E8: a write of an earlier assignment may still be in the network, and storage could not tell it from one of the next.
-    /// So a shard that is assigned at a used epoch stays closed, and that epoch is reported as a floor.
+    /// Asks for a higher epoch for each shard that is assigned at an epoch which this executor has already used.
+    ///
+    /// A write of the earlier assignment may still be in the network, and storage could not tell it from a write of the
+    /// new one. So the shard stays closed, and the used epoch is reported as a floor.
     pub(super) fn ask_for_unused_epochs(&mut self, now: Tick, out: &mut Vec<Effect>) {
         if self.used.is_empty() {
             return;
         }
+
         let mut raised = false;
         for (shard, epoch) in self.shards.closed() {
             let Some(&used) = self.used.get(&shard).filter(|used| epoch <= **used) else { continue };
@@ -121,12 +139,13 @@ impl Holder {
                 raised = true;
             }
         }
+
         if raised {
             self.call_at_once(now, out);
         }
     }
 
-    /// E2: tells the host that `which` of its shards are lost, including those that it is handing over.
+    /// Tells the host that it has lost the shards that `which` selects, including any that it is handing over.
     pub(super) fn tell_lost(&self, why: Loss, which: impl Fn(ShardId, ShardEpoch) -> bool, out: &mut Vec<Effect>) {
         let shards: Vec<_> = self.shards.at_host().filter(|(shard, epoch)| which(*shard, *epoch)).collect();
         if !shards.is_empty() {

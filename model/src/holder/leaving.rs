@@ -1,4 +1,7 @@
-//! The ways out: asked to (R37), refused for good (R16, R23), nobody answers (R38), nobody left to serve.
+//! Ends an executor: it closes and sweeps its shards, deregisters, and exits.
+//!
+//! An executor leaves when it is asked to stop, when a manager refuses it for good, when no manager answers its first
+//! registration, or when its host is gone.
 
 use super::event::{Attempt, Effect, Exit, Loss, Note, Purpose, Request};
 use super::stopping::asked_to_stop;
@@ -11,8 +14,9 @@ use crate::set::Holdings;
 use crate::time::Tick;
 use std::time::Duration;
 
-/// How much longer than its grace a sweep may take before a leaving process stops waiting for it. It then leaves without
-/// deregistering: what it has not let go of is not given back, the lease runs out instead.
+/// How much longer than its grace a sweep may take before a leaving process stops waiting for it. The process then
+/// exits
+/// without deregistering, so that shards which may still be in use move only after the lease has lapsed.
 pub const SWEEP_SLACK: Duration = Duration::from_secs(5);
 
 /// How long a leaving process tries to deregister. One attempt gets at most half, so a silent manager cannot use it up.
@@ -41,7 +45,7 @@ impl Manner {
     }
 }
 
-/// On the way out, while sweeps run.
+/// The state of a leaving executor while its sweeps run.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(super) struct Leaving {
     exit: Exit,
@@ -50,16 +54,18 @@ pub(super) struct Leaving {
 }
 
 impl Holder {
+    /// Closes and sweeps every shard. [`Holder::finish`] goes on when the sweeps are over.
     pub(super) fn leave(&mut self, now: Tick, exit: Exit, manner: Manner, out: &mut Vec<Effect>) {
         let Manner { grace, deregister, renewing } = manner;
         if let Phase::Leaving(leaving) = &mut self.phase {
-            // Refused while it left anyway: the asked-for end stays, the rest is given up.
+            // The executor is leaving already. It keeps its first exit code and reason, but stops renewing.
             leaving.deregister &= deregister;
             leaving.renewing = false;
         } else {
             let exit = if self.is_stopping() { asked_to_stop() } else { exit };
             self.phase = Phase::Leaving(Leaving { exit, deregister, renewing });
         }
+
         if !renewing {
             self.end_lease(out);
             self.tell_lost(Loss::Leaving, |_, _| true, out);
@@ -69,28 +75,32 @@ impl Holder {
         self.wait_until(now.plus(grace).plus(SWEEP_SLACK), out);
     }
 
-    /// Whether it stays registered for the host's last work. If nobody can take its shards, the whole service is stopping.
+    /// Whether a leaving executor stays registered because the host's last work needs quotas. It does not if nobody can
+    /// take its shards, because then the whole service is stopping.
     pub(super) fn keeps_quotas(&self) -> bool {
         let is_orderly = matches!(self.phase, Phase::Leaving(Leaving { deregister: true, renewing: true, .. }));
         is_orderly && self.needs_quotas && self.live && self.advice.as_ref().is_some_and(|advice| !advice.no_taker)
     }
 
-    /// Goes on once everything is swept. Whatever call is in flight is not waited for (R17).
+    /// Deregisters or exits once a leaving executor has swept everything. A call in flight is cancelled.
     pub(super) fn finish(&mut self, now: Tick, out: &mut Vec<Effect>) {
         let Phase::Leaving(leaving) = &self.phase else { return };
         if self.shards.is_draining() || self.keeps_quotas() {
             return;
         }
+
         let Leaving { exit, deregister, .. } = leaving.clone();
         self.end_lease(out);
         if self.call.take().is_some() {
             out.push(Effect::CancelCall);
         }
-        if !deregister || !self.asked {
+        if !deregister || !self.has_asked_to_register {
             return self.exit(exit, out);
         }
+
         self.phase = Phase::Deregistering(exit);
-        (self.failures, self.last_failure) = (0, None);
+        self.failures = 0;
+        self.last_failure = None;
         self.deregister(now, out);
         self.wait_until(now.plus(DEREGISTER_LIMIT), out);
     }
@@ -99,11 +109,10 @@ impl Holder {
     pub(super) fn deregister(&mut self, now: Tick, out: &mut Vec<Effect>) {
         self.next_call = None;
         let attempt = self.attempt(now);
-        let within = self.within().min(DEREGISTER_LIMIT / 2);
-        let Self { life, .. } = self;
+        let within = self.call_timeout().min(DEREGISTER_LIMIT / 2);
         let request = Request::Deregister(Deregistration {
-            executor: life.executor,
-            lease_key: life.lease_key.clone(),
+            executor: self.life.executor,
+            lease_key: self.life.lease_key.clone(),
             quotas: None,
             ending: Ending::Stop,
         });
@@ -124,18 +133,21 @@ impl Holder {
         out: &mut Vec<Effect>,
     ) {
         let Phase::Deregistering(exit) = self.phase.clone() else { return };
-        if self.call.take_if(|call| *call == attempt).is_none() {
+        if self.call != Some(attempt) {
             return;
         }
+        self.call = None;
+
         let error = match result {
             Ok(()) | Err(CallError::Refused(Refusal::UnknownExecutor)) => return self.exit(exit, out),
             Err(error) => error,
         };
         self.failures += 1;
         self.last_failure = Some(error.to_string());
+
         let next = now.plus(retry_pause(self.failures, self.leave_until.since(now), self.random.jitter()));
         let is_final = matches!(&error, CallError::Refused(refusal) if refusal.class() != Class::Retry);
-        // A life that no manager has answered does not wait for one.
+        // If no manager has ever answered this life, one attempt is enough.
         if is_final || self.following.is_none() || next >= self.leave_until {
             self.give_up_deregistering(exit, out);
         } else {
@@ -149,13 +161,13 @@ impl Holder {
         self.exit(exit, out);
     }
 
-    /// The longest wait is over.
+    /// Handles the timer [`Purpose::Leave`]: gives up waiting for sweeps or for the deregistration.
     pub(super) fn stop_waiting(&mut self, now: Tick, out: &mut Vec<Effect>) {
         if now < self.leave_until {
             return;
         }
         match &self.phase {
-            // It only keeps its quotas.
+            // Everything is swept, and the executor stays only for the host's quotas. The host bounds that wait.
             Phase::Leaving(_) if !self.shards.is_draining() => {}
             Phase::Leaving(Leaving { exit, .. }) => {
                 let left = self.shards.draining().len();
@@ -168,7 +180,7 @@ impl Holder {
         }
     }
 
-    /// R38: only a process that was never granted anything gives up.
+    /// Leaves if `registration_patience` has passed and the process has never received a grant.
     pub(super) fn lose_patience(&mut self, now: Tick, out: &mut Vec<Effect>) {
         if self.ever_granted || self.is_leaving() || now < self.patience_until {
             return;
@@ -182,8 +194,8 @@ impl Holder {
         self.leave(now, Exit { code: 69, why }, Manner::at_once(true), out);
     }
 
-    /// Nothing can be swept or recovered any more: the fence closes and stays closed, and what was held is given back,
-    /// for storage to fence what still runs (S6).
+    /// Leaves without sweeping, because the host that would do so is gone. The fence closes for good and the shards are
+    /// given back. If any work still runs, storage fences its writes.
     pub(super) fn host_gone(&mut self, out: &mut Vec<Effect>) {
         if matches!(self.phase, Phase::Deregistering(_) | Phase::Gone) {
             return;

@@ -1,7 +1,15 @@
-//! The executor's decisions: registering, renewing, receiving sets, leaving.
+//! The executor's side of the lease protocol: registering, renewing, receiving sets of shards, and leaving.
 //!
-//! [`Holder::step`] takes what happened and the present instant, and says what is to be done. It notes the instant of a
-//! call as the instant of the step that asks for it, which is before the call is first polled (R2).
+//! An executor may serve a shard only while the leader assigns it and the lease is live. [`Holder`], the lease holder,
+//! is the state machine that ensures this. [`Holder::step`] takes an event and the present instant, and returns effects
+//! for the shell to perform. A lease is counted from the step that asked for it, which is before the request is sent,
+//! so
+//! it never ends later here than at the leader.
+//!
+//! - The *host* is the part of the executor that loads and serves shards. The *fence* admits its work.
+//! - A shard is *open* while the fence admits work for it, and *closed* otherwise.
+//! - To *recover* a shard is to load it. To *sweep* a shard is to stop its work and unload it.
+//! - A *floor* is an epoch that the leader must exceed when it assigns the shard again.
 //!
 //! ```text
 //! New ─Started─▶ Active ⇄ (registration gone: asks for a new life) Unborn
@@ -40,30 +48,31 @@ use std::time::Duration;
 /// What an executor is configured with.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct Settings {
-    /// How long running invocations may take when a shard is given up (R20); zero stops them at once.
+    /// How long running invocations may take when a shard is given up. Zero stops them at once.
     pub handoff_grace: Duration,
-    /// How long a process that is asked to stop serves on while the leader drains it (P5); zero leaves at once.
+    /// How long a process that is asked to stop keeps serving while the leader drains it. With zero, it leaves at once.
     pub stop_drain: Duration,
-    /// The least time one call is given (R13).
+    /// The shortest timeout of a call to a manager.
     pub call_deadline_floor: Duration,
-    /// How long a first registration is tried before the process gives up (R38).
+    /// How long a first registration is tried before the process gives up.
     pub registration_patience: Duration,
-    /// What clock rates may differ by (R9).
+    /// How much the rates of two clocks may differ.
     pub allowance: Allowance,
-    /// Whether a shard that was closed may be opened again under the same epoch (R21). That is safe only if storage checks more
-    /// than the epoch, as it does for agents. Otherwise the holder asks for a higher epoch first (E8).
+    /// Whether a shard that was closed may be opened again under the same epoch. That is safe only if storage checks
+    /// more
+    /// than the epoch, as it does for agents. Otherwise the executor asks for a higher epoch first.
     pub reuse_epochs: bool,
-    /// Which addresses are tried, as a sentence for people says it (R38).
+    /// The managers' addresses, as text for error messages.
     pub managers: String,
 }
 
-/// Whom this executor follows (R18).
+/// The manager whose sets this executor applies: the one that granted last.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 struct Following {
     manager: ManagerId,
-    /// Of the last set applied from that manager.
+    /// The revision of the last set applied from that manager.
     applied: Revision,
-    /// The greatest grant heard from that manager (R46).
+    /// The highest number of a grant received from that manager.
     heard: GrantSeq,
 }
 
@@ -73,13 +82,13 @@ enum Phase {
     New,
     /// Registering or renewing.
     Active,
-    /// The registration is gone, a new life was asked for.
+    /// The registration is gone, and the shell has been asked for a new life.
     Unborn,
     /// Waiting for sweeps.
     Leaving(leaving::Leaving),
     /// Everything is swept, and is being given back.
     Deregistering(Exit),
-    /// Over.
+    /// [`Effect::Exit`] has been emitted.
     Gone,
 }
 
@@ -93,16 +102,16 @@ pub struct Holder {
     previous_life: Option<ExecutorId>,
     phase: Phase,
     random: Random,
-    /// Heard or configured; never changes once it is known (R23).
+    /// The count that was configured or first received. It never changes once it is known.
     shard_count: Option<ShardCount>,
-    /// Whether the fence was told.
-    sized: bool,
+    /// Whether the fence has been told the shard count.
+    is_fence_sized: bool,
     /// `None` until this life's registration is answered.
     following: Option<Following>,
     lease: HolderLease,
-    /// Length of the last lease that counted.
+    /// The length of the last grant that the lease accepted.
     ttl: Option<Ttl>,
-    /// The same, of a manager that supports witnesses.
+    /// Like `ttl`, but only from managers that support witnesses. See [`Holder::usable_ttl`].
     stored_ttl: Option<Ttl>,
     /// `None` if the last grant named no witnesses.
     extensions: Option<witnesses::Extensions>,
@@ -113,15 +122,19 @@ pub struct Holder {
     /// Whether the lease was live when it was last looked at.
     live: bool,
     shards: Shards,
-    /// R40: epochs that storage recorded or the host has used, and that the ones held do not exceed.
+    /// The epochs that the leader is asked to exceed, because storage has recorded them or the host has used them.
     floors: BTreeMap<ShardId, ShardEpoch>,
-    /// Shards whose fencing made it renew at once already, with the epoch: once per epoch, so that it does not spin (case 8).
+    /// The epoch at which a fenced write last caused an immediate renewal of each shard. This happens once per epoch,
+    /// so
+    /// that repeated refusals cause no busy loop.
     fenced: BTreeMap<ShardId, ShardEpoch>,
     /// The highest epoch at which each shard was closed, in any life. Empty with [`Settings::reuse_epochs`].
     used: BTreeMap<ShardId, ShardEpoch>,
+    /// What the host cannot serve.
     report: HostReport,
     /// From the newest grant. `None` if that manager gives none.
     advice: Option<Advice>,
+    /// `Some` once a stop has begun with a drain.
     stopping: Option<stopping::Stopping>,
     /// See [`HostEvent::NeedsQuotas`].
     needs_quotas: bool,
@@ -129,17 +142,18 @@ pub struct Holder {
     steps_aside: bool,
     /// The call in flight: at most one.
     call: Option<Attempt>,
+    /// How many calls have been started.
     attempts: u64,
     /// Failed attempts in a row.
     failures: u32,
     last_failure: Option<String>,
     /// Something happened while a call was in flight that the manager should hear of at once.
-    again: bool,
+    must_call_again: bool,
     next_call: Option<Tick>,
     /// Whether the next call, or the one in flight, is a renewal at its usual time.
-    in_turn: bool,
+    is_on_schedule: bool,
     /// Whether this life ever asked to be registered.
-    asked: bool,
+    has_asked_to_register: bool,
     /// Whether any grant was ever heard: then patience no longer matters.
     ever_granted: bool,
     /// When patience for the first grant ends (R38).
@@ -148,12 +162,14 @@ pub struct Holder {
     was_shed: bool,
     /// When a leaving process stops waiting.
     leave_until: Tick,
+    /// The number of shards in each recovery that is running.
     recovering: BTreeMap<WorkId, usize>,
-    works: u64,
+    /// The last [`WorkId`] that was given out.
+    last_work_id: u64,
 }
 
 impl Holder {
-    /// A holder of nothing, which does nothing before [`Event::Started`].
+    /// An executor without a lease or shards. It does nothing before [`Event::Started`].
     #[must_use]
     pub fn new(settings: Settings, identity: Identity, life: Life) -> Self {
         Self {
@@ -164,7 +180,7 @@ impl Holder {
             previous_life: None,
             phase: Phase::New,
             random: Random(0),
-            sized: false,
+            is_fence_sized: false,
             following: None,
             lease: HolderLease::default(),
             ttl: None,
@@ -186,25 +202,26 @@ impl Holder {
             attempts: 0,
             failures: 0,
             last_failure: None,
-            again: false,
+            must_call_again: false,
             next_call: None,
-            in_turn: false,
-            asked: false,
+            is_on_schedule: false,
+            has_asked_to_register: false,
             ever_granted: false,
             patience_until: Tick::NEVER,
             was_shed: false,
             leave_until: Tick::NEVER,
             recovering: BTreeMap::new(),
-            works: 0,
+            last_work_id: 0,
         }
     }
 
-    /// Takes what happened at `now` and appends what is to be done, in order.
+    /// Handles an event that happened at `now`, and appends the effects to `out` in the order in which to perform them.
     ///
     /// # Panics
-    /// When an invariant is broken: a bug, and safer than going on (S1).
+    /// If an invariant is broken. That is a bug, and stopping is safer than going on.
     pub fn step(&mut self, now: Tick, event: Event, out: &mut Vec<Effect>) {
         self.notice_lapse(now, out);
+
         match event {
             Event::Started { seed } => self.start(now, seed, out),
             Event::Timer(purpose) => self.timer(now, purpose, out),
@@ -224,15 +241,16 @@ impl Holder {
             }
             Event::Fenced { shard, held, recorded } => {
                 out.push(Effect::Note(Note::WriteFenced { shard, held, recorded }));
-                self.ask_for_higher_epoch(now, shard, (held, recorded), out);
+                self.ask_for_higher_epoch(now, shard, held, recorded, out);
             }
             Event::Host(event) => self.on_host_event(now, event, out),
             Event::StreamEnded => self.look_for_leader(now, out),
             Event::RenewNow => self.call_at_once(now, out),
-            Event::NewIdentity(life) => self.reborn(now, life, out),
+            Event::NewIdentity(life) => self.begin_life(now, life, out),
             Event::HostGone => self.host_gone(out),
             Event::Shutdown => self.shutdown(now, out),
         }
+
         self.end_drain_if_over(now, out);
         self.finish(now, out);
         self.ask_for_unused_epochs(now, out);
@@ -243,6 +261,7 @@ impl Holder {
         if self.phase != Phase::New {
             return;
         }
+
         self.phase = Phase::Active;
         self.random = Random(seed);
         self.patience_until = now.plus(self.settings.registration_patience);
@@ -255,7 +274,7 @@ impl Holder {
             Purpose::Call if self.next_call.is_none_or(|at| now < at) => {}
             Purpose::Call if matches!(self.phase, Phase::Deregistering(_)) => self.deregister(now, out),
             Purpose::Call => self.call(now, out),
-            // Every step begins by noticing it.
+            // `step` has already checked for a lapse.
             Purpose::Lapse => {}
             Purpose::Patience => self.lose_patience(now, out),
             Purpose::Witnesses => self.ask_witnesses(now, out),
@@ -276,7 +295,9 @@ impl Holder {
         self.following.map_or(Revision(0), |following| following.applied)
     }
 
-    /// What this executor says of itself to whoever asks: of what it admits its `fence` has the word, which is what callers meet.
+    /// This executor's answer to an inspection. The shards and the deadline come from `fence`, because the fence
+    /// decides
+    /// what callers get.
     #[must_use]
     pub fn inspection(&self, now: Tick, fence: &Fence, condition: Condition) -> Inspection {
         let left = fence.deadline().since(now).as_millis();
@@ -298,13 +319,13 @@ impl Holder {
         self.advice.as_ref()
     }
 
-    /// What it was made with.
+    /// The settings that it was created with.
     #[must_use]
     pub const fn settings(&self) -> &Settings {
         &self.settings
     }
 
-    /// The life in force.
+    /// The current life.
     #[must_use]
     pub const fn life(&self) -> &Life {
         &self.life
@@ -325,9 +346,9 @@ impl Holder {
         }
     }
 
-    fn work(&mut self) -> WorkId {
-        self.works += 1;
-        WorkId(self.works)
+    fn next_work_id(&mut self) -> WorkId {
+        self.last_work_id += 1;
+        WorkId(self.last_work_id)
     }
 }
 

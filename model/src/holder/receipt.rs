@@ -1,4 +1,7 @@
-//! The one path of a set, whichever envelope it came in (R18 to R23), and the end of a lease.
+//! Applies the leader's sets of shards, and handles the start and end of a lease.
+//!
+//! A set arrives in a grant or in a push, and both take the same path. Shards that the set lacks are closed and swept.
+//! Shards that it adds are opened and recovered, once the lease is live.
 
 use super::event::{Effect, Exit, Ignored, Loss, Note, Purpose, WorkId};
 use super::leaving::Manner;
@@ -13,11 +16,11 @@ use crate::set::ShardSet;
 use crate::time::Tick;
 use std::time::Duration;
 
-/// A push from a manager that is not followed makes the executor renew within this time, or within a thirtieth of its lease if that is less.
+/// The longest delay of a renewal that is sent to find out who leads.
 const FOREIGN_PUSH_SPREAD: Duration = Duration::from_secs(1);
 
 impl Holder {
-    /// A push never moves a deadline (R4). Its answer carries the claim as it stands (R22).
+    /// Handles a push, and returns the answer with the current claim. A push never extends the lease.
     pub(super) fn pushed(
         &mut self,
         now: Tick,
@@ -25,7 +28,8 @@ impl Holder {
         push: &Push,
         out: &mut Vec<Effect>,
     ) -> Result<PushAnswer, Refusal> {
-        let (manager, revision) = (push.set.manager, push.set.revision);
+        let manager = push.set.manager;
+        let revision = push.set.revision;
         let verdict = self.judge(proven, push);
         match verdict {
             Ok(()) => {
@@ -35,6 +39,7 @@ impl Holder {
             }
             Err(why) => out.push(Effect::Note(Note::PushIgnored { manager, revision, why })),
         }
+
         match verdict {
             Err(Ignored::OtherLife) => return Err(Refusal::UnknownExecutor),
             Err(Ignored::Unproven) => return Err(Refusal::BadCredential(Credential::LeaseKey)),
@@ -44,7 +49,7 @@ impl Holder {
                 return Err(refusal);
             }
             Err(Ignored::Foreign) => self.look_for_leader(now, out),
-            // A stream carries no answer, so a follower sends its claim with a renewal.
+            // A library host gets pushes on a stream that carries no answers, so it sends its claim with a renewal.
             Ok(()) | Err(Ignored::Stale) if self.life.kind == ExecutorKind::Follower => self.call_at_once(now, out),
             Ok(()) | Err(Ignored::TooEarly | Ignored::Stale | Ignored::Leaving) => {}
         }
@@ -59,6 +64,7 @@ impl Holder {
         self.call_soon(now, spread.min(FOREIGN_PUSH_SPREAD), out);
     }
 
+    /// Decides whether a push is applied, or why it is ignored.
     fn judge(&self, proven: bool, push: &Push) -> Result<(), Ignored> {
         if push.executor != self.life.executor || self.phase == Phase::Gone {
             return Err(Ignored::OtherLife);
@@ -91,6 +97,7 @@ impl Holder {
             return;
         }
         following.applied = set.revision;
+
         let shards = &set.shards;
         let lost = |shard, epoch| match shards.epoch_of(shard) {
             Some(told) if told == epoch => None,
@@ -99,6 +106,7 @@ impl Holder {
         };
         self.tell_lost(Loss::EpochChanged, |shard, epoch| lost(shard, epoch) == Some(Loss::EpochChanged), out);
         self.lose(self.settings.handoff_grace, lost, out);
+
         if self.is_leaving() {
             return;
         }
@@ -107,24 +115,26 @@ impl Holder {
         self.fenced.retain(|shard, held| shards.epoch_of(*shard) == Some(*held));
     }
 
-    /// Closes admission, then asks for the sweep (R20). The shards stay claimed until it is done. Without grace, what drains already is
-    /// not given the rest of its own either.
+    /// Closes the open shards for which `lost` returns a cause, and asks for their sweep. They stay claimed until the
+    /// sweep is over. If `grace` is zero, shards that are being swept already lose the rest of their grace too.
     pub(super) fn lose(
         &mut self,
         grace: Duration,
         lost: impl Fn(ShardId, ShardEpoch) -> Option<Loss>,
         out: &mut Vec<Effect>,
     ) {
-        let id = self.work();
+        let id = self.next_work_id();
         let mut swept = if grace.is_zero() { self.shards.hurry(id) } else { Vec::new() };
-        let closed = self.shards.close((id, !grace.is_zero()), lost);
+        let closed = self.shards.close(id, !grace.is_zero(), lost);
         swept.extend(closed.iter().map(|(shard, epoch, _)| (*shard, *epoch)));
         if swept.is_empty() {
             return;
         }
+
         if !self.settings.reuse_epochs {
             self.used.extend(closed.iter().map(|(shard, epoch, _)| (*shard, *epoch)));
         }
+
         let revision = self.applied();
         out.extend(closed.iter().map(|(shard, _, _)| Effect::CloseShard(*shard)));
         let note = |&(shard, epoch, cause)| Effect::Note(Note::ShardClosed { shard, epoch, revision, cause });
@@ -132,8 +142,9 @@ impl Holder {
         out.push(Effect::Sweep { id, shards: swept, grace });
     }
 
-    /// Opens and recovers what is assigned and neither open nor draining. Without a live lease it stays pending, and the grant that
-    /// makes the lease live comes here again, whether or not its set changed anything (R21).
+    /// Opens and recovers each assigned shard that is neither open nor draining.
+    ///
+    /// Without a live lease, the shards keep waiting. Every grant calls this again, even if its set is unchanged.
     pub(super) fn open_waiting(&mut self, out: &mut Vec<Effect>) {
         if !self.live || self.keep_only || self.phase != Phase::Active {
             return;
@@ -144,7 +155,8 @@ impl Holder {
         if shards.is_empty() {
             return;
         }
-        let id = self.work();
+
+        let id = self.next_work_id();
         self.recovering.insert(id, shards.len());
         out.push(Effect::Recover { id, shards: shards.clone() });
         let revision = self.applied();
@@ -154,8 +166,11 @@ impl Holder {
         }
     }
 
-    /// Some shards of a sweep need not wait for the rest of it. A leaving process gives everything back together: a claim that lacks
-    /// what was not asked back would look as if pushes did not land (R15).
+    /// Releases the shards of a sweep that are done before the rest of it.
+    ///
+    /// A leaving process gives all shards back together instead. If its claim lacked shards that the leader has not
+    /// asked
+    /// for, the leader would conclude that its pushes do not arrive.
     pub(super) fn cleared(&mut self, now: Tick, id: WorkId, shards: &[ShardId], out: &mut Vec<Effect>) {
         if !self.is_leaving() {
             let cleared = self.shards.cleared(id, shards);
@@ -169,45 +184,59 @@ impl Holder {
         self.let_go(now, &swept, out);
     }
 
-    /// Shards without agents leave the claim, or are opened at the epoch they were regained at (R29). The manager hears at once of
-    /// what left (R22).
+    /// Finishes with shards whose sweep is over. One that has been assigned again is opened at its new epoch. The
+    /// others
+    /// leave the claim, and the manager is told at once.
     fn let_go(&mut self, now: Tick, swept: &[(ShardId, ShardEpoch)], out: &mut Vec<Effect>) {
         out.extend(swept.iter().map(|&(shard, epoch)| Effect::Note(Note::ShardSwept { shard, epoch })));
         self.open_waiting(out);
-        // A process that is about to deregister need not tell.
-        if self.following.is_some()
-            && (!self.is_leaving() || self.keeps_quotas())
-            && swept.iter().any(|&(shard, epoch)| self.shards.assigned(shard) != Some(epoch))
-        {
+
+        // A process that is about to deregister need not send its claim.
+        let will_renew = self.following.is_some() && (!self.is_leaving() || self.keeps_quotas());
+        if will_renew && swept.iter().any(|&(shard, epoch)| self.shards.assigned(shard) != Some(epoch)) {
             self.call_at_once(now, out);
         }
     }
 
-    /// F6, R40. Renewing at once is done once per shard and epoch; what storage has recorded goes with every renewal until the epoch held exceeds it.
-    /// The epoch assigned is a floor only if a write under it was refused: for a write of an earlier ownership, the record may be this one's own.
+    /// Handles a write under the epoch `held` that storage refused, because it has `recorded` another epoch.
+    ///
+    /// The recorded epoch becomes a floor, which every renewal carries until the shard is assigned at a higher one.
     pub(super) fn ask_for_higher_epoch(
         &mut self,
         now: Tick,
         shard: ShardId,
-        (held, recorded): (ShardEpoch, Option<ShardEpoch>),
+        held: ShardEpoch,
+        recorded: Option<ShardEpoch>,
         out: &mut Vec<Effect>,
     ) {
         let Some(assigned) = self.shards.assigned(shard) else { return };
-        let above = |recorded: &ShardEpoch| *recorded > assigned || (*recorded == assigned && held == assigned);
-        if let Some(recorded) = recorded.filter(above) {
+
+        // If the write belongs to an earlier assignment, the current assignment itself may have recorded its epoch.
+        // That
+        // needs no floor.
+        if let Some(recorded) = recorded
+            && (recorded > assigned || (recorded == assigned && held == assigned))
+        {
             let floor = self.floors.entry(shard).or_insert(recorded);
             *floor = recorded.max(*floor);
         }
-        if assigned == held && self.fenced.insert(shard, held) != Some(held) {
-            self.call_at_once(now, out);
+
+        // Renew at once, but only once for each shard and epoch.
+        if assigned == held {
+            let earlier = self.fenced.insert(shard, held);
+            if earlier != Some(held) {
+                self.call_at_once(now, out);
+            }
         }
     }
 
+    /// Gives the lease's deadline to the fence and to the timers.
     pub(super) fn arm(&mut self, now: Tick, out: &mut Vec<Effect>) {
         let deadline = self.lease.deadline();
         if !self.lease.is_live(now) {
             return self.notice_lapse(now, out);
         }
+
         out.push(Effect::ArmFence(deadline));
         out.push(Effect::Arm { purpose: Purpose::Lapse, at: deadline });
         self.arm_witnesses(out);
@@ -217,22 +246,26 @@ impl Holder {
         }
     }
 
-    /// R21: a lease that ended sweeps everything and recovers nothing. The fence needed nobody to close it (R10).
+    /// Sweeps every shard if the lease has just lapsed. The fence has already stopped admitting, by its own clock.
     pub(super) fn notice_lapse(&mut self, now: Tick, out: &mut Vec<Effect>) {
         if !self.live || self.lease.is_live(now) {
             return;
         }
+
         let deadline = self.lease.deadline();
         if self.is_riding_through() {
-            // No witness will say any more that a leader is back.
+            // Witnesses are not asked after a lapse, so they cannot report that a leader is back.
             self.look_for_leader(now, out);
         }
+
         self.live = false;
         out.push(Effect::CloseFence);
         out.push(Effect::Note(Note::LeaseLapsed { deadline }));
         self.tell_lost(Loss::Lapsed, |_, _| true, out);
         self.lose(self.settings.handoff_grace, |_, _| Some(Loss::Lapsed), out);
-        // After a sleep, the call in flight was asked so long ago that its grant is over: it is given up for a fresh one (case 16).
+
+        // If the process has slept, the call in flight may be so old that its grant would be expired. Replace that
+        // call.
         let over = |noted| self.ttl.is_some_and(|ttl| holder_deadline(noted, ttl, self.settings.allowance) <= now);
         if self.call.is_some_and(|call| over(call.noted)) && !matches!(self.phase, Phase::Deregistering(_)) {
             self.call = None;
@@ -241,9 +274,10 @@ impl Holder {
         }
     }
 
-    /// There is no lease any more, whatever the clock says.
+    /// Ends the lease now, before its deadline.
     pub(super) fn end_lease(&mut self, out: &mut Vec<Effect>) {
-        (self.live, self.extensions) = (false, None);
+        self.live = false;
+        self.extensions = None;
         if self.lease != HolderLease::default() {
             self.lease = HolderLease::default();
             out.push(Effect::CloseFence);
@@ -251,8 +285,8 @@ impl Holder {
     }
 
     pub(super) fn size_fence(&mut self, count: ShardCount, out: &mut Vec<Effect>) {
-        if !self.sized {
-            self.sized = true;
+        if !self.is_fence_sized {
+            self.is_fence_sized = true;
             self.shard_count = Some(count);
             out.push(Effect::SizeFence(count));
         }
@@ -270,7 +304,7 @@ impl Holder {
         }
     }
 
-    /// R23: two clusters were about to mix.
+    /// Leaves because a set has another shard count. Such a set belongs to another cluster.
     pub(super) fn refuse_count(&mut self, now: Tick, theirs: ShardCount, out: &mut Vec<Effect>) {
         let why = format!("a set was refused: {}", CallError::from(self.other_count(theirs)));
         self.leave(now, Exit { code: 78, why }, Manner::at_once(true), out);

@@ -10,26 +10,27 @@ use std::collections::BTreeMap;
 struct Draining {
     epoch: ShardEpoch,
     sweep: WorkId,
-    /// Running invocations were given time.
-    patient: bool,
+    /// Whether the sweep gives running invocations a grace.
+    has_grace: bool,
 }
 
 /// Three views of the shards of one executor.
 ///
-/// A shard is *open* only at the epoch at which it is assigned, and never while it drains: so one that was lost and regained is
-/// admitted at its new epoch only after the last agent of the old one has stopped (R29).
+/// A shard is *open* only at the epoch at which it is assigned, and never while it drains. So a shard that was lost and
+/// regained is admitted at its new epoch only after the last agent of the old epoch has stopped.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Default)]
 pub(super) struct Shards {
     /// The last set that was applied.
     assigned: BTreeMap<ShardId, ShardEpoch>,
-    /// Admitted, and recovered or being recovered.
+    /// The shards that are admitted. Each is recovered or being recovered.
     open: BTreeMap<ShardId, ShardEpoch>,
-    /// Not admitted, agents may still be there.
+    /// The shards that are closed, but whose agents may still run.
     draining: BTreeMap<ShardId, Draining>,
 }
 
 impl Shards {
-    /// What is claimed: everything that is assigned or still drains. Of a shard that drains at an older epoch than it is assigned at, the older.
+    /// The claim: every shard that is assigned or still drains. A shard that is both is claimed at the epoch that
+    /// drains.
     pub(super) fn claimed(&self) -> Holdings {
         let mut all = self.assigned.clone();
         all.extend(self.draining.iter().map(|(shard, draining)| (*shard, draining.epoch)));
@@ -76,45 +77,54 @@ impl Shards {
         self.assigned = set.iter().collect();
     }
 
-    /// Moves what drains with time for its running invocations to `sweep`, which gives none.
+    /// Moves the shards that drain with a grace to `sweep`, which gives none. Returns those shards.
     pub(super) fn hurry(&mut self, sweep: WorkId) -> Vec<(ShardId, ShardEpoch)> {
-        let patient = self.draining.iter_mut().filter(|(_, draining)| draining.patient);
-        let hurried = patient.map(|(shard, draining)| {
-            *draining = Draining { sweep, patient: false, ..*draining };
-            (*shard, draining.epoch)
-        });
-        hurried.collect()
+        let mut hurried = Vec::new();
+        for (shard, draining) in &mut self.draining {
+            if draining.has_grace {
+                draining.sweep = sweep;
+                draining.has_grace = false;
+                hurried.push((*shard, draining.epoch));
+            }
+        }
+        hurried
     }
 
-    /// Moves every open shard for which `lost` names a cause to `sweep`, which is `patient` if it gives running invocations time.
+    /// Moves every open shard for which `lost` returns a cause to `sweep`. Returns those shards with their causes.
     pub(super) fn close(
         &mut self,
-        (sweep, patient): (WorkId, bool),
+        sweep: WorkId,
+        has_grace: bool,
         lost: impl Fn(ShardId, ShardEpoch) -> Option<Loss>,
     ) -> Vec<(ShardId, ShardEpoch, Loss)> {
         let closed: Vec<_> =
             self.open.iter().filter_map(|(shard, epoch)| Some((*shard, *epoch, lost(*shard, *epoch)?))).collect();
         for (shard, epoch, _) in &closed {
             self.open.remove(shard);
-            self.draining.insert(*shard, Draining { epoch: *epoch, sweep, patient });
+            self.draining.insert(*shard, Draining { epoch: *epoch, sweep, has_grace });
         }
         closed
     }
 
-    /// No agent is left of `shards`: those that `sweep` still answers for, with the epochs. One that a later sweep took over waits for that.
+    /// Forgets those of `shards` that drain under `sweep`, and returns them. A shard that a later sweep has taken over
+    /// waits for that sweep.
     pub(super) fn cleared(&mut self, sweep: WorkId, shards: &[ShardId]) -> Vec<(ShardId, ShardEpoch)> {
-        let cleared = shards.iter().filter_map(|shard| {
-            self.draining.get(shard).filter(|draining| draining.sweep == sweep)?;
-            self.draining.remove(shard).map(|of| (*shard, of.epoch))
-        });
-        cleared.collect()
+        let mut cleared = Vec::new();
+        for &shard in shards {
+            let Some(draining) = self.draining.get(&shard).copied() else { continue };
+            if draining.sweep == sweep {
+                self.draining.remove(&shard);
+                cleared.push((shard, draining.epoch));
+            }
+        }
+        cleared
     }
 
-    /// `sweep` is over: what it swept, with the epochs.
+    /// Forgets all shards that drain under `sweep`, and returns them.
     pub(super) fn swept(&mut self, sweep: WorkId) -> Vec<(ShardId, ShardEpoch)> {
         self.draining
             .extract_if(.., |_, draining| draining.sweep == sweep)
-            .map(|(shard, of)| (shard, of.epoch))
+            .map(|(shard, draining)| (shard, draining.epoch))
             .collect()
     }
 
@@ -171,7 +181,7 @@ mod tests {
         let mut stale = sound.clone();
         stale.open.insert(SHARD, older);
         let mut drains = sound;
-        drains.draining.insert(SHARD, Draining { epoch: older, sweep: WorkId(1), patient: true });
+        drains.draining.insert(SHARD, Draining { epoch: older, sweep: WorkId(1), has_grace: true });
         for broken in [unassigned, stale, drains] {
             assert!(catch_unwind(|| broken.check()).is_err(), "{broken:?}");
         }

@@ -1,4 +1,7 @@
-//! A stop is a drain first (P5): the process serves each shard until the leader takes it. Then it leaves with what is left.
+//! Drains an executor that is asked to stop, so that its shards move without a gap in service.
+//!
+//! The process keeps serving each shard until the leader takes it. When all shards have moved, or the drain cannot go
+//! on, the process leaves with whatever it still has.
 
 use super::Holder;
 use super::event::{Effect, Exit, Note};
@@ -12,6 +15,7 @@ const PATIENCE: Duration = Duration::from_secs(1);
 /// The drain of a process that was asked to stop.
 #[derive(Debug, Clone, Copy, Hash)]
 pub(super) struct Stopping {
+    /// When the time for the drain ends.
     until: Tick,
     /// Whether a manager has answered since it began.
     answered: bool,
@@ -37,6 +41,7 @@ impl Holder {
         if self.settings.stop_drain.is_zero() || self.failures > 0 || !self.can_drain() {
             return self.stop_in_order(now, out);
         }
+
         self.stopping = Some(Stopping {
             until: now.plus(self.settings.stop_drain),
             answered: false,
@@ -46,40 +51,52 @@ impl Holder {
         self.call_at_once(now, out);
     }
 
-    /// R37. The lease is renewed while running invocations finish: their grace may be longer than it.
+    /// Leaves, and renews the lease while running invocations finish, because their grace may be longer than the lease.
     fn stop_in_order(&mut self, now: Tick, out: &mut Vec<Effect>) {
         self.leave(now, asked_to_stop(), Manner::in_order(self.settings.handoff_grace), out);
     }
 
-    /// Whether there is something to drain, under a leader that knows how.
+    /// Whether there are shards to drain, the leader supports drains, and another executor can take them.
     fn can_drain(&self) -> bool {
         self.live && self.advice.as_ref().is_some_and(|advice| !advice.no_taker) && !self.shards.is_empty()
     }
 
-    /// A call is on its way. A drain does not wait long for its answer.
+    /// The drain that is under way. It is over once the executor has begun to leave.
+    fn running_drain(&self) -> Option<Stopping> {
+        if self.is_leaving() { None } else { self.stopping }
+    }
+
+    /// Limits how long a drain waits for the answer to the call that is being made.
     pub(super) fn await_answer(&mut self, now: Tick, out: &mut Vec<Effect>) {
-        if let Some(Stopping { until, .. }) = self.stopping.filter(|_| !self.is_leaving()) {
+        if let Some(Stopping { until, .. }) = self.running_drain() {
             self.wait_until(until.min(now.plus(PATIENCE)).min(self.leave_until), out);
         }
     }
 
     /// A manager has answered, so the drain has all of its time.
     pub(super) fn continue_drain(&mut self, out: &mut Vec<Effect>) {
-        if let Some(stopping) = self.stopping.filter(|_| !self.is_leaving()) {
+        if let Some(stopping) = self.running_drain() {
             self.stopping = Some(Stopping { answered: true, ..stopping });
             self.wait_until(stopping.until, out);
         }
     }
 
+    /// Leaves if the drain is complete, out of time, or unable to go on.
     pub(super) fn end_drain_if_over(&mut self, now: Tick, out: &mut Vec<Effect>) {
-        let Some(Stopping { answered, until, shards }) = self.stopping.filter(|_| !self.is_leaving()) else { return };
+        let Some(Stopping { answered, until, shards }) = self.running_drain() else { return };
+
         let left = if now >= until { self.shards.at_host().count() } else { 0 };
         if left > 0 {
-            // C6. The rest would have moved at the same pace.
-            let needed =
-                (left < shards).then(|| self.settings.stop_drain.mul_f64(shards as f64 / (shards - left) as f64));
+            // The estimate assumes that the rest would have moved at the same pace.
+            let needed = if left < shards {
+                let moved = shards - left;
+                Some(self.settings.stop_drain.mul_f64(shards as f64 / moved as f64))
+            } else {
+                None
+            };
             out.push(Effect::Note(Note::DrainCutShort { left, needed }));
         }
+
         if now >= self.leave_until || !self.can_drain() || (self.failures > 0 && !answered) {
             self.stop_in_order(now, out);
         }

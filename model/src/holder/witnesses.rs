@@ -1,4 +1,7 @@
-//! W2: riding through. While no leader grants, a majority of the witnesses extends a lease that still runs.
+//! Keeps the lease alive while no leader grants, by asking the witnesses to extend it.
+//!
+//! An extension counts once a majority of the witnesses has given it, and only while the lease is still live. The
+//! executor is *riding through* while its lease rests on an extension.
 
 use super::Holder;
 use super::event::{Effect, Note, Purpose, WitnessCall};
@@ -18,6 +21,7 @@ pub(super) struct Extensions {
     ceiling: Tick,
     /// For each witness, the instant before the last request that it extended.
     answered: BTreeMap<Address, Tick>,
+    /// When the witnesses were last asked.
     asked_at: Option<Tick>,
     /// When a witness last knew of a leader.
     leader_at: Option<Tick>,
@@ -26,23 +30,28 @@ pub(super) struct Extensions {
 }
 
 impl Extensions {
-    /// The latest instant after which a majority has answered.
+    /// The latest instant such that a majority of the witnesses has extended a request made then or later.
     fn majority_since(&self) -> Option<Tick> {
         let mut instants = Vec::from_iter(self.answered.values().copied());
         instants.sort_unstable();
         instants.into_iter().rev().nth(self.terms.managers.majority() - 1)
     }
 
-    /// With half of the lease left, and again every sixth of it. `None` once the lease cannot get longer.
+    /// When to ask the witnesses: once half of the lease is left, and then after each sixth of it. `None` once the
+    /// lease
+    /// has reached its ceiling.
     fn next_request(&self, deadline: Tick) -> Option<Tick> {
+        if deadline >= self.ceiling {
+            return None;
+        }
         let lease = self.terms.lease.as_duration();
         let again = self.asked_at.map_or(Tick::ZERO, |asked| asked.plus(lease / 6));
-        (deadline < self.ceiling).then(|| deadline.minus(lease / 2).max(again))
+        Some(deadline.minus(lease / 2).max(again))
     }
 }
 
 impl Holder {
-    /// How much of a grant is taken.
+    /// The part of a grant's length that this executor uses.
     ///
     /// A manager of a release without witnesses can lead and grant without leaving a trace in the store. Its successor would
     /// go by the short length that is stored. So such a grant is cut to the last length that a newer manager gave.
@@ -53,7 +62,7 @@ impl Holder {
         }
     }
 
-    /// Takes the terms of a grant that counts. One without witnesses ends extensions.
+    /// Stores what an accepted grant says about witnesses. A grant that names none ends the extensions.
     pub(super) fn take_terms(&mut self, noted: Tick, grant: &Grant, out: &mut Vec<Effect>) {
         let before = self.extensions.take();
         if before.as_ref().is_some_and(|before| before.is_riding) {
@@ -63,18 +72,25 @@ impl Holder {
             self.stored_ttl = Some(grant.ttl);
         }
         let Witnessing::On(terms) = &grant.witnessing else { return };
+
         // A slow grant must not cut an extension short that was asked for after it.
         let mut answered = before.map(|before| before.answered).unwrap_or_default();
         answered.retain(|witness, since| noted < *since && terms.managers.addresses().contains(witness));
-        let (terms, ceiling) = (terms.clone(), holder_deadline(noted, terms.ride_through, self.settings.allowance));
+
+        let terms = terms.clone();
+        let ceiling = holder_deadline(noted, terms.ride_through, self.settings.allowance);
         self.extensions =
             Some(Extensions { terms, ceiling, answered, asked_at: None, leader_at: None, is_riding: false });
         self.extend_lease();
     }
 
-    /// Returns whether the lease got longer. Only a leader revives one that has lapsed.
+    /// Extends the lease as far as the witnesses' answers allow, and returns whether it got longer.
     fn extend_lease(&mut self) -> bool {
-        let Some(extensions) = self.extensions.as_ref().filter(|_| self.live) else { return false };
+        // Only a leader may revive a lease that has lapsed.
+        if !self.live {
+            return false;
+        }
+        let Some(extensions) = &self.extensions else { return false };
         let Some(since) = extensions.majority_since() else { return false };
         let deadline = holder_deadline(since, extensions.terms.lease, self.settings.allowance);
         self.lease.extend(deadline.min(extensions.ceiling))
@@ -85,26 +101,40 @@ impl Holder {
         out.extend(next.map(|at| Effect::Arm { purpose: Purpose::Witnesses, at }));
     }
 
-    /// Asks all witnesses at once, beside any renewal.
+    /// Asks all witnesses for an extension, if that is due. A renewal may be in flight at the same time.
     pub(super) fn ask_witnesses(&mut self, now: Tick, out: &mut Vec<Effect>) {
-        let Some(extensions) = self.extensions.as_mut().filter(|_| self.live && !self.steps_aside) else { return };
+        if !self.live || self.steps_aside {
+            return;
+        }
+        let Some(extensions) = &mut self.extensions else { return };
         if extensions.next_request(self.lease.deadline()).is_none_or(|at| now < at) {
             return;
         }
+
         extensions.asked_at = Some(now);
-        let (lease, ride_through_left) = (extensions.terms.lease, extensions.ceiling.since(now));
+        let lease = extensions.terms.lease;
         for witness in extensions.terms.managers.addresses() {
             let call = WitnessCall { witness: witness.clone(), noted: now, executor: self.life.executor };
-            let (witness, lease_key) = (witness.clone(), self.life.lease_key.clone());
-            let (timeline, serving) = (self.timeline, Some(self.shards.open().collect()));
-            let request = ExtensionRequest { witness, lease_key, lease, ride_through_left, timeline, serving };
+            let request = ExtensionRequest {
+                witness: witness.clone(),
+                lease_key: self.life.lease_key.clone(),
+                lease,
+                ride_through_left: extensions.ceiling.since(now),
+                timeline: self.timeline,
+                serving: Some(self.shards.open().collect()),
+            };
             out.push(Effect::AskWitness { call, request, within: lease.as_duration() / 2 });
         }
         self.arm_witnesses(out);
     }
 
+    /// Handles a witness's answer.
     pub(super) fn witnessed(&mut self, now: Tick, call: WitnessCall, answer: ExtensionAnswer, out: &mut Vec<Effect>) {
-        let Some(extensions) = self.extensions.as_mut().filter(|_| call.executor == self.life.executor) else { return };
+        if call.executor != self.life.executor {
+            return;
+        }
+        let Some(extensions) = &mut self.extensions else { return };
+
         if answer.extended && extensions.terms.managers.addresses().contains(&call.witness) {
             let since = extensions.answered.entry(call.witness).or_default();
             *since = call.noted.max(*since);
@@ -114,9 +144,11 @@ impl Holder {
             let spread = extensions.terms.lease.as_duration() / 3;
             self.call_soon(now, spread, out);
         }
+
         if !self.extend_lease() {
             return;
         }
+
         self.arm(now, out);
         out.push(Effect::Extended(self.lease.deadline()));
         if let Some(extensions) = self.extensions.as_mut().filter(|extensions| !extensions.is_riding) {
@@ -138,8 +170,13 @@ impl Holder {
     /// The pause after a failed renewal, if witnesses can extend the lease. A fleet that keeps dialling every manager would
     /// crowd out its own extensions. So the witnesses are asked first, and the pause is long while none knows of a leader.
     pub(super) fn witnessed_pause(&mut self, now: Tick) -> Option<Duration> {
-        let extensions = self.extensions.as_ref().filter(|_| self.live)?;
-        let (lease, left) = (extensions.terms.lease.as_duration(), self.lease.deadline().since(now));
+        if !self.live {
+            return None;
+        }
+        let extensions = self.extensions.as_ref()?;
+
+        let lease = extensions.terms.lease.as_duration();
+        let left = self.lease.deadline().since(now);
         let has_leader = extensions.leader_at.is_some_and(|at| now.since(at) < lease);
         let (until_asked, longest) = match (extensions.is_riding, has_leader) {
             (false, _) => (left.saturating_sub(lease / 2), (left / 2).clamp(lease / 30, lease / 4)),

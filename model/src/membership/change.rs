@@ -45,8 +45,8 @@ pub enum Change {
     },
     /// Ends a membership. Its tunnels have departed at the given time, in Unix milliseconds.
     Remove(MembershipId, i64),
-    /// Ends the tunnels of unregistered executors at the given time, in Unix milliseconds. Their clean-ups may never come:
-    /// a restored store has forgotten those that were heeded.
+    /// Ends the tunnels of unregistered executors at the given time, in Unix milliseconds. Their clean-ups may never come,
+    /// because a store that was restored from a backup has forgotten those that it had applied.
     EndUnregistered(i64),
     /// Deletes the records of unregistered executors, except those with a tunnel after the given time, in Unix milliseconds.
     Purge(i64),
@@ -65,19 +65,21 @@ impl ClusterState {
         self.members().tunnels.get(&id).is_some_and(|record| record.holder().is_none())
     }
 
-    /// What [`Change::EndUnregistered`] ends.
+    /// The tunnels that a gateway holds for an executor that is not registered. [`Change::EndUnregistered`] ends them.
     pub(crate) fn held_for_nobody(&self) -> impl Iterator<Item = (&ExecutorId, &TunnelRecord)> {
         self.members().tunnels.iter().filter(|(id, record)| record.holder().is_some() && self.executor(**id).is_none())
     }
 
-    /// What [`Change::Purge`] deletes. A registered executor needs its secret's hash and its number to come back.
+    /// The records that [`Change::Purge`] deletes. A registered executor's record stays, because its next tunnel is checked
+    /// against the secret's hash and the number.
     pub(crate) fn purgeable(&self, until_ms: i64) -> impl Iterator<Item = ExecutorId> {
-        let is_old =
-            move |it: &TunnelRecord| it.holder().is_none() && it.departed_at_ms().is_none_or(|at| at <= until_ms);
+        let is_old = move |record: &TunnelRecord| {
+            record.holder().is_none() && record.departed_at_ms().is_none_or(|at| at <= until_ms)
+        };
         self.members()
             .tunnels
             .iter()
-            .filter(move |(id, it)| is_old(it) && self.executor(**id).is_none())
+            .filter(move |(id, record)| is_old(record) && self.executor(**id).is_none())
             .map(|(id, _)| *id)
     }
 
@@ -89,19 +91,26 @@ impl ClusterState {
             Change::AwaitTunnel { executor, key_hash, secret_hash } => {
                 let row = self.executors.get(*executor).ok_or(Refusal::UnknownExecutor)?;
                 check_key(row.key_hash, *key_hash)?;
-                let (name, number, state) = (row.name.clone(), TunnelNumber(0), TunnelState::Awaited);
-                let record = TunnelRecord { name, secret_hash: *secret_hash, number, state, address: None };
-                !members.tunnels.contains_key(executor) && members.tunnels.insert(*executor, record)
+                let record = TunnelRecord {
+                    name: row.name.clone(),
+                    secret_hash: *secret_hash,
+                    number: TunnelNumber(0),
+                    state: TunnelState::Awaited,
+                    address: None,
+                };
+                if members.tunnels.contains_key(executor) { false } else { members.tunnels.insert(*executor, record) }
             }
             Change::Beat { from, leaving, liveness, notices, at_ms } => {
+                let (gateway, _) = *from;
                 let mut row = members.member(*from)?.clone();
                 row.leaving |= leaving;
                 row.liveness = row.liveness.max(*liveness);
                 let mut changed = false;
                 for notice in notices {
-                    changed |= members.heed(notice, (from.0, &row), *at_ms);
+                    changed |= members.apply_notice(notice, gateway, &row, *at_ms);
                 }
-                members.gateways.insert(from.0, row) || changed
+                changed |= members.gateways.insert(gateway, row);
+                changed
             }
             Change::Remove(membership, since_ms) => members.remove(*membership, *since_ms),
             Change::EndUnregistered(at_ms) => {
@@ -134,26 +143,30 @@ impl Members {
     pub(crate) fn load(stored: &mut BTreeMap<String, String>) -> Result<Self, DamagedRecord> {
         let members = Self { gateways: Table::load(stored)?, tunnels: Table::load(stored)? };
         for (id, record) in members.tunnels.iter() {
-            if let Some(holder) = record.holder().filter(|holder| !members.gateways.contains_key(holder)) {
-                return Err(DamagedRecord::at::<TunnelRecord>(id, format!("its gateway {holder} is not a member")));
+            if let Some(gateway) = record.holder()
+                && !members.gateways.contains_key(&gateway)
+            {
+                return Err(DamagedRecord::at::<TunnelRecord>(id, format!("its gateway {gateway} is not a member")));
             }
         }
         Ok(members)
     }
 
-    /// G2: the gateway's row, if this is its present membership.
-    pub(crate) fn member(&self, (id, joined): MembershipId) -> Result<&Gateway, Refusal> {
+    /// The gateway's row, if `membership` is its current one.
+    pub(crate) fn member(&self, membership: MembershipId) -> Result<&Gateway, Refusal> {
+        let (id, joined) = membership;
         self.gateways.get(&id).filter(|row| row.membership == joined).ok_or(Refusal::UnknownExecutor)
     }
 
-    /// T6: the record that `notice` is about, if the notice proves its secret.
+    /// The record that `notice` is about, if the notice has the right tunnel secret.
     pub(crate) fn record_for(&self, notice: &Notice<SecretHash>) -> Option<&TunnelRecord> {
         self.tunnels.get(&notice.executor).filter(|record| record.secret_hash == notice.secret)
     }
 
     fn join(&mut self, id: GatewayId, row: Gateway) -> Result<bool, Refusal> {
         if let Some(known) = self.gateways.get(&id) {
-            return check_key(known.key_hash, row.key_hash).map(|()| false);
+            check_key(known.key_hash, row.key_hash)?;
+            return Ok(false);
         }
         if self.gateways.len() >= MAX_GATEWAYS {
             let limit = MAX_GATEWAYS as u64;
@@ -162,7 +175,8 @@ impl Members {
         Ok(self.gateways.insert(id, row))
     }
 
-    fn heed(&mut self, notice: &Notice<SecretHash>, (id, gateway): (GatewayId, &Gateway), at_ms: i64) -> bool {
+    /// Applies a notice from the gateway `id`, unless it is outdated or has the wrong secret. Returns whether a record changed.
+    fn apply_notice(&mut self, notice: &Notice<SecretHash>, id: GatewayId, gateway: &Gateway, at_ms: i64) -> bool {
         let number = notice.number;
         let record = match self.record_for(notice) {
             Some(record) if notice.ended && record.accepts_clean_up(number) => record.cleared(number, at_ms, true),
@@ -177,13 +191,15 @@ impl Members {
         self.tunnels.insert(notice.executor, record)
     }
 
-    /// G5: the write that removes a gateway clears its records.
+    /// Removes a gateway, and marks its tunnels as departed in the same write.
     fn remove(&mut self, membership: MembershipId, since_ms: i64) -> bool {
         if self.member(membership).is_err() {
             return false;
         }
-        self.gateways.remove(&membership.0);
-        for (id, record) in self.tunnels.clone().iter().filter(|(_, record)| record.holder() == Some(membership.0)) {
+
+        let (gateway, _) = membership;
+        self.gateways.remove(&gateway);
+        for (id, record) in self.tunnels.clone().iter().filter(|(_, record)| record.holder() == Some(gateway)) {
             self.tunnels.insert(*id, record.cleared(record.number, since_ms, false));
         }
         true

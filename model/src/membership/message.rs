@@ -67,16 +67,16 @@ pub struct Beat {
     pub member: Member,
     /// The gateway is stopping and takes no new tunnels. A later beat cannot take that back.
     pub leaving: bool,
-    /// Openings and clean-ups that were not heeded yet; at most [`MAX_NOTICES`].
+    /// The openings and clean-ups that no answer has confirmed yet, at most [`MAX_NOTICES`].
     pub notices: Vec<Notice>,
 }
 
 /// The answer to [`Beat`]. Each notice is stored or has lost to a newer one, unless its executor is `unknown`.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct BeatAnswer {
-    /// Executors whose notices were not heeded: there is no record with that secret.
+    /// The executors whose notices were ignored, because there is no record with that secret.
     pub unknown: Vec<ExecutorId>,
-    /// Tables of this revision or later show what was heeded.
+    /// Routing tables of this revision or later reflect the notices.
     pub revision: Revision,
     /// How often to beat.
     pub heartbeat: Duration,

@@ -1,7 +1,12 @@
 //! Gateways as members of the cluster, and the tunnels that executors hold to them.
 //!
-//! A gateway has a lease from the manager and no shards. Its beats tell the manager which tunnels it holds and which have
-//! ended. The manager stores one record per tunnelled executor life and publishes all of it beside the routing table.
+//! An executor without an open port gets its requests through a *tunnel*, a connection that it opens to a gateway. Every
+//! router must therefore learn which gateway holds which tunnel.
+//!
+//! A gateway has a lease from the manager, and no shards. It renews the lease with *beats*, which also report the
+//! tunnels that have opened (*openings*) and ended (*clean-ups*). The manager stores one record for each life of a
+//! tunnelled executor, and publishes the records with the routing table. A *departure* is the moment from which no
+//! gateway holds an executor's tunnel.
 
 mod change;
 mod message;
@@ -48,14 +53,14 @@ impl Default for Settings {
 }
 
 impl Settings {
-    /// G7: how long a departure is kept.
+    /// How long the record of a departed tunnel is kept.
     #[must_use]
     pub fn retention(&self) -> Duration {
         self.liveness.saturating_mul(10).max(self.reconnect_grace.saturating_mul(5))
     }
 }
 
-/// Dates steady instants by one reading of the wall clock, so that stepping that clock changes no departure's age.
+/// Converts monotonic instants to Unix time. The wall clock is read once, so setting it changes no departure's age.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Calendar {
     /// When the wall clock was read.

@@ -8,7 +8,7 @@ use serde::Serialize;
 use std::fmt;
 use std::time::Duration;
 
-/// G6: what is known of an executor's tunnel.
+/// What is known of an executor's tunnel.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[serde(tag = "presence", rename_all = "snake_case")]
 pub enum Presence {
@@ -68,7 +68,7 @@ impl TunnelRecord {
             return Presence::Present { gateway, by };
         }
         let Some(since_ms) = self.departed_at_ms() else { return Presence::Unknown };
-        // The clock of the leader that dated it may have been ahead.
+        // The leader that dated the departure may have had a clock that was ahead.
         let for_ms = u64::try_from(now_ms.saturating_sub(since_ms)).unwrap_or(0);
         if for_ms < millis(grace) {
             Presence::Reconnecting { since_ms, for_ms }
@@ -77,7 +77,7 @@ impl TunnelRecord {
         }
     }
 
-    /// Of several lives with one name, the greatest speaks for it: one that is present, else the last to depart.
+    /// Ranks the lives of one name. The highest determines the name's presence: one that is present, else the last to depart.
     pub(crate) const fn relevance(&self) -> (bool, Option<i64>) {
         (self.holder().is_some(), self.departed_at_ms())
     }
@@ -94,7 +94,7 @@ impl Members {
 }
 
 impl Routing {
-    /// G8: the presence of `name` by this table, which was received `age` ago. The reader's wall clock plays no part.
+    /// The presence of `name` according to this table, which was received `age` ago. The reader's wall clock is not used.
     #[must_use]
     pub fn presence(&self, name: ExecutorName, age: Duration) -> PresenceReport {
         self.members.presence(name, self.sent_at_ms.saturating_add_unsigned(millis(age)), self.reconnect_grace)

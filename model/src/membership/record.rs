@@ -96,23 +96,24 @@ impl TunnelRecord {
         }
     }
 
-    /// G2, G11: whether the opening of tunnel `number` would change this record.
+    /// Whether the opening of tunnel `number` would change this record. A newer tunnel wins. The same tunnel may be
+    /// reported again if it departed only because its gateway was removed.
     #[must_use]
     pub fn accepts_opening(&self, number: TunnelNumber) -> bool {
         let orphaned = matches!(self.state, TunnelState::Departed { ended: false, .. });
         number > self.number || (number == self.number && orphaned)
     }
 
-    /// G11: whether a clean-up of tunnel `number` would change this record. It may overtake the tunnel's opening.
+    /// Whether a clean-up of tunnel `number` would change this record. A clean-up may arrive before the tunnel's opening.
     #[must_use]
     pub fn accepts_clean_up(&self, number: TunnelNumber) -> bool {
         let ended = matches!(self.state, TunnelState::Departed { ended: true, .. });
         number > self.number || (number == self.number && !ended)
     }
 
-    /// G5: this record once tunnel `number` is not held. The departure of one tunnel is dated once.
+    /// This record after tunnel `number` has departed. If that tunnel had departed already, the earlier date stays.
     pub(super) fn cleared(&self, number: TunnelNumber, at_ms: i64, ended: bool) -> Self {
-        let dated = self.departed_at_ms().filter(|_| number == self.number);
+        let dated = if number == self.number { self.departed_at_ms() } else { None };
         let state = TunnelState::Departed { since_ms: dated.unwrap_or(at_ms), ended };
         Self { number: number.max(self.number), state, ..self.clone() }
     }

@@ -15,7 +15,8 @@ pub const MAX_RESOURCES: usize = 100;
 pub const MAX_AMOUNT: u64 = 1_000_000_000_000_000;
 /// The longest `linger`.
 pub const MAX_LINGER: Duration = Duration::from_hours(24);
-/// Shares of a rate are counted in this many parts of a unit per second. Also the greatest rate, burst and concurrency.
+/// A billion. Shares of a rate are counted in billionths of a unit per second. It is also the greatest rate, burst and
+/// concurrency.
 pub const NANO: u64 = 1_000_000_000;
 
 /// A resource's name: 1 to 64 letters, digits, `_` or `-`. Cheap to clone.
@@ -27,7 +28,7 @@ impl ResourceName {
     /// Checks and wraps `text`.
     ///
     /// # Errors
-    /// Names `resource`.
+    /// If `text` is not a valid name. The error names the field `resource`.
     pub fn new(text: impl AsRef<str>) -> Result<Self, InvalidValue> {
         let text = text.as_ref();
         if (1..=64).contains(&text.len()) && text.bytes().all(|b| b.is_ascii_alphanumeric() || b"_-".contains(&b)) {
@@ -193,15 +194,22 @@ impl Rate {
 
 /// The amount of a rate: a whole number, with `k` for thousands or `M` for millions.
 fn parse_amount(text: &str) -> Option<u64> {
-    let thousands = text.strip_suffix(['k', 'K']).map(|digits| (digits, 1000));
-    let (digits, factor) = thousands.or(text.strip_suffix('M').map(|digits| (digits, 1_000_000))).unwrap_or((text, 1));
+    let (digits, factor) = if let Some(digits) = text.strip_suffix(['k', 'K']) {
+        (digits, 1000)
+    } else if let Some(digits) = text.strip_suffix('M') {
+        (digits, 1_000_000)
+    } else {
+        (text, 1)
+    };
     digits.parse::<u64>().ok()?.checked_mul(factor)
 }
 
 /// The time of a rate, such as `min` or `15min`.
 fn parse_period(text: &str) -> Option<(NonZeroU64, TimeUnit)> {
     let (count, unit) = text.split_at(text.find(|c: char| !c.is_ascii_digit())?);
-    Some((if count.is_empty() { NonZeroU64::MIN } else { count.parse().ok()? }, unit.trim_start().parse().ok()?))
+    let count = if count.is_empty() { NonZeroU64::MIN } else { count.parse().ok()? };
+    let unit = unit.trim_start().parse().ok()?;
+    Some((count, unit))
 }
 
 impl FromStr for Rate {
@@ -209,10 +217,12 @@ impl FromStr for Rate {
 
     /// A time of several units is converted to the shortest unit that keeps the rate exact.
     fn from_str(text: &str) -> Result<Self, InvalidValue> {
-        let parse = |(amount, period): (&str, &str)| parse_amount(amount.trim()).zip(parse_period(period.trim()));
         let invalid = |accepted: &str| InvalidValue::new("rate", text, accepted);
         let malformed = || invalid("a whole number per s, min, h or day, such as 600/min, 10k/h or 900/15min");
-        let (amount, (count, written)) = text.split_once('/').and_then(parse).ok_or_else(malformed)?;
+        let (amount, period) = text.split_once('/').ok_or_else(malformed)?;
+        let amount = parse_amount(amount.trim()).ok_or_else(malformed)?;
+        let (count, written) = parse_period(period.trim()).ok_or_else(malformed)?;
+
         let seconds = |per| Self { amount, per }.seconds();
         let units = [TimeUnit::Second, TimeUnit::Minute, TimeUnit::Hour, TimeUnit::Day];
         let mut scaled = 0;
@@ -222,6 +232,7 @@ impl FromStr for Rate {
                 return Ok(Self { amount: scaled / count, per });
             }
         }
+
         Err(invalid(&match scaled / count {
             0 => "at least 1/day; for less, use a capacity that renews".to_owned(),
             daily => format!("a rate that is a whole number per day; the next lower one is {daily}/day"),
@@ -283,7 +294,8 @@ impl Limit {
         }
     }
 
-    /// Larger reservations are refused at once. A limit of 0 is a pause: any reservation finds it exhausted.
+    /// The size above which a reservation is refused at once as too large. A limit of 0 only pauses the resource, so no
+    /// reservation is too large for it.
     #[must_use]
     pub const fn largest_reservation(self) -> u64 {
         if self.most_at_once() == 0 { u64::MAX } else { self.most_at_once() }

@@ -25,7 +25,7 @@ pub struct QuotaReport {
     pub usage: BTreeMap<ResourceName, Usage>,
 }
 
-/// One executor's use of one resource (Q2).
+/// One executor's use of one resource.
 ///
 /// Slots and capacity: the totals belong to the allotment `number`, and `granted - returned - spent - in_use` is idle.
 /// Rates: `number`, `granted` and `in_use` are 0, and the totals start at zero whenever another manager is followed.
@@ -33,10 +33,10 @@ pub struct QuotaReport {
 pub struct Usage {
     /// The [`Allotment::number`] that was heard last; 0 for none.
     pub number: u64,
-    /// The greatest [`Allotment::granted`] that was heard, raised by what was used beyond it (Q9).
+    /// The greatest [`Allotment::granted`] that was heard, raised by what was used beyond it.
     pub granted: u64,
-    /// Total given back for good. Rates: whole tokens that did not fit a lowered burst or came with a grant and did not fit;
-    /// in `Deregister` also those left in the bucket.
+    /// The total given back for good. For a rate, it counts the whole tokens that did not fit into the bucket, and in
+    /// `Deregister` also those left in it.
     pub returned: u64,
     /// Total spent by reservations that have ended. Rates: total admitted. Slots: 0.
     pub spent: u64,
@@ -59,7 +59,7 @@ pub struct Demand {
     pub first: u64,
     /// The smallest amount. The leader serves it when a capacity has too little left for `first`.
     pub smallest: u64,
-    /// For how long the first has waited. It shows the leader a line that stands still.
+    /// How long the first has waited. From this, the leader can tell that the line does not advance.
     pub waited_ms: u64,
     /// Rates: whole tokens in the executor's bucket. The leader adds only what is missing.
     pub tokens: u64,
@@ -86,7 +86,7 @@ pub struct Catalog {
 }
 
 impl Catalog {
-    /// Q8: the error for a name that is not defined, with the most similar one that is.
+    /// The error for a name that is not defined. It suggests the most similar name that is.
     pub(super) fn unknown(&self, name: &str) -> QuotaError {
         let nearest = self.resources.keys().min_by_key(|known| strsim::osa_distance(known.as_str(), name));
         QuotaError::Unknown { resource: name.to_owned(), nearest: nearest.map(ResourceName::to_string) }

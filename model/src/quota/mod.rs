@@ -1,7 +1,11 @@
 //! Quotas: limits that many executors share.
 //!
-//! An executor's part of a quota, its *allotment*, lives and dies with its shard lease. A renewal carries a [`QuotaReport`],
-//! and its answer a [`QuotaGrant`].
+//! A limit on a *resource* holds for the whole cluster, but asking the leader for each use would be too slow. So the
+//! leader divides the limit among the executors, and each serves *reservations* from its own part, its *allotment*. An
+//! allotment is valid only while the executor's lease is live. A renewal carries a [`QuotaReport`], and its answer a
+//! [`QuotaGrant`].
+//!
+//! There are three kinds of limit: a *rate*, a number of *slots* (concurrency), and a *capacity* (a budget).
 //!
 //! The [`Ledger`] is what the store keeps, and a [`QuotaCommand`] never takes it above a limit. The leader's allocator
 //! decides who gets what. The executor's side is in [`account`]. Callers without a lease send the leader a
@@ -35,7 +39,7 @@ pub use reservation::{
 use shortage::Shortage;
 pub use status::{HolderStatus, MAX_LISTED_RESERVATIONS, ReservationStatus, ResourceStatus};
 
-/// Adds amounts without overflow. Many of them come from executors.
+/// Adds amounts, and saturates instead of overflowing. Many amounts come from executors, and could be any number.
 fn sum(amounts: impl IntoIterator<Item = u64>) -> u64 {
     amounts.into_iter().fold(0, u64::saturating_add)
 }

@@ -1,4 +1,7 @@
-//! What one witness remembers.
+//! One witness: it extends executors' leases, and tells the leader how long ago it last extended each.
+//!
+//! All of its state is in memory. A witness that restarts assumes that it has just extended every lease, which is the
+//! safe answer to the leader.
 
 use super::{ExtensionRequest, MAX_LEASE, Poll, PollAnswer, RidingThrough, Silence};
 use crate::error::Refusal;
@@ -16,21 +19,25 @@ pub const MAX_SYSTEMS: usize = 8;
 /// An executor is forgotten after this silence, which is enough to end any lease.
 const RETENTION: Duration = MAX_LEASE.saturating_mul(2);
 
+/// What a witness remembers of one executor.
 #[derive(Debug, Clone, Copy, Hash, Default)]
 struct Entry {
     extended_at: Tick,
+    /// When the last extension ends.
     extended_until: Tick,
+    /// When the executor must stop serving, unless a leader grants.
     rides_until: Tick,
+    /// Until then, the leader has forbidden extensions.
     refused_until: Tick,
-    /// Whether it serves any shard. `None` if it is too old to say.
+    /// Whether the executor serves any shard. `None` if its release does not report that.
     serves: Option<bool>,
 }
 
-/// W9: the only executors that are extended, after a failover of the store.
+/// Limits extensions to the executors in the store, after a failover of the store that may have lost commits.
 #[derive(Debug, Clone, Hash)]
 struct Restriction {
     known: Arc<BTreeSet<LeaseKeyHash>>,
-    /// An executor with a grant on this timeline is not of the lost history either.
+    /// An executor with a grant on this timeline or a later one is extended too, because its registration was not lost.
     timeline: Timeline,
     until: Tick,
 }
@@ -51,17 +58,23 @@ pub struct Witness {
     executors: BTreeMap<LeaseKeyHash, Entry>,
     /// For each shard, the end of the last extension to an executor that served it.
     served_until: BTreeMap<ShardId, Tick>,
-    /// The latest timeline of each system. The system that it heard of last is the last.
+    /// The latest timeline of each PostgreSQL system. The system that was mentioned most recently comes last.
     timelines: Vec<Timeline>,
     restriction: Option<Restriction>,
 }
 
 impl Witness {
-    /// W4: a witness that starts counts everybody as just answered, because its predecessor may have done that.
+    /// A new witness. It acts as if it had just extended every lease, because its previous process may have done so.
     #[must_use]
     pub fn start(address: Address, now: Tick) -> Self {
-        let (executors, served_until) = (BTreeMap::new(), BTreeMap::new());
-        Self { address, remembers_since: now, executors, served_until, timelines: Vec::new(), restriction: None }
+        Self {
+            address,
+            remembers_since: now,
+            executors: BTreeMap::new(),
+            served_until: BTreeMap::new(),
+            timelines: Vec::new(),
+            restriction: None,
+        }
     }
 
     /// Remembers that a leader grants, or has granted, on `timeline`.
@@ -76,14 +89,17 @@ impl Witness {
         self.timelines.push(earlier.map_or(timeline, |earlier| earlier.merge(timeline)));
     }
 
-    /// Whether it extends the lease of the executor whose key has this hash.
+    /// Extends the lease of the executor whose key has this hash, unless it must be refused. Returns whether it did.
     ///
     /// # Errors
     /// If the request is for another witness.
     pub fn extend(&mut self, now: Tick, request: &ExtensionRequest, key_hash: LeaseKeyHash) -> Result<bool, Refusal> {
         self.check_address(&request.witness)?;
         self.forget_old_entries(now);
-        request.timeline.into_iter().for_each(|timeline| self.note(timeline));
+        if let Some(timeline) = request.timeline {
+            self.note(timeline);
+        }
+
         let is_full = self.executors.len() >= MAX_EXECUTORS && !self.executors.contains_key(&key_hash);
         if is_full || self.restriction.as_ref().is_some_and(|it| it.refuses(now, request, key_hash)) {
             return Ok(false);
@@ -92,6 +108,7 @@ impl Witness {
         if now < entry.refused_until {
             return Ok(false);
         }
+
         entry.extended_at = now;
         entry.rides_until = now.plus(request.ride_through_left);
         entry.extended_until = now.plus(request.lease.as_duration()).min(entry.rides_until);
@@ -100,16 +117,24 @@ impl Witness {
         Ok(true)
     }
 
-    /// Answers the leader, and refuses from now on whom it names. The caller sets [`PollAnswer::is_standby`].
+    /// Answers the leader's poll, and from now on refuses the executors that it names. The caller sets [`PollAnswer::is_standby`].
     ///
     /// # Errors
     /// If the poll is for another witness.
     pub fn poll(&mut self, now: Tick, poll: &Poll) -> Result<PollAnswer, Refusal> {
         self.check_address(&poll.witness)?;
-        poll.timeline.into_iter().for_each(|timeline| self.note(timeline));
-        if !poll.timeline.is_some_and(|its| its.is_binding && self.timelines.iter().any(|it| it.outranks(&its))) {
+        if let Some(timeline) = poll.timeline {
+            self.note(timeline);
+        }
+
+        // A leader on an outdated timeline may not have executors refused.
+        let is_outdated = poll
+            .timeline
+            .is_some_and(|leaders| leaders.is_binding && self.timelines.iter().any(|known| known.outranks(&leaders)));
+        if !is_outdated {
             self.refuse(now, poll);
         }
+
         let silence = |key_hash| {
             let extended_at = self.executors.get(key_hash).map(|entry| entry.extended_at);
             Silence {
@@ -128,7 +153,7 @@ impl Witness {
 
     fn refuse(&mut self, now: Tick, poll: &Poll) {
         let until = now.plus(poll.refuse_for.as_duration());
-        // One without an entry is answered once more, and refused after the next poll.
+        // An executor without an entry gets one more extension, and is refused after the next poll.
         for key_hash in &poll.refuse {
             if let Some(entry) = self.executors.get_mut(key_hash) {
                 entry.refused_until = until;
@@ -150,17 +175,23 @@ impl Witness {
     pub fn riding_through(&self, now: Tick) -> Option<RidingThrough> {
         let extended = || self.executors.values().filter(|entry| now < entry.extended_until);
         let serving = || extended().filter(|entry| entry.serves != Some(false));
-        let executors = Some(extended().count()).filter(|count| *count > 0)?;
+        let executors = extended().count();
+        if executors == 0 {
+            return None;
+        }
+
         let served = self.served_until.iter().filter(|(_, until)| now < **until).map(|(shard, _)| *shard);
+        let all_report_shards = extended().all(|entry| entry.serves.is_some());
+
         Some(RidingThrough {
             executors,
             idle: executors - serving().count(),
             left: serving().map(|entry| entry.rides_until.since(now)).min().unwrap_or_default(),
-            served: extended().all(|entry| entry.serves.is_some()).then(|| served.collect()),
+            served: all_report_shards.then(|| served.collect()),
         })
     }
 
-    /// A process that answered under two addresses would be counted twice.
+    /// Refuses a request for another address. A witness that answered under two addresses would count twice in a majority.
     fn check_address(&self, asked: &Address) -> Result<(), Refusal> {
         if *asked == self.address {
             return Ok(());

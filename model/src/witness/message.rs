@@ -25,7 +25,7 @@ pub struct ExtensionRequest {
     pub lease: Ttl,
     /// How much longer the executor can ride through. For `status` only.
     pub ride_through_left: Duration,
-    /// The timeline of its last grant. The witness notes it (W11).
+    /// The timeline of the executor's last grant. The witness remembers it.
     pub timeline: Option<Timeline>,
     /// The shards that it serves. `None` from an older executor. For `status` only.
     pub serving: Option<Vec<ShardId>>,
@@ -45,16 +45,16 @@ pub struct ExtensionAnswer {
 pub struct Poll {
     /// The witness, as grants name it.
     pub witness: Address,
-    /// Whom it asks about.
+    /// The executors that the leader asks about.
     pub executors: Vec<LeaseKeyHash>,
-    /// Whom the witness is to refuse (W6).
+    /// The executors whose leases the witness must not extend.
     pub refuse: Vec<LeaseKeyHash>,
-    /// For how long.
+    /// How long the witness must refuse them.
     pub refuse_for: Ttl,
-    /// The leader's timeline. The witness notes it. If it knows a later one, it refuses nobody for this leader (W11).
+    /// The leader's timeline, which the witness remembers. A witness that knows a later one refuses nobody for this leader.
     pub timeline: Option<Timeline>,
     /// After a failover: the executors in the store. The witness is to refuse all others, unless they have a grant on
-    /// `timeline` (W9).
+    /// `timeline`.
     pub known: Option<Arc<BTreeSet<LeaseKeyHash>>>,
 }
 

@@ -1,8 +1,11 @@
 //! Witnesses: managers that extend short leases while no leader grants.
 //!
-//! A witness remembers when it last answered each executor, and needs no store. An executor whose lease still runs extends it
-//! with the answers of a majority. The leader ends a lease only when a majority has been silent towards that executor for a
-//! whole lease. Two majorities share a witness, so the two never disagree.
+//! Short leases make a takeover fast, but would stop every executor soon after the leader or the store fails. Witnesses
+//! bridge that time. A witness remembers when it last extended each executor's lease, and needs no store.
+//!
+//! An executor whose lease is still live extends it with the answers of a majority of the witnesses. The leader ends a
+//! lease only when a majority has not extended it for the length of a whole lease. Any two majorities share a witness,
+//! so the leader never ends a lease that the executor still counts on.
 //!
 //! This module has the witness and what all three sides share. The executor's side is in [`crate::holder`], and the leader's
 //! in [`crate::leader`].
@@ -65,7 +68,7 @@ impl From<List> for Vec<Address> {
     }
 }
 
-/// Who may extend a lease, and for how long (W1).
+/// Who may extend a lease, and for how long.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Terms {
     /// The witnesses.
@@ -79,16 +82,16 @@ pub struct Terms {
 /// What an operator sets to switch witnesses on.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct Settings {
-    /// What grants say.
+    /// The terms that grants carry.
     pub terms: Terms,
-    /// How long a former PostgreSQL primary may go on committing (W9). `None` if a failover loses no commit.
+    /// How long a former PostgreSQL primary may go on committing. `None` if a failover loses no commit.
     pub demotion_time: Option<Duration>,
 }
 
 /// What a grant says about witnesses.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Default)]
 pub enum Witnessing {
-    /// Nothing: its manager is of a release without witnesses.
+    /// The grant says nothing, because its manager is of a release without witnesses.
     #[default]
     Unsupported,
     /// Nobody may extend this lease.

@@ -7,16 +7,16 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::time::Duration;
 
-/// The executors whose leases rest on witnesses (W8).
+/// The executors whose leases are live only because witnesses extend them.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RidingThrough {
-    /// How many.
+    /// How many executors there are.
     pub executors: usize,
     /// How many of them say that they serve no shard.
     pub idle: usize,
-    /// When the first of the others stops serving, unless a leader grants.
+    /// The time until the first of those that serve must stop, unless a leader grants.
     pub left: Duration,
-    /// The shards that they have said they serve, within a lease. `None` if one of them is too old to say.
+    /// The shards that they have reported as served within the last lease. `None` if the release of one does not report that.
     pub served: Option<BTreeSet<ShardId>>,
 }
 
@@ -26,15 +26,21 @@ impl RidingThrough {
     pub fn unserved(&self, count: ShardCount) -> Option<String> {
         let served = self.served.as_ref()?;
         let shards = Vec::from_iter((0..count.get()).map(ShardId).filter(|shard| !served.contains(shard)));
-        let (unserved, verb) = (shards.len(), if shards.len() == 1 { "is" } else { "are" });
+        let unserved = shards.len();
+        if unserved == 0 {
+            return None;
+        }
+
+        let verb = if unserved == 1 { "is" } else { "are" };
         let listed = ranges(shards.into_iter());
-        (unserved > 0).then(|| format!("{unserved} of {count} shards {verb} not known to be served ({listed})"))
+        Some(format!("{unserved} of {count} shards {verb} not known to be served ({listed})"))
     }
 }
 
 impl fmt::Display for RidingThrough {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (serving, left) = (self.executors - self.idle, span(millis(self.left)));
+        let serving = self.executors - self.idle;
+        let left = span(millis(self.left));
         if serving > 0 {
             let subject = if serving == 1 { "executor is" } else { "executors are" };
             write!(
@@ -42,6 +48,7 @@ impl fmt::Display for RidingThrough {
                 "{serving} {subject} riding through on witnesses, and can serve for another {left} without a leader"
             )?;
         }
+
         let separator = if serving > 0 { "; " } else { "" };
         match self.idle {
             0 => Ok(()),

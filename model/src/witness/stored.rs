@@ -7,15 +7,16 @@ use crate::state::ClusterState;
 use crate::time::Ttl;
 use serde::{Deserialize, Serialize};
 
-/// Lets a new leader end a lease before the length in the executor's row, which covers all extensions.
+/// The witnesses of one executor's lease. A new leader polls them to end the lease early.
 ///
-/// Without this record that whole length applies. So an older manager may ignore it.
+/// Without this record, a leader waits for the whole length in the executor's row, which covers all extensions. That is
+/// safe too, so an older manager may ignore the record.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct WitnessedLease {
-    /// All terms that the executor may hold (W5).
+    /// All terms that the executor may have received.
     pub terms: Vec<Terms>,
-    /// The longest grant that may be outstanding. `None` until the executor is known to have heard one: only from then on
-    /// does it cut the grants of an older manager to this length.
+    /// The longest grant that may be outstanding. `None` until the executor is known to have received one, because only
+    /// from then on does it cut the grants of an older manager to this length.
     pub longest_grant: Option<Ttl>,
 }
 

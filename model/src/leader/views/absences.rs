@@ -1,4 +1,4 @@
-//! The executors that have left, and for which `status` and may-restart wait.
+//! Reports the executors that have left and are expected back. Their absence shows in `status`, and blocks restarts.
 
 use super::reports::list;
 use super::{View, millis};
@@ -12,7 +12,9 @@ use std::collections::BTreeSet;
 const AWAITED_MS: i64 = 10 * 60 * 1000;
 
 impl View {
-    /// Adds those that vanished. Returns a sentence on all that left lately and are not back, replaced or forgotten.
+    /// Adds to `status` the executors that left without a clean stop.
+    ///
+    /// Returns a sentence about all that left lately, cleanly or not, and are not back, replaced or forgotten.
     pub(super) fn add_absences(&self, status: &mut ClusterStatus, wall_ms: i64, history: &History) -> Option<String> {
         let state = &self.state;
         let replaced = LazyCell::new(|| history.replaced(state));
@@ -28,10 +30,14 @@ impl View {
             let missing = MissingExecutor { name: name.clone(), address: address.clone(), missing_ms: millis(ago) };
             status.missing_executors.push(missing);
         }
+
         let recent = history.entries().rev().take_while(|entry| wall_ms.saturating_sub(entry.at_ms) < AWAITED_MS);
         let left = recent.flat_map(|entry| entry.left.iter().filter(|name| !state.is_forgotten(name, entry.revision)));
         let names: BTreeSet<_> = left.filter(|name| state.named(name).is_none() && !replaced.contains(name)).collect();
+        if names.is_empty() {
+            return None;
+        }
         let listed = list(names.iter().map(ToString::to_string), ", ");
-        (!names.is_empty()).then(|| format!("{listed} left in the last 10 minutes and did not come back"))
+        Some(format!("{listed} left in the last 10 minutes and did not come back"))
     }
 }

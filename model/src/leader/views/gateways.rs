@@ -12,15 +12,18 @@ use std::collections::BTreeMap;
 impl View {
     /// Adds the gateways, the presence of each name, and a trouble for each silent gateway and shared address.
     pub(super) fn add_gateways(&self, status: &mut ClusterStatus) {
-        let (now, members) = (self.now, self.state.members());
+        let now = self.now;
+        let members = self.state.members();
         let mut held = BTreeMap::<GatewayId, u32>::new();
-        for holder in members.tunnels.iter().filter_map(|(_, record)| record.holder()) {
-            *held.entry(holder).or_default() += 1;
+        for gateway in members.tunnels.iter().filter_map(|(_, record)| record.holder()) {
+            *held.entry(gateway).or_default() += 1;
         }
+
         for (id, row) in members.gateways.iter() {
             let left =
                 self.gateway_leases.get((*id, row.membership)).map_or(0, |lease| millis(lease.deadline.since(now)));
-            let (address, tunnels) = (row.address.clone(), held.get(id).copied().unwrap_or(0));
+            let address = row.address.clone();
+            let tunnels = held.get(id).copied().unwrap_or(0);
             if left < millis(self.settings.membership.liveness / 2) {
                 let left = span(left);
                 status.add_trouble(format!(
@@ -40,6 +43,8 @@ impl View {
                 .add_trouble(format!("several gateways run with tunnels.address {address}: give each its own address"));
         }
         status.gateways.sort_by(|a, b| a.address.cmp(&b.address));
+
+        // Of the lives of one name, report only the most relevant.
         let mut lives: Vec<_> = members.tunnels.iter().collect();
         lives.sort_by_key(|&(id, record)| (&record.name, Reverse((record.relevance(), id))));
         lives.dedup_by_key(|&mut (_, record)| &record.name);
@@ -65,9 +70,11 @@ impl View {
 
     /// A sentence on the tunnel of a shard's `owner`, if it uses one.
     pub(super) fn explain_tunnel(&self, owner: ExecutorId) -> Option<String> {
-        let (now, members) = (self.now, self.state.members());
-        let record = members.tunnels.get(&owner)?;
-        let presence = record.presence(self.gateways.unix_ms(now), self.settings.membership.reconnect_grace);
-        (presence != Presence::Unknown).then(|| format!("{} is reached through a tunnel: {presence}", record.name))
+        let record = self.state.members().tunnels.get(&owner)?;
+        let presence = record.presence(self.gateways.unix_ms(self.now), self.settings.membership.reconnect_grace);
+        if presence == Presence::Unknown {
+            return None;
+        }
+        Some(format!("{} is reached through a tunnel: {presence}", record.name))
     }
 }

@@ -19,12 +19,13 @@ impl View {
         self.placement.health.objection(&input, &self.placement.loading, id, shard)
     }
 
-    /// A sentence for each of the first executors that may not take `shard`, or without one, any shard.
+    /// A sentence for each of the first executors that may not take `shard`. If `shard` is `None`, only objections that apply
+    /// to every shard count.
     pub(super) fn objections(&self, shard: Option<ShardId>) -> Vec<String> {
-        let holder = shard.and_then(|shard| self.state.shard(shard)?.state.executor());
-        let others = self.state.executors().filter(|(id, _)| Some(*id) != holder);
+        let owner = shard.and_then(|shard| self.state.shard(shard)?.state.executor());
+        let others = self.state.executors().filter(|(id, _)| Some(*id) != owner);
         let all = others.filter_map(|(id, row)| Some((&row.name, self.objection(id, shard)?)));
-        // These two have sentences of their own.
+        // Parking and refusals are reported in sentences of their own.
         let mut all: Vec<_> = all.filter(|(_, it)| !matches!(it, Objection::Parked | Objection::Refused(_))).collect();
         all.sort_by_key(|(name, it)| (it.bar(), *name));
         all.iter().take(LISTED).map(|(name, objection)| format!("{name} {objection}")).collect()
@@ -43,8 +44,8 @@ impl View {
     /// How many parked and bad shards have no owner or are loading.
     pub(super) fn count_set_aside(&self) -> u32 {
         let is_out = |shard: &ShardId| {
-            let holder = self.state.shard(*shard).and_then(|row| row.state.executor());
-            holder.is_none_or(|id| self.placement.loading.get(id, *shard).is_some())
+            let executor = self.state.shard(*shard).and_then(|row| row.state.executor());
+            executor.is_none_or(|id| self.placement.loading.get(id, *shard).is_some())
         };
         self.parked_shards().chain(self.bad_shards()).filter(is_out).map(|_| 1).sum()
     }
@@ -68,14 +69,20 @@ impl View {
     }
 
     pub(super) fn suspects_trouble(&self) -> Option<String> {
-        let suspects = Some(self.placement.health.suspects()).filter(|it| !it.is_empty())?;
-        let (noun, shards) = (if suspects.len() == 1 { "shard" } else { "shards" }, ranges(suspects.iter().copied()));
+        let suspects = self.placement.health.suspects();
+        if suspects.is_empty() {
+            return None;
+        }
+
+        let noun = if suspects.len() == 1 { "shard" } else { "shards" };
+        let shards = ranges(suspects.iter().copied());
         Some(format!(
             "two processes ended while loading {noun} {shards}: such shards load one at a time, to find the cause"
         ))
     }
 
-    /// Why `shard` has no owner, if that is its own fault. Without one, the same for all that have none.
+    /// Why `shard` has no owner, if the reason is that it is parked or a suspect. If `shard` is `None`, the answer is about
+    /// all shards without an owner.
     pub(super) fn why_withheld(&self, shard: Option<ShardId>) -> Option<String> {
         let health = &self.placement.health;
         let is_meant = |it: &ShardId| {
@@ -99,15 +106,30 @@ impl View {
         if let Some((_, by)) = health.parked(&self.state).find(|(it, _)| *it == shard) {
             return vec![format!("it {}", parked(shard, by))];
         }
-        let mut lines = Vec::from_iter(health.bad().contains(&shard).then(|| format!("it {BAD}")));
-        lines.extend(health.crashes(shard).map(|crashes| match &crashes.victim {
-            Some(name) => format!("loading it alone ended {name}; it is parked if that happens to another executor"),
-            None => "it is a suspect: it was loading in two crashes".to_owned(),
-        }));
-        let objections = Some(self.objections(Some(shard))).filter(|all| !all.is_empty());
-        lines.extend(objections.map(|all| format!("not every executor may take it: {}", list(all.into_iter(), "; "))));
-        let offered = health.next_offer(shard).filter(|due| self.now < *due && !self.fleet().is_accepted(shard));
-        lines.extend(offered.map(|due| format!("it is offered again in {} ms", millis(due.since(self.now)))));
+
+        let mut lines = Vec::new();
+        if health.bad().contains(&shard) {
+            lines.push(format!("it {BAD}"));
+        }
+        if let Some(crashes) = health.crashes(shard) {
+            lines.push(match &crashes.victim {
+                Some(name) => {
+                    format!("loading it alone ended {name}; it is parked if that happens to another executor")
+                }
+                None => "it is a suspect: it was loading in two crashes".to_owned(),
+            });
+        }
+
+        let objections = self.objections(Some(shard));
+        if !objections.is_empty() {
+            lines.push(format!("not every executor may take it: {}", list(objections.into_iter(), "; ")));
+        }
+        if let Some(due) = health.next_offer(shard)
+            && self.now < due
+            && !self.fleet().is_accepted(shard)
+        {
+            lines.push(format!("it is offered again in {} ms", millis(due.since(self.now))));
+        }
         lines
     }
 }

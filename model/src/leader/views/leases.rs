@@ -29,12 +29,12 @@ impl View {
         self.obstacle().or_else(|| Some(self.reconciliation.as_ref()?.describe(self.now)))
     }
 
-    /// Why nothing is granted, if the timeline is the reason. The leader hears no renewal meanwhile.
+    /// Why nothing is granted, if the store's timeline is the reason. The leader takes no renewals during that time.
     pub(super) fn obstacle(&self) -> Option<String> {
         obstacle(&self.guard, self.reconciliation.as_ref(), self.now)
     }
 
-    /// The shards that are not served meanwhile, although they have an owner.
+    /// The shards that have an owner, but are not served until the leader has dealt with a failover of PostgreSQL.
     pub(super) fn withheld(&self) -> impl Iterator<Item = ShardId> {
         self.reconciliation.iter().flat_map(|it| it.withheld(&self.state)).map(|(shard, _)| shard)
     }

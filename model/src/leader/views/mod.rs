@@ -1,4 +1,7 @@
-//! What the leader tells people and routers. It is made from a snapshot, so that no renewal waits for it.
+//! What the leader tells people and routers: the status, explanations, previews and routing tables.
+//!
+//! Building these can take long in a large cluster, and no renewal may wait for that. So the leader only takes a cheap
+//! snapshot, a [`View`], and the rest is computed from that on another thread.
 
 mod absences;
 mod gateways;
@@ -59,7 +62,7 @@ pub struct View {
     reconciliation: Option<Reconciliation>,
     gateways: Gateways,
     missing: Missing,
-    /// Those whose renewal waits for the store.
+    /// The executors whose renewal waits for the store.
     asking: BTreeSet<ExecutorId>,
     settle_until: Option<Tick>,
     pass_trouble: Option<String>,
@@ -122,7 +125,7 @@ impl Leader {
         }
     }
 
-    /// The planner at `now`.
+    /// A copy of the planner at `now`, to preview moves with.
     #[must_use]
     pub fn previewer(&self, now: Tick) -> Previewer {
         Previewer { view: self.view(now), planner: self.planner.clone() }

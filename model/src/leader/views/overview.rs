@@ -1,4 +1,7 @@
-//! The first sentence (O1), whether a process may be restarted (O3), and what else the operator's page shows.
+//! Sums up the cluster for the operator: the first sentence of `status`, and whether a process may be restarted.
+//!
+//! The sentence says how many shards are not served, in doubt or moving, the worst first. A shard is *in doubt* if it has
+//! an owner, but the leader has reason to think that the owner does not serve it.
 
 use super::reports::list;
 use super::status::{UNCONFIRMED, sorted};
@@ -37,41 +40,29 @@ impl View {
     /// The cluster at this moment, which is `wall_ms` in Unix milliseconds.
     #[must_use]
     pub fn overview(&self, wall_ms: i64, history: &History) -> ClusterOverview {
-        let (status, asking) = (self.status_by_id(), &self.asking);
-        let doubt = |it: &ExecutorStatus| Some((it.id, self.doubt(it, asking.contains(&it.id))?));
+        let status = self.status_by_id();
+        let doubt = |it: &ExecutorStatus| Some((it.id, self.doubt(it, self.asking.contains(&it.id))?));
         let mut doubts: BTreeMap<_, _> = status.executors.iter().filter_map(doubt).collect();
         let mut status = sorted(status);
         let absent = self.add_absences(&mut status, wall_ms, history);
         self.add_details(&mut status);
-        let in_doubt = self.in_doubt(&status, &doubts, asking);
-        let mut parts = Vec::new();
-        parts.extend(self.unserved(&status, history).map(|text| (Level::NotServed, text)));
-        let (stuck, loading): (Vec<_>, Vec<_>) =
-            self.loading_part().into_iter().partition(|it| it.0 == Level::NotServed);
-        parts.extend(stuck);
-        if parts.is_empty() {
-            parts.extend(self.long_outage(wall_ms, history).map(|text| (Level::NotServed, text)));
-        }
-        parts.extend(in_doubt.map(|text| (Level::InDoubt, text)));
+
         let unconfirmed = self.unconfirmed(&status, |id| doubts.contains_key(&id));
-        parts.extend(unconfirmed.iter().map(|text| (Level::InDoubt, format!("{text}."))));
         status.notes.extend(unconfirmed.clone());
-        parts.extend(self.moving(&status, history).map(|text| (Level::Moving, text)));
-        parts.extend(loading);
-        if let Some(why) = self.obstacle() {
-            parts = vec![(Level::InDoubt, format!("The leader cannot tell which shards are served: {why}."))];
-        }
+        let parts = self.sentence_parts(&status, &doubts, unconfirmed.as_deref(), wall_ms, history);
         let level = parts.first().map_or(Level::Served, |(level, _)| *level);
         let sentence = match (level, status.shard_count.get()) {
             (Level::Served, 1) => "The only shard is served.".to_owned(),
             (Level::Served, count) => format!("All {count} shards are served."),
             _ => parts.into_iter().map(|(_, text)| text).collect::<Vec<_>>().join(" "),
         };
+
         let set_aside = [self.set_aside_troubles(), self.problem_troubles(&status.problems)].concat();
         let restart_blocker = absent.or_else(|| unsettled(&status, &set_aside, &doubts));
         let restart_blocker = self.obstacle().or(restart_blocker).or(unconfirmed);
         status.summary = Some(Summary { sentence, level, restart_blocker });
         protect_only_taker(&mut status);
+
         for it in status.executors.iter().filter(|it| !self.has_reported(it.id)) {
             doubts.entry(it.id).or_insert_with(|| "has not reported to this leader yet".to_owned());
         }
@@ -80,8 +71,44 @@ impl View {
             Some(why) => (id, format!("unfit: {why}")),
             None => (id, format!("refused shards: {}", report.refusals.len())),
         });
-        let (state, lease_ms) = (Arc::clone(&self.state), millis(self.settings.shortest_lease()));
-        ClusterOverview { status, state, lease_ms, doubts, reports: reports.collect(), view: self.clone() }
+        ClusterOverview {
+            status,
+            state: Arc::clone(&self.state),
+            lease_ms: millis(self.settings.shortest_lease()),
+            doubts,
+            reports: reports.collect(),
+            view: self.clone(),
+        }
+    }
+
+    /// The parts of the first sentence, each with its level, the worst first. Empty if every shard is served.
+    fn sentence_parts(
+        &self,
+        status: &ClusterStatus,
+        doubts: &BTreeMap<ExecutorId, String>,
+        unconfirmed: Option<&str>,
+        wall_ms: i64,
+        history: &History,
+    ) -> Vec<(Level, String)> {
+        if let Some(why) = self.obstacle() {
+            return vec![(Level::InDoubt, format!("The leader cannot tell which shards are served: {why}."))];
+        }
+
+        let mut parts = Vec::new();
+        parts.extend(self.unserved(status, history).map(|text| (Level::NotServed, text)));
+        let (stuck, loading): (Vec<_>, Vec<_>) =
+            self.loading_part().into_iter().partition(|(level, _)| *level == Level::NotServed);
+        parts.extend(stuck);
+        if parts.is_empty() {
+            parts.extend(self.long_outage(wall_ms, history).map(|text| (Level::NotServed, text)));
+        }
+
+        parts.extend(self.in_doubt(status, doubts, &self.asking).map(|text| (Level::InDoubt, text)));
+        parts.extend(unconfirmed.map(|text| (Level::InDoubt, format!("{text}."))));
+
+        parts.extend(self.moving(status, history).map(|text| (Level::Moving, text)));
+        parts.extend(loading);
+        parts
     }
 
     fn missed_renewal(&self, executor: &ExecutorStatus) -> bool {
@@ -91,7 +118,11 @@ impl View {
 
     /// Why an executor may not be serving its shards. The text follows its name.
     fn doubt(&self, executor: &ExecutorStatus, asking: bool) -> Option<String> {
-        let record = self.records.get(executor.id).filter(|_| self.guard.is_open())?;
+        let record = self.records.get(executor.id)?;
+        if !self.guard.is_open() {
+            return None;
+        }
+
         let missed = self.missed_renewal(executor);
         Some(if executor.superseded {
             "was superseded by a newer process".to_owned()
@@ -119,7 +150,7 @@ impl View {
         })
     }
 
-    /// `3 of 64 shards are`
+    /// The start of a sentence about `count` shards, such as `3 of 64 shards are`.
     pub(super) fn subject(&self, count: usize) -> String {
         format!("{count} of {} shards {}", self.state.shard_count, if count == 1 { "is" } else { "are" })
     }
@@ -131,10 +162,13 @@ impl View {
             shards.extend(self.state.shards().filter(|(_, row)| row.state == ShardState::Unassigned).map(|it| it.0));
         }
         shards.extend(self.withheld());
-        (!shards.is_empty()).then(|| {
-            let (subject, age) = (self.subject(shards.len()), age(self.now, shards.into_iter(), history));
-            format!("{subject} not served{age}: {}.", self.why_unassigned(None))
-        })
+        if shards.is_empty() {
+            return None;
+        }
+
+        let subject = self.subject(shards.len());
+        let age = age(self.now, shards.into_iter(), history);
+        Some(format!("{subject} not served{age}: {}.", self.why_unassigned(None)))
     }
 
     fn in_doubt(
@@ -145,6 +179,7 @@ impl View {
     ) -> Option<String> {
         let owners = || status.executors.iter().filter(|it| it.owned > 0 && doubts.contains_key(&it.id));
         let left = span(owners().map(|it| it.lease_remaining_ms).max()?);
+
         let takes = |it: &ExecutorStatus| !it.draining && !doubts.contains_key(&it.id) && !self.fleet().is_unfit(it.id);
         let lapses = |it: &ExecutorStatus| {
             self.missed_renewal(it) && !asking.contains(&it.id) && self.extension(it.id).is_none()
@@ -158,15 +193,16 @@ impl View {
         } else {
             " No other executor can take over.".to_owned()
         };
+
         let reasons = list(owners().map(|it| format!("{} {}", it.name, doubts[&it.id])), "; ");
         Some(format!("{} in doubt: {reasons}.{outlook}", self.subject(owners().map(|it| it.owned as usize).sum())))
     }
 
     fn moving(&self, status: &ClusterStatus, history: &History) -> Option<String> {
-        let holders = || status.executors.iter().filter(|it| it.releasing > 0);
-        let left = span(holders().map(|it| it.lease_remaining_ms).max()?);
-        let age = age(self.now, holders().flat_map(|it| self.state.held_by(it.id).releasing.iter()), history);
-        let names = list(holders().map(|it| it.name.to_string()), ", ");
+        let releasers = || status.executors.iter().filter(|it| it.releasing > 0);
+        let left = span(releasers().map(|it| it.lease_remaining_ms).max()?);
+        let age = age(self.now, releasers().flat_map(|it| self.state.held_by(it.id).releasing.iter()), history);
+        let names = list(releasers().map(|it| it.name.to_string()), ", ");
         let subject = self.subject(status.totals.releasing as usize);
         Some(format!("{subject} moving{age}: {names} must let go first, or stay silent for {left}."))
     }
@@ -178,14 +214,14 @@ fn age(now: Tick, shards: impl Iterator<Item = ShardId>, history: &History) -> S
     since.map(|since| format!(" (for {})", span(millis(now.since(since))))).unwrap_or_default()
 }
 
-/// Why the present executors cannot spare one of them. The troubles about what is `set_aside` do not
-/// count: it may take a restart to mend those.
+/// Why no executor may be restarted now, judging by those that are present. The troubles in `set_aside` do not count,
+/// because it may take a restart to mend them.
 fn unsettled(status: &ClusterStatus, set_aside: &[String], doubts: &BTreeMap<ExecutorId, String>) -> Option<String> {
     let ClusterStatus { executors, troubles, .. } = status;
     if let Some(executor) = executors.iter().find(|it| doubts.contains_key(&it.id)) {
         Some(format!("{} {}", executor.name, doubts[&executor.id]))
     } else if troubles.len() > status.missing_executors.len() + set_aside.len() {
-        // The troubles about missing executors come last, and `absent` decides on those.
+        // The troubles about missing executors come last. `add_absences` decides whether those block a restart.
         troubles.iter().find(|it| !set_aside.contains(it)).cloned()
     } else if status.totals.unassigned + status.totals.releasing + status.loading() > status.set_aside {
         let loader = executors.iter().find(|it| it.loading > 0);

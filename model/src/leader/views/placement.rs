@@ -31,7 +31,7 @@ impl Previewer {
     }
 }
 
-/// Calls and costs a minute, of so many a second.
+/// Converts a load per second to a load per minute.
 fn per_minute(rate: f64) -> u64 {
     (rate * 60.0).round() as u64
 }
@@ -43,7 +43,10 @@ impl View {
 
     /// The load of the shards that `id` owns, if any of it is known.
     pub(super) fn load_of(&self, id: ExecutorId) -> Option<u64> {
-        let estimates = Some(&self.placement.estimates).filter(|it| it.rounds() > 0)?;
+        let estimates = &self.placement.estimates;
+        if estimates.rounds() == 0 {
+            return None;
+        }
         let rates = self.state.held_by(id).owned.iter().map(|shard| estimates.rate(shard));
         rates.reduce(|sum, rate| Some(sum? + rate?))?.map(per_minute)
     }
@@ -51,8 +54,11 @@ impl View {
     /// The load of every shard in calls and costs a minute. Empty if none is known.
     #[must_use]
     pub fn loads(&self) -> Vec<Option<u64>> {
-        let shards = self.state.shard_count.shards().filter(|_| self.placement.estimates.rounds() > 0);
-        shards.map(|shard| self.placement.estimates.rate(shard).map(per_minute)).collect()
+        let estimates = &self.placement.estimates;
+        if estimates.rounds() == 0 {
+            return Vec::new();
+        }
+        self.state.shard_count.shards().map(|shard| estimates.rate(shard).map(per_minute)).collect()
     }
 
     /// Rises when [`View::loads`] changes.
@@ -76,12 +82,13 @@ impl View {
         self.now.since(since) >= self.settings.load_warning()
     }
 
-    /// P1: names the shards that `id` has been loading for too long.
+    /// A sentence about the shards that `id` has been loading for too long, if there are any.
     pub(super) fn stuck_loading(&self, id: ExecutorId) -> Option<String> {
         let oldest = self.placement.loading.oldest(id).filter(|since| self.is_stuck(*since))?;
         let stuck = self.placement.loading.at(id).filter(|(_, it)| !it.lapsed && self.is_stuck(it.since));
         let stuck: Vec<_> = stuck.map(|(shard, _)| shard).collect();
-        let (name, age) = (self.name_of(id)?, span(millis(self.now.since(oldest))));
+        let name = self.name_of(id)?;
+        let age = span(millis(self.now.since(oldest)));
         let which = format!("{} {}", if stuck.len() == 1 { "shard" } else { "shards" }, ranges(stuck.into_iter()));
         Some(format!("{name} has been loading {which} for {age}: see its log, or restart it"))
     }
@@ -92,7 +99,8 @@ impl View {
         let since = loading.owners().flat_map(|id| loading.at(id)).map(|(_, it)| it.since).min()?;
         let stuck = loading.owners().filter_map(|id| loading.oldest(id)).any(|since| self.is_stuck(since));
         let names = list(loading.owners().filter_map(|id| self.name_of(id)).map(ToString::to_string), ", ");
-        let (subject, age) = (self.subject(loading.total()), span(millis(self.now.since(since))));
+        let subject = self.subject(loading.total());
+        let age = span(millis(self.now.since(since)));
         let level = if stuck { Level::NotServed } else { Level::Moving };
         Some((level, format!("{subject} not served yet: loading on {names} for {age}.")))
     }
@@ -109,6 +117,7 @@ impl View {
             to: pin.to.clone(),
             left_ms: pin.until_ms.map(|until| until.abs_diff(self.now_ms)),
         });
+
         let placement = PlacementStatus {
             by: self.settings.placement.by,
             paused: self.state.pause().is_some(),
@@ -116,6 +125,7 @@ impl View {
             pins: pins.collect(),
             hottest: estimates.hottest.iter().filter_map(hot).collect(),
         };
+
         status.notes.extend(self.state.pause().map(|pause| {
             let by = pause.by.as_ref().map(|by| format!(" by {by}")).unwrap_or_default();
             format!("balancing is paused{by}; `shard-manager rebalance resume` ends that")
@@ -130,37 +140,44 @@ impl View {
         takers.map(|(id, row)| (id, row.weight.get()))
     }
 
-    /// P3: the hosts that are below their share after failures.
+    /// A note for each of the first hosts that are below their share after failures.
     fn failure_notes(&self, status: &ClusterStatus) -> Vec<String> {
         let refusers = self.records.reports().filter(|(_, report)| !report.refusals.is_empty()).map(|(id, _)| id);
         let failed = self.placement.health.failures().keys().filter_map(|name| Some(self.state.named(name)?.0));
         let suspects: std::collections::BTreeSet<_> = refusers.chain(failed).collect();
         let total: u64 = if suspects.is_empty() { 0 } else { self.takers().map(|(_, weight)| u64::from(weight)).sum() };
+
         let note = |id: ExecutorId| {
             let row = self.state.executor(id).filter(|row| row.takes_shards() && !self.fleet().is_unfit(id))?;
             let share = u64::from(status.shard_count.get()) * u64::from(row.weight.get()) / total;
             let owned = self.state.held_by(id).owned.len() - self.placement.loading.count(id);
+
             let failures = self.placement.health.failures().get(&row.name);
             let refusal = || self.records.get(id)?.report()?.refusals.iter().next();
             let why = failures.map(|it| it.why.clone());
             let why =
                 why.or_else(|| refusal().map(|(shard, it)| format!("shard {shard} did not load: {}", it.reason)))?;
+
             let pause = failures.map(|it| it.paused_until.since(self.now)).filter(|left| !left.is_zero());
             let next = pause.map(|left| format!("; moves to it resume in {}", span(millis(left)))).unwrap_or_default();
             let name = &row.name;
-            ((owned as u64) < share)
-                .then(|| format!("{name} serves {owned} shards of its share of {share}: {why}{next}"))
+            if owned as u64 >= share {
+                return None;
+            }
+            Some(format!("{name} serves {owned} shards of its share of {share}: {why}{next}"))
         };
+
         suspects.into_iter().filter_map(note).take(super::reports::LISTED).collect()
     }
 
-    /// P8: the shards that have more load than a whole executor should.
+    /// A note for each shard that alone has more than the fair load of an executor.
     fn hot_notes(&self, placement: &PlacementStatus) -> Vec<String> {
         let estimates = &self.placement.estimates;
         let takers = if placement.by == By::Load { self.takers().count() } else { 0 };
         let note = |hot: &HotShard| {
             let fair_shares = estimates.share(hot.shard).mean * takers as f64;
-            (fair_shares > 1.0 && estimates.is_significant(takers)).then(|| {
+            let is_hot = fair_shares > 1.0 && estimates.is_significant(takers);
+            is_hot.then(|| {
                 format!("shard {} is hot: it has {fair_shares:.1} times the fair load of an executor", hot.shard)
             })
         };

@@ -17,7 +17,7 @@ impl View {
         for executor in status.executors.iter().filter(|it| !it.superseded) {
             let Some(program) = self.records.get(executor.id).and_then(|it| it.program.as_deref()) else { continue };
             programs.entry(program).or_default().push(executor.name.clone());
-            // For hosts that name no service: only executors with agents are dialled or have an oplog store.
+            // If an executor names no service, guess it. Only agent executors are dialled or have an oplog store.
             let has_agents = executor.kind == ExecutorKind::Dialled || executor.condition.oplog_store != 0;
             let service = program.service.as_ref().map(ServiceName::as_str).or(has_agents.then_some(AGENTS_SERVICE));
             services.entry(service).or_default().push(&executor.name);
@@ -29,12 +29,15 @@ impl View {
     }
 }
 
-/// The notes on executors that are grouped by service. A library host that names none may be a copy of any.
+/// Notes that warn if several services share the cluster. A library host that names no service may belong to any, so it
+/// causes a warning only beside agents.
 fn mixed_services(mut services: BTreeMap<Option<&str>, Vec<&ExecutorName>>) -> Vec<String> {
     const REMEDY: &str = "give each its own cluster, and set cluster.service";
     let names = |names: &[&ExecutorName]| list(names.iter().map(ToString::to_string), ", ");
     let mut notes = Vec::new();
-    if let Some(agents) = services.remove(&Some(AGENTS_SERVICE)).filter(|_| !services.is_empty()) {
+    if let Some(agents) = services.remove(&Some(AGENTS_SERVICE))
+        && !services.is_empty()
+    {
         let hosts: Vec<_> = services.values().flatten().copied().collect();
         notes.push(format!(
             "agents ({}) and library hosts ({}) split the shards; {REMEDY}",
@@ -42,6 +45,7 @@ fn mixed_services(mut services: BTreeMap<Option<&str>, Vec<&ExecutorName>>) -> V
             names(&hosts)
         ));
     }
+
     let named: Vec<_> =
         services.into_iter().filter_map(|(service, hosts)| Some(format!("{} ({})", service?, names(&hosts)))).collect();
     if named.len() > 1 {

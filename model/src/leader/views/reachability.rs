@@ -4,9 +4,9 @@ use super::View;
 use crate::health::{Complaint, Verdict};
 use crate::status::ExecutorStatus;
 
-/// `the gateway at 10.0.0.9`
-fn source(Complaint { gateways, from, .. }: Complaint<'_>) -> String {
-    match (gateways, from) {
+/// Names the gateways of a complaint, such as `the gateway at 10.0.0.9`.
+fn source(complaint: Complaint<'_>) -> String {
+    match (complaint.gateways, complaint.from) {
         (1, Some(from)) => format!("the gateway at {from}"),
         (1, None) => "a gateway".to_owned(),
         (count, _) => format!("{count} gateways"),
@@ -14,23 +14,27 @@ fn source(Complaint { gateways, from, .. }: Complaint<'_>) -> String {
 }
 
 impl View {
-    /// The text follows the executor's name.
+    /// Says which gateways cannot reach `executor`, if any. The text follows the executor's name.
     pub(super) fn unreachable_doubt(&self, executor: &ExecutorStatus) -> Option<String> {
         Some(format!("is unreachable from {}", source(self.records.reachability.complaint(executor.id)?)))
     }
 
-    /// For a silent executor, the silence is the problem to name.
-    pub(super) fn unreachable_trouble(
-        &self,
-        ExecutorStatus { id, name, address, .. }: &ExecutorStatus,
-    ) -> Option<String> {
-        let complaint = self.records.reachability.complaint(*id).filter(|_| self.fleet().renews(*id))?;
+    /// The trouble of an executor that gateways cannot reach. `None` if it does not renew either, because its silence is then
+    /// reported instead.
+    pub(super) fn unreachable_trouble(&self, executor: &ExecutorStatus) -> Option<String> {
+        let ExecutorStatus { id, name, address, .. } = executor;
+        let complaint = self.records.reachability.complaint(*id)?;
+        if !self.fleet().renews(*id) {
+            return None;
+        }
+
         let outcome = match self.records.reachability.verdict(*id) {
             Some(Verdict::Emptied) => "its shards go to others until it passes a probe; ",
             Some(Verdict::Unreachable | Verdict::Unprobed) => "it is given no shards until it passes a probe; ",
             Some(Verdict::Paused) | None => "",
         };
-        let (source, why) = (source(complaint), complaint.why);
+        let source = source(complaint);
+        let why = complaint.why;
         Some(format!(
             "{name} is unreachable from {source} ({why}): {outcome}check that it listens on {address}, and the network between them"
         ))
@@ -38,7 +42,8 @@ impl View {
 
     pub(super) fn cut_off_note(&self) -> Option<String> {
         let complaint = self.records.reachability.cut_off()?;
-        let (source, why) = (source(complaint), complaint.why);
+        let source = source(complaint);
+        let why = complaint.why;
         Some(format!("no host answers the probes of {source} ({why}): check the hosts' addresses, and the network"))
     }
 }

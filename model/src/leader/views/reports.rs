@@ -1,4 +1,4 @@
-//! How the reports of hosts are shown (E9).
+//! Shows what hosts have reported: the shards that they refuse, and that they are unfit.
 
 use super::View;
 use crate::host_report::{HostReport, ShardRefusal};
@@ -66,6 +66,7 @@ impl View {
     }
 }
 
+/// Lists shards as ranges, such as `0-5, 9`.
 pub(crate) fn ranges(ascending: impl Iterator<Item = ShardId>) -> String {
     let shards: Vec<ShardId> = ascending.collect();
     let range = |run: &[ShardId]| match run {
@@ -75,9 +76,11 @@ pub(crate) fn ranges(ascending: impl Iterator<Item = ShardId>) -> String {
     list(shards.chunk_by(|one, next| one.0 + 1 == next.0).map(range), ", ")
 }
 
-/// The first [`LISTED`] of `items`.
+/// Joins the first [`LISTED`] of `items`, and adds "and more" if there are others.
 pub(super) fn list(mut items: impl Iterator<Item = String>, separator: &str) -> String {
     let mut listed: Vec<String> = items.by_ref().take(LISTED).collect();
-    listed.extend(items.next().map(|_| "and more".to_owned()));
+    if items.next().is_some() {
+        listed.push("and more".to_owned());
+    }
     listed.join(separator)
 }

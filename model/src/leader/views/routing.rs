@@ -7,8 +7,10 @@ use crate::message::{Owner, Route, RoutingTable};
 use crate::state::{ClusterState, ShardState};
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 
-/// A committed state as published to readers. Its routing table is made when somebody asks, and shared by all who ask while
-/// anybody uses it: kept for good it would be a second copy of the state.
+/// A committed state as published to readers.
+///
+/// Its routing table is built on demand, and shared for as long as anybody uses it. Keeping it longer would cost as much
+/// memory as a second copy of the state.
 #[derive(Debug)]
 pub struct Published {
     /// The manager process that leads.
@@ -19,7 +21,7 @@ pub struct Published {
     pub failures: Failures,
     /// Why gateways must not follow this leader: its state may be older than the tables that they have.
     pub refusal: Option<Refusal>,
-    /// Whether it is known to be older. Then nobody gets its table.
+    /// Whether the state is known to be older than those tables. Then nobody gets its table.
     pub is_outranked: bool,
     /// Whether nobody gets its table because it may name members of another cluster.
     pub is_withheld: bool,
@@ -30,8 +32,11 @@ impl Leader {
     /// What this leader publishes of `state`.
     #[must_use]
     pub fn published(&self, state: Arc<ClusterState>) -> Published {
-        let (refusal, is_outranked) = (self.timeline_refusal(), self.guard.is_outranked());
-        Published { refusal, is_outranked, ..Published::new(self.manager(), state, self.failures().clone()) }
+        Published {
+            refusal: self.timeline_refusal(),
+            is_outranked: self.guard.is_outranked(),
+            ..Published::new(self.manager(), state, self.failures().clone())
+        }
     }
 }
 
@@ -52,13 +57,15 @@ impl Published {
 
     /// The routing table of this state.
     pub fn table(&self) -> Arc<RoutingTable> {
-        // Whoever comes meanwhile waits for the table that is being made. A panic in making it left the old one.
+        // The lock is held while the table is built, so that it is built only once. A panic leaves the old value intact.
         let mut shared = self.table.lock().unwrap_or_else(PoisonError::into_inner);
-        shared.upgrade().unwrap_or_else(|| {
-            let table = Arc::new(routing_table(&self.state, self.manager));
-            *shared = Arc::downgrade(&table);
-            table
-        })
+        if let Some(table) = shared.upgrade() {
+            return table;
+        }
+
+        let table = Arc::new(routing_table(&self.state, self.manager));
+        *shared = Arc::downgrade(&table);
+        table
     }
 }
 
@@ -67,6 +74,7 @@ impl Published {
 pub fn routing_table(state: &ClusterState, manager: ManagerId) -> RoutingTable {
     let mut owners: Vec<Owner> = Vec::with_capacity(state.executors().len());
     owners.extend(state.executors().filter_map(|(id, _)| state.owner(id)));
+
     let index = |id: ExecutorId| {
         let at = owners.binary_search_by_key(&id, |owner| owner.executor).expect("a shard's executor is registered");
         u32::try_from(at).expect("fewer executors than u32")
@@ -76,6 +84,7 @@ pub fn routing_table(state: &ClusterState, manager: ManagerId) -> RoutingTable {
         ShardState::Owned(owner) => Route::Owned(index(owner), row.epoch),
         ShardState::Releasing { from, .. } => Route::Releasing(index(from)),
     };
+
     let mut routes = Vec::with_capacity(state.shard_count.get() as usize);
     routes.extend(state.shards().map(|(_, row)| route(row)));
     RoutingTable { cluster: state.cluster.clone(), manager, revision: state.revision, owners, routes }

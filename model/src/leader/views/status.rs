@@ -10,7 +10,7 @@ use crate::status::{ClusterStatus, ExecutorStatus, NOBODY_TAKES};
 use std::fmt;
 use std::time::Duration;
 
-/// What is not said here, how the store fails, is said by the executor's log and by its answers.
+/// The trouble of an executor whose storage fails. The leader does not know the error, so it points to the executor's log.
 fn oplogs_fail(kind: ExecutorKind, name: impl fmt::Display, condition: Condition) -> String {
     let ms = condition.oplog_failing_ms;
     if kind == ExecutorKind::Follower {
@@ -21,10 +21,10 @@ fn oplogs_fail(kind: ExecutorKind, name: impl fmt::Display, condition: Condition
     )
 }
 
-/// Why an executor that renews has no lease (R7), and is not removed for it.
+/// Why an executor that renews has no lease, and is not removed for that.
 pub(super) const UNCONFIRMED: &str = "its renewal waits until the store confirms that this manager leads";
 
-/// How long a refused write is shown if none was made since: nobody writes just to see whether the store takes writes again.
+/// How long a refused write is shown if no other write follows. The leader does not write just to test the store.
 const REFUSED_SHOWN: Duration = Duration::from_secs(60);
 
 /// Orders troubles, the worst first.
@@ -58,7 +58,8 @@ impl View {
         sorted(self.status_by_id())
     }
 
-    /// The same with the executors ascending by id. In that order, looking each of them up is several times as fast.
+    /// Like [`View::status`], but with the executors in the order of their ids. In that order, looking each of them up is
+    /// several times as fast.
     pub(super) fn status_by_id(&self) -> ClusterStatus {
         let totals = self.state.totals();
         let mut executors: Vec<_> = self.state.executors().map(|(id, row)| self.executor_status(id, row)).collect();
@@ -67,6 +68,7 @@ impl View {
                 executors[at].preparing += 1;
             }
         }
+
         let mut status = ClusterStatus {
             totals,
             unassigned_because: (totals.unassigned > 0)
@@ -90,7 +92,8 @@ impl View {
     }
 
     fn executor_status(&self, id: ExecutorId, row: &Executor) -> ExecutorStatus {
-        let (record, held) = (self.records.get(id), self.state.held_by(id));
+        let record = self.records.get(id);
+        let held = self.state.held_by(id);
         let count = |len: usize| u32::try_from(len).unwrap_or(u32::MAX);
         ExecutorStatus {
             id,
@@ -133,11 +136,15 @@ impl View {
 
     fn troubles(&self, status: &ClusterStatus) -> Vec<String> {
         let mut troubles = self.store_troubles();
-        troubles.extend(status.nobody_takes().then(|| (Severity::NobodyTakes, NOBODY_TAKES.to_owned())));
+        if status.nobody_takes() {
+            troubles.push((Severity::NobodyTakes, NOBODY_TAKES.to_owned()));
+        }
+
         let troubled = status.executors.iter().map(|it| (it, self.executor_troubles(it)));
         let mut troubled: Vec<_> = troubled.filter(|(_, told)| !told.is_empty()).collect();
         troubled.sort_by_key(|(it, _)| &it.name);
         troubles.extend(troubled.into_iter().flat_map(|(_, told)| told));
+
         troubles.extend(self.reported_troubles().into_iter().map(|told| (Severity::Reported, told)));
         troubles.extend(self.problem_troubles(&status.problems).into_iter().map(|told| (Severity::Problem, told)));
         troubles.sort_by_key(|(severity, _)| *severity);
@@ -145,10 +152,12 @@ impl View {
     }
 
     fn executor_troubles(&self, executor: &ExecutorStatus) -> Vec<(Severity, String)> {
-        let (ExecutorStatus { id, name, address, condition, .. }, mut troubles) = (executor, Vec::new());
+        let ExecutorStatus { id, name, address, condition, .. } = executor;
         if executor.superseded {
             return vec![(Severity::Superseded, format!("{name} ({id}) was superseded by a newer process"))];
         }
+
+        let mut troubles = Vec::new();
         if self.records.get(*id).is_some_and(|record| record.is_found() == Some(false)) && self.fleet().renews(*id) {
             let told = format!(
                 "{name} renews its lease, but does not answer at {address}, where callers look for it: check executor.address, and what is between"
@@ -162,8 +171,12 @@ impl View {
             troubles.push((Severity::NoTunnel, told));
         }
         troubles.extend(self.unreachable_trouble(executor).map(|told| (Severity::Unreachable, told)));
+
         troubles.extend(self.stuck_loading(*id).map(|told| (Severity::Loading, told)));
-        troubles.extend(self.lease_trouble(executor).filter(|_| self.guard.is_open()));
+        if self.guard.is_open() {
+            troubles.extend(self.lease_trouble(executor));
+        }
+
         if condition.oplog_failing_ms > 0 {
             troubles.push((Severity::Oplogs, oplogs_fail(executor.kind, name, *condition)));
         }
@@ -177,6 +190,7 @@ impl View {
             );
             troubles.push((Severity::Oplogs, told));
         }
+
         if let Some(lag) = executor.lagging_ms.filter(|lag| *lag > millis(self.settings.lag_after())) {
             let told = format!("{name} is lagging: it has not acknowledged its newest set for {lag} ms");
             troubles.push((Severity::Lagging, told));
@@ -190,7 +204,8 @@ impl View {
     }
 
     fn lease_trouble(&self, executor: &ExecutorStatus) -> Option<(Severity, String)> {
-        let (name, left) = (&executor.name, executor.lease_remaining_ms);
+        let name = &executor.name;
+        let left = executor.lease_remaining_ms;
         Some(if let Some(ms) = self.fleet().deaf_for(executor.id).map(millis) {
             (Severity::Silent, format!("{name} talks but does not hear: its grants have gone unheard for {ms} ms"))
         } else if left >= millis(self.fleet().lease_length(executor.id) / 2) {
@@ -206,7 +221,7 @@ impl View {
         })
     }
 
-    /// What becomes of an executor whose lease has lapsed, and what keeps it.
+    /// Says when an executor whose lease has lapsed will be removed.
     const fn removal(&self) -> &'static str {
         match self.pass_trouble {
             Some(_) => "it is removed, and its shards go to others, once the store takes writes again",
@@ -214,7 +229,7 @@ impl View {
         }
     }
 
-    /// Why `shard` has no owner; without one, why any has none.
+    /// Why `shard` has no owner. If `shard` is `None`, the answer is about all shards without an owner.
     pub(super) fn why_unassigned(&self, shard: Option<ShardId>) -> String {
         if let Some(why) = self.why_withheld(shard) {
             return why;
@@ -231,6 +246,8 @@ impl View {
         if let Some(trouble) = &self.pass_trouble {
             return format!("the store does not take the assignment: {trouble}");
         }
+
+        // Set executors aside by one kind of objection after another. The kind that leaves none is the answer.
         let mut rest: Vec<_> = self.state.executors().map(|(id, _)| self.objection(id, None)).collect();
         let mut covers_the_rest = |covers: fn(&Objection) -> bool| {
             rest.retain(|objection| !objection.as_ref().is_some_and(covers));
@@ -260,16 +277,23 @@ impl View {
     /// One shard's row, and why it is as it is. `None` if there is no such shard.
     pub(super) fn explain(&self, shard: ShardId) -> Option<ShardExplanation> {
         let row = self.state.shard(shard)?;
-        let holder = row.state.executor();
-        let owner = holder.and_then(|id| self.state.owner(id));
-        let record = holder.and_then(|id| self.records.get(id));
-        let remaining = holder.map(|id| self.lease_remaining_ms(id));
+        let executor = row.state.executor();
+        let owner = executor.and_then(|id| self.state.owner(id));
+        let record = executor.and_then(|id| self.records.get(id));
+        let remaining = executor.map(|id| self.lease_remaining_ms(id));
         let name = owner.as_ref().map(|owner| owner.name.to_string()).unwrap_or_default();
         let left = remaining.unwrap_or(0);
-        let asks = holder.is_some_and(|id| self.asking.contains(&id));
+        let asks = executor.is_some_and(|id| self.asking.contains(&id));
         let removal = if asks { UNCONFIRMED } else { self.removal() };
-        let extension = holder.and_then(|id| self.extension(id)).map(|extension| format!("{name} {extension}"));
-        let mut because = Vec::from_iter(self.reconciling().filter(|_| self.withheld().any(|it| it == shard)));
+        let extension = executor.and_then(|id| self.extension(id)).map(|extension| format!("{name} {extension}"));
+
+        let mut because = Vec::new();
+        if let Some(why) = self.reconciling()
+            && self.withheld().any(|it| it == shard)
+        {
+            because.push(why);
+        }
+
         let state = match row.state {
             ShardState::Unassigned => {
                 because.push(self.why_unassigned(Some(shard)));
@@ -300,6 +324,7 @@ impl View {
                 "releasing"
             }
         };
+
         because.extend(self.explain_reports(shard));
         Some(ShardExplanation {
             shard,

@@ -1,4 +1,5 @@
-//! C7: a new leader knows owners from the store. Their shards count as served only once they have reported to it.
+//! Reports the owners that a new leader knows only from the store. Their shards count as served only once they have
+//! reported to this leader.
 
 use super::reports::list;
 use super::{View, millis};
@@ -13,18 +14,27 @@ impl View {
 
     /// Says that `id` has not reported, once it has had a lease for that. The text follows its name.
     pub(super) fn overdue_report(&self, id: ExecutorId) -> Option<String> {
-        let waited = self.now.since(self.guard.open_since().filter(|_| !self.has_reported(id))?);
-        (waited >= self.fleet().lease_length(id))
-            .then(|| format!("has not reported to this leader for {}", span(millis(waited))))
+        if self.has_reported(id) {
+            return None;
+        }
+        let waited = self.now.since(self.guard.open_since()?);
+        if waited < self.fleet().lease_length(id) {
+            return None;
+        }
+        Some(format!("has not reported to this leader for {}", span(millis(waited))))
     }
 
     /// A sentence on the shards of those owners that have not reported, and are not `in_doubt` yet.
     pub(super) fn unconfirmed(&self, status: &ClusterStatus, in_doubt: impl Fn(ExecutorId) -> bool) -> Option<String> {
         let is_awaited = |it: &&ExecutorStatus| it.owned > 0 && !self.has_reported(it.id) && !in_doubt(it.id);
         let owners = Vec::from_iter(status.executors.iter().filter(is_awaited));
+        if owners.is_empty() {
+            return None;
+        }
+
         let subject = self.subject(owners.iter().map(|it| it.owned as usize).sum());
         let names = list(owners.iter().map(|it| it.name.to_string()), ", ");
         let verb = if owners.len() == 1 { "has" } else { "have" };
-        (!owners.is_empty()).then(|| format!("{subject} not confirmed: {names} {verb} not reported to this leader yet"))
+        Some(format!("{subject} not confirmed: {names} {verb} not reported to this leader yet"))
     }
 }

@@ -118,7 +118,7 @@ impl Planner {
                     // first.
                     self.homes.note_grant(input.state.shard_count, shard, input.state.revision.next());
                     self.homes.forget(shard);
-                    self.health.fail(input.now, (id, name), format!("shard {shard} could not be prepared: {why}"));
+                    self.health.fail(input.now, id, name, format!("shard {shard} could not be prepared: {why}"));
                 }
                 Some(Preparation::Running) | None if is_overdue => {
                     if self.shares.contains(intent.from) {
@@ -136,7 +136,7 @@ impl Planner {
 
         if let Some(shard) = timed_out {
             let within = span(crate::leader::millis(self.health.time_to_prepare(input, id)));
-            self.health.fail(input.now, (id, name), format!("shard {shard} was not prepared within {within}"));
+            self.health.fail(input.now, id, name, format!("shard {shard} was not prepared within {within}"));
             self.health.note_timeout(name);
         }
     }

@@ -205,7 +205,7 @@ impl Planner {
                 if input.state.shard(shard).is_some_and(|it| it.epoch == refusal.epoch && it.state.owner() == Some(id))
                 {
                     self.send_back(id, shard);
-                    self.health.refused(input, &self.loading, (id, shard), &refusal.reason);
+                    self.health.refused(input, &self.loading, id, shard, &refusal.reason);
                 }
             }
         }

@@ -1,4 +1,7 @@
-//! Choosing targets for the shards that must go somewhere: those without an owner, and those of an owner that leaves.
+//! Chooses targets for the shards that must go somewhere: those without an owner, and those of an owner that leaves.
+//!
+//! A shard goes to its preferred host if it has one. Otherwise the loads or the counts of shards decide. A shard is
+//! *homeless* while it needs a new owner and has no target.
 
 use super::{Input, Planner, is_movable};
 use crate::ids::{ExecutorId, ShardId};
@@ -20,7 +23,7 @@ impl Planner {
         }
     }
 
-    /// `shard` has no owner, and the taker `to` has prepared it.
+    /// Makes `to` the target of `shard`, which needs a new owner and which `to` has already prepared.
     pub(super) fn aim_at_prepared(&mut self, shard: ShardId, to: ExecutorId) {
         self.drop_target(shard);
         self.homeless.remove(&shard);
@@ -40,7 +43,8 @@ impl Planner {
         let mut releases = Vec::new();
         for &id in &self.restricted {
             let superseded = input.state.executor(id).is_some_and(|row| row.superseded);
-            let (report, gone) = (input.hosts.report(id), can_move && (superseded || input.hosts.is_gone(id)));
+            let report = input.hosts.report(id);
+            let gone = can_move && (superseded || input.hosts.is_gone(id));
             if !gone && report.is_none_or(|report| report.is_clear()) {
                 continue;
             }
@@ -52,6 +56,7 @@ impl Planner {
             };
             releases.extend(input.state.held_by(id).owned.iter().filter(is_lost).map(|shard| (shard, id)));
         }
+
         for &(shard, _) in &releases {
             let prepared = self.queue.get(shard).filter(|intent| self.is_prepared(input, intent.to, shard));
             self.call_off(shard);
@@ -63,11 +68,13 @@ impl Planner {
         self.out.plan.releases.extend(releases);
     }
 
-    /// Unassigned shards choose first: they are granted now, the others only once they are released.
+    /// Finds targets for the homeless shards. Unassigned shards choose first, because they can be granted now, and the others
+    /// only once they are released.
     pub(super) fn place_homeless(&mut self, input: &Input<'_>) {
         if self.homeless.is_empty() || !self.has_receiver(input, Availability::Held) {
             return;
         }
+
         let shards = self.homeless.iter().copied().filter(|shard| !self.health.suspects().contains(shard));
         let (free, held): (Vec<_>, Vec<_>) = shards.partition(|shard| input.is_free(*shard));
         let mut receivers = BTreeSet::new();
@@ -78,26 +85,33 @@ impl Planner {
                 receivers.insert(to);
             }
         }
-        receivers.into_iter().for_each(|id| self.update_availability(input, id));
+        for id in receivers {
+            self.update_availability(input, id);
+        }
     }
 
-    /// Plans a move for each shard of those that leave, and notes who is left with shards that nobody takes.
+    /// Plans a move for each shard of the executors that leave, and notes which of them have shards that nobody takes.
     pub(super) fn drain(&mut self, input: &Input<'_>) {
         let leavers: Vec<_> = self.restricted.iter().copied().filter(|id| !self.shares.contains(*id)).collect();
         let has_receiver = !leavers.is_empty() && self.has_receiver(input, Availability::Busy);
         let mut owners = BTreeMap::new();
-        for &id in leavers.iter().filter(|_| has_receiver) {
-            let owned = &input.state.held_by(id).owned;
-            if owned.len() > self.queue.count_from(id) {
-                owners.extend(owned.iter().filter(|shard| self.is_at_rest(input, id, *shard)).map(|shard| (shard, id)));
+        if has_receiver {
+            for &id in &leavers {
+                let owned = &input.state.held_by(id).owned;
+                if owned.len() > self.queue.count_from(id) {
+                    owners.extend(
+                        owned.iter().filter(|shard| self.is_at_rest(input, id, *shard)).map(|shard| (shard, id)),
+                    );
+                }
             }
         }
         for (shard, to) in self.choose_targets(input, owners.keys().copied().collect(), Availability::Busy) {
             self.enqueue(shard, owners[&shard], to, Reason::Drain);
         }
+
         let is_stranded = |id: &ExecutorId| {
             let held = input.state.held_by(*id);
-            // A new leader may yet hear of a taker.
+            // Until all hosts have reported, a new leader may still hear of a taker.
             input.hosts.progress(*id).is_some_and(|it| it.stopping)
                 && input.hosts.all_reported()
                 && held.releasing.is_empty()
@@ -110,15 +124,15 @@ impl Planner {
         self.stranded = stranded;
     }
 
-    /// Finds targets no less available than `worst`, and counts the shards there. [`Availability::Held`] is for shards that
-    /// nobody serves. Those avoid every host that has refused them, however long ago.
+    /// Finds targets that are no less available than `worst`, and counts the shards as incoming there.
     fn choose_targets(
         &mut self,
         input: &Input<'_>,
         shards: Vec<ShardId>,
         worst: Availability,
     ) -> Vec<(ShardId, ExecutorId)> {
-        let (mut chosen, mut rest) = (Vec::new(), Vec::new());
+        let mut chosen = Vec::new();
+        let mut rest = Vec::new();
         for shard in shards {
             match self.preferred_target(input, shard, worst) {
                 Some(to) => {
@@ -128,26 +142,40 @@ impl Planner {
                 None => rest.push(shard),
             }
         }
+
         if !rest.is_empty() && self.goes_by_load() {
             self.choose_by_load(input, &mut rest, worst, &mut chosen);
         }
-        // Those that some takers refuse have fewer places to go.
+
+        // Shards that some takers refuse choose first, because they have fewer places to go.
         rest.sort_by_key(|shard| !self.health.refusals().contains(*shard));
-        let by_count = rest.into_iter().filter_map(|shard| Some((shard, self.choose_by_count(input, shard, worst)?)));
-        let by_count = by_count.collect();
+        let mut by_count = Vec::new();
+        for shard in rest {
+            if let Some(to) = self.choose_by_count(input, shard, worst) {
+                by_count.push((shard, to));
+            }
+        }
         chosen.extend(self.in_ranges(by_count));
+
         if chosen.len() >= MANY {
             let takers = BTreeSet::from_iter(chosen.iter().map(|(_, to)| *to));
-            self.out.advised.extend(takers.into_iter().filter(|id| self.health.ask(input, *id)));
+            for id in takers {
+                let must_prompt = self.health.ask(input, id);
+                if must_prompt {
+                    self.out.advised.insert(id);
+                }
+            }
         }
         chosen
     }
 
+    /// Whether `shard` must not go to `id`. A `worst` of [`Availability::Held`] means that nobody serves the shard. It then
+    /// avoids every host that has refused it, however long ago.
     fn avoids(&self, input: &Input<'_>, id: ExecutorId, shard: ShardId, worst: Availability) -> bool {
         if worst == Availability::Held { self.has_refused(id, shard) } else { self.refuses(input.now, id, shard) }
     }
 
-    /// Its former owner after a failed move, else where the operator wants it, else its home.
+    /// The preferred target of `shard`: its former owner after a failed move, else the operator's choice, else its home.
     fn preferred_target(&mut self, input: &Input<'_>, shard: ShardId, worst: Availability) -> Option<ExecutorId> {
         if let Some(former) = self.fallbacks.remove(&shard)
             && !self.has_refused(former, shard)
@@ -155,6 +183,7 @@ impl Planner {
         {
             return Some(former);
         }
+
         let home = self.homes.of(shard).and_then(|name| input.state.named(name)).map(|(id, _)| id);
         let has_room = |id: &ExecutorId| {
             self.rules.by == By::Load
@@ -173,7 +202,7 @@ impl Planner {
         Some(to)
     }
 
-    /// Places the hottest first. Leaves in `shards` what no executor has room for.
+    /// Places the busiest shards first, and adds them to `chosen`. Leaves in `shards` what no executor has room for.
     fn choose_by_load(
         &mut self,
         input: &Input<'_>,
@@ -202,14 +231,15 @@ impl Planner {
         let mut moving = vec![false; input.state.shard_count.get() as usize];
         let mut coming = BTreeMap::<_, Vec<_>>::new();
         let queued = self.queue.iter().map(|(shard, intent)| (shard, intent.to));
-        for (shard, to) in
-            queued.chain(self.targets.iter().map(|(shard, to)| (*shard, *to))).chain(chosen.iter().copied())
-        {
+        let targeted = self.targets.iter().map(|(shard, to)| (*shard, *to));
+        for (shard, to) in queued.chain(targeted).chain(chosen.iter().copied()) {
             moving[shard.index()] = true;
             coming.entry(to).or_default().push(shard);
         }
+
         let bin = |(id, weight): (ExecutorId, u32)| {
-            let (mut shards, owned) = (coming.remove(&id).unwrap_or_default(), &input.state.held_by(id).owned);
+            let owned = &input.state.held_by(id).owned;
+            let mut shards = coming.remove(&id).unwrap_or_default();
             shards.reserve(owned.len());
             shards.extend(owned.iter().filter(|shard| !moving[shard.index()]));
             let available = self.shares.availability(id) <= Some(Availability::Busy);
@@ -218,8 +248,9 @@ impl Planner {
         self.shares.weights().map(bin).collect()
     }
 
-    /// Shards that nobody has refused are interchangeable. They are dealt out in ranges, which logs and the history write briefly,
-    /// or else partition by partition.
+    /// Redistributes the `chosen` shards among the same targets, so that each gets consecutive ones. Logs and the history can
+    /// then list them briefly. If shards are grouped by partition, the order is by partition first. A shard that somebody
+    /// has refused keeps its target.
     pub(super) fn in_ranges(&self, chosen: Vec<(ShardId, ExecutorId)>) -> Vec<(ShardId, ExecutorId)> {
         let (fixed, free): (Vec<_>, Vec<_>) = chosen.into_iter().partition(|it| self.health.refusals().contains(it.0));
         let (mut shards, mut targets): (Vec<_>, Vec<_>) = free.into_iter().unzip();
