@@ -1,5 +1,8 @@
-//! The clocks. Whoever *holds* a lease measures it on a clock that counts the machine's sleep; whoever *grants*
-//! one measures it on a clock that does not: each errs on the safe side. The wall clock, which anybody may step, only ever shows.
+//! The clocks on which leases are measured.
+//!
+//! A process that *holds* a lease uses a clock that counts the time in which the machine sleeps, so its lease never ends
+//! late. A process that *grants* one uses a clock that leaves that time out, so it never takes a lease back early. The
+//! wall clock can jump, so it is only used for display.
 
 use leasehold_model::Tick;
 use leasehold_model::poison::abort_or_recover;
@@ -33,7 +36,7 @@ fn tick(at: Duration) -> Tick {
     Tick(at.as_secs().saturating_mul(1_000_000_000).saturating_add(at.subsec_nanos().into()))
 }
 
-/// For holders of leases: the boot clock, which runs on while the machine sleeps (R10).
+/// The clock of a process that holds a lease: the boot clock, which runs on while the machine sleeps.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct HolderClock;
 
@@ -43,7 +46,7 @@ impl Clock for HolderClock {
     }
 }
 
-/// For granters of leases: CLOCK_MONOTONIC, which stands still while the machine sleeps.
+/// The clock of a process that grants leases: CLOCK_MONOTONIC, which stands still while the machine sleeps.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct GranterClock;
 
@@ -57,7 +60,7 @@ impl Clock for GranterClock {
     }
 }
 
-/// For a holder under `shard-manager dev`: it leaves out the time in which a debugger has stopped the process (U8).
+/// The clock of an executor under `shard-manager dev`. It leaves out the time in which a debugger has stopped the process.
 ///
 /// That is safe only because `dev` keeps the lease from lapsing for as long as the process exists.
 #[derive(Debug)]
@@ -67,18 +70,21 @@ pub struct DebuggingClock {
 }
 
 impl DebuggingClock {
-    /// Of a longer time between two readings, only this much counts.
+    /// If more time than this passes between two readings, the process is taken to have been stopped for the rest.
     const LONGEST_STEP: Duration = Duration::from_millis(250);
 
-    /// A thread reads it often enough, until it is dropped.
+    /// Creates the clock, and a thread that reads it several times in each `LONGEST_STEP` until the clock is dropped.
     ///
     /// # Errors
-    /// The system gives no thread.
+    /// The thread cannot be started.
     pub fn start() -> std::io::Result<Arc<Self>> {
         let clock = Arc::new(Self { last: Mutex::new((HolderClock.now(), HolderClock.now())) });
+
         let weak = Arc::downgrade(&clock);
         std::thread::Builder::new().name("clock".to_owned()).spawn(move || {
-            while weak.upgrade().map(|clock| clock.now()).is_some() {
+            while let Some(clock) = weak.upgrade() {
+                clock.now();
+                drop(clock);
                 std::thread::sleep(Self::LONGEST_STEP / 5);
             }
         })?;
@@ -89,13 +95,17 @@ impl DebuggingClock {
 impl Clock for DebuggingClock {
     fn now(&self) -> Tick {
         let mut last = self.last.lock().unwrap_or_else(abort_or_recover);
-        let ((before, shown), real) = (*last, HolderClock.now());
-        *last = (real, shown.plus(real.since(before).min(Self::LONGEST_STEP)));
-        last.1
+        let (real_before, shown_before) = *last;
+
+        let real = HolderClock.now();
+        let step = real.since(real_before).min(Self::LONGEST_STEP);
+        let shown = shown_before.plus(step);
+        *last = (real, shown);
+        shown
     }
 }
 
-/// For tests: tokio's clock (which may be paused), plus whatever the machine is said to have slept.
+/// A clock for tests: tokio's clock, which may be paused, plus the time given to [`VirtualClock::sleep_machine`].
 #[derive(Debug, Clone)]
 pub struct VirtualClock {
     origin: tokio::time::Instant,
@@ -103,12 +113,12 @@ pub struct VirtualClock {
     wall: WallClock,
 }
 
-/// A wall clock that a test steps. Clones are one clock.
+/// A wall clock that a test can make jump. Its clones show the same time.
 #[derive(Debug, Clone, Default)]
 pub struct WallClock(Arc<AtomicI64>);
 
 impl WallClock {
-    /// Steps it by so much, back or forth.
+    /// Makes the clock jump by `by` milliseconds, backwards if that is negative.
     pub fn step_ms(&self, by: i64) {
         self.0.fetch_add(by, Ordering::SeqCst);
     }
@@ -126,14 +136,14 @@ impl VirtualClock {
         }
     }
 
-    /// The same clock beside this wall clock.
+    /// Returns this clock with `wall` as its wall clock.
     #[must_use]
     pub fn with_wall(mut self, wall: WallClock) -> Self {
         self.wall = wall;
         self
     }
 
-    /// The machine slept for `span`: timers noticed nothing, this clock did.
+    /// Simulates a sleep of the machine: this clock advances by `span`, and tokio's timers do not.
     pub fn sleep_machine(&self, span: Duration) {
         self.slept_ns.fetch_add(nanos(span), Ordering::SeqCst);
     }

@@ -6,7 +6,7 @@ use prometheus_client::metrics::MetricType;
 use prometheus_client::registry::Registry;
 use std::fmt;
 
-/// Unix seconds, each with the setting that names the certificate.
+/// For each certificate: the setting that names it, and when it expires in Unix seconds.
 type Expiries = Vec<(&'static str, u64)>;
 
 /// Shows what `expiries` returns at each scrape.
@@ -28,6 +28,7 @@ impl Collector for Metric {
         if expiries.is_empty() {
             return Ok(());
         }
+
         let help = "When a certificate expires, by the setting that names it";
         let mut family = encoder.encode_descriptor(
             "leasehold_certificate_expiry_timestamp_seconds",
@@ -35,8 +36,10 @@ impl Collector for Metric {
             None,
             MetricType::Gauge,
         )?;
-        expiries
-            .into_iter()
-            .try_for_each(|(setting, at)| family.encode_family(&[("setting", setting)])?.encode_gauge(&at))
+
+        for (setting, at) in expiries {
+            family.encode_family(&[("setting", setting)])?.encode_gauge(&at)?;
+        }
+        Ok(())
     }
 }

@@ -1,6 +1,7 @@
-//! What objects and the holder may do with `leasehold-shards`, beyond a service's API.
+//! Traits that give the object crates and the holder more access to `leasehold-shards` than a service's API has.
 //!
-//! That crate implements these traits. They are declared below it, so that it exports only what a service needs.
+//! `leasehold-shards` implements these traits. They are declared in this crate, which it depends on, so that it exports
+//! only what a service needs.
 
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
@@ -25,7 +26,7 @@ pub type AnyEntry = Box<dyn Send + Sync>;
 /// The options that `shard-manager up` or `dev` has given this process.
 ///
 /// # Errors
-/// There are none, or they cannot be read. The text does not quote them.
+/// The variable is not set, or cannot be read. The error does not quote its value.
 pub fn options_from_env() -> Result<JoinOptions, String> {
     let absent = |_| format!("{VARIABLE} is not set: start this program by `shard-manager up` or `shard-manager dev`");
     let unreadable = |_| format!("{VARIABLE} is not as `shard-manager up` or `shard-manager dev` sets it");
@@ -43,16 +44,16 @@ pub fn metrics_socket(unit: &Path) -> PathBuf {
 pub struct Reach {
     /// The cluster's name.
     pub cluster: ClusterName,
-    /// What to dial for the managers, and how.
+    /// The dialer for the managers, and their addresses.
     pub managers: (Dialer, Vec<Address>),
-    /// Reaches gateways.
+    /// The dialer for gateways.
     pub gateways: Dialer,
-    /// Reaches the HTTP servers of executors.
+    /// The dialer for the HTTP servers of executors.
     pub services: Dialer,
 }
 
 impl Reach {
-    /// What reaches executors that serve HTTPS. Unless `tls` says something, they are checked as the managers are.
+    /// The dialer for executors that serve HTTPS. What `tls` leaves unset is taken from the settings for the managers.
     ///
     /// # Errors
     /// No authority is named, or `tls` cannot be used.
@@ -61,9 +62,11 @@ impl Reach {
         let Some(file) = &settings.ca_file else {
             return Err(InvalidValue::new("tls_ca_file", "", "a file, since calls_over_https is set"));
         };
+
         if *tls == ServiceTls::default() {
             return Ok(Dialer::tcp().secured(own));
         }
+
         let unusable = |why| InvalidValue::new("route.ca_file", file.display(), format!("usable TLS settings ({why})"));
         Ok(Dialer::tcp().secured(&Security::load(&settings).map_err(unusable)?))
     }
@@ -97,17 +100,17 @@ pub trait Membership<L, R>: Send + Sync {
     /// Admits one call.
     fn enter(&self, shard: u32) -> Result<AnyEntry, R>;
 
-    /// Like [`enter`](Self::enter), and also while `shard` is leaving and still waits for entered calls, for half the grace (M3).
-    /// The call belongs to no request.
+    /// Like [`enter`](Self::enter), but also admits the call during the first half of a hand-over's grace, while `shard`
+    /// still waits for entered calls. The call belongs to no request.
     fn enter_leaving(&self, shard: u32) -> Result<AnyEntry, R>;
 
-    /// Lets the current request count as entered, because it makes a call. Returns whether it holds a shard.
+    /// Marks the current request as entered, because it makes a call. Returns whether the request holds a shard.
     fn note_call(&self) -> bool;
 
-    /// The refusal of a call that has not run.
+    /// The refusal to give a call to `shard` that has not run.
     fn refusal(&self, shard: u32) -> R;
 
-    /// The leases of the shards that are loaded, now and until the process has left. One may come twice.
+    /// The leases of the shards that are loaded, now and until the process has left. A lease may come twice.
     fn loaded(&self) -> BoxStream<'static, L>;
 
     /// The timeline of PostgreSQL on which this process was granted its lease, if the managers have one.
@@ -122,31 +125,32 @@ pub trait Membership<L, R>: Send + Sync {
     /// This process's registration, for as long as it waits for its unit to admit it.
     fn awaiting_admission(&self) -> Option<Owner>;
 
-    /// Has the unit warn that a call keeps the service from listening.
+    /// Tells the unit to warn that the service waits for a call before it listens.
     fn report_early_call(&self);
 
-    /// For problems of the whole process, which it may have without any shard.
+    /// Reports problems of the whole process, which it may have without any shard.
     fn reporter(&self) -> Reporter;
 
     /// Waits until the process begins to leave. Returns for how long work that holds no shard may then go on.
     fn leaving(&self) -> BoxFuture<'static, Duration>;
 
-    /// `Shards::leave` returns only after the result is dropped, and quotas last until then. The shards are handed over as usual.
+    /// Delays the return of `Shards::leave`, and keeps quotas usable, until the result is dropped. The shards are handed
+    /// over as usual.
     fn delay_leave(&self) -> Box<dyn Send>;
 
     /// Waits until the process has left the cluster.
     fn left(&self) -> BoxFuture<'static, ()>;
 
-    /// The service has declared this kind of object. A unit knows the service by its kinds.
+    /// Records that the service has declared this kind of object. A unit identifies the service by its kinds.
     fn declare(&self, kind: &str);
 
-    /// The objects database has so many partitions. The leader keeps the shards of each together.
+    /// Records how many partitions the objects database has, so that the leader keeps the shards of each together.
     fn declare_partitions(&self, count: usize);
 
     /// The metrics that the service can read.
     fn metrics(&self) -> MutexGuard<'_, Registry>;
 
-    /// Another handle. One that is made in a request belongs to that request.
+    /// Clones this handle. A clone that is made during a request belongs to that request.
     fn boxed(&self) -> Box<dyn Membership<L, R>>;
 }
 
@@ -159,9 +163,9 @@ impl<L, R> Clone for Box<dyn Membership<L, R>> {
 /// See [`Membership::health`].
 #[derive(Debug, Clone, Copy)]
 pub struct Health {
-    /// What is left of its lease.
+    /// The time that is left of the process's lease.
     pub valid_for: Duration,
-    /// Whether a leader grants, as far as it knows. A testkit always has one.
+    /// Whether a leader grants, as far as the process knows. A testkit always has one.
     pub has_leader: bool,
     /// Whether the process that shards are delegated to hangs or has ended.
     pub has_failed: bool,
@@ -172,9 +176,9 @@ pub struct Health {
 /// What is known of the failure of the process that shards are delegated to.
 #[derive(Debug, Clone)]
 pub struct Failure {
-    /// The shards that it was loading. One of them may be the cause.
+    /// The shards that the process was loading. One of them may be the cause.
     pub loading: BTreeSet<ShardId>,
-    /// When it last worked.
+    /// When the process last worked.
     pub since: Instant,
 }
 
@@ -189,14 +193,14 @@ pub trait ShardsExt<L, R> {
     /// Like `Shards::failed`, and the leader also hears what is known of the failure.
     fn failed_with(&self, why: &str, failure: Option<Failure>);
 
-    /// The last heartbeat of the process that shards are delegated to. A unit hears it in place of this process's own.
+    /// Records the last heartbeat of the process that shards are delegated to. A unit gets it in place of this process's own.
     fn note_heartbeat(&self, number: u64, stall_timeout: Duration);
 
-    /// The metrics that only that process knows, as OpenMetrics text. A unit gets them before this process's own.
+    /// Records that process's metrics, as OpenMetrics text. A unit gets them before this process's own.
     fn note_metrics(&self, text: String);
 }
 
-/// Has `status` show a problem until the result is dropped.
+/// A function that makes `status` show a problem until its result is dropped.
 pub type Reporter = Box<dyn Fn(Problem) -> Box<dyn Send> + Send + Sync>;
 
 /// A problem that `status` shows until this is dropped.
@@ -207,7 +211,7 @@ pub trait OpenProblem: Send + Sync {
 
 /// More methods of `Lease`.
 pub trait LeaseExt {
-    /// Has `status` show `problem`, as one of the process that holds this lease.
+    /// Makes `status` show `problem` for the process that holds this lease, until the result is dropped.
     #[must_use]
     fn report(&self, problem: Problem) -> impl OpenProblem + use<Self>;
 
@@ -215,7 +219,7 @@ pub trait LeaseExt {
     #[must_use]
     fn delay_release(&self) -> impl Send + use<Self>;
 
-    /// Runs the service's `work`. While that blocks its thread, a unit takes this process for silent.
+    /// Runs the service's `work`. While that blocks its thread, the unit gets no heartbeat from this process.
     fn watched<F: Future + Send>(&self, work: F) -> impl Future<Output = F::Output> + Send;
 
     /// Waits until a hand-over has used half its grace.
@@ -224,11 +228,11 @@ pub trait LeaseExt {
 
 /// More methods of `Builder`.
 pub trait BuilderExt {
-    /// The process that listens on the address, if it is known. Default: this one.
+    /// The PID of the process that listens on the address, if it is known. The default is this process.
     #[must_use]
     fn served_by(self, server: Option<u32>) -> Self;
 
-    /// The name of the program, which stands for the service unless that is named. Default: this one's.
+    /// The program's name, which identifies the service unless it has a name. The default is this program's.
     #[must_use]
     fn program(self, program: String) -> Self;
 
@@ -236,7 +240,7 @@ pub trait BuilderExt {
     #[must_use]
     fn in_unit(self, socket: PathBuf, debugging: bool) -> Self;
 
-    /// Tells the unit, if there is one, that the server's process joins, until the result is dropped.
+    /// Tells the unit, if there is one, that the server's process is joining. That holds until the result is dropped.
     #[must_use]
     fn announce(&self) -> Option<UnixStream>;
 
@@ -247,6 +251,6 @@ pub trait BuilderExt {
     /// How a process with these options reaches the cluster, without joining it.
     ///
     /// # Errors
-    /// Which option is wrong.
+    /// An option is wrong. The text names it.
     fn reach(&self) -> Result<Reach, String>;
 }

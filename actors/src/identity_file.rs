@@ -1,11 +1,11 @@
 //! A locked file with the process's id and lease key, for quick restarts.
 //!
-//! Whoever gets the lock knows that the previous process has ended, and can deregister it instead of waiting for its
-//! lease. That proof holds only for the same file under the same kernel, so the record names both. A copy is ignored, and
+//! A process that gets the lock knows that the previous process has ended, and can deregister it instead of waiting for
+//! its lease. That proof holds only for the same file under the same kernel, so the record names both. A copy is ignored, and
 //! so is a file on a file system that is not known to be local.
 //!
-//! An application can outlive its holder, and a process its membership. So a unit makes a second file, the *alive file*, on
-//! which the application keeps a shared lock until it ends.
+//! An application can outlive its holder, and a process can go on after it has left the cluster. So a unit makes a second
+//! file, the *alive file*, on which the application keeps a shared lock until it ends.
 //!
 //! A process also loses a lock if it closes the descriptor. So the record names the processes too, and a free lock proves
 //! nothing while its process still runs.
@@ -47,7 +47,8 @@ struct Record {
 
 impl Record {
     fn into_crash(self) -> Deregistration {
-        let (lease_key, ending) = (LeaseKey(self.lease_key), Ending::Crash { interrupted: None });
+        let lease_key = LeaseKey(self.lease_key);
+        let ending = Ending::Crash { interrupted: None };
         Deregistration { executor: self.executor, lease_key, quotas: None, ending }
     }
 }
@@ -83,17 +84,20 @@ impl IdentityFile {
     /// # Errors
     /// It cannot be opened, is not private, has other content, or stays locked.
     pub async fn lock(path: &Path, application: Option<u32>, join_timeout: Duration) -> io::Result<Self> {
-        let mut wait = Wait::new(path.display(), join_timeout);
         let flags = OFlags::RDWR | OFlags::CREATE | OFlags::NOFOLLOW | OFlags::CLOEXEC;
         let file = File::from(rustix::fs::open(path, flags, Mode::RUSR | Mode::WUSR)?);
+
         let metadata = file.metadata()?;
         // Group access is accepted: Kubernetes adds it to the files of a volume with `fsGroup`.
         if !metadata.is_file() || metadata.uid() != rustix::process::geteuid().as_raw() || metadata.mode() & 0o007 != 0
         {
             return Err(io::Error::other("it holds a secret, so it must be a regular file of this user with mode 600"));
         }
+
+        let mut wait = Wait::new(path.display(), join_timeout);
         while !try_lock(&file)? {
-            wait.pause(matches!(read(&file), Ok(Some(Record { leaving: true, .. })))).await.map_err(|state| {
+            let is_leaving = matches!(read(&file), Ok(Some(Record { leaving: true, .. })));
+            wait.pause(is_leaving).await.map_err(|state| {
                 io::Error::other(format!(
                     "a running process has locked it, and {state}; give each process its own file"
                 ))
@@ -132,7 +136,8 @@ impl IdentityFile {
     /// Tells a successor to wait.
     pub fn mark_leaving(&self) {
         match read(&self.file) {
-            Ok(record) => record.into_iter().for_each(|record| self.write(&Record { leaving: true, ..record })),
+            Ok(Some(record)) => self.write(&Record { leaving: true, ..record }),
+            Ok(None) => {}
             Err(error) => tracing::warn!(path = %self.path.display(), %error, "cannot tell a successor to wait"),
         }
     }
@@ -152,13 +157,14 @@ pub fn alive_file(identity_file: &Path) -> PathBuf {
     identity_file.with_added_extension("alive")
 }
 
-/// U16: looks whether the executor in `identity_file` has ended, without waiting.
+/// Checks, without waiting, whether all processes of the executor in `identity_file` have ended.
 ///
 /// # Errors
 /// One of the two files is missing or cannot be read.
 pub fn prove_end(identity_file: &Path) -> io::Result<Proof> {
     let open = |path: &Path| File::options().read(true).write(true).open(path);
-    let (identity, alive) = (open(identity_file)?, open(&alive_file(identity_file))?);
+    let identity = open(identity_file)?;
+    let alive = open(&alive_file(identity_file))?;
     if !try_lock(&identity)? || !try_lock(&alive)? {
         return Ok(Proof::Alive);
     }
@@ -191,19 +197,23 @@ fn find_predecessor(file: &File, place: &str, own: &ProcessId) -> io::Result<Opt
     Ok(Some(record.into_crash()))
 }
 
-/// Returns the place of the alive file, if there is one and the application has it open.
+/// Takes a shared lock on the alive file for the rest of this process's life, and returns the file's place.
+///
+/// Returns `None` if there is no alive file, or if the application does not have it open.
 fn lock_alive_file(identity_file: &Path, is_holder: bool) -> io::Result<Option<String>> {
     let opened = match File::open(alive_file(identity_file)) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
         opened => opened?,
     };
     let place = place_of(&opened)?;
+
     // An application makes the alive file the standard input of its holder. A lock belongs to the open file, so it lasts
     // until both processes have closed that.
     let file = if is_holder { io::stdin().as_fd().try_clone_to_owned()?.into() } else { opened };
     if place_of(&file)? != place {
         return Ok(None);
     }
+
     file.try_lock_shared()?;
     std::mem::forget(file);
     Ok(Some(place))
@@ -233,10 +243,12 @@ fn read(mut file: &File) -> io::Result<Option<Record>> {
     let mut bytes = Vec::new();
     file.rewind()?;
     file.take(RECORD_BYTES as u64 + 1).read_to_end(&mut bytes)?;
+
     // A power failure can leave zeros in place of a record.
     if bytes.len() <= RECORD_BYTES && bytes.iter().all(|byte| *byte == 0) {
         return Ok(None);
     }
+
     let foreign = |_| io::Error::other("it is not an identity file; remove it or choose another path");
     serde_json::from_slice(&bytes).map(Some).map_err(foreign)
 }

@@ -5,7 +5,8 @@ use std::sync::LazyLock;
 
 /// Whether the keys of objects and the names of agents may be labels.
 ///
-/// The setting is a variable, so that a unit's application and its holder inherit it. A misspelt value hides the keys.
+/// The setting is an environment variable, so that a unit's application and its holder inherit it. A misspelt value
+/// hides the keys.
 #[must_use]
 pub fn shows_keys() -> bool {
     static SHOWS: LazyLock<bool> = LazyLock::new(|| {
@@ -15,16 +16,16 @@ pub fn shows_keys() -> bool {
     *SHOWS
 }
 
-/// How something ended: in one lower-case word when it went well, by its reason as docs/errors.md spells it when not.
+/// The label for how something ended: one lower-case word for a success, or the error's reason as the manual spells it.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
 pub struct Outcome {
-    /// Which.
+    /// The label's value.
     pub outcome: &'static str,
 }
 
-/// Why something was refused, as docs/errors.md spells it, or why it ended.
+/// The label for why something was refused, as the manual spells it, or for why it ended.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
 pub struct Reason {
-    /// Which.
+    /// The label's value.
     pub reason: &'static str,
 }

@@ -1,4 +1,7 @@
-//! Lease keys (R36): how one is made, hashed and compared. Only the hash is ever stored or sent to an executor.
+//! Makes, hashes and compares lease keys.
+//!
+//! A lease key is a secret that an executor sends with its requests, so that no other process can act in its name. Only
+//! the key's hash is ever stored or sent to an executor.
 
 use leasehold_model::follow::ExecutorKind;
 use leasehold_model::holder::Life;
@@ -8,20 +11,20 @@ use sha2::{Digest, Sha256};
 use subtle::ConstantTimeEq;
 use uuid::Uuid;
 
-/// The identity of a new executor life: a random id and a random secret.
+/// The identity for a new registration of an executor: a random id and a random key.
 #[must_use]
 pub fn fresh() -> (ExecutorId, LeaseKey) {
     (ExecutorId(Uuid::new_v4()), LeaseKey(rand::random()))
 }
 
-/// [`fresh`], as a `LeaseHolder` takes it.
+/// A [`fresh`] identity for a `LeaseHolder` whose executor the managers dial.
 #[must_use]
 pub fn fresh_life() -> Life {
     let (executor, lease_key) = fresh();
     Life { executor, lease_key, kind: ExecutorKind::Dialled }
 }
 
-/// A new life of a follower: managers never dial it, and its `LeaseHolder` opens `FollowShards`.
+/// A [`fresh`] identity for a library host. Managers never dial it: its `LeaseHolder` opens `FollowShards` instead.
 #[must_use]
 pub fn fresh_follower() -> Life {
     let (executor, lease_key) = fresh();

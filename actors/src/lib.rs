@@ -1,4 +1,7 @@
-//! The manager's and the holder's actors: each turns messages into events of the pure core and performs its effects.
+//! The actors of a manager and of a process that holds a lease.
+//!
+//! Decisions are made in `leasehold-model`, which does no I/O. An actor turns each message into an event for that core,
+//! and performs the effects that the core returns.
 
 pub mod clock;
 pub mod expiry;

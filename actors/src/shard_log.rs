@@ -1,4 +1,4 @@
-//! One log line for a change, however many shards it moves.
+//! Summarizes the shards of a change, so that it takes one log line however many shards it moves.
 
 use leasehold_model::{ShardEpoch, ShardId};
 
@@ -15,19 +15,19 @@ impl ShardSummary {
         self.0.push((shard, epoch));
     }
 
-    /// How many were added: the field `shards`.
+    /// The log field `shards`: how many shards were added.
     #[must_use]
     pub fn count(&self) -> usize {
         self.0.len()
     }
 
-    /// The field `shard_ids`, such as `0-7,12`.
+    /// The log field `shard_ids`, such as `0-7,12`.
     #[must_use]
     pub fn ids(&self) -> String {
         ranges(self.0.iter().map(|(shard, _)| shard.0.into()).collect())
     }
 
-    /// The field `epochs`, such as `3-4`.
+    /// The log field `epochs`, such as `3-4`.
     #[must_use]
     pub fn epochs(&self) -> String {
         ranges(self.0.iter().map(|(_, epoch)| epoch.get()).collect())
@@ -37,6 +37,7 @@ impl ShardSummary {
 fn ranges(mut numbers: Vec<u64>) -> String {
     numbers.sort_unstable();
     numbers.dedup();
+
     short_list(numbers.chunk_by(|a, b| b - a == 1).map(|run| match run {
         [first, .., last] => format!("{first}-{last}"),
         single => single[0].to_string(),

@@ -1,4 +1,6 @@
-//! How long a new process waits for something that an earlier one still has.
+//! Decides how long a new process waits for a port or a file that its predecessor still has.
+//!
+//! The wait is short unless the predecessor is seen to be leaving, so a second copy that is started by mistake fails soon.
 
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
@@ -26,10 +28,10 @@ impl Wait {
         Self { what: what.to_string(), join_timeout, began: Instant::now(), saw_leaving: false, logged: false }
     }
 
-    /// Sleeps until the next attempt.
+    /// Sleeps until the next attempt. `is_leaving` says whether the predecessor was just seen to be leaving.
     ///
     /// # Errors
-    /// The wait is over. The text says what the other process does.
+    /// The wait has lasted too long. The text completes a sentence about the predecessor.
     pub async fn pause(&mut self, is_leaving: bool) -> Result<(), &'static str> {
         self.saw_leaving |= is_leaving;
         let waited = self.began.elapsed();
@@ -39,7 +41,9 @@ impl Wait {
         if waited >= OVERLAP.max(self.join_timeout) {
             return Err("has not finished stopping within join_timeout");
         }
-        if waited >= QUIET && !std::mem::replace(&mut self.logged, true) {
+
+        if waited >= QUIET && !self.logged {
+            self.logged = true;
             tracing::warn!(holds = self.what, "waiting for an earlier process to leave");
         }
         sleep(POLL).await;

@@ -14,7 +14,7 @@ pub struct Throttle {
 }
 
 impl Throttle {
-    /// There is something to warn of at `now`. If it is to be logged, says how many went unlogged since the line before.
+    /// Decides whether a warning at `now` is logged. If so, returns how many were suppressed since the last logged one.
     pub fn admit(&mut self, now: Tick) -> Option<u64> {
         if self.warned_at.is_some_and(|at| now.since(at) < WARN_EVERY) {
             self.suppressed += 1;
@@ -24,7 +24,7 @@ impl Throttle {
         Some(std::mem::take(&mut self.suppressed))
     }
 
-    /// Forgets what went unlogged: it was told otherwise.
+    /// Resets the count of suppressed warnings, because the caller has reported them in another line.
     pub const fn told(&mut self) {
         self.suppressed = 0;
     }

@@ -1,4 +1,4 @@
-//! What earlier releases promised of a [`ManagerHandle`].
+//! Methods of [`ManagerHandle`] that are kept for programs written against earlier releases.
 
 use super::ManagerHandle;
 use leasehold_model::CallError;

@@ -1,12 +1,16 @@
-//! `Election`: one manager process's life as standby and leader, again and again, until it is told to stop.
+//! `Election` takes a manager process back and forth between standby and leader, until it is told to stop.
 //!
-//! Spawned by the process (distributed mode), one per process, on a thread of its own ([`elect_on_own_thread`]): what the leader and the network
-//! side work on delays no keepalive (R45). The actors of a leadership run where [`Stage`] says. Turns answers of the store into events of `leasehold_model::election` and
-//! performs its effects: calls to [`Elections`], and the rise and fall of a leadership, whose actors are fresh each time
-//! (with a new `ManagerId`). It resigns when one of them fails. It touches no shard state. What it knows it publishes as [`LeaderStatus`]; its end as [`ElectionEnd`].
+//! In distributed mode, each process has one. It runs on a thread of its own ([`elect_on_own_thread`]), so that the work
+//! of the leader and of the network delays no keepalive. [`Stage`] says where the actors of a leadership run.
 //!
-//! Limits: one call of each kind under way, each bounded by `call_deadline`, but the observation of the leader, which waits. When it
-//! stops for whatever reason, the [`Gate`] of its leadership is closed; if it merely stood still, the gate would close by the clock.
+//! It turns the store's answers into events of `leasehold_model::election`, and performs the effects: it calls
+//! [`Elections`], and starts and ends leaderships. Each leadership has fresh actors and a new `ManagerId`, and the
+//! election resigns when one of those actors fails. It touches no shard state. It publishes who leads as
+//! [`LeaderStatus`], and its own end as [`ElectionEnd`].
+//!
+//! At most one call of each kind is under way. Each is bounded by `call_deadline`, except the one that waits for the
+//! leader to change. When the election stops for any reason, it closes the [`Gate`] of its leadership. If it only hangs,
+//! the gate closes at its deadline.
 
 use super::election_metrics::ElectionMetrics;
 use super::front::{LeaderStatus, Leadership};
@@ -30,7 +34,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-/// The process is going to end: gives everything up. Its end is published as [`ElectionEnd`].
+/// Asks the election to give up its leadership and its candidacy, because the process is going to end.
 #[derive(Debug, Message)]
 #[rtype(result = "()")]
 pub struct StopElection;
@@ -46,25 +50,25 @@ pub enum ElectionEnd {
 
 /// What an `Election` is made of.
 pub struct ElectionParts {
-    /// The store's side.
+    /// The store in which managers are elected.
     pub elections: Arc<dyn Elections>,
-    /// `None` for a process that always stands.
+    /// Says whether this process may be a candidate. With `None`, it always may.
     pub mandate: Option<watch::Receiver<Mandate>>,
-    /// Times of the candidacy.
+    /// The timing of the candidacy.
     pub election: election::Settings,
     /// How long one call may take.
     pub call_deadline: Duration,
-    /// What is proclaimed: where this process is reached over gRPC while it leads.
+    /// The gRPC address that this process publishes while it leads.
     pub address: Address,
-    /// The holder's clock: a leadership is held.
+    /// The clock that counts the machine's sleep, because a leadership is a lease that this process holds.
     pub clock: SharedClock,
-    /// Of each leadership.
+    /// The settings of each leadership.
     pub manager: Settings,
-    /// Of each leadership.
+    /// The context of each leadership.
     pub with: ManagerContext,
-    /// Where its actors run.
+    /// Where the actors of a leadership run.
     pub stage: Stage,
-    /// Counters.
+    /// The election's metrics.
     pub metrics: ElectionMetrics,
 }
 
@@ -74,17 +78,17 @@ struct LeadershipTerm {
     gate: Gate,
     /// `None` while the state is being loaded.
     handle: Option<ManagerHandle>,
-    /// The load.
+    /// The future that loads the state and starts the actors.
     starting: SpawnHandle,
-    /// It is being taken down.
+    /// Whether the leadership is being taken down.
     ending: bool,
 }
 
-/// The actor; see the module.
+/// The actor that campaigns for this process, and starts and ends its leaderships.
 pub struct Election {
     core: election::Election,
     parts: ElectionParts,
-    reign: Option<LeadershipTerm>,
+    term: Option<LeadershipTerm>,
     leader: Option<Address>,
     timer: Option<SpawnHandle>,
     failure: Option<StoreError>,
@@ -92,34 +96,34 @@ pub struct Election {
     has_joined: bool,
     failed_calls: BTreeMap<Call, Throttle>,
     failed_leaderships: FailedLeaderships,
-    standing: watch::Sender<LeaderStatus>,
+    status: watch::Sender<LeaderStatus>,
     ended: watch::Sender<Option<ElectionEnd>>,
 }
 
-/// What an [`Election`] comes with: itself, its standing, and its end.
+/// A new [`Election`], with receivers of its status and of its end.
 pub type NewElection = (Election, watch::Receiver<LeaderStatus>, watch::Receiver<Option<ElectionEnd>>);
 
 impl Election {
-    /// Stands for leadership once it is started.
+    /// Creates an election, which begins to campaign once it is launched.
     #[must_use]
     pub fn new(parts: ElectionParts) -> NewElection {
         let core = election::Election::new(parts.election, parts.clock.now());
-        let (standing, standings) = watch::channel(LeaderStatus::Standby(None));
+        let (status, statuses) = watch::channel(LeaderStatus::Standby(None));
         let (ended, end) = watch::channel(None);
         let election = Self {
             core,
             parts,
-            reign: None,
+            term: None,
             leader: None,
             timer: None,
             failure: None,
             has_joined: false,
             failed_calls: BTreeMap::new(),
             failed_leaderships: FailedLeaderships::default(),
-            standing,
+            status,
             ended,
         };
-        (election, standings, end)
+        (election, statuses, end)
     }
 
     /// Starts it on the current `LocalSet`.
@@ -137,19 +141,22 @@ impl Election {
 
     fn perform(&mut self, effect: Effect, ctx: &mut Context<Self>) {
         let elections = Arc::clone(&self.parts.elections);
-        let noted = self.parts.clock.now();
+        let sent_at = self.parts.clock.now();
+
         match effect {
             Effect::Join(ttl) => {
-                let (cluster, count) = (self.parts.manager.cluster.clone(), self.parts.manager.shard_count);
+                let cluster = self.parts.manager.cluster.clone();
+                let count = self.parts.manager.shard_count;
                 let deadline = self.parts.call_deadline;
                 let join = async move {
                     bounded(deadline, elections.check(&cluster, count)).await?;
                     bounded(deadline, elections.join(ttl)).await
                 };
-                self.ask(join, move |joined| (joined.is_ok().then_some(noted), Event::Joined(joined)), ctx);
+                self.ask(join, move |joined| (joined.is_ok().then_some(sent_at), Event::Joined(joined)), ctx);
             }
             Effect::Enlist(id) => {
-                let (address, deadline) = (self.parts.address.clone(), self.parts.call_deadline);
+                let address = self.parts.address.clone();
+                let deadline = self.parts.call_deadline;
                 let enlist = async move { bounded(deadline, elections.enlist(id, &address)).await };
                 self.ask(enlist, move |kept| (None, Event::Enlisted(id, kept)), ctx);
             }
@@ -157,7 +164,7 @@ impl Election {
                 let deadline = self.parts.call_deadline;
                 let keep_alive = async move { bounded(deadline, elections.keep_alive(id)).await };
                 let answered = move |kept: Result<Kept<_>, String>| {
-                    (matches!(kept, Ok(Kept::Held(_))).then_some(noted), Event::KeptAlive(id, kept))
+                    (matches!(kept, Ok(Kept::Held(_))).then_some(sent_at), Event::KeptAlive(id, kept))
                 };
                 self.ask(keep_alive, answered, ctx);
             }
@@ -173,8 +180,8 @@ impl Election {
             Effect::Lead(leading, until) => self.lead(&leading, until, ctx),
             Effect::AskLeader(id) => self.ask_leader(id, ctx),
             Effect::Extend(until) => {
-                if let Some(reign) = &self.reign {
-                    reign.gate.extend(until);
+                if let Some(term) = &self.term {
+                    term.gate.extend(until);
                 }
             }
             Effect::TakeDown(end) => self.take_down(end, ctx),
@@ -196,7 +203,10 @@ impl Election {
         }
     }
 
-    /// Makes a call, and takes a step with its answer. One that says that this process can never serve the store ends everything.
+    /// Makes a call to the store, and takes a step with its answer. A fatal error ends the election.
+    ///
+    /// `event` turns the answer into an event. If the answer acknowledges the election's lease, `event` also returns when
+    /// the request was sent.
     fn ask<T: 'static>(
         &self,
         call: impl Future<Output = Result<T, StoreError>> + 'static,
@@ -204,14 +214,17 @@ impl Election {
         ctx: &mut Context<Self>,
     ) {
         ctx.spawn(call.into_actor(self).map(move |answer, actor, ctx| {
-            // Leases depend on a witness. Once its settings have worked, it outlasts whatever the store says.
+            // Executors' leases depend on the witnesses. So a witness that the store has accepted once keeps running,
+            // whatever the store answers later.
             let must_stay = actor.has_joined && actor.parts.manager.leader.witnesses.is_some();
             let fatal = answer.as_ref().err().filter(|error| error.class() == Class::Fatal && !must_stay).cloned();
+
             let (acknowledged, event) = event(answer.map_err(|error| error.to_string()));
             if acknowledged.is_some() {
                 actor.has_joined = true;
                 actor.parts.metrics.acknowledged(acknowledged);
             }
+
             actor.step(event, ctx);
             if let Some(fatal) = fatal {
                 actor.fail(fatal, ctx);
@@ -219,13 +232,14 @@ impl Election {
         }));
     }
 
-    /// Follows `mandate` from now on. The last one stands if its sender goes.
+    /// Applies `mandate` now and whenever it changes. If its sender is dropped, the last value stays in force.
     fn obey(&mut self, mut mandate: watch::Receiver<Mandate>, ctx: &mut Context<Self>) {
         let present = *mandate.borrow_and_update();
         self.step(Event::MayStand(present != Mandate::StayOut), ctx);
-        if let (Mandate::Yield, Some(reign)) = (present, &self.reign) {
-            self.step(Event::Yield(reign.id), ctx);
+        if let (Mandate::Yield, Some(term)) = (present, &self.term) {
+            self.step(Event::Yield(term.id), ctx);
         }
+
         let changed = async move { mandate.changed().await.map(|()| mandate) };
         ctx.spawn(changed.into_actor(self).map(|changed, actor, ctx| {
             if let Ok(mandate) = changed {
@@ -245,46 +259,51 @@ impl Election {
         let gate = Gate::new(Arc::clone(&self.parts.clock), until);
         let id = leading.candidacy;
         let store = self.parts.elections.store(leading);
+
         let mut with = self.parts.with.clone();
         with.metrics.leads_while(gate.clone());
         with.links = Arc::new(GatedLinks { links: with.links, gate: gate.clone() });
         let parts = LeadershipParts::new(self.parts.manager.clone(), store, with);
+
         let ttl = self.parts.election.ttl.as_duration();
         let stage = self.parts.stage.clone();
-        // Longer than its lease nobody needs to try.
+        // The start is limited to the time of the election's lease.
         let started = async move {
             let late = || StoreError::Unavailable(format!("the state was not loaded within {ttl:?}"));
             timeout(ttl, stage.start(parts)).await.unwrap_or_else(|_| Err(NotStarted::Store(late())))
         };
+
         let starting = ctx.spawn(started.into_actor(self).map(move |started, actor, ctx| match started {
-            Ok(running) => actor.reigns(running, ctx),
+            Ok(running) => actor.term_started(running, ctx),
             Err(NotStarted::Actor(failure)) => actor.leadership_failed(id, &failure, ctx),
             Err(NotStarted::Store(error)) => {
                 let hopeless = matches!(error, StoreError::Incompatible(_) | StoreError::Corrupt { .. });
-                actor.reign_ended(id, format!("could not take over: {error}"), ctx);
+                actor.term_ended(id, format!("could not take over: {error}"), ctx);
                 if hopeless {
                     actor.fail(error, ctx);
                 }
             }
         }));
-        self.reign = Some(LeadershipTerm { id, gate, handle: None, starting, ending: false });
+        self.term = Some(LeadershipTerm { id, gate, handle: None, starting, ending: false });
     }
 
-    fn reigns(&mut self, RunningTerm { handle, outcome }: RunningTerm, ctx: &mut Context<Self>) {
-        // A load that nobody waits for was cancelled.
-        let Some(reign) = &mut self.reign else { return };
-        reign.handle = Some(handle.clone());
-        let id = reign.id;
+    fn term_started(&mut self, RunningTerm { handle, outcome }: RunningTerm, ctx: &mut Context<Self>) {
+        // If the term has ended, its start was cancelled.
+        let Some(term) = &mut self.term else { return };
+        term.handle = Some(handle.clone());
+        let id = term.id;
+
         ctx.spawn(async move { handle.yields().await }.into_actor(self).map(move |yields, actor, ctx| {
             if yields {
                 actor.step(Event::Yield(id), ctx);
             }
         }));
         ctx.spawn(leadership::wait_for(outcome).into_actor(self).map(move |outcome, actor, ctx| match outcome {
-            Ok(LeadershipEnd::Stopped) => actor.reign_ended(id, "it was given up".to_owned(), ctx),
-            Ok(LeadershipEnd::Lost(why)) => actor.reign_ended(id, why, ctx),
+            Ok(LeadershipEnd::Stopped) => actor.term_ended(id, "it was given up".to_owned(), ctx),
+            Ok(LeadershipEnd::Lost(why)) => actor.term_ended(id, why, ctx),
             Err(failure) => actor.leadership_failed(id, &failure, ctx),
         }));
+
         self.parts.metrics.changed("gained");
         tracing::info!(candidacy = %id, "this process leads");
         self.publish();
@@ -292,27 +311,27 @@ impl Election {
 
     /// Resigns, so that a standby can lead. This process stands again, unless too many of its leaderships have failed.
     fn leadership_failed(&mut self, id: CandidacyId, failure: &Failure, ctx: &mut Context<Self>) {
-        let noted =
+        let counted =
             leadership::note_failure(failure, &mut self.failed_leaderships, &self.parts.manager, &self.parts.with);
-        if let Err(why) = noted {
+        if let Err(why) = counted {
             // The election is never restarted, so this aborts a binary.
             panic!("{why}");
         }
 
-        self.reign_ended(id, failure.to_string(), ctx);
+        self.term_ended(id, failure.to_string(), ctx);
     }
 
-    /// A leader that is only starting is bounded by the time that its start may take.
+    /// Checks that the `Leader` still reads its mailbox. One that is starting passes, because its start has its own limit.
     fn ask_leader(&mut self, id: CandidacyId, ctx: &mut Context<Self>) {
-        let handle = self.reign.as_ref().filter(|reign| reign.id == id).and_then(|reign| reign.handle.clone());
+        let handle = self.term.as_ref().filter(|term| term.id == id).and_then(|term| term.handle.clone());
         let patience = self.parts.election.patience;
         let asked = async move {
             match handle {
-                // Longer than that nobody waits for the answer.
                 Some(handle) => timeout(patience, handle.is_there()).await.is_ok(),
                 None => true,
             }
         };
+
         ctx.spawn(asked.into_actor(self).map(move |answered, actor, ctx| {
             if answered {
                 actor.step(Event::LeaderAnswered(id), ctx);
@@ -320,13 +339,16 @@ impl Election {
         }));
     }
 
-    /// From here on nothing of the leadership answers or pushes; then its actors end.
+    /// Closes the gate, so that the leadership neither answers nor pushes any more, and then ends its actors.
     fn take_down(&mut self, end: End, ctx: &mut Context<Self>) {
-        let Some(reign) = &mut self.reign else { return };
-        reign.gate.close();
-        reign.ending = true;
-        let (id, handle, starting) = (reign.id, reign.handle.clone(), reign.starting);
+        let Some(term) = &mut self.term else { return };
+        term.gate.close();
+        term.ending = true;
+        let id = term.id;
+        let handle = term.handle.clone();
+        let starting = term.starting;
         self.publish();
+
         match (handle, end) {
             (None, end) => {
                 ctx.cancel_future(starting);
@@ -355,13 +377,13 @@ impl Election {
     }
 
     fn end_after_this_step(&self, id: CandidacyId, why: String, ctx: &mut Context<Self>) {
-        ctx.spawn(async {}.into_actor(self).map(move |(), actor, ctx| actor.reign_ended(id, why, ctx)));
+        ctx.spawn(async {}.into_actor(self).map(move |(), actor, ctx| actor.term_ended(id, why, ctx)));
     }
 
-    fn reign_ended(&mut self, id: CandidacyId, why: String, ctx: &mut Context<Self>) {
-        let Some(reign) = self.reign.take_if(|reign| reign.id == id) else { return };
-        reign.gate.close();
-        if reign.handle.is_some() {
+    fn term_ended(&mut self, id: CandidacyId, why: String, ctx: &mut Context<Self>) {
+        let Some(term) = self.term.take_if(|term| term.id == id) else { return };
+        term.gate.close();
+        if term.handle.is_some() {
             self.parts.metrics.changed("lost");
         }
         self.publish();
@@ -369,11 +391,11 @@ impl Election {
     }
 
     fn publish(&self) {
-        let leading = self.reign.as_ref().filter(|reign| !reign.ending).and_then(|reign| {
-            let handle = reign.handle.clone()?;
-            Some(LeaderStatus::Leading(Arc::new(Leadership { handle, gate: reign.gate.clone() })))
+        let leading = self.term.as_ref().filter(|term| !term.ending).and_then(|term| {
+            let handle = term.handle.clone()?;
+            Some(LeaderStatus::Leading(Arc::new(Leadership { handle, gate: term.gate.clone() })))
         });
-        self.standing.send_replace(leading.unwrap_or_else(|| LeaderStatus::Standby(self.leader.clone())));
+        self.status.send_replace(leading.unwrap_or_else(|| LeaderStatus::Standby(self.leader.clone())));
     }
 
     fn arm(&mut self, at: Tick, ctx: &mut Context<Self>) {
@@ -427,16 +449,21 @@ impl Actor for Election {
 /// Closes the gate and tells the process. This is not in `stopped`, which does not run after a panic.
 impl Drop for Election {
     fn drop(&mut self) {
-        if let Some(reign) = &self.reign {
-            reign.gate.close();
-            if let Some(handle) = &reign.handle {
+        if let Some(term) = &self.term {
+            term.gate.close();
+            if let Some(handle) = &term.handle {
                 handle.abandon("the election has ended".to_owned());
             }
         }
 
-        let unexplained =
-            || ElectionEnd::Failed(StoreError::Unavailable("the election ended without a reason".to_owned()));
-        self.ended.send_if_modified(|known| known.is_none().then(|| *known = Some(unexplained())).is_some());
+        self.ended.send_if_modified(|known| {
+            if known.is_some() {
+                return false;
+            }
+            let why = "the election ended without a reason".to_owned();
+            *known = Some(ElectionEnd::Failed(StoreError::Unavailable(why)));
+            true
+        });
     }
 }
 
@@ -447,26 +474,30 @@ impl Handler<StopElection> for Election {
     }
 }
 
-/// A running [`Election`], where it stands, and its end.
+/// A running [`Election`], with receivers of its status and of its end.
 pub type Elected = (Addr<Election>, watch::Receiver<LeaderStatus>, watch::Receiver<Option<ElectionEnd>>);
 
-/// Runs an [`Election`] on a thread and a runtime of its own, so that nothing that this process works on delays its keepalive (R45).
+/// Runs an [`Election`] on a thread and a runtime of its own, so that no other work of this process delays its keepalive.
 ///
 /// # Errors
-/// The system gives no thread.
+/// The thread or its runtime cannot be created.
 pub fn elect_on_own_thread(parts: ElectionParts) -> std::io::Result<Elected> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let (started, begun) = std::sync::mpsc::sync_channel(1);
+
     std::thread::Builder::new().name("election".to_owned()).spawn(move || {
         let local = tokio::task::LocalSet::new();
         local.block_on(&runtime, async move {
-            let (election, standing, end) = Election::new(parts);
+            let (election, status, end) = Election::new(parts);
             let mut ended = end.clone();
-            // Nobody waits only if the caller was torn down meanwhile.
-            let _ = started.send((election.launch(), standing, end));
-            // An error means that it is gone without a word, which those who watch it are told.
+
+            // Sending fails only if the caller has gone meanwhile.
+            let _ = started.send((election.launch(), status, end));
+
+            // The thread lives until the election has ended. An error means that it was dropped, which is an end too.
             let _ = ended.wait_for(Option::is_some).await;
         });
     })?;
+
     begun.recv().map_err(|_| std::io::Error::other("the election's thread ended before it began"))
 }

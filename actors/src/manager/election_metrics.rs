@@ -1,4 +1,4 @@
-//! What the `Election` counts. Names are listed in docs/reference/metrics.md.
+//! The metrics of the `Election`. Their names are listed in docs/reference/metrics.md.
 
 use crate::clock::SharedClock;
 use leasehold_model::Tick;
@@ -13,24 +13,24 @@ use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// One label.
+/// The label that names a call to the election's store.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
 struct OfCall {
     call: &'static str,
 }
 
-/// One label.
+/// The label that says whether a leadership was won or lost.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
 struct OfChange {
     change: &'static str,
 }
 
-/// All of them; clones count together.
+/// The metrics of the election. Clones share their values.
 #[derive(Debug, Clone, Default)]
 pub struct ElectionMetrics {
     failures: Family<OfCall, Counter>,
     changes: Family<OfChange, Counter>,
-    /// Before the keepalive was sent that was acknowledged last; 0 without a lease.
+    /// The tick at which the last acknowledged keepalive was sent, or 0 without a lease.
     acknowledged: Arc<AtomicU64>,
 }
 
@@ -59,13 +59,13 @@ impl ElectionMetrics {
         self.changes.get_or_create(&OfChange { change }).inc();
     }
 
-    /// A keepalive sent at `noted` was acknowledged; `None`: there is no lease.
+    /// Records that the keepalive sent at `noted` was acknowledged. `None` means that there is no lease.
     pub(super) fn acknowledged(&self, noted: Option<Tick>) {
         self.acknowledged.store(noted.map_or(0, |noted| noted.0), Ordering::Relaxed);
     }
 }
 
-/// Reads the age when it is asked.
+/// Computes the age of the last acknowledged keepalive at each scrape.
 struct Age {
     acknowledged: Arc<AtomicU64>,
     clock: SharedClock,
@@ -83,6 +83,7 @@ impl Collector for Age {
         if noted == Tick::ZERO {
             return Ok(());
         }
+
         let seconds = ConstGauge::new(self.clock.now().since(noted).as_secs_f64());
         let help = "Seconds since the last acknowledged keepalive of the election's lease was sent";
         seconds.encode(encoder.encode_descriptor(

@@ -1,9 +1,11 @@
-//! `ExecutorSession`: the order of pushes to one executor.
+//! `ExecutorSession` delivers the leader's sets of shards to one executor, in order.
 //!
-//! Spawned by the `Leader`, one per registered executor. Only the newest set is ever pending; one push is in flight.
-//! A push that fails or is not applied is repeated with backoff (R27) until it is applied, a newer set replaces it, or the executor's
-//! renewals show that it has the set. Sends [`PushAnswered`] to the `Leader`. It changes no state. When it fails,
-//! nothing is lost: the executor's next renewal carries the same set, and the `Leader` starts another session with the newest set.
+//! The `Leader` starts one for each executor that it dials. At most one push is in flight, and only the newest set waits.
+//! A push that fails or is not applied is repeated with backoff, until it is applied, a newer set replaces it, or the
+//! executor's renewals show that it has the set. Each answer goes to the `Leader` as [`PushAnswered`].
+//!
+//! A session changes no state of the cluster, so nothing is lost when it fails: the executor's next renewal carries the
+//! same set, and the `Leader` starts another session with the newest set.
 
 use super::metrics::ManagerMetrics;
 use actix::prelude::*;
@@ -16,7 +18,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::timeout;
 
-/// Deliver this set, whatever was to be delivered before.
+/// Deliver this set, in place of any older one that waits.
 #[derive(Debug, Message)]
 #[rtype(result = "()")]
 pub struct Deliver(pub Push);
@@ -31,13 +33,13 @@ pub struct Hint(pub Push);
 #[rtype(result = "()")]
 pub struct Delivered(pub Revision);
 
-/// To the `Leader`: an executor answered a push with its claim (R22).
+/// Tells the `Leader` that an executor has answered a push.
 #[derive(Debug, Message)]
 #[rtype(result = "()")]
 pub struct PushAnswered {
-    /// Who.
+    /// The executor that answered.
     pub executor: ExecutorId,
-    /// What it holds.
+    /// What the executor says it holds.
     pub claim: Option<Claim>,
 }
 
@@ -49,10 +51,11 @@ pub(super) struct SessionContext {
     pub metrics: ManagerMetrics,
 }
 
-/// The actor; see the module.
+/// The actor that pushes sets to one executor.
 pub struct ExecutorSession {
     link: Arc<dyn ExecutorApi>,
     shared: Arc<SessionContext>,
+    /// The newest set that the executor is not known to have applied.
     newest: Option<Box<Push>>,
     in_flight: bool,
     /// A hint that waits for the one in flight.
@@ -69,8 +72,7 @@ impl ExecutorSession {
 
     /// Pushes to the executor behind `link`.
     pub(super) fn new(link: Arc<dyn ExecutorApi>, shared: Arc<SessionContext>) -> Self {
-        let (newest, next_hint, timer) = (None, None, None);
-        Self { link, shared, newest, in_flight: false, next_hint, hinting: false, failures: 0, timer }
+        Self { link, shared, newest: None, in_flight: false, next_hint: None, hinting: false, failures: 0, timer: None }
     }
 
     fn push(&mut self, ctx: &mut Context<Self>) {
@@ -79,19 +81,25 @@ impl ExecutorSession {
         if self.in_flight {
             return;
         }
+
         self.in_flight = true;
-        let (link, deadline, pushed) =
-            (Arc::clone(&self.link), self.shared.deadline, (push.executor, push.set.revision));
+        let link = Arc::clone(&self.link);
+        let deadline = self.shared.deadline;
+        let executor = push.executor;
+        let revision = push.set.revision;
         let answer = async move {
             let late = |_| Err(CallError::Unknown(format!("no answer within {deadline:?}")));
             timeout(deadline, link.assign(*push)).await.unwrap_or_else(late)
         };
-        ctx.spawn(answer.into_actor(self).map(move |answer, actor, ctx| actor.answered(pushed, answer, ctx)));
+        ctx.spawn(
+            answer.into_actor(self).map(move |answer, actor, ctx| actor.answered(executor, revision, answer, ctx)),
+        );
     }
 
     fn answered(
         &mut self,
-        (executor, revision): (ExecutorId, Revision),
+        executor: ExecutorId,
+        revision: Revision,
         answer: Result<PushAnswer, CallError>,
         ctx: &mut Context<Self>,
     ) {
@@ -110,8 +118,9 @@ impl ExecutorSession {
         if applied {
             self.done_up_to(revision);
         }
+
         match &self.newest {
-            // A newer set has come meanwhile: it has waited long enough.
+            // A newer set has come meanwhile, and is pushed without a pause.
             Some(newest) if newest.set.revision > revision => self.push(ctx),
             Some(_) => {
                 self.shared.metrics.repaired();
@@ -123,16 +132,23 @@ impl ExecutorSession {
             None => {}
         }
 
-        // This comes last, because the leader takes it for a success of this session. Its mailbox holds at most one for each executor.
+        // The leader is told last, because it counts this message as a success of the session. `do_send` is bounded here,
+        // because each session has one push in flight.
         if let Ok(PushAnswer { claim, .. }) = answer {
             self.shared.leader.do_send(PushAnswered { executor, claim });
         }
     }
 
     fn hint(&mut self, ctx: &mut Context<Self>) {
-        let Some(push) = self.next_hint.take_if(|_| !self.hinting) else { return };
+        if self.hinting {
+            return;
+        }
+        let Some(push) = self.next_hint.take() else { return };
+
         self.hinting = true;
-        let (link, deadline, executor) = (Arc::clone(&self.link), self.shared.deadline, push.executor);
+        let link = Arc::clone(&self.link);
+        let deadline = self.shared.deadline;
+        let executor = push.executor;
         let answer = async move { timeout(deadline, link.assign_and_renew(*push)).await };
         ctx.spawn(answer.into_actor(self).map(move |answer, actor, ctx| {
             if !matches!(answer, Ok(Ok(_))) {

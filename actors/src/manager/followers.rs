@@ -1,6 +1,8 @@
-//! The open `FollowShards` streams of a leadership: at most one for each follower, holding only its newest set.
+//! The open `FollowShards` streams of a leadership.
 //!
-//! A follower needs no `ExecutorSession`: a stream keeps its order, and a new stream begins with the newest set.
+//! A *follower* is an executor that managers do not dial, such as a library host. It opens a stream, and the leader sends
+//! its set of shards over that. A follower has at most one stream, which holds only its newest set. It needs no
+//! `ExecutorSession`, because a stream keeps its order and a new stream begins with the newest set.
 
 use futures::StreamExt;
 use leasehold_model::ExecutorId;
@@ -10,7 +12,7 @@ use std::collections::BTreeMap;
 use tokio::sync::watch;
 use tokio_stream::wrappers::WatchStream;
 
-/// Dropping it ends every stream.
+/// The stream of each follower. Dropping this ends every stream.
 #[derive(Default)]
 pub(super) struct Followers(BTreeMap<ExecutorId, watch::Sender<Push>>);
 
@@ -23,7 +25,7 @@ impl Followers {
         WatchStream::new(receiver).map(Ok).boxed()
     }
 
-    /// Returns whether a stream was open. If not, the follower gets the set with its next renewal or stream.
+    /// Sends `push`, and returns whether a stream was open. If not, the follower gets the set with its next renewal or stream.
     pub fn send(&self, push: Push) -> bool {
         self.0.get(&push.executor).is_some_and(|sender| sender.send(push).is_ok())
     }

@@ -1,5 +1,7 @@
-//! What the network side talks to where managers are several: the leader's handle while this process leads, otherwise `NOT_LEADER`
-//! with the leader's address.
+//! The manager's API in distributed mode.
+//!
+//! While this process leads, [`ManagerFront`] passes each request to the leader's handle. Otherwise it answers
+//! `NOT_LEADER` with the leader's address.
 
 mod reports;
 
@@ -38,18 +40,18 @@ use tokio::sync::watch;
 /// A leadership of this process.
 #[derive(Clone)]
 pub struct Leadership {
-    /// The way to its actors.
+    /// The handle of its `Leader`.
     pub handle: ManagerHandle,
-    /// How long it lasts.
+    /// The gate, which is open for as long as the leadership lasts.
     pub gate: Gate,
 }
 
-/// What this process is at the moment.
+/// Whether this process leads at the moment.
 #[derive(Clone)]
 pub enum LeaderStatus {
-    /// It leads.
+    /// This process leads.
     Leading(Arc<Leadership>),
-    /// It does not; this is who does, if that is known.
+    /// This process does not lead. The address is the leader's, if that is known.
     Standby(Option<Address>),
 }
 
@@ -63,7 +65,7 @@ impl LeaderStatus {
         }
     }
 
-    /// Where else the leader is.
+    /// The leader's address, if another process leads and is known.
     #[must_use]
     pub const fn leader(&self) -> Option<&Address> {
         match self {
@@ -79,10 +81,10 @@ pub trait HostingUnit: Greeter {
     fn add_to(&self, status: &mut ClusterStatus);
 }
 
-/// The switch; see the module. Cheap to clone.
+/// Passes requests to this process's leadership, or refuses them. It is cheap to clone.
 #[derive(Clone)]
 pub struct ManagerFront {
-    standing: watch::Receiver<LeaderStatus>,
+    leader_status: watch::Receiver<LeaderStatus>,
     roster: Option<Arc<dyn Roster>>,
     older: Arc<OlderManagers>,
     live: Arc<LiveManagers>,
@@ -92,11 +94,18 @@ pub struct ManagerFront {
 }
 
 impl ManagerFront {
-    /// Follows `standing`.
+    /// Creates a front that follows the election's status.
     #[must_use]
-    pub fn new(standing: watch::Receiver<LeaderStatus>) -> Self {
-        let (roster, older, live, witness, table, unit) = Default::default();
-        Self { standing, roster, older, live, witness, table, unit }
+    pub fn new(leader_status: watch::Receiver<LeaderStatus>) -> Self {
+        Self {
+            leader_status,
+            roster: None,
+            older: Arc::default(),
+            live: Arc::default(),
+            witness: None,
+            table: KeptTable::default(),
+            unit: None,
+        }
     }
 
     /// Lets reports list the managers and the store's members, and say why nobody leads.
@@ -128,15 +137,15 @@ impl ManagerFront {
     /// # Errors
     /// `NOT_LEADER`, with the leader's address if it is known.
     pub fn leadership(&self) -> Result<Arc<Leadership>, CallError> {
-        let standing = self.standing.borrow();
-        let not_leader = || Refusal::NotLeader { leader: standing.leader().cloned() }.into();
-        standing.leadership().cloned().ok_or_else(not_leader)
+        let leader_status = self.leader_status.borrow();
+        let not_leader = || Refusal::NotLeader { leader: leader_status.leader().cloned() }.into();
+        leader_status.leadership().cloned().ok_or_else(not_leader)
     }
 }
 
 impl Leadership {
-    /// A grant leaves only while the leadership lasts, however long it took to come about.
-    fn still<T>(&self, answer: Result<T, CallError>) -> Result<T, CallError> {
+    /// Turns a successful answer into an unknown outcome if the leadership has ended meanwhile, so that no late grant leaves.
+    fn unless_ended<T>(&self, answer: Result<T, CallError>) -> Result<T, CallError> {
         match answer {
             Ok(_) if !self.gate.is_open() => {
                 Err(CallError::Unknown("the leadership ended before it answered".to_owned()))
@@ -151,12 +160,12 @@ impl Leadership {
 impl Manager for ManagerFront {
     async fn register(&self, registration: Registration) -> Result<Grant, CallError> {
         let leadership = self.leadership()?;
-        leadership.still(leadership.handle.register(registration).await)
+        leadership.unless_ended(leadership.handle.register(registration).await)
     }
 
     async fn renew(&self, renewal: Renewal) -> Result<Grant, CallError> {
         let leadership = self.leadership()?;
-        leadership.still(leadership.handle.renew(renewal).await)
+        leadership.unless_ended(leadership.handle.renew(renewal).await)
     }
 
     fn witnesses(&self) -> Option<Arc<dyn Witnesses>> {
@@ -179,7 +188,7 @@ impl Manager for ManagerFront {
     }
 
     async fn last_routing(&self) -> Result<LastRouting, CallError> {
-        // A leader on an earlier timeline gives out no table of its own.
+        // A leader whose store is on an earlier timeline refuses, and then the kept table is used too.
         let own = async { self.leadership()?.handle.last_routing().await };
         own.await.or_else(|refusal| self.table.get().ok_or(refusal))
     }
@@ -266,7 +275,7 @@ impl Manager for ManagerFront {
         if let (ReservationAction::Open { .. }, Some(roster)) = (request.action, &self.roster) {
             self.older.check(roster.as_ref()).await?;
         }
-        leadership.still(leadership.handle.reserve(request).await)
+        leadership.unless_ended(leadership.handle.reserve(request).await)
     }
 
     async fn explain(&self, shard: ShardId) -> Result<ShardExplanation, CallError> {

@@ -1,4 +1,4 @@
-//! How long a leadership may answer and push, readable from any thread.
+//! The gate of a leadership, which any thread can ask whether the leadership may still answer and push.
 
 use crate::clock::SharedClock;
 use async_trait::async_trait;
@@ -12,7 +12,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::handle::ExecutorLinks;
 
-/// Open until a deadline on the holder's clock; once closed it stays closed. One per leadership; clones are the same gate.
+/// A gate is open until a deadline, on a clock that counts the machine's sleep. After [`Gate::close`], it stays closed.
+///
+/// Each leadership has one. Clones are the same gate.
 #[derive(Clone)]
 pub struct Gate {
     until: Arc<AtomicU64>,
@@ -26,10 +28,10 @@ impl fmt::Debug for Gate {
 }
 
 impl Gate {
-    /// No deadline is as early as this.
+    /// The deadline of a closed gate. No real deadline is this early.
     const CLOSED: u64 = 0;
 
-    /// Open until `until`.
+    /// A gate that is open until `until`.
     #[must_use]
     pub fn new(clock: SharedClock, until: Tick) -> Self {
         Self { until: Arc::new(AtomicU64::new(until.0)), clock }
@@ -47,7 +49,8 @@ impl Gate {
         self.until.store(Self::CLOSED, Ordering::Release);
     }
 
-    /// Whether the leadership may still answer and push: asked anew each time, for a process that was frozen past the deadline wakes here.
+    /// Whether the leadership may still answer and push. It reads the clock each time, because the process may have been
+    /// frozen past the deadline.
     #[must_use]
     pub fn is_open(&self) -> bool {
         let until = self.until.load(Ordering::Acquire);
@@ -55,7 +58,7 @@ impl Gate {
     }
 }
 
-/// Ways to executors for as long as a leadership lasts.
+/// Links to executors that push only while the gate is open.
 pub(super) struct GatedLinks {
     pub links: Arc<dyn ExecutorLinks>,
     pub gate: Gate,

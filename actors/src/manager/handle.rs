@@ -1,4 +1,4 @@
-//! The network side's way to the `Leader`: bounds what may wait, asks, and answers.
+//! `ManagerHandle` turns calls of the manager's API into messages to the `Leader`, and limits how many may wait.
 
 use super::current_leader::{CurrentLeader, LeaderAccess};
 use super::history::{LOADING, Recorded, SharedHistory};
@@ -49,7 +49,8 @@ pub trait ExecutorLinks: Send + Sync + 'static {
     fn link(&self, address: &Address) -> Arc<dyn ExecutorApi>;
 }
 
-/// The most registrations, departures and operators' calls that may wait at a time. Renewals have a queue of their own (R45).
+/// The most registrations, departures and operators' calls that may wait at a time. Renewals have a queue of their own, so
+/// that these never crowd them out.
 pub const MAX_REGISTRATIONS: usize = 4096;
 const MAX_CRASHES: usize = 1024;
 
@@ -77,7 +78,7 @@ impl ManagerHandle {
         }
     }
 
-    /// For the parent of the leaderships. It does not keep the leader running.
+    /// A reference for the supervisor of the leaderships, which does not keep the leader running.
     pub(super) fn downgrade(&self) -> Weak<CurrentLeader> {
         Arc::downgrade(&self.current)
     }
@@ -88,7 +89,7 @@ impl ManagerHandle {
         self.current.get().published()
     }
 
-    /// What has moved.
+    /// The history of the shards' moves.
     #[must_use]
     pub const fn shared_history(&self) -> &SharedHistory {
         &self.history
@@ -117,13 +118,13 @@ impl ManagerHandle {
     }
 
     async fn snapshot(&self) -> Result<Snapshot, CallError> {
-        let _room = self.room()?;
+        let _permit = self.take_permit()?;
         self.current.get().leader.send(AskSnapshot).await.map_err(closed)
     }
 
-    /// Waits until the leader has answered, behind what waits for it already, or is over.
+    /// Waits until the leader has worked through its mailbox, or has stopped.
     pub(super) async fn is_there(&self) {
-        // An error means that it has stopped, which its end tells.
+        // An error means that the leader has stopped. The leadership's end reports that.
         let _ = self.current.get().leader.send(AreYouThere).await;
     }
 
@@ -145,9 +146,9 @@ impl ManagerHandle {
         let _ = self.current.ask_to_end(LeadershipEnd::Stopped).leader.send(Stop).await;
     }
 
-    /// Ends the leadership at once; a write in flight has an outcome that nobody here will know.
+    /// Ends the leadership at once. This process never learns the outcome of a write in flight.
     pub fn abandon(&self, why: String) {
-        // Dropped silently only when the leader is gone, which is what is asked for.
+        // The message is lost only if the leader has stopped already.
         self.current.ask_to_end(LeadershipEnd::Lost(why.clone())).leader.do_send(Abandon(why));
     }
 
@@ -155,7 +156,8 @@ impl ManagerHandle {
         self.published().state.executors().len()
     }
 
-    fn room(&self) -> Result<SemaphorePermit<'_>, Refusal> {
+    /// Takes one of the [`MAX_REGISTRATIONS`] places for a waiting call, or refuses with `OVERLOADED`.
+    fn take_permit(&self) -> Result<SemaphorePermit<'_>, Refusal> {
         self.registrations.try_acquire().map_err(|_| Refusal::Overloaded {
             resource: "registrations waiting".to_owned(),
             used: MAX_REGISTRATIONS as u64,
@@ -163,7 +165,7 @@ impl ManagerHandle {
         })
     }
 
-    /// Sends what carries its own way of answering, and waits for the answer.
+    /// Sends the message that `message` builds around a reply channel, and waits for the reply.
     async fn ask<M, T>(&self, message: impl FnOnce(oneshot::Sender<Result<T, CallError>>) -> M) -> Result<T, CallError>
     where
         M: Message<Result = ()> + Send + 'static,
@@ -195,7 +197,7 @@ fn closed(_: MailboxError) -> CallError {
 #[deny(clippy::missing_trait_methods)]
 impl Manager for ManagerHandle {
     async fn register(&self, registration: Registration) -> Result<Grant, CallError> {
-        let _room = self.room()?;
+        let _permit = self.take_permit()?;
         let place = self.queue.enter()?;
         self.ask(|reply| Register(Box::new(registration), place, reply)).await
     }
@@ -211,14 +213,16 @@ impl Manager for ManagerHandle {
     }
 
     async fn follow_shards(&self, subscription: Subscription) -> Result<Pushes, CallError> {
-        let _room = self.room()?;
+        let _permit = self.take_permit()?;
         Ok(self.current.get().leader.send(Follow(subscription)).await.map_err(closed)??)
     }
 
     async fn deregister(&self, deregistration: Deregistration) -> Result<(), CallError> {
-        let _room = self.room()?;
-        let (executor, has_crashed) = (deregistration.executor, deregistration.ending != Ending::Stop);
+        let _permit = self.take_permit()?;
+        let executor = deregistration.executor;
+        let has_crashed = deregistration.ending != Ending::Stop;
         self.ask(|reply| Deregister(deregistration, reply)).await?;
+
         if has_crashed {
             let mut crashes = self.crashes.lock().unwrap_or_else(abort_or_recover);
             crashes.push_front(executor);
@@ -249,7 +253,7 @@ impl Manager for ManagerHandle {
     }
 
     async fn join_gateway(&self, join: Join) -> Result<Joined, CallError> {
-        let _room = self.room()?;
+        let _permit = self.take_permit()?;
         self.ask(|reply| JoinGateway(join, reply)).await
     }
 
@@ -258,7 +262,7 @@ impl Manager for ManagerHandle {
     }
 
     async fn leave_gateway(&self, member: Member) -> Result<(), CallError> {
-        let _room = self.room()?;
+        let _permit = self.take_permit()?;
         self.ask(|reply| LeaveGateway(member, reply)).await
     }
 
@@ -282,17 +286,17 @@ impl Manager for ManagerHandle {
     }
 
     async fn drain_life(&self, id: ExecutorId, by: Option<String>) -> Result<(), CallError> {
-        let _room = self.room()?;
+        let _permit = self.take_permit()?;
         self.ask(|reply| DrainLife { id, by, reply }).await
     }
 
     async fn steer(&self, steer: Steer, by: Option<String>) -> Result<(), CallError> {
-        let _room = self.room()?;
+        let _permit = self.take_permit()?;
         self.ask(|reply| SteerPlacement { steer, by, reply }).await
     }
 
     async fn preview(&self, question: Question) -> Result<Preview, CallError> {
-        let _room = self.room()?;
+        let _permit = self.take_permit()?;
         let previewer = self.current.get().leader.send(AskPreviewer).await.map_err(closed)?;
         Ok(blocking::if_large(self.executors(), move || previewer.answer(&question)).await?)
     }
@@ -306,24 +310,24 @@ impl Manager for ManagerHandle {
     }
 
     async fn retry_object(&self, object: ObjectName) -> Result<(), CallError> {
-        let _room = self.room()?;
+        let _permit = self.take_permit()?;
         self.ask(|reply| RetryObject { object, reply }).await
     }
 
     async fn forget_executor(&self, name: ExecutorName) -> Result<(), CallError> {
-        let _room = self.room()?;
+        let _permit = self.take_permit()?;
         // Only the history knows who left under an earlier leader.
         let in_history = self.history.wait_for_entries().await?.iter().any(|entry| entry.left.contains(&name));
         self.ask(|reply| Forget { name, in_history, reply }).await
     }
 
     async fn set_oplog_store(&self, mark: StoreMark) -> Result<(), CallError> {
-        let _room = self.room()?;
+        let _permit = self.take_permit()?;
         self.ask(|reply| SetOplogStore(mark, reply)).await
     }
 
     async fn history(&self, query: Query) -> Result<Vec<Entry>, CallError> {
-        let _room = self.room()?;
+        let _permit = self.take_permit()?;
         if let Some(shard) = query.shard {
             self.published().state.shard_count.shard(shard.0).map_err(Refusal::InvalidField)?;
         }
@@ -331,12 +335,12 @@ impl Manager for ManagerHandle {
     }
 
     async fn quotas(&self, name: Option<ResourceName>) -> Result<Vec<ResourceStatus>, CallError> {
-        let _room = self.room()?;
+        let _permit = self.take_permit()?;
         Ok(self.current.get().leader.send(AskQuotas(name)).await.map_err(closed)??)
     }
 
     async fn change_quota(&self, change: QuotaChange) -> Result<(), CallError> {
-        let _room = self.room()?;
+        let _permit = self.take_permit()?;
         self.ask(|reply| ChangeQuota(change, reply)).await
     }
 
@@ -345,12 +349,12 @@ impl Manager for ManagerHandle {
     }
 
     async fn explain(&self, shard: ShardId) -> Result<ShardExplanation, CallError> {
-        let _room = self.room()?;
+        let _permit = self.take_permit()?;
         Ok(self.current.get().leader.send(Explain(shard)).await.map_err(closed)??)
     }
 
     async fn set_draining(&self, name: ExecutorName, draining: bool, by: Option<String>) -> Result<(), CallError> {
-        let _room = self.room()?;
+        let _permit = self.take_permit()?;
         self.ask(|reply| SetDraining { name, draining, by, reply }).await
     }
 }

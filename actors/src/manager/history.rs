@@ -18,7 +18,7 @@ pub(super) struct Recorded {
     pub history: History,
     /// Whether it includes what earlier leaders stored.
     pub is_loaded: bool,
-    /// Added to the version of `history`, which each leadership counts from zero.
+    /// An offset for the version of `history`. Each leadership counts from zero, and readers' versions must only rise.
     earlier_versions: u64,
 }
 
@@ -33,7 +33,7 @@ impl Recorded {
     }
 }
 
-/// The history of a manager, for any thread. Cheap to clone.
+/// A manager's history, readable from any thread. It is cheap to clone.
 #[derive(Debug, Clone)]
 pub struct SharedHistory(pub(super) watch::Receiver<Recorded>);
 
@@ -42,7 +42,7 @@ impl SharedHistory {
         self.0.borrow().clone()
     }
 
-    /// Rises whenever an entry changes.
+    /// A number that rises whenever an entry changes.
     #[must_use]
     pub fn version(&self) -> u64 {
         self.0.borrow().version()
@@ -56,7 +56,7 @@ impl SharedHistory {
     }
 
     pub(super) async fn wait_for_entries(&self) -> Result<Vec<Arc<Entry>>, Refusal> {
-        // The next line reports a timeout.
+        // A timeout is reported below, because the entries are then still absent.
         drop(timeout(LOAD_WAIT, self.0.clone().wait_for(|recorded| recorded.is_loaded)).await);
         self.entries().ok_or_else(|| Refusal::StoreUnavailable { why: LOADING.to_owned() })
     }

@@ -1,8 +1,10 @@
-//! `Leader`: owns the rebalance timer, lease deadlines and passes; decides by `leasehold_model::leader`.
+//! `Leader` is the actor around `leasehold_model::leader`, which decides who owns which shard.
 //!
-//! Each leadership has one. Turns messages into events, calls `step`, performs the effects: commits
-//! and confirmations go to `Persistence`, sets to one `ExecutorSession` per executor, answers to whoever waits.
-//! It does no I/O of its own. When its core ends the leadership, it publishes the reason and stops. When it panics, its
+//! Each leadership has one. It owns the timer for rebalancing and for the leases' deadlines. It turns each message into
+//! an event, calls the core's `step`, and performs the effects: commits and confirmations go to `Persistence`, sets of
+//! shards go to the executors' sessions, and replies go to the callers that wait.
+//!
+//! It never waits for I/O. When its core ends the leadership, it publishes the reason and stops. When it panics, its
 //! leadership is replaced.
 
 pub(super) mod departures;
@@ -48,7 +50,7 @@ use tokio::sync::{oneshot, watch};
 use tokio::time::timeout;
 use unproven::Unproven;
 
-/// How long the process at a registering address may take to say who it is (R35).
+/// How long the process at an executor's address may take to say which executor it is.
 const PROBE_DEADLINE: Duration = Duration::from_secs(2);
 
 /// The outcome of a request that was dropped unread, because its caller had given up while it was queued.
@@ -59,7 +61,7 @@ pub type GrantReply = oneshot::Sender<Result<Grant, CallError>>;
 /// Where the answer to another request goes.
 pub type DoneReply = oneshot::Sender<Result<(), CallError>>;
 
-/// An executor introduces itself.
+/// An executor registers.
 #[derive(Debug, Message)]
 #[rtype(result = "()")]
 pub struct Register(pub Box<Registration>, pub Place, pub GrantReply);
@@ -80,7 +82,7 @@ pub struct Deregister(pub Deregistration, pub DoneReply);
 pub struct SetDraining {
     /// Which executor.
     pub name: ExecutorName,
-    /// To leave?
+    /// Whether it is to leave.
     pub draining: bool,
     /// Who asks, for the history.
     pub by: Option<String>,
@@ -88,7 +90,7 @@ pub struct SetDraining {
     pub reply: DoneReply,
 }
 
-/// A snapshot, from which whoever asks makes the status on its own thread.
+/// Asks for a snapshot. The caller builds the status from it on its own thread, so that the leader is not delayed.
 #[derive(Debug, Message)]
 #[rtype(result = "Snapshot")]
 pub struct AskSnapshot;
@@ -97,7 +99,7 @@ pub struct AskSnapshot;
 pub struct Snapshot {
     /// Executors, gateways and shards.
     pub view: View,
-    /// Unix milliseconds.
+    /// The time of the snapshot, in Unix milliseconds.
     pub wall_ms: i64,
 }
 
@@ -106,22 +108,22 @@ pub struct Snapshot {
 #[rtype(result = "()")]
 pub struct SetOplogStore(pub StoreMark, pub DoneReply);
 
-/// Why a shard is as it is.
+/// Asks why a shard is placed as it is.
 #[derive(Debug, Message)]
 #[rtype(result = "Result<ShardExplanation, Refusal>")]
 pub struct Explain(pub ShardId);
 
-/// Answered, in its turn, by a leader that works.
+/// Checks that the leader reads its mailbox. The answer comes after all earlier messages.
 #[derive(Debug, Message)]
 #[rtype(result = "()")]
 pub struct AreYouThere;
 
-/// The process is going to exit: answered when no write is in flight. Nothing is granted from then on.
+/// Stops granting, because the process is going to exit. The answer comes when no write is in flight.
 #[derive(Debug, Message)]
 #[rtype(result = "()")]
 pub struct Stop;
 
-/// The leadership is lost, or given up without waiting for anything: says why.
+/// Ends the leadership at once, for the given reason, without waiting for a write in flight.
 #[derive(Debug, Message)]
 #[rtype(result = "()")]
 pub struct Abandon(pub String);
@@ -144,6 +146,7 @@ impl LeadershipEnd {
     }
 }
 
+/// Where the core's reply to a request goes.
 enum ReplyTo {
     Register(Place, GrantReply),
     Renew(GrantReply),
@@ -154,9 +157,10 @@ enum ReplyTo {
     Reservation(oneshot::Sender<Reply>),
 }
 
-/// The actor; see the module.
+/// The actor that grants leases and places shards.
 pub struct Leader {
     core: leader::Leader,
+    /// The effects of taking over the state, which are performed when the actor starts.
     takeover: Vec<Effect>,
     persistence: Addr<Persistence>,
     links: Arc<dyn ExecutorLinks>,
@@ -174,7 +178,7 @@ pub struct Leader {
     timer: Option<SpawnHandle>,
     quota_gauges: Option<SpawnHandle>,
     metrics: ManagerMetrics,
-    /// Of passes that failed: they are tried every half second.
+    /// Limits the warnings about failed passes, which are tried again every half second.
     failed_passes: Throttle,
 }
 
@@ -194,16 +198,20 @@ impl Leader {
         links: Links,
         with: super::ManagerContext,
     ) -> Self {
-        let mut takeover = Vec::new();
-        let (now, wall_ms) = (with.clock.now(), with.clock.wall_ms());
-        let (calendar, grace) =
-            (Calendar { origin: now, origin_ms: wall_ms }, settings.leader.membership.reconnect_grace);
+        let now = with.clock.now();
+        let wall_ms = with.clock.wall_ms();
+        let calendar = Calendar { origin: now, origin_ms: wall_ms };
+        let grace = settings.leader.membership.reconnect_grace;
         let members = MembersReader::new(Arc::clone(&with.clock), calendar, grace);
+
+        let mut takeover = Vec::new();
         let mut core = leader::Leader::take_over(settings.leader, manager, Arc::clone(&state), now, &mut takeover);
         core.step(now, Event::Utc(wall_ms), &mut takeover);
         core.step(now, Event::ConfigureQuotas(settings.quotas), &mut takeover);
+
         let unproven = with.proven.as_ref().map(|proven| Unproven::of(&state, proven)).unwrap_or_default();
         let published = watch::Sender::new(unproven.restrict(core.published(state)));
+
         Self {
             core,
             takeover,
@@ -232,6 +240,7 @@ impl Leader {
         LeaderAccess::new(address, self.published.subscribe(), self.members.clone())
     }
 
+    /// Remembers where a reply goes, and returns the id under which the core will give it.
     fn request(&mut self, reply: ReplyTo) -> RequestId {
         let request = RequestId(self.next_request);
         self.next_request += 1;
@@ -299,7 +308,7 @@ impl Leader {
     }
 
     fn reply(&mut self, request: RequestId, reply: Reply) {
-        // Whoever asked may have given up: then nobody is there to be told, which is harmless by R12 and R34.
+        // A caller may have given up. That is harmless: it treats the outcome as unknown, and its retry is safe.
         match (self.replies.remove(&request), reply) {
             (Some(ReplyTo::Register(place, to)), reply) => {
                 drop(place);
@@ -325,7 +334,7 @@ impl Leader {
         }
     }
 
-    /// Asks who is at `address`.
+    /// Asks which executor is at `address`, and takes a step with the event that `answer` makes of that.
     fn inspect(
         &self,
         address: &Address,
@@ -357,6 +366,7 @@ impl Leader {
         self.metrics.members().published(state.members());
         membership::log_tunnels(self.published.borrow().state.members(), state.members());
         super::move_log::log_moves(&state, &changes.moves);
+
         self.unproven.follow(&self.published.borrow().state, &state, changes);
         self.published.send_replace(self.unproven.restrict(self.core.published(state)));
     }
@@ -364,7 +374,13 @@ impl Leader {
     fn end(&mut self, end: LeadershipEnd, ctx: &mut Context<Self>) {
         end.log();
         self.metrics.leads(false);
-        self.ended.send_if_modified(|known| known.is_none().then(|| *known = Some(end)).is_some());
+        self.ended.send_if_modified(|known| {
+            if known.is_some() {
+                return false;
+            }
+            *known = Some(end);
+            true
+        });
         ctx.stop();
     }
 }
@@ -380,7 +396,7 @@ fn outcome(answer: &Result<Grant, CallError>) -> &'static str {
     }
 }
 
-/// A reply other than the one that its request hopes for.
+/// The error for a reply that is not a success of the request.
 fn failure(reply: Reply) -> CallError {
     match reply {
         Reply::Refused(refusal) => refusal.into(),
@@ -412,6 +428,7 @@ impl Handler<Register> for Leader {
         if reply.is_closed() {
             return self.metrics.registered(CALLER_LEFT);
         }
+
         self.prove_executor(registration.executor, ctx);
         let request = self.request(ReplyTo::Register(place, reply));
         let key_hash = key_hash(&registration.lease_key);
@@ -431,6 +448,7 @@ impl Handler<Renewals> for Leader {
                 self.metrics.renewed(CALLER_LEFT);
                 continue;
             }
+
             self.prove_executor(renewal.executor, ctx);
             let request = self.request(ReplyTo::Renew(reply));
             let key_hash = key_hash(&renewal.lease_key);

@@ -1,4 +1,7 @@
-//! `leasehold_is_leader`, judged when it is read: a process that wakes after its leadership's deadline says 0 before any of its actors has run.
+//! The gauge `leasehold_is_leader`.
+//!
+//! It is computed at each scrape. So a process that wakes after its leadership's deadline shows 0, even before any of
+//! its actors has run.
 
 use super::gate::Gate;
 use leasehold_model::poison::abort_or_recover;

@@ -154,7 +154,7 @@ pub(super) fn note_failure(
     Ok(())
 }
 
-/// Starts a manager that runs alone: takes over the store (R39), and starts the actors on the current `LocalSet`.
+/// Starts a manager that runs alone: takes over the store, and starts the actors on the current `LocalSet`.
 ///
 /// After a failure, a new leadership loads the same open store, and the handle follows it.
 ///

@@ -18,19 +18,24 @@ type Answer = Result<Vec<Address>, Refusal>;
 pub(super) struct LiveManagers(Mutex<Option<(Instant, Answer)>>);
 
 impl LiveManagers {
-    /// Requests that wait share the next read. An earlier one could lack the new unit that has made them ask.
+    /// Lists the live managers, from a read of the roster that began after this request.
+    ///
+    /// An earlier read could lack the new unit that made the executor ask. Requests that wait together share one read.
     pub(super) async fn list(&self, roster: &dyn Roster) -> Answer {
-        let (asked, mut last) = (Instant::now(), self.0.lock().await);
+        let asked = Instant::now();
+        let mut last = self.0.lock().await;
         match &*last {
             Some((began, answer)) if *began >= asked => return answer.clone(),
             Some((began, _)) => sleep_until(*began + PACE).await,
             None => {}
         }
+
         let began = Instant::now();
         let answer = match roster.live_managers().await {
             Ok(all) => Ok(all.into_iter().take(MAX_LISTED).collect()),
             Err(error) => Err(Refusal::StoreUnavailable { why: error.to_string() }),
         };
-        last.insert((began, answer)).1.clone()
+        *last = Some((began, answer.clone()));
+        answer
     }
 }

@@ -1,4 +1,4 @@
-//! Gateways and tunnels in routing tables and presence reports.
+//! Builds routing tables, their differences and presence reports from the leader's published state.
 
 use crate::clock::SharedClock;
 use leasehold_model::ExecutorName;
@@ -8,7 +8,7 @@ use leasehold_model::routing::Difference;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Reads members from a published state, on any thread.
+/// Reads a published state on any thread, and stamps what it builds with the leader's time.
 #[derive(Clone)]
 pub struct MembersReader {
     clock: SharedClock,

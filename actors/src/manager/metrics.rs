@@ -1,4 +1,4 @@
-//! The manager's counters, in Prometheus' conventions. Names are listed in docs/reference/metrics.md.
+//! The manager's metrics, in Prometheus' conventions. Their names are listed in docs/reference/metrics.md.
 
 use super::gate::Gate;
 use super::leader_gauge::LeaderGauge;
@@ -19,25 +19,25 @@ use prometheus_client::registry::{Registry, Unit};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// One label.
+/// The label for how a request, a write or a pass ended.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
 pub struct Outcome {
     outcome: &'static str,
 }
 
-/// One label.
+/// The label for why a shard moved.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
 pub struct Cause {
     cause: &'static str,
 }
 
-/// One label.
+/// The label for a shard's state.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
 pub struct State {
     state: &'static str,
 }
 
-/// All of them; cheap to clone, for each session has them too.
+/// The manager's metrics. It is cheap to clone, and clones share their values.
 #[derive(Debug, Clone)]
 pub struct ManagerMetrics(Arc<Metrics>);
 
@@ -109,6 +109,7 @@ impl ManagerMetrics {
             passes: Family::default(),
             restarts: RestartCounter::default(),
         };
+
         let m = metrics.clone();
         registry.register("leasehold_is_leader", "1 while this process leads", m.is_leader);
         registry.register("leasehold_executors", "Registered executors", m.executors);
@@ -138,12 +139,14 @@ impl ManagerMetrics {
         registry.register("leasehold_leadership_confirmations", "Checks that this process leads", m.confirmations);
         registry.register("leasehold_passes", "Passes by outcome", m.passes);
         m.restarts.register(registry, &[Kind::Leader, Kind::Persistence, Kind::ExecutorSession]);
+
         Self(Arc::new(metrics))
     }
 
     pub(super) fn leads(&self, leads: bool) {
         self.0.is_leader.set_running(leads);
-        // Reports last as long as a leadership.
+
+        // What executors have reported holds for one leadership only, so these gauges start and end at zero.
         self.unable(0, 0);
         self.set_aside(0, 0);
         self.moving(0, 0);

@@ -1,9 +1,11 @@
-//! The manager's actors, and how they stand together.
+//! The manager's actors.
 //!
-//! `Leader` decides (by `leasehold_model::leader`), `Persistence` writes, one `ExecutorSession` per executor
-//! pushes. [`start`] takes over a store and starts all of them on the current `LocalSet`; [`ManagerHandle`] is
-//! what the network side talks to. Where managers are several, [`Election`] does that each time that its process is elected, and
-//! [`ManagerFront`] is what the network side talks to.
+//! A *leadership* is three kinds of actor: the `Leader` decides, by `leasehold_model::leader`; `Persistence` writes to
+//! the store; and one `ExecutorSession` for each executor pushes its shards to it.
+//!
+//! A manager that runs alone calls [`start`], which takes over a store and starts a leadership on the current `LocalSet`.
+//! Its servers use the [`ManagerHandle`]. In distributed mode, an [`Election`] starts a leadership each time that its
+//! process is elected, and the servers use the [`ManagerFront`].
 
 mod compat;
 mod current_leader;
@@ -69,9 +71,9 @@ use tokio::sync::watch;
 pub struct Settings {
     /// The cluster served.
     pub cluster: ClusterName,
-    /// How many shards; must be what the store has, if it has any.
+    /// The number of shards. It must equal the store's, unless the store is empty.
     pub shard_count: ShardCount,
-    /// The leader's own.
+    /// The settings of the leader's core.
     pub leader: core::Settings,
     /// The quotas of the configuration. A leader applies those that changed since they were last applied.
     pub quotas: Definitions,
@@ -84,25 +86,26 @@ pub struct Settings {
 /// The capacity of the `Leader`'s mailbox, and of its queue of renewals.
 pub const LEADER_MAILBOX: usize = 65_536;
 
-/// Everything of a manager that runs alone that others may use.
+/// A started manager that runs alone.
 pub struct Running {
-    /// The network side's way in.
+    /// The handle through which servers reach the leader.
     pub handle: ManagerHandle,
     /// Becomes `Some` when the manager leads no more, with the reason. A leadership that is replaced does not count.
     pub ended: watch::Receiver<Option<LeadershipEnd>>,
 }
 
-/// What surrounds the actors.
+/// What the actors of a leadership need from their process.
 #[derive(Clone)]
 pub struct ManagerContext {
     /// How executors are reached.
     pub links: Arc<dyn ExecutorLinks>,
     /// How witnesses are reached. `None` for a manager that runs alone.
     pub witnesses: Option<Arc<dyn Witnesses>>,
-    /// Set if the store may be a copy of another cluster's. Of its executors, only those in this table are taken on trust.
+    /// Set if the store may be a copy of another cluster's. Stored executors that this table lacks are not dialled until
+    /// they have contacted this leader.
     pub proven: Option<KeptTable>,
-    /// The granter's clock.
+    /// The clock on which leases are granted.
     pub clock: SharedClock,
-    /// Counters.
+    /// The manager's metrics.
     pub metrics: ManagerMetrics,
 }

@@ -1,4 +1,4 @@
-//! The counter of seconds not served, by the executor that lost the shards.
+//! Counts the seconds in which shards were not served, labelled by the executor that lost them.
 
 use leasehold_model::poison::abort_or_recover;
 use leasehold_model::{ExecutorName, Tick};
@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-/// The most series. The one that rose longest ago makes room.
+/// The most series. Beyond that, the series that has not changed for longest is removed.
 const MAX_NAMES: usize = 1024;
 
 type Label = [(&'static str, String); 1];
@@ -26,6 +26,7 @@ impl NotServed {
         let mut counted_until = self.counted_until.lock().unwrap_or_else(abort_or_recover);
         let new = counted_until.insert(label.clone(), now).map_or(gap, |until| gap.min(now.since(until)));
         self.seconds.get_or_create(&label).inc_by(new.as_secs_f64());
+
         if counted_until.len() > MAX_NAMES
             && let Some(oldest) = counted_until.iter().min_by_key(|(_, until)| **until).map(|(label, _)| label.clone())
         {

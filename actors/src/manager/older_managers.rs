@@ -1,4 +1,4 @@
-//! Keeps reservations out of the store while a standby could not take it over with them (Q14).
+//! Refuses to store reservations while a standby of version 0.1.0 is in the election, because it could not load them.
 
 use leasehold_model::error::Refusal;
 use leasehold_persistence::election::Roster;
@@ -9,7 +9,7 @@ use tokio::time::Instant;
 /// For how long an answer of the roster is used.
 const FRESH_FOR: Duration = Duration::from_secs(1);
 
-/// The roster's last answer, and when it came. One request asks for all that wait.
+/// The roster's last answer, and when it came. Requests that wait together share one read of the roster.
 #[derive(Default)]
 pub(super) struct OlderManagers(Mutex<Option<(Instant, Result<(), Refusal>)>>);
 
@@ -20,11 +20,13 @@ impl OlderManagers {
         if let Some((_, answer)) = known.as_ref().filter(|(at, _)| at.elapsed() < FRESH_FOR) {
             return answer.clone();
         }
+
         let answer = match roster.has_older_manager().await {
             Ok(false) => Ok(()),
             Ok(true) => Err(Refusal::UnknownMethod { what: "reservations; upgrade all managers".to_owned() }),
             Err(error) => Err(Refusal::StoreUnavailable { why: error.to_string() }),
         };
-        known.insert((Instant::now(), answer)).1.clone()
+        *known = Some((Instant::now(), answer.clone()));
+        answer
     }
 }

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 
-/// How long a witness may take to answer a poll that asks about nobody.
+/// How long a witness may take to answer an empty poll, which only checks that it is there.
 const DEADLINE: Duration = Duration::from_secs(1);
 
 /// The witnesses of this manager's settings.

@@ -1,10 +1,15 @@
-//! `Persistence`: owns the committed state and the history; all writes, one compare-and-swap at a time, grouped.
+//! `Persistence` owns the committed state and the history, and makes all writes of a leadership to the store.
 //!
-//! Each leadership has one. While one write is in flight, commands collect; the next write carries all of them in arrival
-//! order. Everyone is answered after their write is known. A write whose outcome is unknown is looked up by its tag, never guessed. Who is written
-//! together and who is told what is decided by [`leasehold_model::commits`]. It does not limp on: when the store turns out to be somebody else's, or
-//! an outcome cannot be learnt within the patience, it answers `Lost` to everybody from then on and the leadership ends. Its queue is bounded by what
-//! the `Leader` sends: one batch per waiting request or pass, and one acknowledgement per set.
+//! Each leadership has one. It makes one compare-and-swap at a time. While a write is in flight, commands collect, and
+//! the next write carries all of them in their order of arrival. [`leasehold_model::commits`] decides which batches are
+//! written together, and what each is answered.
+//!
+//! A batch is answered only when the outcome of its write is known. An unknown outcome is looked up by the write's random
+//! tag. If the store turns out to belong to another leader, or an outcome cannot be learnt in time, every batch is
+//! answered with `Lost` from then on, and the leadership ends.
+//!
+//! The queue is bounded by what the `Leader` sends: one batch for each waiting request or pass, and one acknowledgement
+//! for each set of shards.
 
 mod recording;
 
@@ -28,29 +33,29 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
-/// Write these as one unit; answered by [`CommitEnded`].
+/// Asks to write a batch of commands atomically. The answer is [`CommitEnded`].
 #[derive(Message)]
 #[rtype(result = "()")]
 pub struct Commit {
     /// Names the batch in the answer.
     pub batch: BatchId,
-    /// In order.
+    /// The commands, in the order in which they apply.
     pub commands: Vec<Command>,
     /// Who is answered. Answers keep the order of the writes.
     pub to: Recipient<CommitEnded>,
 }
 
-/// A batch's end.
+/// The answer to [`Commit`].
 #[derive(Debug, Message)]
 #[rtype(result = "()")]
 pub struct CommitEnded {
-    /// Which.
+    /// The batch that is answered.
     pub batch: BatchId,
-    /// How.
+    /// Its outcome.
     pub result: Result<Committed, CommitFailure>,
 }
 
-/// R7: check, from now on, that this process still owns the store.
+/// Asks to check, by a request that begins after this message, that this process still owns the store.
 #[derive(Message)]
 #[rtype(result = "()")]
 pub struct ConfirmLeadership {
@@ -68,12 +73,12 @@ pub struct Confirmed(pub Confirmation);
 #[rtype(result = "()")]
 pub struct Quiesce;
 
-/// To itself, behind what has arrived by now.
+/// The actor sends this to itself, to begin the next write after the messages that are in its mailbox by now.
 #[derive(Debug, Message)]
 #[rtype(result = "()")]
 struct Gathered;
 
-/// The actor; see the module.
+/// The actor that writes to the store.
 pub struct Persistence {
     store: Arc<dyn StateStore>,
     commits: Commits<Recipient<CommitEnded>>,
@@ -81,7 +86,7 @@ pub struct Persistence {
     idle: tokio::sync::watch::Sender<bool>,
     metrics: ManagerMetrics,
     clock: SharedClock,
-    /// Of refused writes: the passes try every half second for as long as a disk is full.
+    /// Limits the warnings about refused writes. While a disk is full, a pass is tried every half second.
     refusals: Throttle,
     /// Whether a compaction is under way.
     compacting: bool,
@@ -91,7 +96,9 @@ pub struct Persistence {
 }
 
 impl Persistence {
-    /// Writes to `store`, which is at `committed`. `patience` bounds a write with its look-ups, and a confirmation with its retries.
+    /// Prepares to write to `store`, whose state is `committed`.
+    ///
+    /// `patience` limits the time of a write with its look-ups, and of a confirmation with its retries.
     #[must_use]
     pub(super) fn new(
         store: Arc<dyn StateStore>,
@@ -101,7 +108,9 @@ impl Persistence {
         with: &super::ManagerContext,
     ) -> Self {
         let idle = tokio::sync::watch::Sender::new(true);
-        let (metrics, clock) = (with.metrics.clone(), Arc::clone(&with.clock));
+        let metrics = with.metrics.clone();
+        let clock = Arc::clone(&with.clock);
+
         Self {
             commits: Commits::new(committed).store_keeps_records(store.keeps_records()),
             store,
@@ -117,7 +126,7 @@ impl Persistence {
         }
     }
 
-    /// Lets in what has arrived by now before the next write begins: who asked together is written together.
+    /// Schedules the next write behind the messages that have arrived by now, so that it carries their commands too.
     fn gather(&self, ctx: &mut Context<Self>) {
         self.tell_whether_idle();
         ctx.notify(Gathered);
@@ -133,14 +142,20 @@ impl Persistence {
             Begun::Nothing => {}
             Begun::Unchanged(ended) => self.answer(ended, ctx),
             Begun::Write(due) => {
-                let (commands, began) = (self.commits.commands(), Instant::now());
-                let changes = Changes::clone(&due.changes);
-                let mut write = Transaction::new(rand::random(), due.expected, due.next, changes);
-                let (now, at_ms) = (self.clock.now(), self.clock.wall_ms());
+                let commands = self.commits.commands();
+                let began = Instant::now();
+
+                let now = self.clock.now();
+                let at_ms = self.clock.wall_ms();
                 self.recorder.set_remarks(due.remarks);
                 let prepared = self.recorder.prepare(now, at_ms, self.commits.committed(), &due.changes);
-                (write.oplog_store, write.history, write.records) =
-                    (due.oplog_store, prepared.write.clone(), due.records);
+
+                let changes = Changes::clone(&due.changes);
+                let mut write = Transaction::new(rand::random(), due.expected, due.next, changes);
+                write.oplog_store = due.oplog_store;
+                write.history = prepared.write.clone();
+                write.records = due.records;
+
                 let end = write_and_learn(Arc::clone(&self.store), write, self.patience);
                 ctx.spawn(end.into_actor(self).map(move |end, actor, ctx| {
                     actor.measure(&end, commands, began);
@@ -158,14 +173,19 @@ impl Persistence {
 
     /// Lets the store forget old revisions, after a write of any kind. A failure is logged and delays nothing.
     fn compact(&mut self, ctx: &mut Context<Self>) {
-        if std::mem::replace(&mut self.compacting, true) {
+        if self.compacting {
             return;
         }
-        let (store, upto, patience) = (Arc::clone(&self.store), self.commits.committed().revision, self.patience);
+        self.compacting = true;
+
+        let store = Arc::clone(&self.store);
+        let upto = self.commits.committed().revision;
+        let patience = self.patience;
         let compacted = async move {
             let late = |_| Err(Error::Unavailable(format!("no answer within {patience:?}")));
             timeout(patience, store.compact(upto)).await.unwrap_or_else(late)
         };
+
         ctx.spawn(compacted.into_actor(self).map(move |result, actor, _| {
             actor.compacting = false;
             if let Err(error) = result
@@ -202,7 +222,7 @@ fn tell_all(ended: Vec<Ended<Recipient<CommitEnded>>>) {
     }
 }
 
-/// Answers are bounded by the questions, and a `Leader` that is gone needs none: capacity and closing do not matter here.
+/// Sends an answer regardless of the mailbox's capacity: each question has one answer, and a stopped `Leader` needs none.
 fn tell<M>(to: &Recipient<M>, message: M)
 where
     M: Message<Result = ()> + Send + 'static,
@@ -210,7 +230,7 @@ where
     to.do_send(message);
 }
 
-/// What the store said, without the kind of error: whoever is told says that in its own words, and an outcome may be known by then.
+/// The store's own message, without words such as "unknown outcome". The caller adds the outcome, which it may know by then.
 fn evidence(error: Error) -> String {
     match error {
         Error::Unavailable(why) | Error::Unknown(why) => why,
@@ -230,6 +250,7 @@ async fn write_and_learn(store: Arc<dyn StateStore>, write: Transaction, patienc
         },
         None => return WriteEnd::Lost(format!("a write was not answered within {patience:?}")),
     };
+
     tracing::warn!(why = unknown, revision = write.next.0, "outcome of a write unknown: looking it up");
     let look_up = retry(until, patience, || store.outcome(write.tag));
     looked_up(&unknown, look_up.await)
@@ -246,15 +267,17 @@ fn said(answer: Result<(), Error>) -> Said {
     }
 }
 
-/// A timer that is this late was late because the process stood still.
+/// If a timer fires this late, the process is taken to have been paused.
 const STOOD_STILL: Duration = Duration::from_secs(1);
 
-/// Awaits `answer` until `until`. Time in which this process stood still was none in which to answer: then `until` moves, once.
+/// Awaits `answer` until `until`. If the process was paused past that time, the store has had no chance to answer, so
+/// `until` is moved once by `patience`.
 async fn answered<F: Future>(until: &mut Instant, patience: Duration, answer: F) -> Option<F::Output> {
     let mut answer = std::pin::pin!(answer);
     if let Ok(answer) = timeout_at(*until, answer.as_mut()).await {
         return Some(answer);
     }
+
     if Instant::now().saturating_duration_since(*until) < STOOD_STILL {
         return None;
     }
@@ -262,7 +285,7 @@ async fn answered<F: Future>(until: &mut Instant, patience: Duration, answer: F)
     timeout_at(*until, answer).await.ok()
 }
 
-/// Asks until there is an answer; a fatal error or the end of the time is the reason returned.
+/// Repeats `ask` until it succeeds. After a fatal error, or when the time is over, returns the last error's text.
 pub(super) async fn retry<T, F>(mut until: Instant, patience: Duration, mut ask: impl FnMut() -> F) -> Result<T, String>
 where
     F: Future<Output = Result<T, Error>>,
@@ -275,7 +298,8 @@ where
             Some(Err(error)) => error.to_string(),
             None => "no answer in time".to_owned(),
         };
-        // No jitter: only the leader asks.
+
+        // The pause needs no jitter, because only the leader asks.
         let pause = backoff.next(1.0);
         if Instant::now() + pause >= until {
             return Err(why);
@@ -313,6 +337,7 @@ impl Handler<ConfirmLeadership> for Persistence {
         if let Some(why) = self.commits.lost() {
             return tell(&to, Confirmed(Confirmation::Lost(why.to_owned())));
         }
+
         let store = Arc::clone(&self.store);
         let until = Instant::now() + self.patience;
         let patience = self.patience;

@@ -1,4 +1,4 @@
-//! The problems that `status` lists, as a metric (U9). That list is bounded, and so are the series.
+//! Shows the problems that `status` lists as a metric. That list is bounded, and so is the number of series.
 
 use crate::labels::shows_keys;
 use leasehold_model::poison::abort_or_recover;
@@ -31,7 +31,8 @@ impl ProblemMetrics {
         metrics
     }
 
-    /// A series that goes on is never missing from a scrape, which would start its alert's wait again.
+    /// Shows exactly the `listed` problems. The series are not cleared first: one that was missing from a single scrape
+    /// would restart its alert's waiting time.
     pub fn show(&self, listed: &[ProblemStatus]) {
         let mut counts = BTreeMap::new();
         for ProblemStatus { problem, .. } in listed {
@@ -39,9 +40,14 @@ impl ProblemMetrics {
             let key = if shows_keys() { key } else { String::new() };
             *counts.entry(Labels { sort: problem.what.clone(), kind, key }).or_default() += 1;
         }
+
         let mut shown = self.shown.lock().unwrap_or_else(abort_or_recover);
-        counts.iter().for_each(|(labels, count)| _ = self.gauges.get_or_create(labels).set(*count));
-        shown.keys().filter(|labels| !counts.contains_key(labels)).for_each(|labels| _ = self.gauges.remove(labels));
+        for (labels, count) in &counts {
+            self.gauges.get_or_create(labels).set(*count);
+        }
+        for labels in shown.keys().filter(|labels| !counts.contains_key(labels)) {
+            self.gauges.remove(labels);
+        }
         *shown = counts;
     }
 }

@@ -1,4 +1,4 @@
-//! The leader's view of quotas. Names are listed in docs/reference/metrics.md.
+//! The leader's metrics of quotas. Their names are listed in docs/reference/metrics.md.
 
 use leasehold_model::poison::abort_or_recover;
 use leasehold_model::quota::{ResourceName, ResourceStatus};

@@ -1,7 +1,7 @@
 //! Sheds registrations before the `Leader` sees them, once it does not keep up.
 //!
-//! A long queue is fine while it moves: one commit stores many registrations, and a slow disk needs large groups. Once its
-//! callers wait for long, it is not made longer. The last of them would time out, and the work done for them would be wasted.
+//! A long queue is fine while it moves: one commit stores many registrations, and a slow disk needs large groups. But once
+//! the oldest has waited for long, new ones are refused. They would time out, and the work done for them would be wasted.
 
 use leasehold_model::error::Refusal;
 use leasehold_model::poison::abort_or_recover;
@@ -10,7 +10,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Nobody is refused while fewer wait.
+/// No registration is refused while fewer than this many wait.
 const LONG: usize = 128;
 /// How long the oldest may have waited before new ones are refused: a fifth of an attempt's usual deadline.
 const MAX_WAIT: Duration = Duration::from_secs(2);
@@ -21,7 +21,7 @@ pub(super) struct RegistrationQueue(Arc<Mutex<State>>);
 
 #[derive(Debug, Default)]
 struct State {
-    /// When each arrived, in that order.
+    /// When each waiting registration arrived, by its number in the order of arrival.
     waiting: BTreeMap<u64, Instant>,
     next_number: u64,
 }
@@ -39,6 +39,7 @@ impl RegistrationQueue {
             let resource = "registrations waiting".to_owned();
             return Err(Refusal::Overloaded { resource, used: state.waiting.len() as u64, limit: LONG as u64 });
         }
+
         let number = state.next_number;
         state.next_number += 1;
         state.waiting.insert(number, Instant::now());

@@ -15,17 +15,20 @@ type Queued = Vec<(Renewal, GrantReply)>;
 pub(super) struct RenewalQueue(Arc<Mutex<Queued>>);
 
 impl RenewalQueue {
-    /// Queues a renewal. `leader` is told once the runtime has run the calls that were ready with it.
+    /// Queues a renewal. `leader` is told after the runtime has run the other ready tasks, so that their renewals join it.
     pub fn push(&self, leader: &Addr<Leader>, renewal: Renewal, reply: GrantReply) -> Result<(), Refusal> {
         let mut queued = self.lock();
         if queued.len() >= LEADER_MAILBOX {
             return Err(super::handle::mailbox_is_full());
         }
+
         queued.push((renewal, reply));
         let is_first = queued.len() == 1;
         drop(queued);
+
         if is_first {
-            let (leader, renewals) = (leader.clone(), Renewals(Some(self.clone())));
+            let leader = leader.clone();
+            let renewals = Renewals(Some(self.clone()));
             tokio::spawn(async move {
                 tokio::task::yield_now().await;
                 // There is one such message at a time. If the leader is gone, dropping it refuses the renewals.
@@ -59,7 +62,7 @@ impl Renewals {
 impl Drop for Renewals {
     fn drop(&mut self) {
         for (_, reply) in self.take() {
-            // Whoever asked may have given up.
+            // The caller may have given up.
             drop(reply.send(Err(Refusal::NotLeader { leader: None }.into())));
         }
     }

@@ -37,10 +37,11 @@ impl RoutingFeeds {
         Self { published, members, at_once: Mutex::default(), coalesced: Mutex::default() }
     }
 
-    /// The table, then differences.
+    /// A stream that begins with the whole table, and goes on with differences.
     pub fn watch(&self, pace: Pace) -> Updates {
         let feed = self.feed(pace);
         let Some((table, differences)) = feed.subscribe() else { return stream::empty().boxed() };
+
         let later = stream::unfold((feed, differences), |(feed, differences)| async move {
             let (update, differences) = feed.next(differences).await?;
             Some((update, (feed, differences)))
@@ -61,11 +62,11 @@ impl RoutingFeeds {
     }
 }
 
-/// A table or a difference, and the failures that go with it.
+/// A table or a difference, followed by the executors' failures that belong to it, if there are any.
 type Step = [Option<SharedUpdate>; 2];
 type Differences = broadcast::Receiver<Step>;
 
-/// What the watchers of one pace share. The last one ends its task.
+/// What the watchers of one pace share. Its task ends when the last watcher drops it.
 struct Feed {
     pace: Pace,
     head: Arc<Mutex<Head>>,
@@ -78,7 +79,7 @@ struct Feed {
 /// The state that the next difference builds on. A difference is sent under this lock, so a new watcher misses none.
 struct Head {
     published: Arc<Published>,
-    /// Its table, and when that was made.
+    /// The table of that state, and when it was built.
     table: Option<(Step, Instant)>,
 }
 
@@ -91,7 +92,7 @@ impl Feed {
         Self { pace, head, members, differences, task: task.abort_handle() }
     }
 
-    /// The next update of a watcher, and where it reads on. `None` once the leadership has ended.
+    /// The next update of a watcher, and the receiver for later ones. `None` once the leadership has ended.
     async fn next(&self, mut differences: Differences) -> Option<(Step, Differences)> {
         match differences.recv().await {
             Ok(difference) => Some((difference, differences)),
@@ -134,6 +135,7 @@ async fn send_differences(
         if difference.revision == difference.base || (pace == Pace::Coalesced && difference.is_empty()) {
             continue;
         }
+
         let failures = failures(pace, &after, difference.base);
         {
             let mut head = lock(&head);
@@ -142,15 +144,21 @@ async fn send_differences(
             let _ = watchers.send([Some(Update::Difference(difference).into()), failures]);
         }
         drop(before);
+
         if pace == Pace::Coalesced {
             sleep(COALESCE).await;
         }
     }
 }
 
+/// The failures after the revision `since`. Only watchers of [`Pace::AtOnce`] get them.
 fn failures(pace: Pace, published: &Published, since: Revision) -> Option<SharedUpdate> {
-    let failures = (pace == Pace::AtOnce).then(|| published.failures.since(since))?;
-    (!failures.is_empty()).then(|| Update::Failures(failures).into())
+    if pace != Pace::AtOnce {
+        return None;
+    }
+
+    let failures = published.failures.since(since);
+    if failures.is_empty() { None } else { Some(Update::Failures(failures).into()) }
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {

@@ -1,4 +1,4 @@
-//! Where the actors of a leadership run: beside the election, or on a thread that the election is not to wait for (R45).
+//! Where the actors of a leadership run: on the election's thread, or on another one so that they delay no keepalive.
 
 use super::handle::ManagerHandle;
 use super::leadership::{LeadershipParts, Outcome};

@@ -1,4 +1,4 @@
-//! W14: keeps the last routing table in a manager that does not lead, so that a gateway can start without a leader.
+//! Keeps the last routing table in a manager that does not lead, so that a gateway can start without a leader.
 //!
 //! A standby watches the leader's table, and a leader keeps its own when its leadership ends. A manager that starts without a
 //! leader takes a copy from the other witnesses, so the table outlasts a restart of each manager in turn.
@@ -38,7 +38,7 @@ impl KeptTable {
     }
 }
 
-/// See the module.
+/// Keeps a standby's copy of the routing table up to date.
 pub struct TableKeeper {
     cluster: ClusterName,
     own: Address,
@@ -55,13 +55,13 @@ impl TableKeeper {
         Self { cluster, own, witnesses, dialer, table: KeptTable::default(), hears_leader: watch::Sender::new(false) }
     }
 
-    /// What it keeps.
+    /// A handle on the table that it keeps.
     #[must_use]
     pub fn table(&self) -> KeptTable {
         self.table.clone()
     }
 
-    /// Whether it has an open stream from a leader. That ends when the leader resigns, or its process does.
+    /// Whether the keeper has an open stream from a leader. The stream ends when the leader resigns or its process ends.
     #[must_use]
     pub fn hears_leader(&self) -> watch::Receiver<bool> {
         self.hears_leader.subscribe()
@@ -92,18 +92,21 @@ impl TableKeeper {
         }
     }
 
-    /// The witnesses are asked too: a standby that is cut off from the store does not know who leads.
+    /// Watches the leader's table for ever. It asks the witnesses too, because a standby that is cut off from the store does
+    /// not know who leads.
     async fn follow(&self, leader: Option<Address>) -> Infallible {
         let others = self.witnesses.iter().filter(|witness| Some(*witness) != leader.as_ref());
         let addresses: Vec<_> = leader.iter().chain(others).filter(|it| **it != self.own).cloned().collect();
         let Ok(count @ 1..) = u32::try_from(addresses.len()) else { return future::pending().await };
         let managers = Managers::dial(self.dialer.clone(), &addresses).deadline(DEADLINE * count);
+
         let mut backoff = Backoff::new(FIRST_PAUSE, LONGEST_PAUSE);
         loop {
             if let Err(error) = self.watch(&managers, &mut backoff).await {
                 tracing::debug!(%error, "this standby cannot watch the routing table");
             }
             self.hears_leader.send_replace(false);
+
             if self.table.get().is_none() {
                 match managers.last_routing().await {
                     Ok(LastRouting { routing, age }) => self.keep(routing, age),
@@ -121,6 +124,7 @@ impl TableKeeper {
                 managers.pass_over();
                 return Err(CallError::Unreachable(format!("a manager of cluster {} answered", routing.table.cluster)));
             }
+
             self.keep(routing, Duration::ZERO);
             self.hears_leader.send_replace(true);
             backoff.reset();

@@ -1,4 +1,7 @@
-//! This process as a witness. It answers on the caller's thread, and waits for neither the leader nor the store.
+//! Makes this process a witness, which extends executors' leases while no leader can renew them.
+//!
+//! The rules are in `leasehold_model::witness`. A witness answers on the caller's thread, and waits for neither the leader
+//! nor the store.
 
 use super::front::LeaderStatus;
 use super::peers::Peers;
@@ -21,7 +24,7 @@ use std::fmt;
 use std::sync::{Arc, Mutex};
 use tokio::sync::watch;
 
-/// See the module. Clones are the same witness.
+/// This process's witness. Clones are the same witness.
 #[derive(Clone)]
 pub struct Witness {
     /// `None` once the process stops.
@@ -48,32 +51,39 @@ impl Witness {
         let requests = Family::<[(&str, &str); 1], Counter>::default();
         let [extended, refused, polls] =
             ["extended", "refused", "poll"].map(|kind| requests.get_or_create(&[("kind", kind)]).clone());
+
         let core = Arc::new(Mutex::new(Some(witness::Witness::start(address.clone(), clock.now()))));
         let witness = Self { core, address, peers, clock, status, extended, refused, polls };
+
         registry.register("leasehold_witness_requests", "Requests that this manager answered as a witness", requests);
         registry.register_collector(Box::new(witness.clone()));
         witness
     }
 
-    /// W11: learns the timelines that its predecessor had noted, from the other witnesses. Run it once, at the start.
+    /// Learns from the other witnesses which timelines of the store this witness may have seen before its restart.
+    ///
+    /// Run it once, at the start.
     pub async fn recover(self) {
         let Some(peers) = self.peers.as_ref().filter(|peers| peers.settings.demotion_time.is_some()) else { return };
         let learn = async |witness: &Address| {
             let noted = peers.first_answer(witness).await.and_then(|answer| {
                 self.with_core(|core, _| {
-                    answer.timelines.into_iter().for_each(|timeline| core.note(timeline));
+                    for timeline in answer.timelines {
+                        core.note(timeline);
+                    }
                     Ok(())
                 })
             });
             noted.inspect_err(|error| tracing::warn!(%witness, %error, "a witness has not told its timelines")).is_ok()
         };
+
         let learnt = join_all(peers.addresses().iter().filter(|witness| **witness != self.address).map(learn)).await;
         if !learnt.contains(&false) {
             tracing::info!("this witness has learnt the timelines of the others");
         }
     }
 
-    /// Answers nobody any more. Call it before the port is closed: open connections outlast that, and a successor may bind it.
+    /// Stops answering. Call it before the port is closed: open connections outlast the port, and a successor may bind it.
     pub fn stop(&self) {
         self.core.lock().unwrap_or_else(abort_or_recover).take();
     }
@@ -100,14 +110,16 @@ impl Witnesses for Witness {
     async fn extend(&self, request: ExtensionRequest) -> Result<ExtensionAnswer, CallError> {
         let key_hash = key_hash(&request.lease_key);
         let extended = self.with_core(|core, now| core.extend(now, &request, key_hash))?;
-        if extended { &self.extended } else { &self.refused }.inc();
+        let counter = if extended { &self.extended } else { &self.refused };
+        counter.inc();
+
         let status = self.status.borrow();
         Ok(ExtensionAnswer { extended, has_leader: status.leadership().is_some() || status.leader().is_some() })
     }
 
     async fn poll(&self, poll: Poll) -> Result<PollAnswer, CallError> {
         let answer = self.with_core(|core, now| core.poll(now, &poll))?;
-        // An empty poll is an operator's `status`, or a witness that starts.
+        // An empty poll is not counted, because it comes from an operator's `status` or from a witness that starts.
         self.polls.inc_by(u64::from(!poll.executors.is_empty() || poll.timeline.is_some()));
         Ok(PollAnswer { is_standby: self.status.borrow().leader().is_some(), ..answer })
     }

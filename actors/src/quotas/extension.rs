@@ -1,4 +1,4 @@
-//! What our own crates may do with [`Quotas`], beyond a service's API.
+//! Methods of [`Quotas`] for Leasehold's own crates. They are in a trait, so that they stay out of a service's API.
 
 use super::lane::Lanes;
 use super::state::Shared;
@@ -43,12 +43,16 @@ impl QuotasExt for Quotas {
     }
 
     fn limit(&self, name: &str) -> Option<Limit> {
-        self.shared.lock().0.accounts.get(name).map(|account| account.definition().limit)
+        let (state, _) = self.shared.lock();
+        state.accounts.get(name).map(|account| account.definition().limit)
     }
 
     fn exhausted(&self, name: &str, amount: u64) -> QuotaError {
         let (mut state, now) = self.shared.lock();
-        state.accounts.find(now, name).map_or_else(|error| error, |account| account.exhausted(now, amount))
+        match state.accounts.find(now, name) {
+            Ok(account) => account.exhausted(now, amount),
+            Err(error) => error,
+        }
     }
 
     fn is_spent(&self, name: &str, amount: u64) -> bool {
@@ -57,7 +61,8 @@ impl QuotasExt for Quotas {
     }
 
     fn has_any(&self) -> bool {
-        self.shared.lock().0.accounts.iter_mut().next().is_some()
+        let (mut state, _) = self.shared.lock();
+        state.accounts.iter_mut().next().is_some()
     }
 
     async fn reserve_unless_spent(&self, name: &str, amount: u64) -> Result<Reservation, QuotaError> {

@@ -6,38 +6,46 @@ use leasehold_model::Tick;
 use std::time::Duration;
 use tokio::time::sleep;
 
-/// How often a waiting task looks for a lease, and at its budget.
+/// How often a waiting task checks whether the process has a lease again, and whether the budget is spent.
 const LOOK_EVERY: Duration = Duration::from_millis(250);
 
 impl Quotas {
+    /// Reserves for a task, and tries again until `until` while the process has no lease or the queue is full.
     pub(super) async fn reserve_in_task(
         &self,
         stopwatch: &Stopwatch,
-        (name, amount): (&str, u64),
+        name: &str,
+        amount: u64,
         until: Tick,
     ) -> Result<Reservation, QuotaError> {
-        // Two tasks that each hold what the other wants must time out.
-        let _pause = (!stopwatch.has_reservations()).then(|| stopwatch.pause());
+        // The timeout keeps running for a task that holds another reservation. Otherwise, two tasks that each hold what the
+        // other waits for would wait for ever.
+        let _pause = if stopwatch.has_reservations() { None } else { Some(stopwatch.pause()) };
+
         loop {
             let reserved = match until {
                 Tick::NEVER => self.wait_unless_spent(name, amount).await,
                 until => self.reserve_in_line(name, amount, until).await,
             };
+
             let left = until.since(self.clock.now());
             if left.is_zero() || !matches!(reserved, Err(QuotaError::NoLease { .. } | QuotaError::QueueFull { .. })) {
                 return reserved;
             }
+
             let _outage = stopwatch.pause();
             sleep(left.min(LOOK_EVERY)).await;
         }
     }
 
-    /// A spent budget may not come back for a month, and no timeout would end that wait.
+    /// Waits without a time limit, but refuses once the budget is spent: it may not come back for a month, and the
+    /// task's timeout is paused.
     pub(super) async fn wait_unless_spent(&self, name: &str, amount: u64) -> Result<Reservation, QuotaError> {
         let is_spent = || {
             let (state, now) = self.shared.lock();
             state.accounts.get(name).is_some_and(|account| account.is_budget_spent(now, amount))
         };
+
         let mut waiting = std::pin::pin!(self.reserve_in_line(name, amount, Tick::NEVER));
         loop {
             match tokio::time::timeout(LOOK_EVERY, &mut waiting).await {

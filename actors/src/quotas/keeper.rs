@@ -1,4 +1,4 @@
-//! The lease holder's end of [`Quotas`].
+//! Connects the `LeaseHolder` to [`Quotas`]: it passes grants to the accounts, and collects their reports for renewals.
 
 use super::Quotas;
 use super::state::Shared;
@@ -9,7 +9,7 @@ use leasehold_model::quota::account::{Accounts, Receipt};
 use leasehold_model::quota::{Kind, QuotaGrant, QuotaReport};
 use std::sync::Arc;
 
-/// Feeds the accounts. When it goes away, for whatever reason, their lease ends.
+/// The `LeaseHolder`'s handle on the accounts. Dropping it ends their lease.
 pub(crate) struct QuotaKeeper(Arc<Shared>);
 
 impl QuotaKeeper {
@@ -17,22 +17,26 @@ impl QuotaKeeper {
         Self(Arc::clone(&quotas.shared))
     }
 
+    /// Applies the answer to a registration or a renewal.
     pub(crate) fn hear(&self, receipt: &Receipt, grant: Option<&QuotaGrant>) {
         self.0.change_all(|accounts, now| {
             let slots = accounts.iter_mut().filter(|account| account.kind() == Kind::Concurrency);
             let before: Vec<_> =
                 slots.map(|it| (it.name().clone(), it.ticket(1), it.held_until(it.ticket(1)))).collect();
+
             accounts.hear(now, receipt, grant);
-            // Most grants only extend the lease. They wake nobody who watches a slot.
-            if before.into_iter().any(|(name, ticket, until)| {
+
+            // Those who watch a slot are woken only if it is now lost earlier. Most grants only extend the lease.
+            let is_shortened = before.into_iter().any(|(name, ticket, until)| {
                 accounts.get(name.as_str()).is_some_and(|account| account.held_until(ticket) < until)
-            }) {
+            });
+            if is_shortened {
                 self.0.lease_changed.notify_waiters();
             }
         });
     }
 
-    /// Witnesses have extended the lease.
+    /// Moves the accounts' deadline after witnesses have extended the lease.
     pub(crate) fn extend_lease(&self, deadline: Tick) {
         self.0.change_all(|accounts, now| accounts.set_deadline(now, deadline));
     }
@@ -42,6 +46,7 @@ impl QuotaKeeper {
         self.0.lease_changed.notify_waiters();
     }
 
+    /// Resets the accounts for a new registration of the executor.
     pub(crate) fn begin_life(&self) {
         self.end_lease();
         self.0.change_all(Accounts::begin_life);
@@ -67,6 +72,7 @@ impl QuotaKeeper {
     }
 }
 
+/// Serves waiting reservations as their time comes, and returns when an account needs an early renewal.
 async fn renewal_due(shared: &Shared) {
     loop {
         let (now, at) = {
@@ -77,6 +83,7 @@ async fn renewal_due(shared: &Shared) {
             }
             (now, state.arm(now))
         };
+
         if at == Tick::NEVER {
             shared.timer.notified().await;
         } else {

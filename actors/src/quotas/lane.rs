@@ -1,6 +1,8 @@
-//! The fast path. A lane holds a loan from one account for one thread, so that threads write to no common cache line.
+//! The fast path of a reservation, which takes no lock.
 //!
-//! A reservation is one compare-and-swap on the lane, and so is its end. Whatever a lane cannot do is done under the lock.
+//! A *lane* holds a *loan* for one thread: some units that an account has set aside until a deadline. Threads therefore
+//! write to no common cache line. A reservation is one compare-and-swap on the lane, and so is its end. Whatever a lane
+//! cannot do is done under the accounts' lock.
 
 use super::state::Shared;
 use leasehold_model::Tick;
@@ -10,23 +12,23 @@ use std::sync::atomic::Ordering::{AcqRel, Acquire, Relaxed, Release};
 use std::sync::atomic::{AtomicU64, AtomicUsize};
 use std::sync::{Arc, OnceLock};
 
-/// Lanes of one resource. Further threads share them.
+/// How many lanes a resource has. Further threads share them.
 const LANES: usize = 32;
-/// Chains of the table of names.
+/// How many chains the hash table of resources has.
 const CHAINS: usize = 64;
 /// The width of each count in [`Lane::word`].
 const COUNT_BITS: u32 = 24;
 /// The most that a lane can hold.
 pub(super) const MAX_LOAN: u64 = (1 << COUNT_BITS) - 1;
 
-/// Aligned, so that the counts of its `Arc` have a cache line of their own too.
+/// One thread's loan of one resource. It is aligned, so that the counts of its `Arc` have a cache line of their own too.
 #[repr(align(128))]
 pub(super) struct Lane {
     /// From the lowest bit: idle units, units in use, and the low bits of the generation. 0 without a loan.
     word: AtomicU64,
-    /// Of the loan. Written before `word`.
+    /// When the loan ends, as a tick. It is written before `word`.
     until: AtomicU64,
-    /// Of the loan. Written before `word`.
+    /// The account's generation when it made the loan. It is written before `word`.
     generation: AtomicU64,
     pub(super) name: ResourceName,
     pub(super) kind: Kind,
@@ -42,6 +44,7 @@ const fn in_use(word: u64) -> u64 {
 }
 
 impl Lane {
+    /// Moves `amount` from the idle units to those in use, if the loan is valid and has enough.
     #[inline]
     pub(super) fn reserve(&self, now: Tick, amount: u64) -> Option<Ticket> {
         let mut generation = 0;
@@ -64,6 +67,7 @@ impl Lane {
             Kind::Rate | Kind::Capacity if used > ticket.amount => return false,
             Kind::Rate | Kind::Capacity => ticket.amount - used,
         };
+
         let settled = self.word.fetch_update(AcqRel, Acquire, |word| {
             let fits = ticket.amount <= in_use(word) && self.generation.load(Acquire) == ticket.generation;
             fits.then(|| word - (ticket.amount << COUNT_BITS) + freed)
@@ -93,7 +97,8 @@ struct Entry {
     next: OnceLock<Box<Self>>,
 }
 
-/// Finds lanes by name. It only grows, so a look-up writes nothing. Only names that a manager has defined get in.
+/// A hash table of the resources' lanes. It only grows, so a look-up writes nothing. Its size is bounded, because it
+/// takes only names that a manager has defined.
 pub(super) struct Lanes([OnceLock<Box<Entry>>; CHAINS]);
 
 impl Lanes {
@@ -121,22 +126,30 @@ impl Lanes {
     pub(super) fn lane(&self, name: &ResourceName, kind: Kind, shared: &Arc<Shared>) -> &Arc<Lane> {
         let new = || Box::new(Entry { name: name.clone(), kind, lanes: Default::default(), next: OnceLock::new() });
         let mut entry = self.chain(name.as_str()).get_or_init(new);
-        while (&entry.name, entry.kind) != (name, kind) {
+        while entry.name != *name || entry.kind != kind {
             entry = entry.next.get_or_init(new);
         }
+
         entry.lanes[this_thread()].get_or_init(|| {
-            let [word, until, generation] = Default::default();
-            Arc::new(Lane { word, until, generation, name: name.clone(), kind, shared: Arc::clone(shared) })
+            Arc::new(Lane {
+                word: AtomicU64::new(0),
+                until: AtomicU64::new(0),
+                generation: AtomicU64::new(0),
+                name: name.clone(),
+                kind,
+                shared: Arc::clone(shared),
+            })
         })
     }
 
     #[inline]
     fn chain(&self, name: &str) -> &OnceLock<Box<Entry>> {
-        &self.0[name.bytes().fold(0_usize, |hash, byte| hash.wrapping_mul(5).wrapping_add(byte.into())) % CHAINS]
+        let hash = name.bytes().fold(0_usize, |hash, byte| hash.wrapping_mul(5).wrapping_add(byte.into()));
+        &self.0[hash % CHAINS]
     }
 }
 
-/// The index of this thread's lanes. No decision depends on it.
+/// The index of this thread's lane in each resource. It affects only speed.
 #[inline]
 fn this_thread() -> usize {
     static THREADS: AtomicUsize = AtomicUsize::new(0);

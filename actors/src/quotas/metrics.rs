@@ -16,7 +16,7 @@ use std::fmt;
 #[derive(Default)]
 pub(super) struct Counters {
     pub(super) early_renewals: Counter,
-    /// Not by resource: callers choose the names.
+    /// Refusals have no label for the resource, because callers can ask for any number of names.
     refusals: Family<Reason, Counter>,
 }
 
@@ -67,10 +67,12 @@ impl Collector for Gauges {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
         let rows: Vec<_> =
             self.0.shared.change_all(|accounts, now| accounts.iter_mut().map(|it| Row::read(it, now)).collect());
+
         let show = |mut gauge: MetricEncoder<'_>, value: fn(&Row) -> f64| {
             rows.iter()
                 .try_for_each(|row| gauge.encode_family(&[("resource", row.name.as_str())])?.encode_gauge(&value(row)))
         };
+
         let help = "Units that this executor can reserve without asking";
         show(encoder.encode_descriptor("available", help, None, MetricType::Gauge)?, |row| row.available)?;
         let help = "Slots and capacity held by open reservations";

@@ -34,7 +34,7 @@ use tokio::sync::oneshot;
 /// This process's access to the cluster's quotas. Cheap to clone.
 #[derive(Clone)]
 pub struct Quotas {
-    /// A copy of the one in `shared`, whose cache line the lock takes away from readers.
+    /// A copy of the clock in `shared`. The fast path reads this one, because the lock writes to that cache line.
     clock: SharedClock,
     lanes: Arc<Lanes>,
     shared: Arc<Shared>,
@@ -65,12 +65,14 @@ impl Quotas {
         if patience.is_zero() {
             return self.try_reserve(name, amount);
         }
+
         let now = self.clock.now();
         if let Some((lane, ticket)) = self.lanes.reserve(now, name, amount) {
             return Ok(Reservation::new(lane, ticket));
         }
+
         let reserved = match Stopwatch::current() {
-            Some(stopwatch) => Box::pin(self.reserve_in_task(&stopwatch, (name, amount), now.plus(patience))).await,
+            Some(stopwatch) => Box::pin(self.reserve_in_task(&stopwatch, name, amount, now.plus(patience))).await,
             None => self.reserve_in_line(name, amount, now.plus(patience)).await,
         };
         reserved.inspect_err(|error| self.count(error))
@@ -94,6 +96,7 @@ impl Quotas {
         Ok(Reservation::new(lane, ticket))
     }
 
+    /// Reserves under the lock, and waits in the account's queue until `until` if it has too little.
     async fn reserve_in_line(&self, name: &str, amount: u64, until: Tick) -> Result<Reservation, QuotaError> {
         loop {
             let (lane, served) = self.under_lock(name, amount, |account, users, now| {
@@ -106,11 +109,13 @@ impl Quotas {
                     }
                 })
             })?;
+
             let reservation = match served {
                 Ok(ticket) => return Ok(Reservation::new(lane, ticket)),
                 // Boxed, so that the future of the fast path stays small.
                 Err((id, outcome)) => Box::pin(Waiting { lane, id, outcome }.wait(until)).await?,
             };
+
             // The lease may have ended between the decision and this poll.
             if reservation.is_current() {
                 return Ok(reservation);
@@ -119,7 +124,7 @@ impl Quotas {
         }
     }
 
-    /// Runs `reserve` on the account of `name`, with as many loans repaid as `amount` needs.
+    /// Runs `reserve` on the account of `name`. If the account has less than `amount`, it first takes all loans back.
     fn under_lock<T>(
         &self,
         name: &str,
@@ -129,6 +134,7 @@ impl Quotas {
         let (mut state, now) = self.shared.lock();
         let account = state.accounts.find(now, name)?;
         let lane = self.lanes.lane(account.name(), account.kind(), &self.shared);
+
         state.change(now, lane, |account, users| {
             if !account.can_serve(now, amount) {
                 users.recall(now, account, |_| true);

@@ -16,14 +16,17 @@ pub struct Reservation {
     lane: Arc<Lane>,
     ticket: Ticket,
     used: u64,
-    /// That of the task which has reserved it.
+    /// The stopwatch of the task that has made the reservation, if a task has.
     stopwatch: Option<Stopwatch>,
 }
 
 impl Reservation {
     #[inline]
     pub(super) fn new(lane: &Arc<Lane>, ticket: Ticket) -> Self {
-        let stopwatch = Stopwatch::current().inspect(|it| it.count_reservations(1));
+        let stopwatch = Stopwatch::current();
+        if let Some(stopwatch) = &stopwatch {
+            stopwatch.count_reservations(1);
+        }
         Self { lane: Arc::clone(lane), ticket, used: ticket.amount, stopwatch }
     }
 
@@ -76,7 +79,9 @@ impl Reservation {
     /// Completes when its slots are lost: at the end of the lease plus the resource's `linger`. The work must stop then.
     /// It never completes for a rate or a capacity.
     pub fn lost(&self) -> impl Future<Output = ()> + Send + use<> {
-        let (lane, ticket) = (self.holds_slots().then(|| Arc::clone(&self.lane)), self.ticket);
+        let lane = self.holds_slots().then(|| Arc::clone(&self.lane));
+        let ticket = self.ticket;
+
         async move {
             let Some(lane) = lane else { return std::future::pending().await };
             loop {
@@ -92,7 +97,9 @@ impl Reservation {
     /// # Errors
     /// [`QuotaError::NoLease`] if the work was stopped.
     pub async fn guard<T>(&self, work: impl Future<Output = T>) -> Result<T, QuotaError> {
-        let (mut work, mut lost) = (std::pin::pin!(work), std::pin::pin!(self.lost()));
+        let mut work = std::pin::pin!(work);
+        let mut lost = std::pin::pin!(self.lost());
+
         std::future::poll_fn(|context| {
             // After a pause of the process, the work may be woken before any timer fires.
             if self.is_lost() || lost.as_mut().poll(context).is_ready() {
@@ -114,7 +121,7 @@ impl Reservation {
     }
 }
 
-/// The present instant and the one at which the slots will be lost, unless they are.
+/// Returns the present time and the time at which the slots will be lost, or `None` if they are lost already.
 fn still_held(lane: &Lane, ticket: Ticket) -> Option<(Tick, Tick)> {
     let (state, now) = lane.shared.lock();
     let until = state.accounts.get(lane.name.as_str())?.held_until(ticket);
@@ -126,8 +133,11 @@ impl Drop for Reservation {
     fn drop(&mut self) {
         if let Some(stopwatch) = &self.stopwatch {
             stopwatch.count_reservations(-1);
-            self.is_lost().then(|| stopwatch.note_disruption());
+            if self.is_lost() {
+                stopwatch.note_disruption();
+            }
         }
+
         if !self.lane.settle(self.ticket, self.used) {
             self.settle_under_lock();
         }

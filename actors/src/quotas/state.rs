@@ -18,7 +18,7 @@ pub(super) type Outcome = Result<Ticket, QuotaError>;
 pub(super) struct Shared {
     pub(super) clock: SharedClock,
     state: Mutex<State>,
-    /// Wakes the keeper's timer when something is due earlier than it thought.
+    /// Wakes the keeper's timer when something is due before the time that it is set to.
     pub(super) timer: Notify,
     /// Wakes those who watch their slots when the lease has changed.
     pub(super) lease_changed: Notify,
@@ -29,7 +29,7 @@ pub(super) struct Shared {
 pub(super) struct State {
     pub(super) accounts: Accounts,
     users: BTreeMap<ResourceName, Users>,
-    /// When the keeper's timer looks next.
+    /// The time that the keeper's timer is set to.
     timer_at: Tick,
 }
 
@@ -49,6 +49,7 @@ impl Users {
         }
     }
 
+    /// Sends each reservation that the account has decided to its waiting caller.
     fn deliver(&mut self, account: &mut Account) {
         for (id, outcome) in account.take_decided() {
             let delivered = self.waiting.remove(&id).is_some_and(|caller| caller.send(outcome).is_ok());
@@ -57,12 +58,13 @@ impl Users {
     }
 }
 
+/// When `account` next needs the keeper: to serve a waiting caller, or to ask for an early renewal.
 fn due_at(account: &Account, may_renew: bool) -> Tick {
     account.advance_at().min(if may_renew { account.renew_at() } else { Tick::NEVER })
 }
 
 impl State {
-    /// Runs `change` on the account of `lane`, with that lane's loan repaid. Then wakes whom it concerns, and lends again.
+    /// Runs `change` on the account of `lane`, with that lane's loan repaid. Then answers waiting callers, and lends again.
     pub(super) fn change<T>(
         &mut self,
         now: Tick,
@@ -72,20 +74,24 @@ impl State {
         let may_renew = self.accounts.may_renew(now);
         let account = self.accounts.get_mut(lane.name.as_str()).expect("an account is never dropped");
         let users = self.users.entry(lane.name.clone()).or_default();
+
         users.recall(now, account, |other| Arc::ptr_eq(other, lane));
         let result = change(account, users);
         users.deliver(account);
+
         if lane.kind == account.kind()
             && let Some(loan) = account.lend(now, MAX_LOAN)
         {
             lane.fill(loan);
             users.loans.push((Arc::clone(lane), loan));
         }
+
         let due = due_at(account, may_renew);
         if due < self.timer_at {
             self.timer_at = due;
             lane.shared.timer.notify_one();
         }
+
         result
     }
 
@@ -99,7 +105,7 @@ impl State {
         });
     }
 
-    /// Notes and returns when the keeper's timer must look next.
+    /// Sets the keeper's timer to the earliest time that an account needs, and returns that time.
     pub(super) fn arm(&mut self, now: Tick) -> Tick {
         let may_renew = self.accounts.may_renew(now);
         self.timer_at = self.accounts.iter_mut().map(|account| due_at(account, may_renew)).fold(Tick::NEVER, Tick::min);
@@ -115,21 +121,28 @@ impl State {
 
 impl Shared {
     pub(super) fn new(clock: SharedClock) -> Self {
-        let (state, timer, lease_changed, counters) = Default::default();
-        Self { clock, state, timer, lease_changed, counters }
+        Self {
+            clock,
+            state: Mutex::default(),
+            timer: Notify::new(),
+            lease_changed: Notify::new(),
+            counters: Counters::default(),
+        }
     }
 
     /// Reads the clock under the lock, so that the accounts never see time go back.
     pub(super) fn lock(&self) -> (MutexGuard<'_, State>, Tick) {
-        (self.state.lock().unwrap_or_else(abort_or_recover), self.clock.now())
+        let state = self.state.lock().unwrap_or_else(abort_or_recover);
+        (state, self.clock.now())
     }
 
-    /// Runs `change` with every loan repaid. Then wakes whom it concerns.
+    /// Runs `change` with every loan repaid. Then answers waiting callers, and sets the keeper's timer.
     pub(super) fn change_all<T>(&self, change: impl FnOnce(&mut Accounts, Tick) -> T) -> T {
         let (mut state, now) = self.lock();
         state.each_used(|account, users| users.recall(now, account, |_| true));
         let result = change(&mut state.accounts, now);
         state.each_used(|account, users| users.deliver(account));
+
         let before = state.timer_at;
         if state.arm(now) < before {
             self.timer.notify_one();

@@ -37,9 +37,11 @@ impl TestManager {
         let quotas = Quotas::new(Arc::new(VirtualClock::start()));
         let keeper = QuotaKeeper::new(&quotas);
         let renewals = keeper.early_renewals();
+
         let granter =
             Arc::new(Mutex::new(Granter { keeper, catalog: Catalog::default(), seq: 0, deadline: Tick::NEVER }));
         lock(&granter).grant(None);
+
         let renewed = Arc::clone(&granter);
         let task = tokio::spawn(renewals.for_each(move |()| {
             lock(&renewed).grant(None);
@@ -89,6 +91,7 @@ impl Granter {
             let usage = report.usage.get(name).copied().unwrap_or_default();
             (name.clone(), whole(definition.limit, &usage, new == Some(name)))
         });
+
         let catalog = Some(Arc::new(self.catalog.clone()));
         let grant = QuotaGrant { catalog_version: self.seq, catalog, allotments: allotments.collect() };
         let receipt = Receipt {
@@ -104,10 +107,11 @@ impl Granter {
     }
 }
 
-/// All of `limit`, so that whoever still waits finds it exhausted.
+/// An allotment of the whole `limit`. If a reservation still waits, the supply is reported as exhausted.
 fn whole(limit: Limit, usage: &Usage, is_new: bool) -> Allotment {
     let supply =
         if usage.demand.total > 0 { Supply::Exhausted { available: 0, retry_after: None } } else { Supply::Open };
+
     match limit {
         Limit::Rate { rate, burst } => Allotment {
             share: Share { rate: rate.nanos_per_second(), burst },

@@ -1,4 +1,4 @@
-//! Measures the time that a task uses itself, which is what its timeout limits (J12).
+//! Measures the time that a task uses itself. A task's timeout limits this time, and not the time on the clock.
 //!
 //! | While the work | Its stopwatch |
 //! | --- | --- |
@@ -35,17 +35,17 @@ pub trait Uptime: Send + Sync {
 /// What the stopwatches of one runtime share.
 pub struct Stopwatches {
     clock: Arc<dyn Uptime>,
-    /// It is measured only while a stopwatch needs it.
+    /// The runtime's lag. The reference is weak, so that the lag is measured only while a stopwatch needs it.
     lag: Mutex<Weak<Lag>>,
 }
 
 impl Stopwatches {
-    /// They all read `clock`.
+    /// Prepares stopwatches that all read `clock`.
     pub fn new(clock: Arc<dyn Uptime>) -> Arc<Self> {
         Arc::new(Self { clock, lag: Mutex::default() })
     }
 
-    /// One that has not started.
+    /// Creates a stopwatch that has not started.
     #[must_use]
     pub fn create(self: &Arc<Self>) -> Stopwatch {
         Stopwatch(Arc::new(Shared { all: Arc::clone(self), state: Mutex::default(), changed: Notify::new() }))
@@ -59,7 +59,7 @@ impl Stopwatches {
     }
 }
 
-/// See the module. Clones share everything.
+/// The stopwatch of one task or method. The module's table says when it runs. Clones are the same stopwatch.
 #[derive(Clone)]
 pub struct Stopwatch(Arc<Shared>);
 
@@ -72,18 +72,22 @@ struct Shared {
 #[derive(Default)]
 struct State {
     used: Duration,
-    /// The uptime and the lag up to which `used` is counted.
-    counted: (Duration, Duration),
+    /// The uptime up to which `used` is counted.
+    counted_uptime: Duration,
+    /// The runtime's total lag at that time.
+    counted_lag: Duration,
     lag: Option<Arc<Lag>>,
     is_started: bool,
     is_computing: bool,
+    /// How many [`Pause`] guards exist.
     pauses: u32,
+    /// How many reservations of quotas the work holds.
     reservations: u32,
     is_disrupted: bool,
 }
 
 impl Stopwatch {
-    /// That of the task or the method that is running, if it has one.
+    /// The stopwatch of the task or the method that is running, if it has one.
     #[must_use]
     #[inline]
     pub fn current() -> Option<Self> {
@@ -93,29 +97,36 @@ impl Stopwatch {
     /// Counts the time up to now, and then applies `change`.
     fn update<T>(&self, change: impl FnOnce(&mut State) -> T) -> T {
         let state = &mut *self.0.state.lock().unwrap_or_else(abort_or_recover);
-        let now = (self.0.all.clock.uptime(), state.lag.as_ref().map_or(Duration::ZERO, |it| it.total()));
-        let (passed, lag) = (now.0.saturating_sub(state.counted.0), now.1.saturating_sub(state.counted.1));
+        let uptime = self.0.all.clock.uptime();
+        let total_lag = state.lag.as_ref().map_or(Duration::ZERO, |it| it.total());
+
+        let passed = uptime.saturating_sub(state.counted_uptime);
+        let lag = total_lag.saturating_sub(state.counted_lag);
         if state.is_computing {
             state.used = state.used.saturating_add(passed);
         } else if state.is_started && state.pauses == 0 {
             state.used = state.used.saturating_add(passed.saturating_sub(lag));
         }
-        state.counted = now;
+        state.counted_uptime = uptime;
+        state.counted_lag = total_lag;
+
         change(state)
     }
 
-    /// Starts it for work that runs elsewhere, and reports no time.
+    /// Starts the stopwatch for work that runs in another process and does not report the time that it uses.
     pub fn start(&self) {
         self.update(|state| state.is_started = true);
         self.0.changed.notify_one();
     }
 
-    /// Measures `work`, for which it is the current stopwatch.
+    /// Runs and measures `work`, with this as its current stopwatch.
     pub async fn time<T>(&self, work: impl Future<Output = T>) -> T {
-        let lag = (!self.0.all.clock.is_stopped()).then(|| self.0.all.lag());
+        let lag = if self.0.all.clock.is_stopped() { None } else { Some(self.0.all.lag()) };
         self.update(|state| state.lag = lag);
         self.start();
-        let (_stop, mut work) = (Stop(self), pin!(CURRENT.scope(self.clone(), work)));
+
+        let _stop = Stop(self);
+        let mut work = pin!(CURRENT.scope(self.clone(), work));
         std::future::poll_fn(|context| {
             self.update(|state| state.is_computing = true);
             let polled = work.as_mut().poll(context);
@@ -125,16 +136,16 @@ impl Stopwatch {
         .await
     }
 
-    /// Makes it the current stopwatch for `request`, which is made for work that runs elsewhere.
+    /// Runs `request` with this as its current stopwatch. It is for requests of work that runs in another process.
     pub fn scope<F: Future>(self, request: F) -> impl Future<Output = F::Output> {
         CURRENT.scope(self, request)
     }
 
-    /// The work waits for Leasehold until the result is dropped.
+    /// Pauses the stopwatch until the result is dropped, because the work waits for Leasehold.
     pub fn pause(&self) -> Pause {
         self.update(|state| {
             state.pauses += 1;
-            Pause { stopwatch: self.clone(), since: state.counted.0 }
+            Pause { stopwatch: self.clone(), since: state.counted_uptime }
         })
     }
 
@@ -150,27 +161,28 @@ impl Stopwatch {
         self.update(|state| state.used)
     }
 
-    /// The earliest uptime at which it shows `limit`. `None` while it stands still below that.
+    /// The earliest uptime at which the stopwatch can show `limit`. `None` while it stands still below `limit`.
     #[must_use]
     pub fn reaches(&self, limit: Duration) -> Option<Duration> {
         self.update(|state| {
             let left = limit.saturating_sub(state.used);
-            (left.is_zero() || (state.is_started && state.pauses == 0)).then(|| state.counted.0 + left)
+            let is_running = state.is_started && state.pauses == 0;
+            if left.is_zero() || is_running { Some(state.counted_uptime + left) } else { None }
         })
     }
 
-    /// Waits until [`reaches`](Self::reaches) may give an earlier time. For one caller at a time.
+    /// Waits until [`reaches`](Self::reaches) may give an earlier time. Only one caller may wait at a time.
     pub async fn changed(&self) {
         self.0.changed.notified().await;
     }
 
-    /// Leasehold has failed the work: it has lost slots of a quota, a call has waited until its deadline, or a call or a
-    /// read has found the database unavailable.
+    /// Records that Leasehold has disrupted the work: the work has lost slots of a quota, one of its calls has waited until
+    /// its deadline, or a call or a read has found the database unavailable.
     pub fn note_disruption(&self) {
         self.update(|state| state.is_disrupted = true);
     }
 
-    /// See [`note_disruption`](Self::note_disruption).
+    /// Whether [`note_disruption`](Self::note_disruption) has been called.
     #[must_use]
     pub fn is_disrupted(&self) -> bool {
         self.update(|state| state.is_disrupted)
@@ -196,11 +208,15 @@ struct Stop<'a>(&'a Stopwatch);
 
 impl Drop for Stop<'_> {
     fn drop(&mut self) {
-        self.0.update(|state| (state.is_started, state.is_computing, state.lag) = (false, false, None));
+        self.0.update(|state| {
+            state.is_started = false;
+            state.is_computing = false;
+            state.lag = None;
+        });
     }
 }
 
-/// See [`Stopwatch::pause`].
+/// Keeps a stopwatch paused until it is dropped. See [`Stopwatch::pause`].
 #[must_use = "dropping it ends the pause"]
 pub struct Pause {
     stopwatch: Stopwatch,
@@ -208,7 +224,7 @@ pub struct Pause {
 }
 
 impl Pause {
-    /// How long it has lasted.
+    /// How long the pause has lasted.
     #[must_use]
     pub fn length(&self) -> Duration {
         self.stopwatch.0.all.clock.uptime().saturating_sub(self.since)

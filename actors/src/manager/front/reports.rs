@@ -1,5 +1,7 @@
-//! What a manager of several tells operators: the leader's status with the managers and the store, or what it knows without
-//! a leader.
+//! The status that a manager reports in distributed mode.
+//!
+//! With a leader, that is the leader's status together with the managers and the store's members. Without one, it is
+//! what this manager knows as a witness. An executor *rides through* while witnesses extend its lease without a leader.
 
 use super::ManagerFront;
 use leasehold_model::Address;
@@ -9,15 +11,21 @@ use leasehold_model::status::{ClusterStatus, Detail};
 use leasehold_rpc::manager::Manager;
 
 impl ManagerFront {
-    /// W8, C7: says who rides through and which witnesses fail, whether this process leads or not.
+    /// The full status. Whether this process leads or not, it says which executors ride through and which witnesses fail.
     pub(super) async fn full_status(&self) -> Result<ClusterStatus, CallError> {
         let (status, missing) = tokio::join!(self.cluster_status(), self.missing_witnesses());
         let riding = self.witness.as_ref().and_then(|witness| witness.riding_through());
+
         let cause = match status {
             Ok(mut status) => {
-                // An extension runs on for some seconds after its executor is back with the leader.
-                let riding = riding.filter(|_| !status.troubles.is_empty());
-                missing.into_iter().chain(riding.map(|it| it.to_string())).for_each(|it| status.add_trouble(it));
+                // An extension lasts some seconds after its executor is back with the leader, so a healthy status omits it.
+                let riding = if status.troubles.is_empty() { None } else { riding };
+                for trouble in missing {
+                    status.add_trouble(trouble);
+                }
+                if let Some(riding) = riding {
+                    status.add_trouble(riding.to_string());
+                }
                 return Ok(status);
             }
             Err(CallError::Refused(Refusal::StoreUnavailable { why })) => why,
@@ -26,6 +34,8 @@ impl ManagerFront {
             }
             Err(error) => return Err(error),
         };
+
+        // There is no status, so the refusal says what this witness knows.
         let count = self.witness.as_ref().and_then(|witness| witness.peers.as_ref()).map(|peers| peers.shard_count);
         let known: Vec<String> = match riding {
             Some(riding) => {
@@ -56,6 +66,7 @@ impl ManagerFront {
             }
             Err(_) => "this manager",
         };
+
         let Some(peers) = self.witness.as_ref().and_then(|witness| witness.peers.as_ref()) else { return Vec::new() };
         let missing = peers.missing().await.into_iter();
         missing.map(|(witness, error)| format!("witness {witness} does not answer {asker}: {error}")).collect()
@@ -67,7 +78,7 @@ impl ManagerFront {
         let Some(roster) = &self.roster else { return status };
         let mut status = match status {
             Ok(status) => status,
-            // A leader that grants knows better than a probe from here.
+            // Another leader still grants, so its view of the store counts, and this process does not probe the store.
             Err(CallError::Refused(Refusal::NotLeader { leader: Some(leader) })) if self.is_granting(&leader) => {
                 return Err(Refusal::NotLeader { leader: Some(leader) }.into());
             }
@@ -75,6 +86,7 @@ impl ManagerFront {
                 return Err(roster.outage().await.map_or(error, |why| Refusal::StoreUnavailable { why }.into()));
             }
         };
+
         let (managers, members, outage, mut findings) =
             tokio::join!(roster.managers(), roster.members(), roster.outage(), roster.findings());
         match (managers, outage) {
@@ -86,14 +98,19 @@ impl ManagerFront {
             }
             (Err(error), None) => status.add_trouble(format!("the managers cannot be listed: {error}")),
         }
+
         status.add_store_members(members);
-        findings.problems.into_iter().for_each(|problem| status.add_trouble(problem));
+        for problem in findings.problems {
+            status.add_trouble(problem);
+        }
         status.notes.extend(findings.notes);
-        self.unit.iter().for_each(|unit| unit.add_to(&mut status));
+        if let Some(unit) = &self.unit {
+            unit.add_to(&mut status);
+        }
         Ok(status)
     }
 
-    /// Why `manager` should not be restarted now, if there is a reason. Witnesses answer this without a leader or a store.
+    /// Why `manager` should not be restarted now, if there is a reason. For a witness, this needs no leader and no store.
     pub async fn restart_blocker(&self, manager: &Address) -> Option<String> {
         let peers = self.witness.as_ref().and_then(|witness| witness.peers.as_ref());
         if let Some(peers) = peers.filter(|peers| peers.addresses().contains(manager)) {
@@ -103,6 +120,7 @@ impl ManagerFront {
             let (other, error) = peers.missing().await.into_iter().find(|(other, _)| *other != manager)?;
             return Some(format!("witness {other} does not answer: {error}"));
         }
+
         let managers = match self.roster.as_ref()?.managers().await {
             Ok(managers) => managers,
             Err(error) => {
@@ -111,12 +129,18 @@ impl ManagerFront {
                 ));
             }
         };
+
         let (own, others): (Vec<_>, Vec<_>) = managers.iter().partition(|it| it.address == *manager);
         if own.is_empty() {
             return Some(format!("no manager {manager} is known; `shard-manager status` lists their addresses"));
         }
-        let missing = others.iter().find(|it| it.role == ManagerRole::Missing);
-        let missing = missing.map(|it| format!("manager {} is missing", it.address));
-        missing.or_else(|| others.is_empty().then(|| format!("{manager} is the only manager")))
+
+        if let Some(missing) = others.iter().find(|it| it.role == ManagerRole::Missing) {
+            return Some(format!("manager {} is missing", missing.address));
+        }
+        if others.is_empty() {
+            return Some(format!("{manager} is the only manager"));
+        }
+        None
     }
 }

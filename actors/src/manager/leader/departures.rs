@@ -6,11 +6,11 @@ use actix::prelude::*;
 use leasehold_model::leader::Event;
 use leasehold_model::{ExecutorId, ExecutorName};
 
-/// An operator drains one life.
+/// An operator drains one registration of an executor, and not later ones of the same name.
 #[derive(Debug, Message)]
 #[rtype(result = "()")]
 pub struct DrainLife {
-    /// Which.
+    /// The registration's id.
     pub id: ExecutorId,
     /// Who asks, for the history.
     pub by: Option<String>,
@@ -18,11 +18,11 @@ pub struct DrainLife {
     pub reply: DoneReply,
 }
 
-/// An operator says that a name left on purpose.
+/// An operator says that the executor of this name has left on purpose.
 #[derive(Debug, Message)]
 #[rtype(result = "()")]
 pub struct Forget {
-    /// Which.
+    /// The executor's name.
     pub name: ExecutorName,
     /// Whether the history says that it left.
     pub in_history: bool,

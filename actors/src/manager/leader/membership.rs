@@ -17,7 +17,7 @@ pub(super) type Answer<T> = oneshot::Sender<Result<T, CallError>>;
 #[rtype(result = "()")]
 pub struct JoinGateway(pub Join, pub Answer<Joined>);
 
-/// A gateway beats.
+/// A gateway sends its heartbeat.
 #[derive(Debug, Message)]
 #[rtype(result = "()")]
 pub struct BeatGateway(pub Beat, pub Answer<BeatAnswer>);
@@ -35,7 +35,8 @@ pub struct ReportReachability(pub Report, pub Answer<ReportAnswer>);
 impl Handler<JoinGateway> for Leader {
     type Result = ();
     fn handle(&mut self, JoinGateway(join, reply): JoinGateway, ctx: &mut Self::Context) {
-        let (request, key_hash) = (self.request(ReplyTo::Join(reply)), key_hash(&join.key));
+        let request = self.request(ReplyTo::Join(reply));
+        let key_hash = key_hash(&join.key);
         self.step(Event::Gateway(request, GatewayCall::Join(join), key_hash), ctx);
     }
 }
@@ -45,7 +46,9 @@ impl Handler<BeatGateway> for Leader {
     fn handle(&mut self, BeatGateway(Beat { member, leaving, notices }, reply): BeatGateway, ctx: &mut Self::Context) {
         let hashed =
             |Notice { executor, number, secret, ended }| Notice { executor, number, secret: key_hash(&secret), ended };
-        let (from, notices) = ((member.gateway, member.membership), notices.into_iter().map(hashed).collect());
+        let notices = notices.into_iter().map(hashed).collect();
+        let from = (member.gateway, member.membership);
+
         self.prove_gateway(member.gateway);
         let request = self.request(ReplyTo::Beat(reply));
         self.step(Event::Gateway(request, GatewayCall::Beat { from, leaving, notices }, key_hash(&member.key)), ctx);
@@ -55,8 +58,8 @@ impl Handler<BeatGateway> for Leader {
 impl Handler<LeaveGateway> for Leader {
     type Result = ();
     fn handle(&mut self, LeaveGateway(member, reply): LeaveGateway, ctx: &mut Self::Context) {
-        let (request, call) =
-            (self.request(ReplyTo::Done(reply)), GatewayCall::Leave((member.gateway, member.membership)));
+        let request = self.request(ReplyTo::Done(reply));
+        let call = GatewayCall::Leave((member.gateway, member.membership));
         self.step(Event::Gateway(request, call, key_hash(&member.key)), ctx);
     }
 }
@@ -69,6 +72,7 @@ impl Handler<ReportReachability> for Leader {
     }
 }
 
+/// Logs each executor whose tunnel has moved to another gateway, or to none.
 pub(super) fn log_tunnels(before: &Members, after: &Members) {
     for (executor, before, after) in after.tunnels.changes_since(&before.tunnels) {
         if let Some(record) = after.filter(|it| it.holder() != before.and_then(|it| it.holder())) {

@@ -4,7 +4,7 @@ use super::Leader;
 use leasehold_model::ExecutorId;
 use leasehold_model::leader::{Finding, Note};
 
-/// What is said of a standstill; `in_full` counts those heard since the last one.
+/// The warning after a standstill. Its field `in_full` counts the executors that were heard since the previous one.
 const STOOD_STILL: &str = "this manager stood still for more than half a lease (stopped, paused or starved of memory or CPU): \
     no lease ended meanwhile, and those of executors it had heard are taken as running in full from now";
 const NOT_FOUND: &str = "this executor renews its lease, but does not answer at its address: callers will not reach it; \
@@ -13,13 +13,13 @@ const EMPTIED: &str =
     "this executor is unreachable from every gateway; its shards go to others until it passes a probe";
 
 impl Leader {
-    fn whereabouts(&self, executor: ExecutorId) -> (Option<String>, Option<String>) {
+    fn name_and_address(&self, executor: ExecutorId) -> (Option<String>, Option<String>) {
         let row = self.core.state().executor(executor);
         (row.map(|row| row.name.to_string()), row.map(|row| row.address.to_string()))
     }
 
     fn warn_of(&self, executor: ExecutorId, what: &str) {
-        let (name, address) = self.whereabouts(executor);
+        let (name, address) = self.name_and_address(executor);
         tracing::warn!(%executor, name, address, "{what}");
     }
 
@@ -57,13 +57,13 @@ impl Leader {
     fn lapsed(&self, executors: &[ExecutorId]) {
         self.metrics.lapsed(executors.len());
         for executor in executors {
-            let (name, _) = self.whereabouts(*executor);
+            let (name, _) = self.name_and_address(*executor);
             tracing::warn!(%executor, name, "a lease has ended; its shards go to others");
         }
     }
 
     fn stays_away(&self, executor: ExecutorId) {
-        let (name, address) = self.whereabouts(executor);
+        let (name, address) = self.name_and_address(executor);
         tracing::warn!(%executor, name, address, "this executor reaches the witnesses but not the leader; they refuse it, and its shards go to others");
     }
 
@@ -90,7 +90,8 @@ impl Leader {
                 }
             }
             Note::FloorRefused(executor, shard, floor) => {
-                let (shard, floor) = (shard.0, floor.get());
+                let shard = shard.0;
+                let floor = floor.get();
                 tracing::error!(%executor, shard, floor, "an epoch floor is out of range; check the oplog store");
             }
             Note::StoresDiffer(executor, other) => {
@@ -104,11 +105,11 @@ impl Leader {
                 tracing::warn!(%error, "silent gateways or old departures could not be removed; the next check tries again");
             }
             Note::Displaced(executor, by) => {
-                let (name, address) = self.whereabouts(*executor);
+                let (name, address) = self.name_and_address(*executor);
                 tracing::warn!(%executor, name, address, %by, "a newer process has taken this executor's name, and it ends; if both are to run, give each its own (executor.name, or the option `name` of a library)");
             }
             Note::StaysDrained(executor) => {
-                let (name, _) = self.whereabouts(*executor);
+                let (name, _) = self.name_and_address(*executor);
                 tracing::warn!(%executor, name, "this executor's name was drained before it started, and stays so: it is given no shards until `shard-manager undrain` names it");
             }
             Note::NotFound(executor) => self.warn_of(*executor, NOT_FOUND),
@@ -124,7 +125,7 @@ impl Leader {
                 tracing::warn!(stood_still_ms, executors, in_full, "{STOOD_STILL}");
             }
             Note::Reported { executor, unfit, refusals } => {
-                let (name, _) = self.whereabouts(*executor);
+                let (name, _) = self.name_and_address(*executor);
                 tracing::info!(%executor, name, unfit, refusals, "a host reports what it cannot serve");
             }
             Note::Unable { unfit, refused } => self.metrics.unable(*unfit, *refused),

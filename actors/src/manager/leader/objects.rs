@@ -5,11 +5,11 @@ use actix::prelude::*;
 use leasehold_model::leader::Event;
 use leasehold_model::problem::ObjectName;
 
-/// An operator retries what a host has stopped of an object.
+/// An operator retries an object's work that its owner has stopped.
 #[derive(Debug, Message)]
 #[rtype(result = "()")]
 pub struct RetryObject {
-    /// Which.
+    /// The object.
     pub object: ObjectName,
     /// Where the answer goes.
     pub reply: DoneReply,

@@ -9,7 +9,7 @@ use leasehold_model::steering::Steer;
 #[derive(Debug, Message)]
 #[rtype(result = "()")]
 pub struct SteerPlacement {
-    /// What.
+    /// The change that is asked for.
     pub steer: Steer,
     /// Who asks, for the history.
     pub by: Option<String>,
@@ -17,7 +17,7 @@ pub struct SteerPlacement {
     pub reply: DoneReply,
 }
 
-/// A copy of the planner, from which whoever asks makes a preview on its own thread.
+/// Asks for a copy of the planner. The caller computes a preview with it on its own thread, so the leader is not delayed.
 #[derive(Debug, Message)]
 #[rtype(result = "Previewer")]
 pub struct AskPreviewer;

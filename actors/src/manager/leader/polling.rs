@@ -1,4 +1,4 @@
-//! The leader's calls to witnesses, and its wish to yield.
+//! The leader's polls of the witnesses, and its request to the election to let a standby lead instead.
 
 use super::Leader;
 use crate::manager::peers;
@@ -36,7 +36,7 @@ impl Polling {
         }
     }
 
-    /// A manager that runs alone has no election to tell, and leads on.
+    /// Asks the election to let a standby lead. A manager that runs alone has no election, and goes on leading.
     pub fn give_way(&mut self, why: &str) {
         if self.election.take().is_some_and(|election| election.send(()).is_ok()) {
             tracing::error!(why, "this leader yields to a standby; check the network between it and the executors");
@@ -46,12 +46,19 @@ impl Polling {
 
 impl Leader {
     pub(super) fn poll_witness(&self, id: PollId, poll: Poll, within: Duration, ctx: &mut Context<Self>) {
-        let (witness, slept_before) = (poll.witness.clone(), self.clock.slept());
+        let witness = poll.witness.clone();
+        let slept_before = self.clock.slept();
+
         ctx.spawn(self.polling.ask(poll, within).into_actor(self).map(move |answer, actor, ctx| match answer {
             Ok(mut answer) => {
+// If this machine has slept during the poll, the answer is older than the leader's clock shows. The reported
+// silences are shortened for that, so that no lease is ended early.
                 let slept = actor.clock.slept().saturating_sub(slept_before);
                 let spans = answer.silences.iter_mut().map(|it| &mut it.span).chain(&mut answer.silence_towards_unknown);
-                spans.for_each(|span| *span = span.saturating_sub(slept * 2));
+                for span in spans {
+                *span = span.saturating_sub(slept * 2);
+                }
+
                 actor.step(Event::Polled(id, witness, answer), ctx);
             }
             Err(error) => {

@@ -28,13 +28,13 @@ type ReservationReply = oneshot::Sender<Result<ReservationState, CallError>>;
 #[rtype(result = "()")]
 struct Withdraw(RequestId, ResourceName);
 
-/// One resource with its holders, or all without them.
+/// Asks for one resource with the executors that hold its units, or for all resources without those.
 #[derive(Debug, Message)]
 #[rtype(result = "Result<Vec<ResourceStatus>, Refusal>")]
 pub struct AskQuotas(pub Option<ResourceName>);
 
 impl Leader {
-    /// Refreshes the gauges now and from now on, unless that is under way or there is nothing to show.
+    /// Refreshes the gauges now and then periodically. Does nothing if that already runs, or if no resource is defined.
     pub(super) fn watch_quotas(&mut self, ctx: &mut Context<Self>) {
         if self.quota_gauges.is_some() || self.core.state().quotas().resources().next().is_none() {
             return;
@@ -58,10 +58,12 @@ impl Handler<ChangeQuota> for Leader {
 impl Handler<Reserve> for Leader {
     type Result = ();
     fn handle(&mut self, Reserve(asked, caller): Reserve, ctx: &mut Self::Context) {
-        let ((reply, answer), name) = (oneshot::channel(), asked.resource.clone());
+        let (reply, answer) = oneshot::channel();
+        let name = asked.resource.clone();
         let request = self.request(ReplyTo::Reservation(reply));
         self.step(Event::Reserve(request, asked), ctx);
-        // A task of its own: the actor polls all of its futures whenever one of them wakes.
+
+        // The wait is a task of its own, because an actor polls all of its futures whenever one of them wakes.
         let leader = ctx.address().downgrade();
         tokio::spawn(async move {
             if !pass_on(answer, caller).await
@@ -87,7 +89,8 @@ async fn pass_on(answer: oneshot::Receiver<Reply>, mut caller: ReservationReply)
         answer = answer => answer,
         () = caller.closed() => return false,
     };
-    // Without an answer the leadership has ended, which dropping `caller` tells.
+
+    // Without an answer, the leadership has ended. Dropping `caller` tells the caller so.
     let Ok(reply) = answer else { return true };
     let outcome = if let Reply::Reservation(state) = reply { Ok(state) } else { Err(super::failure(reply)) };
     drop(caller.send(outcome));

@@ -47,12 +47,12 @@ impl Drop for Session {
 #[derive(Default)]
 pub(super) struct Sessions {
     running: BTreeMap<ExecutorId, Session>,
-    /// Each with the newest set that it is to push.
+    /// The sessions that have not started yet, each with the newest set that it is to push.
     waiting: BTreeMap<ExecutorId, (Address, Option<Push>)>,
-    /// How many start together. 0 if the next one may start at once.
+    /// How many sessions start together. It is 0 while no group is scheduled.
     group: usize,
     context: Option<Arc<SessionContext>>,
-    /// Of the executors whose session has failed since they last answered a push.
+    /// The failures in a row of each session that has failed since its executor last answered a push.
     streaks: BTreeMap<ExecutorId, Streak>,
     failure_log: Throttle,
 }
@@ -105,11 +105,13 @@ impl Leader {
             self.sessions.group = 0;
             return;
         }
-        group.into_iter().for_each(|executor| self.start_session(executor, ctx));
+        for executor in group {
+            self.start_session(executor, ctx);
+        }
         ctx.run_later(GROUP_SPACING, Self::start_group);
     }
 
-    /// Does nothing unless the session is waiting.
+    /// Starts the session with `executor`, if one is waiting.
     fn start_session(&mut self, executor: ExecutorId, ctx: &mut Context<Self>) {
         let Some((address, push)) = self.sessions.waiting.remove(&executor) else { return };
         let shared = self.sessions.context.get_or_insert_with(|| {
@@ -158,7 +160,8 @@ impl Leader {
 
     /// Sends a follower its set. Returns whether it has an open stream.
     pub(super) fn stream(&mut self, push: Push) -> bool {
-        let (executor, revision) = (push.executor, push.set.revision);
+        let executor = push.executor;
+        let revision = push.set.revision;
         let is_sent = self.followers.send(push);
         if is_sent {
             self.core.note_streamed(executor, revision);

@@ -1,7 +1,9 @@
-//! U10: the stored executors and gateways that may be another cluster's, because the store may be a copy.
+//! Protects another cluster when this one's store is a copy of that cluster's store.
 //!
-//! While there are any, the leader dials none of them and gives out no routing table. Running gateways keep theirs. So every table
-//! names only members of this cluster, and a standby that has kept one can lead without waiting for anybody.
+//! A stored executor or gateway is *unproven* until it has contacted this leader, or is named in the routing table that
+//! this manager kept as a standby. The leader dials no unproven executor, and gives out no routing table while any
+//! member is unproven. Running gateways keep their tables. So every table names only members of this cluster, and a
+//! standby that has kept one can lead without waiting for anybody.
 
 use super::Leader;
 use crate::manager::KeptTable;
@@ -19,7 +21,7 @@ use std::sync::Arc;
 const WITHHELD: &str = "the routing table is withheld until each stored executor has renewed with this leader, or its \
     lease has ended; if the database is a copy, see \"A staging copy\" in docs/run/deployment.md";
 
-/// It only shrinks.
+/// The executors and gateways that are still unproven. None is added after the leader has started.
 #[derive(Default)]
 pub(super) struct Unproven {
     executors: BTreeMap<ExecutorId, Address>,
@@ -31,12 +33,14 @@ impl Unproven {
     pub fn of(state: &ClusterState, proven: &KeptTable) -> Self {
         let mut executors = BTreeMap::from_iter(state.executors().map(|(id, row)| (id, row.address.clone())));
         let mut gateways = BTreeSet::from_iter(state.members().gateways.iter().map(|(id, _)| *id));
+
         if let Some(kept) = proven.get() {
             for owner in &kept.routing.table.owners {
                 executors.remove(&owner.executor);
             }
             gateways.retain(|id| !kept.routing.members.gateways.contains_key(id));
         }
+
         let unproven = Self { executors, gateways };
         if !unproven.is_empty() {
             tracing::info!(executors = unproven.executors.len(), gateways = unproven.gateways.len(), "{WITHHELD}");
@@ -52,7 +56,7 @@ impl Unproven {
         self.executors.contains_key(&executor)
     }
 
-    /// Forgets those that `state` lacks, and those at whose address an executor has registered since `before`.
+    /// Forgets the members that `state` lacks, and the executors at whose address another has registered since `before`.
     pub fn follow(&mut self, before: &ClusterState, state: &ClusterState, changes: &Changes) {
         let newcomers = || changes.executors.iter().filter(|(id, _)| before.executor(**id).is_none());
         let is_taken = |id: &ExecutorId, address: &Address| {
@@ -62,6 +66,7 @@ impl Unproven {
         self.gateways.retain(|id| state.members().gateways.contains_key(id));
     }
 
+    /// Marks the routing table as withheld while any member is unproven.
     pub fn restrict(&self, mut published: Published) -> Arc<Published> {
         if !self.is_empty() {
             published.refusal.get_or_insert_with(|| Refusal::LeadershipUnconfirmed { why: WITHHELD.to_owned() });
@@ -72,7 +77,7 @@ impl Unproven {
 }
 
 impl Leader {
-    /// `executor` has come to this leader, so it uses this store.
+    /// Records that `executor` has contacted this leader, which proves that it belongs to this cluster.
     pub(super) fn prove_executor(&mut self, executor: ExecutorId, ctx: &mut Context<Self>) {
         let Some(address) = self.unproven.executors.remove(&executor) else { return };
         if self.core.kind_of(executor) == Some(ExecutorKind::Dialled) {

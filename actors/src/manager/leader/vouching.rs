@@ -5,7 +5,7 @@ use actix::prelude::*;
 use leasehold_model::ExecutorId;
 use leasehold_model::leader::Event;
 
-/// See [`Event::Vouch`].
+/// Lets an executor's lease run on as if it had renewed. See [`Event::Vouch`].
 #[derive(Debug, Message)]
 #[rtype(result = "()")]
 pub struct Vouch(pub ExecutorId);

@@ -1,4 +1,6 @@
-//! `Persistence` owns the history, because it is stored with the writes. The `Leader` sends what only it knows.
+//! Records the history of the shards' moves.
+//!
+//! `Persistence` owns the history, because it is stored with the writes. The `Leader` sends the facts that only it knows.
 
 use super::Persistence;
 use actix::prelude::*;
@@ -11,7 +13,7 @@ use std::time::Duration;
 /// The pause after a failed read of the stored history.
 const RETRY_AFTER: Duration = Duration::from_secs(5);
 
-/// A fact for the history. It comes before the commit that it explains.
+/// A fact for the history. The `Leader` sends it before the commit that it explains.
 #[derive(Debug, Message)]
 #[rtype(result = "()")]
 pub enum Record {
@@ -21,11 +23,11 @@ pub enum Record {
     DrainAsked(ExecutorId, Option<String>),
     /// An executor serves what it was granted up to `applied`, except the shards that it is `loading`.
     Served {
-        /// Who.
+        /// The executor.
         executor: ExecutorId,
         /// The revision that it has applied.
         applied: Revision,
-        /// Ascending.
+        /// The shards that it still loads, in ascending order.
         loading: Vec<ShardId>,
         /// When the leader heard it.
         at: Tick,
@@ -42,6 +44,7 @@ impl Persistence {
         if after >= upto {
             return self.recorded.send_modify(|recorded| recorded.is_loaded = true);
         }
+
         let store = Arc::clone(&self.store);
         ctx.spawn(async move { store.history(after).await }.into_actor(self).map(move |page, actor, ctx| match page {
             Ok(mut page) => {
