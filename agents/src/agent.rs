@@ -1,12 +1,14 @@
-//! `Agent`: owns one running agent: its state, its queue, its open oplog. Spawned and stopped by the `AgentHost` alone.
+//! `Agent` is the actor of one running agent. Only the `AgentHost` starts and stops it.
 //!
-//! It decides nothing: [`AgentCore`] does. It calls the store, each call under a deadline, one at a time, and brings the
-//! outcome back as an event.
+//! [`AgentCore`] makes all decisions. The actor performs the core's effects: it calls the store, one call at a time and each
+//! under a deadline, and gives the outcome back to the core as an event.
 //!
-//! *Limits*: the queue of [`super::agent_core::AgentLimits`]. A call in its mailbox still has its place in the `HostQueue`.
-//! *Stop*: only when told, so that nothing sent to it is lost unseen.
-//! *Panic* (in an agent type's code, say): the actor is dropped with its state. The call that was under way is answered `Unknown`,
-//! and calls that had not begun are refused. The `AgentHost` starts a fresh `Agent` from the oplog for the next call.
+//! Its queue is bounded by [`super::agent_core::AgentLimits`]. Its mailbox is bounded too, because a call that waits there
+//! keeps its place in the `HostQueue`. It stops only when it is told to, so that no message to it is lost unnoticed.
+//!
+//! After a panic, for example in an agent type's code, the actor is dropped with its state. The call that was under way is
+//! answered `Unknown`, and calls that had not begun are refused. For the next call, the `AgentHost` starts a fresh `Agent`
+//! from the oplog.
 
 mod quotas;
 
@@ -38,10 +40,10 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::sync::oneshot;
 
-/// Where an answer goes. Dropped unanswered it means that nobody knows.
+/// Where an answer goes. If it is dropped without an answer, the call's outcome is unknown.
 pub type ReplyTo = oneshot::Sender<Result<Reply, CallError>>;
 
-/// `AgentHost` to `Agent`: end.
+/// The `AgentHost` tells an `Agent` to end.
 #[derive(Debug, Clone, Copy, Message)]
 #[rtype(result = "()")]
 pub struct Stop {
@@ -49,7 +51,7 @@ pub struct Stop {
     pub grace: Duration,
 }
 
-/// `AgentHost` to an idle `Agent`: mark yourself as not running and end.
+/// The `AgentHost` tells an idle `Agent` to mark itself as not running, and to end.
 #[derive(Debug, Clone, Copy, Message)]
 #[rtype(result = "()")]
 pub struct Leave;
@@ -57,17 +59,17 @@ pub struct Leave;
 /// What every agent of an executor shares.
 #[derive(Clone)]
 pub struct Surroundings {
-    /// Whether its admission still stands.
+    /// The admission fence, which says which shards this executor may serve.
     pub fence: Fence,
-    /// The holder's clock.
+    /// The clock on which this executor measures its lease.
     pub clock: SharedClock,
     /// Where oplogs live.
     pub store: Arc<dyn OplogStore>,
-    /// What moves entries of them to the archive layer, if that is wanted.
+    /// Moves old entries of the oplogs to the archive layer, if there is one.
     pub archiver: Option<Archiver>,
-    /// Deadline of one store call.
+    /// The deadline of one store call.
     pub store_timeout: Duration,
-    /// What is counted.
+    /// The executor's metrics.
     pub metrics: ExecutorMetrics,
     /// Where the executor shows how it is doing.
     pub pulse: Arc<Pulse>,
@@ -76,10 +78,13 @@ pub struct Surroundings {
 }
 
 impl Surroundings {
-    /// Takes note of how a call of the store ended: what fails, and that it works again, is counted, logged and shown in the
-    /// pulse. `agent` is absent where a call is about a whole shard.
-    pub(super) fn note(&self, call: StoreCall, (shard, agent): (ShardId, Option<&AgentId>), ended: Result<(), &Error>) {
-        let (oplogs, now) = (&self.pulse.oplogs, self.clock.now());
+    /// Records how a store call ended. Failures, and the store's recovery, are counted, logged and shown in the pulse.
+    ///
+    /// `agent` is `None` for a call about a whole shard.
+    pub(super) fn note(&self, call: StoreCall, shard: ShardId, agent: Option<&AgentId>, ended: Result<(), &Error>) {
+        let oplogs = &self.pulse.oplogs;
+        let now = self.clock.now();
+
         let error = match ended {
             Ok(()) => {
                 if let Some(Line::Works { failing, failures }) = oplogs.worked(now, call) {
@@ -89,14 +94,16 @@ impl Surroundings {
                 return;
             }
             Err(error @ (Error::Unavailable(_) | Error::Unknown(_))) => error,
-            // The store works; what it says is of this oplog alone.
+            // These errors concern one oplog. The store itself works.
             Err(Error::Fenced { .. } | Error::IndexConflict { .. } | Error::Corrupt { .. } | Error::Invalid(_)) => {
                 return;
             }
         };
+
         self.metrics.count_oplog_failure(call.name());
         if let Some(Line::Fails { suppressed }) = oplogs.failed(now, call) {
-            let (call, agent) = (call.name(), agent.map(tracing::field::display));
+            let call = call.name();
+            let agent = agent.map(tracing::field::display);
             tracing::warn!(
                 call, shard = shard.0, agent, %error, suppressed,
                 "the oplog store fails: calls are refused or end unknown until it works; look at the store (full, read-only, away?)"
@@ -104,7 +111,7 @@ impl Surroundings {
         }
     }
 
-    /// The outcome of a call of the store; past its deadline it is unknown.
+    /// Awaits a store call. If `timeout` passes first, the outcome is unknown.
     pub(super) async fn timed<T>(timeout: Duration, call: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
         let unknown = |_| Err(Error::Unknown(format!("no answer within {} ms", timeout.as_millis())));
         tokio::time::timeout(timeout, call).await.unwrap_or_else(unknown)
@@ -159,7 +166,7 @@ impl Agent {
         }
     }
 
-    /// Says into which layer its entries go, if not into the primary one.
+    /// Sets the layer that the agent's entries are written to. The default is the primary layer.
     #[must_use]
     pub const fn with_durability(mut self, durability: Durability) -> Self {
         self.durability = durability;
@@ -176,7 +183,7 @@ impl Agent {
         Moment { now, gate }
     }
 
-    fn happen(&mut self, event: Event, ctx: &mut Context<Self>) {
+    fn step(&mut self, event: Event, ctx: &mut Context<Self>) {
         let mut effects = Vec::new();
         self.core.step(self.moment(), event, &mut effects);
         for effect in effects {
@@ -188,6 +195,7 @@ impl Agent {
     fn perform(&mut self, effect: Effect, ctx: &mut Context<Self>) {
         let store = self.around.store.clone();
         let Identity { agent, shard, writer, .. } = self.identity.clone();
+
         match effect {
             Effect::Claim => {
                 self.call(
@@ -248,7 +256,7 @@ impl Agent {
     }
 
     fn later(span: Duration, event: Event, ctx: &mut Context<Self>) {
-        ctx.run_later(span, move |agent, ctx| agent.happen(event, ctx));
+        ctx.run_later(span, move |agent, ctx| agent.step(event, ctx));
     }
 
     fn answer(&mut self, job: JobId, answer: Result<Reply, CallError>) {
@@ -260,7 +268,7 @@ impl Agent {
         if answer.is_ok() && !caller.is_recovery {
             self.parent.has_succeeded.set(true);
         }
-        // A caller that went away is answered in vain.
+        // The caller may have gone away.
         let _ = caller.reply.send(answer);
     }
 
@@ -279,13 +287,16 @@ impl Agent {
         );
     }
 
-    /// Asks outside. Dropping what is spawned here breaks the call off.
+    /// Asks the agent type's decider. Cancelling the spawned future breaks the call off.
     fn consult(&mut self, question: Question, ctx: &mut Context<Self>) {
-        let (decider, admitted) = (self.core.decider(), self.admitted);
-        let (fence, clock) = (self.around.fence.clone(), self.around.clock.clone());
+        let decider = self.core.decider();
+        let admitted = self.admitted;
+        let fence = self.around.fence.clone();
+        let clock = self.around.clock.clone();
         let attempt = self.begin_attempt();
         let mut admission = Admission::new(move || fence.admit(clock.now(), admitted.shard) == Ok(admitted));
         admission.attempt = Some(Arc::clone(&attempt));
+
         let asked = async move {
             match decider {
                 Some(decider) => decider.decide(question, admission).await,
@@ -293,9 +304,11 @@ impl Agent {
             }
         };
         let asked = async move { (attempt.run(asked).await, attempt.take_used()) };
+
         let handle = ctx.spawn(asked.into_actor(self).map(|(answer, used), agent, ctx| {
             agent.consultation = None;
             agent.count_charges(used, ctx);
+
             let event = match answer {
                 Ok(answer) => {
                     agent.around.metrics.count_consultation(&answer);
@@ -303,7 +316,7 @@ impl Agent {
                 }
                 Err(failed) => Event::Reserved(Err(failed.refusal(&agent.identity.executor))),
             };
-            agent.happen(event, ctx);
+            agent.step(event, ctx);
         }));
         self.consultation = Some(handle);
     }
@@ -314,15 +327,16 @@ impl Agent {
         }
     }
 
-    /// What takes its entries straight to the archive layer, if they go there.
-    fn straight(&self) -> Option<&Archiver> {
+    /// The archiver, if this agent's entries are written straight to the archive layer.
+    fn straight_archiver(&self) -> Option<&Archiver> {
         self.around.archiver.as_ref().filter(|_| self.durability == Durability::Ephemeral)
     }
 
-    /// Writes into the layer that the agent's type wants; into the primary one where there is no other.
+    /// Appends to the layer that the agent's type asks for, or to the primary layer if there is no archive.
     fn append(&self, append: Append) -> impl Future<Output = Result<EntryIndex, Error>> + Send + 'static {
-        let (store, shard) = (Arc::clone(&self.around.store), self.identity.shard);
-        let archiver = self.straight().cloned();
+        let store = Arc::clone(&self.around.store);
+        let shard = self.identity.shard;
+        let archiver = self.straight_archiver().cloned();
         async move {
             match archiver {
                 Some(archiver) => archiver.append(shard, append).await,
@@ -331,18 +345,18 @@ impl Agent {
         }
     }
 
-    /// Moves entries beside all else. Dropping what is spawned here leaves each entry in one of the layers.
+    /// Moves entries to the archive in the background. If the move is cancelled, each entry is still in one of the layers.
     fn archive(&self, upto: Upto, ctx: &mut Context<Self>) {
         let Some(archiver) = self.around.archiver.clone() else { return };
         let Identity { agent, shard, writer, .. } = self.identity.clone();
-        let moved = async move { archiver.archive((&agent, shard, writer), upto).await };
+        let moved = async move { archiver.archive(&agent, shard, writer, upto).await };
         ctx.spawn(moved.into_actor(self).map(|moved, agent, ctx| {
-            agent.around.count_move((agent.identity.shard, &agent.identity.agent), &moved);
-            agent.happen(Event::Archived(moved), ctx);
+            agent.around.count_move(agent.identity.shard, &agent.identity.agent, &moved);
+            agent.step(Event::Archived(moved), ctx);
         }));
     }
 
-    /// Every store call has a deadline.
+    /// Makes a store call under its deadline, and takes a step with its outcome.
     fn call<T: 'static>(
         &self,
         kind: StoreCall,
@@ -351,11 +365,11 @@ impl Agent {
         ctx: &mut Context<Self>,
     ) {
         let bounded = Surroundings::timed(self.around.store_timeout, call);
-        let noted = if self.straight().is_some() { kind.of_ephemeral() } else { kind };
+        let noted = if self.straight_archiver().is_some() { kind.of_ephemeral() } else { kind };
         ctx.spawn(bounded.into_actor(self).map(move |outcome, agent, ctx| {
             let Identity { agent: whose, shard, .. } = &agent.identity;
-            agent.around.note(noted, (*shard, Some(whose)), outcome.as_ref().map(drop));
-            agent.happen(event(outcome), ctx);
+            agent.around.note(noted, *shard, Some(whose), outcome.as_ref().map(drop));
+            agent.step(event(outcome), ctx);
         }));
     }
 }
@@ -385,7 +399,7 @@ impl Handler<Ask> for Agent {
         drop(place);
         delivery.is_received.store(true, Ordering::Release);
         self.replies.insert(job.id, Caller { reply, is_recovery: job.work == Work::Open });
-        self.happen(Event::Asked(job), ctx);
+        self.step(Event::Asked(job), ctx);
     }
 }
 
@@ -393,11 +407,11 @@ impl Handler<Stop> for Agent {
     type Result = ();
 
     fn handle(&mut self, stop: Stop, ctx: &mut Self::Context) {
-        self.happen(Event::Stop, ctx);
+        self.step(Event::Stop, ctx);
         if stop.grace.is_zero() {
-            self.happen(Event::StopNow, ctx);
+            self.step(Event::StopNow, ctx);
         } else {
-            ctx.run_later(stop.grace, |agent, ctx| agent.happen(Event::StopNow, ctx));
+            ctx.run_later(stop.grace, |agent, ctx| agent.step(Event::StopNow, ctx));
         }
     }
 }
@@ -406,6 +420,6 @@ impl Handler<Leave> for Agent {
     type Result = ();
 
     fn handle(&mut self, _: Leave, ctx: &mut Self::Context) {
-        self.happen(Event::Leave, ctx);
+        self.step(Event::Leave, ctx);
     }
 }

@@ -1,6 +1,7 @@
-//! When an agent's entries move to the archive layer: by number and by age. Pure, like [`super::agent_core`].
+//! Decides when an agent's entries move to the archive layer, by their number and by their age. It does no I/O.
 //!
-//! A move runs beside the agent's other calls of the store, one at a time. What it finds wrong is tried again later: nobody waits for it.
+//! One move runs at a time, beside the agent's other store calls. No job waits for a move, so a failed one is simply tried
+//! again later.
 
 use super::agent_event::{ArchivePolicy, Effect};
 use leasehold_model::Tick;
@@ -11,41 +12,40 @@ use std::time::Duration;
 /// How soon a move that failed is tried again.
 pub(super) const RETRY_AFTER: Duration = Duration::from_secs(60);
 
-/// Entries beyond those that stay move once they are this many, so that chunks are worth their overhead.
+/// The smallest and the largest batch. Old entries move in batches, so that a chunk is worth its overhead.
 const BATCH: (u64, u64) = (1, 256);
 
 /// What an agent knows of its layers.
 #[derive(Debug)]
 pub(super) struct Archiving {
     policy: Option<ArchivePolicy>,
-    /// Where the primary layer begins, at the least.
+    /// An index below which the primary layer is known to have no entries.
     primary_from: EntryIndex,
-    /// Where the oplog ended, and when: whatever is before has been known since then.
+    /// An end of the oplog, and when it was seen. All entries before that index are at least that old.
     mark: Option<(EntryIndex, Tick)>,
     under_way: bool,
-    /// Not before, because a move failed.
+    /// After a failed move: the earliest time for the next one.
     not_before: Tick,
-    /// A timer is set for then.
+    /// The time that the timer is set to.
     timer: Option<Tick>,
 }
 
 impl Archiving {
     pub(super) fn new(policy: Option<ArchivePolicy>) -> Self {
-        let (primary_from, not_before) = (EntryIndex(1), Tick(0));
-        Self { policy, primary_from, mark: None, under_way: false, not_before, timer: None }
+        Self { policy, primary_from: EntryIndex(1), mark: None, under_way: false, not_before: Tick(0), timer: None }
     }
 
-    /// A timer is over.
+    /// The timer has fired.
     pub(super) fn woke(&mut self) {
         self.timer = None;
     }
 
-    /// The oplog ends earlier than was known: what is there is as old as the next look at it.
+    /// The store has lost entries, so the age of those that are left is counted anew.
     pub(super) fn fell_back(&mut self) {
         self.mark = None;
     }
 
-    /// A move ended. One that found nothing is as good as failed: asking again at once would find no more.
+    /// A move has ended. One that moved nothing counts as failed, because asking again at once would find no more.
     pub(super) fn ended(&mut self, moved: Option<Moved>, now: Tick) {
         self.under_way = false;
         match moved.filter(|moved| moved.entries > 0 || moved.primary_from > self.primary_from) {
@@ -54,7 +54,7 @@ impl Archiving {
         }
     }
 
-    /// What is to be done now, where the oplog ends at `next`.
+    /// Starts a move if one is due, or else sets a timer for when entries become old. `next` is the oplog's next index.
     pub(super) fn look(&mut self, now: Tick, next: EntryIndex, out: &mut Vec<Effect>) {
         let Some(policy) = self.policy else { return };
         if self.mark.is_none_or(|(at, _)| at <= self.primary_from && at < next) {
@@ -63,12 +63,14 @@ impl Archiving {
         if self.under_way {
             return;
         }
+
         if now >= self.not_before
             && let Some(upto) = self.due(policy, now, next)
         {
             self.under_way = true;
             return out.push(Effect::Archive(upto));
         }
+
         let aged = self.mark.filter(|(at, _)| *at > self.primary_from);
         let Some(when) = aged.map(|(_, since)| since.plus(policy.after_age).max(self.not_before)) else { return };
         if self.timer.is_none_or(|timer| when < timer) {
@@ -84,6 +86,7 @@ impl Archiving {
         if at > self.primary_from && now >= since.plus(policy.after_age) {
             return Some(Upto { index: at, least: 1 });
         }
+
         let index = EntryIndex(next.0.saturating_sub(stay));
         (index.0.saturating_sub(self.primary_from.0) >= batch).then_some(Upto { index, least: batch })
     }

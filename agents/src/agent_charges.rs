@@ -1,6 +1,7 @@
-//! What capacities were charged for the attempts of one agent's unfinished invocations (Q13).
+//! Limits how often a failing invocation uses up a budget, and tells its caller what it has cost.
 //!
-//! A router brings one invocation as several jobs with the same idempotency key, so charges outlive jobs.
+//! An attempt is *charged* when it has used some of a capacity quota. A router sends one invocation as several jobs with
+//! the same idempotency key, so the charges are kept for each invocation, and outlive its jobs.
 
 use crate::agent_event::{Effect, Job, JobId, Work};
 use leasehold_model::Tick;
@@ -45,11 +46,13 @@ struct Charged {
 }
 
 impl Charged {
-    /// `refusal`, with the charges. Routers repeat the result exactly when they would repeat `refusal`.
+    /// Adds the charges to `refusal`. Routers repeat the result exactly when they would repeat `refusal`.
     fn explain(&self, kind: &str, refusal: Refusal) -> Refusal {
         let amounts: Vec<_> = self.amounts.iter().map(|(name, amount)| format!("{amount} of quota {name}")).collect();
-        let (attempts, plural) = (self.attempts, if self.attempts == 1 { "" } else { "s" });
+        let attempts = self.attempts;
+        let plural = if attempts == 1 { "" } else { "s" };
         let charges = format!("the call was charged {} for {attempts} attempt{plural}", amounts.join(" and "));
+
         if let Refusal::AppFault { kind, why } = refusal {
             Refusal::AppFault { kind, why: format!("{charges}; {why}") }
         } else if let Refusal::AppUnavailable { kind, why } = refusal {
@@ -58,7 +61,8 @@ impl Charged {
             Refusal::StoreUnavailable { why: format!("{charges}; {why}") }
         } else if let Refusal::Overloaded { .. } | Refusal::QuotaExhausted(_) = refusal {
             // This refusal has no text for the charges, and alone it would mean that nothing was used.
-            let (kind, why) = (kind.to_owned(), format!("{charges}; {}; then {refusal}", self.failure()));
+            let kind = kind.to_owned();
+            let why = format!("{charges}; {}; then {refusal}", self.failure());
             let is_final = matches!(&refusal, Refusal::QuotaExhausted(exhausted) if !exhausted.waited);
             if is_final { Refusal::AppFault { kind, why } } else { Refusal::AppUnavailable { kind, why } }
         } else {
@@ -103,6 +107,7 @@ impl Charges {
             let id = InvocationId::of(job);
             self.0.push(Charged { id, jobs, attempts: 0, amounts: BTreeMap::new(), failure: None, kept_until: now });
         }
+
         let charged = self.find(job).expect("it was just added");
         charged.attempts += 1;
         charged.failure = None;
@@ -132,11 +137,13 @@ impl Charges {
             let Effect::Answer(job, answer) = effect else { continue };
             let Some(at) = self.0.iter().position(|charged| charged.jobs.contains_key(job)) else { continue };
             let charged = &mut self.0[at];
+
             let caller_waits = charged.jobs.remove(job).is_some_and(|until| now < until);
             // Once the attempts are used up, repeats do not prolong the refusal.
             if charged.attempts < MAX_ATTEMPTS {
                 charged.kept_until = now.plus(KEPT);
             }
+
             let is_decided = matches!(answer, Ok(_) | Err(CallError::Refused(Refusal::InvocationRejected { .. })));
             if let Err(CallError::Refused(refusal)) = answer {
                 *refusal = charged.explain(kind, refusal.clone());
@@ -148,8 +155,12 @@ impl Charges {
     }
 
     fn find(&mut self, job: &Job) -> Option<&mut Charged> {
-        // Most agents have none, and need not hash the payload.
-        let id = (!self.0.is_empty()).then(|| InvocationId::of(job))?;
+        // Most agents have no charges, and need not hash the payload.
+        if self.0.is_empty() {
+            return None;
+        }
+
+        let id = InvocationId::of(job);
         self.0.iter_mut().find(|charged| charged.id == id)
     }
 }

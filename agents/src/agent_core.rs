@@ -1,18 +1,25 @@
-//! One agent's decisions: replay, idempotency, what each outcome of a store call means. Pure: events in, effects out.
+//! The decisions of one agent: replay, idempotency, and what each outcome of a store call means.
 //!
-//! At any time at most one store call or one wait is under way, and the phase says which:
+//! The core does no I/O: it takes events and returns effects. An agent's state is what its oplog says. So the core
+//! *claims* the oplog for this writer, replays it, and then appends one entry for each invocation that changes the state.
+//! If the outcome of an append is unknown, it *reads back* that place in the oplog to find out.
+//!
+//! At most one store call or one wait is under way at any time, and the phase says which:
 //!
 //! ```text
-//! Dormant ─job─▶ Claiming ─▶ Replaying ─▶ Idle ─job─▶ [Finding] ─▶ Appending ─▶ Idle
-//!    ▲             │             │  ▲                               │    ▲
-//!    └─ could not be had for long┘  └─ another stood there, ─┐      ▼    │ not there
-//!                                      or nobody can say ──── ReadingBack ─ it is there ─▶ Idle
+//! Dormant ─job─▶ Claiming ─▶ Replaying ─▶ Idle ─job─▶ [Finding] ─▶ Appending ─stored─▶ Idle
 //!
-//! any ─ fenced ─▶ Fenced (latched, F6)      any ─ stop ─▶ Stopped
+//! Claiming, Replaying ─ the store keeps failing ─▶ Dormant
+//! Appending ─ unknown outcome or conflict ─▶ ReadingBack
+//! ReadingBack ─ this entry is there ─▶ Idle
+//!             ─ nothing is there ─▶ Appending
+//!             ─ another entry is there, or the store keeps failing ─▶ Replaying
+//!
+//! any ─ fenced ─▶ Fenced (for good)      any ─ stop ─▶ Stopped
 //! ```
 //!
-//! Two detours: a type that decides outside is in `Consulting` before it appends, and a deletion goes from `Claiming` or `Idle`
-//! through `Deleting` back to `Dormant`. A method that uses quotas is in `Reserving` before it runs.
+//! A method that uses quotas is in `Reserving` before it runs. A type that decides outside is in `Consulting` before it
+//! appends. A deletion goes from `Claiming` or `Idle` through `Deleting` back to `Dormant`.
 
 mod archiving;
 mod deletion;
@@ -65,19 +72,19 @@ pub struct AgentCore {
     recent: Recent,
     /// Entries made by this incarnation.
     serial: u64,
-    /// Attempts made at the present phase's call.
+    /// The attempts made so far at the store call of the present phase.
     attempts: u32,
-    /// The job that lost its place in the oplog and is decided anew, once.
+    /// The job whose index in the oplog was taken by another entry. A job is decided anew only once for that.
     conflicted: Option<JobId>,
-    /// It was deleted here and nothing has begun a new life since.
+    /// Whether the agent was deleted here, and no invocation has created it again.
     gone: bool,
     /// What moves to the archive layer, and when.
     archiving: Archiving,
-    /// What the agent can see of the world at the event in hand.
+    /// The time and the fence's answer at the event that is being handled.
     moment: Moment,
     /// What its methods reserve.
     costs: Option<Arc<MethodCosts>>,
-    /// The job that last waited for a quota, and how often it let others pass.
+    /// The job that last waited for a quota, and how often it has let other jobs pass.
     yields: (JobId, u32),
     /// What its unfinished invocations have cost.
     charges: Charges,
@@ -114,7 +121,7 @@ impl AgentCore {
         }
     }
 
-    /// Whom the agent's type asks, if it decides outside.
+    /// The decider of the agent's type, if the type decides outside.
     #[must_use]
     pub fn decider(&self) -> Option<Arc<dyn Decider>> {
         self.kind.decider()
@@ -126,10 +133,11 @@ impl AgentCore {
         self.queue.iter().map(|job| job.id).collect()
     }
 
-    /// Takes an event in.
+    /// Handles one event, and adds its effects to `out`.
     pub fn step(&mut self, moment: Moment, event: Event, out: &mut Vec<Effect>) {
         self.moment = moment;
         let earlier = out.len();
+
         let phase = std::mem::replace(&mut self.phase, Phase::Dormant);
         match (phase, event) {
             (Phase::Stopped, _) => self.phase = Phase::Stopped,
@@ -171,7 +179,7 @@ impl AgentCore {
                 self.phase = phase;
                 self.archiving.woke();
             }
-            // The answer to a call of a phase that is over.
+            // This is the late answer to a call of a phase that is over.
             (
                 phase,
                 Event::Claimed(_)
@@ -185,6 +193,7 @@ impl AgentCore {
                 | Event::Decided(_),
             ) => self.phase = phase,
         }
+
         self.advance(out);
         self.refuse_who_cannot_wait(out);
         self.look_at_layers(out);
@@ -213,15 +222,16 @@ impl AgentCore {
         out.push(Effect::Answer(job.id, Err(refusal.into())));
     }
 
-    /// Begins what can be begun.
+    /// Opens the oplog if jobs wait, begins jobs while the agent is idle, and ends a closing agent that has none left.
     fn advance(&mut self, out: &mut Vec<Effect>) {
         self.stay_deleted(out);
         if self.phase == Phase::Dormant && !self.queue.is_empty() {
             self.gone = false;
             self.enter(Phase::Claiming, out);
         }
+
         while self.phase == Phase::Idle {
-            // Who recovers many agents waits for nobody's invocation.
+            // Requests to open go first, so that the recovery of a shard does not wait for invocations.
             let first = self.queue.iter().position(|job| job.work == Work::Open).unwrap_or(0);
             let Some(job) = self.queue.remove(first) else { break };
             match self.gate(self.moment, &job) {
@@ -229,6 +239,7 @@ impl AgentCore {
                 Err(refusal) => out.push(Effect::Answer(job.id, Err(refusal.into()))),
             }
         }
+
         if self.queue.is_empty() {
             match (&self.phase, self.closing) {
                 (Phase::Idle, Some(Closing::Leaving)) => self.enter(Phase::Suspending, out),
@@ -240,10 +251,10 @@ impl AgentCore {
         }
     }
 
-    /// Whether `job` may begin now: the check that whatever was queued behind a lapse or a sweep must pass (case 34).
+    /// Checks that `job` may begin now. A job that was queued before the lease lapsed or the shard left is refused here.
     fn gate(&self, moment: Moment, job: &Job) -> Result<(), Refusal> {
         match moment.gate {
-            // Being open is no invocation: it admits nobody.
+            // Opening runs no method, so it needs no admission.
             _ if job.work == Work::Open => Ok(()),
             Err(Closed::NotReady) => Err(Refusal::ShardingNotReady { executor: self.identity.executor.to_string() }),
             Err(Closed::NotHeld) => Err(self.identity.handoff()),
@@ -281,19 +292,22 @@ impl AgentCore {
             Ok(payload) => payload,
             Err(invalid) => return out.push(Effect::Answer(job.id, Err(Refusal::InvalidField(invalid).into()))),
         };
+
         if let Some(refusal) = self.charges.used_up(self.identity.agent.kind(), &job) {
             return self.refuse(&job, refusal, out);
         }
+
         let decision = self.state.decide(method, &payload);
         self.reserve_and_run(Prepared { job, payload, decision, attempts: 0 }, out);
     }
 
-    /// Does what was decided for `job`, here or outside.
+    /// Carries out the decision for `job`, whether the agent's state or a decider has made it.
     fn settle(&mut self, job: Job, payload: &Value, decision: Decision, out: &mut Vec<Effect>) {
         self.phase = Phase::Idle;
         let Work::Invoke { method, .. } = &job.work else {
             unreachable!("only invocations are decided, this is {job:?}")
         };
+
         let answer = match decision {
             Decision::Outside(_) => unreachable!("what is decided outside is asked first, this is {job:?}"),
             Decision::Reject(why) => Err(Refusal::InvocationRejected { why }),
@@ -302,7 +316,7 @@ impl AgentCore {
             }
             Decision::Answer(answer) => Ok(Reply { payload: answer.to_string().into(), replayed: false }),
             Decision::Append { events, answer } => {
-                match self.running((job.clone(), payload), events, answer.to_string().into(), out) {
+                match self.prepare_append(job.clone(), payload, events, answer.to_string().into(), out) {
                     Ok(running) => return self.enter(Phase::Appending(Box::new(running)), out),
                     Err(refusal) => Err(refusal),
                 }
@@ -311,10 +325,11 @@ impl AgentCore {
         self.conclude(&job, answer.map_err(CallError::from), out);
     }
 
-    /// Makes the entries: the invocation, and before it a snapshot when one is due.
-    fn running(
+    /// Builds the entries to append: the invocation, and before it a snapshot if one is due.
+    fn prepare_append(
         &mut self,
-        (job, payload): (Job, &Value),
+        job: Job,
+        payload: &Value,
         events: Vec<Value>,
         answer: Vec<u8>,
         out: &mut Vec<Effect>,
@@ -322,6 +337,7 @@ impl AgentCore {
         let Work::Invoke { method, key, .. } = &job.work else {
             unreachable!("only invocations have entries, this is {job:?}")
         };
+
         let reject = |why| Err(Refusal::InvocationRejected { why });
         if events.len() > MAX_EVENTS {
             return reject(format!("it would make {} events, {MAX_EVENTS} are allowed", events.len()));
@@ -331,6 +347,7 @@ impl AgentCore {
         if entry.body.len() > MAX_BODY {
             return reject(format!("its entry would have {} bytes, {MAX_BODY} are allowed", entry.body.len()));
         }
+
         let mut entries = Vec::with_capacity(2);
         if self.since_snapshot >= self.limits.snapshot_every {
             let snapshot = self.entry(&Body::Snapshot(self.state.snapshot()), None);
@@ -343,6 +360,7 @@ impl AgentCore {
             }
         }
         entries.push(entry);
+
         let Identity { agent, writer, .. } = self.identity.clone();
         let append = Append { agent, writer, expected: self.next, entries };
         Ok(Running { job, append, events, answer, doubt: None, attempts: 0 })
@@ -370,12 +388,14 @@ impl AgentCore {
                 if self.delete_unread(claimed.next, out) {
                     return;
                 }
+
                 self.state = self.kind.start(self.identity.agent.key());
                 self.recent = Recent { complete: claimed.snapshot.is_none(), ..Recent::default() };
                 self.next = claimed.snapshot.unwrap_or(EntryIndex(1));
                 self.floating = claimed.snapshot.is_none();
                 self.since_snapshot = 0;
                 self.replayed = 0;
+
                 if self.next >= claimed.next {
                     self.phase = Phase::Idle;
                 } else {
@@ -386,6 +406,7 @@ impl AgentCore {
         }
     }
 
+    /// Replays a page of entries, and asks for the next one until the index `until`, or the oplog's end, is reached.
     fn page(&mut self, until: Option<EntryIndex>, answer: Result<Vec<Entry>, Error>, out: &mut Vec<Effect>) {
         let entries = match answer {
             Ok(entries) => entries,
@@ -394,15 +415,20 @@ impl AgentCore {
                 return self.retry_or_give_up(Phase::Replaying(until), error, out);
             }
         };
+
         let short = (entries.len() as u64) < u64::from(self.paging.size());
         self.paging.read(&entries);
         if let Err(corrupt) = entries.iter().try_for_each(|entry| self.replay(entry)) {
             return self.give_up_reading(&corrupt, out);
         }
-        if let Some(until) = until.filter(|_| self.floating && entries.is_empty()) {
-            // Whatever was there before was deleted.
+        if let Some(until) = until
+            && self.floating
+            && entries.is_empty()
+        {
+            // The oplog has no entries, because the agent was deleted. Its indexes go on from the claimed one.
             self.next = until;
         }
+
         match until {
             Some(until) if self.next < until && short => {
                 let what = format!("entries up to {} were claimed, {} is missing", until.0 - 1, self.next.0);
@@ -417,7 +443,7 @@ impl AgentCore {
         }
     }
 
-    /// Takes one stored entry into the state.
+    /// Applies one stored entry to the state.
     fn replay(&mut self, entry: &Entry) -> Result<(), Error> {
         let at = entry.index;
         if std::mem::take(&mut self.floating) {
@@ -426,6 +452,7 @@ impl AgentCore {
         if at != self.next {
             return Err(self.identity.corrupt(at, format!("{} was expected here", self.next.0)));
         }
+
         match Body::decode(entry.entry.kind, &entry.entry.body).map_err(|e| self.identity.corrupt(at, e.to_string()))? {
             Body::Snapshot(state) => {
                 self.state.restore(&state).map_err(|e| self.identity.corrupt(at, e.to_string()))?;
@@ -436,6 +463,7 @@ impl AgentCore {
                 self.remember(&entry.entry, invoked.method, invoked.answer);
             }
         }
+
         self.next = EntryIndex(at.0 + 1);
         self.replayed += 1;
         Ok(())
@@ -448,13 +476,13 @@ impl AgentCore {
             Err(Error::Fenced { recorded, .. }) => {
                 self.latch(recorded, Some((running.job.id, running.doubt.is_some())), out)
             }
-            // The store has less than it acknowledged: the same append would never fit again.
+            // The store has lost entries that it had acknowledged, so the same append would never fit.
             Err(error @ Error::IndexConflict { expected, found }) if found < expected => {
                 self.fall_back(*running, &error, out);
             }
-            // Whose entries stand there: perhaps this append's own, whose answer was lost (case 3).
+            // An entry is at this index already. It may be from an earlier attempt of this append, whose answer was lost.
             Err(Error::IndexConflict { .. }) => self.enter(Phase::ReadingBack(running), out),
-            // An answer that contradicts the call is as good as none.
+            // An answer that contradicts the call leaves the outcome unknown.
             Ok(_) => self.doubt(running, "its answer contradicts the call".to_owned(), out),
             Err(Error::Unknown(said)) => self.doubt(running, said, out),
             Err(Error::Unavailable(why)) => self.append_again(running, &why, out),
@@ -462,16 +490,19 @@ impl AgentCore {
                 self.phase = Phase::Idle;
                 out.push(Effect::Answer(running.job.id, Err(given_up(&error).into())));
             }
-            Err(error @ (Error::Corrupt { .. } | Error::Invalid(_))) => self.lose(&running, &error.to_string(), out),
+            Err(error @ (Error::Corrupt { .. } | Error::Invalid(_))) => {
+                self.answer_unknown(&running, &error.to_string(), out)
+            }
         }
     }
 
+    /// Records that the append may have been written, and reads the oplog to find out.
     fn doubt(&mut self, mut running: Box<Running>, said: String, out: &mut Vec<Effect>) {
         running.doubt = Some(said);
         self.enter(Phase::ReadingBack(running), out);
     }
 
-    /// F7: what stands where the append was to go decides what became of it.
+    /// Decides what became of an append, by the entry that is at its index.
     fn read_back(&mut self, running: Box<Running>, answer: Result<Vec<Entry>, Error>, out: &mut Vec<Effect>) {
         match answer {
             Ok(entries) if entries.is_empty() => self.append_again(running, "it is not there yet", out),
@@ -489,7 +520,7 @@ impl AgentCore {
                 self.replayed = 0;
                 self.enter(Phase::Replaying(None), out);
             }
-            // A fenced reader cannot see whether its last write came before the fence.
+            // A fenced writer may not read, so it cannot learn whether its last append was stored.
             Err(Error::Fenced { recorded, .. }) => {
                 self.latch(recorded, Some((running.job.id, running.doubt.is_some())), out)
             }
@@ -497,20 +528,20 @@ impl AgentCore {
                 if retryable(&error) && self.wait(READ_BACK_ATTEMPTS, out) {
                     self.phase = Phase::ReadingBack(running);
                 } else {
-                    self.lose(&running, &error.to_string(), out);
+                    self.answer_unknown(&running, &error.to_string(), out);
                 }
             }
         }
     }
 
-    /// The same entries once more, at the same index: if an earlier attempt is written late, one of the two is refused.
+    /// Repeats the append at the same index, so that it is stored once even if an earlier attempt arrives late.
     fn append_again(&mut self, running: Box<Running>, why: &str, out: &mut Vec<Effect>) {
         if running.attempts < APPEND_ATTEMPTS {
             self.attempts = running.attempts;
             out.push(Effect::Wait(backoff(running.attempts)));
             self.phase = Phase::Appending(running);
         } else if running.doubt.is_some() {
-            self.lose(&running, why, out);
+            self.answer_unknown(&running, why, out);
         } else {
             self.phase = Phase::Idle;
             let refusal = Refusal::StoreUnavailable { why: why.to_owned() };
@@ -518,12 +549,13 @@ impl AgentCore {
         }
     }
 
-    /// The entries are in the oplog.
+    /// Applies an invocation whose entries are in the oplog, and answers its caller.
     fn finish(&mut self, running: Running, out: &mut Vec<Effect>) {
         self.next = running.append_end();
         if running.append.entries.len() > 1 {
             self.since_snapshot = 0;
         }
+
         let (Work::Invoke { method, .. }, Some(entry)) = (&running.job.work, running.append.entries.last()) else {
             unreachable!("only invocations are appended, this is {:?}", running.job)
         };
@@ -533,7 +565,7 @@ impl AgentCore {
                 self.remember(entry, method.clone(), running.answer.clone());
                 Ok(Reply { payload: running.answer, replayed: false })
             }
-            // The agent's type does not understand its own event: the state is not to be trusted, the oplog is.
+            // The agent's type cannot apply its own event. The state is given up, and the next job replays the oplog.
             Err(why) => {
                 self.phase = Phase::Dormant;
                 Err(CallError::Unknown(format!("stored, but {} could not apply it: {why}", self.identity.agent)))
@@ -545,7 +577,8 @@ impl AgentCore {
     fn suspended(&mut self, answer: Result<(), Error>, out: &mut Vec<Effect>) {
         match answer {
             Err(Error::Fenced { recorded, .. }) => self.latch(recorded, None, out),
-            // Not marked: the next owner recovers it needlessly, which is harmless. Jobs that came meanwhile reopen it.
+            // If the mark was not written, the next owner recovers the agent needlessly, which is harmless. Jobs that
+            // have come meanwhile open the oplog again.
             Ok(()) | Err(_) => self.phase = Phase::Dormant,
         }
         if !self.queue.is_empty() && self.closing == Some(Closing::Leaving) {
@@ -553,7 +586,7 @@ impl AgentCore {
         }
     }
 
-    // --- Small things ---
+    // --- Phases and retries ---
 
     fn enter(&mut self, phase: Phase, out: &mut Vec<Effect>) {
         self.attempts = 0;
@@ -561,12 +594,12 @@ impl AgentCore {
         self.issue(out);
     }
 
-    /// The call that the phase is about.
+    /// Makes the store call of the present phase, if it has one.
     fn issue(&self, out: &mut Vec<Effect>) {
         out.extend(self.phase.call(self.next, self.paging.size()));
     }
 
-    /// Waits before another attempt at the present call, if one of `limit` is left.
+    /// Schedules another attempt at the present call, unless `limit` attempts are made. Returns whether it did.
     fn wait(&mut self, limit: u32, out: &mut Vec<Effect>) -> bool {
         self.attempts += 1;
         let left = self.attempts < limit;

@@ -1,4 +1,4 @@
-//! What an agent hears and what it wants done: the words that [`super::agent_core`] speaks with its shell.
+//! The events that [`super::agent_core`] handles, and the effects that it asks its actor to perform.
 
 use super::agent_type::{Decision, Question, Undecided};
 use super::quotas::Costs;
@@ -30,9 +30,10 @@ pub struct AgentLimits {
 /// When entries move to the archive layer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ArchivePolicy {
-    /// This many of the newest stay where they were written. The others move once they are a quarter of that, 256 at most.
+    /// This many of the newest entries stay in the primary layer. Older ones move in batches of a quarter of this number,
+    /// but of at most 256.
     pub after_entries: u32,
-    /// Those that the agent has known for so long move, however few there are.
+    /// Entries that the agent has known for this long are moved, however few they are.
     pub after_age: Duration,
 }
 
@@ -49,11 +50,11 @@ pub struct Identity {
     pub agent: AgentId,
     /// Its shard.
     pub shard: ShardId,
-    /// Epoch and executor life that its entries bear.
+    /// The epoch and the executor's id, which are stored with each entry.
     pub writer: Writer,
     /// The executor's name, for refusals.
     pub executor: ExecutorName,
-    /// Tells the entries of this incarnation of the agent from those of every other.
+    /// A number that distinguishes the entries of this incarnation of the agent from those of every other.
     pub life: u64,
 }
 
@@ -77,13 +78,13 @@ pub type JobId = u64;
 /// What an agent is asked.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Work {
-    /// To be open: answered when it is.
+    /// Open the oplog and replay it. The answer comes when that is done.
     Open,
-    /// To be deleted, with all that it remembers.
+    /// Delete the agent with its whole oplog.
     Delete,
-    /// To run a method.
+    /// Run a method.
     Invoke {
-        /// Which.
+        /// The method's name.
         method: String,
         /// JSON text; empty means `null`.
         payload: Vec<u8>,
@@ -110,7 +111,7 @@ pub struct Job {
     pub id: JobId,
     /// What is asked.
     pub work: Work,
-    /// Who asked waits until then: later it is not begun.
+    /// When the caller stops waiting. The job does not begin after that.
     pub until: Tick,
 }
 
@@ -126,7 +127,7 @@ pub struct Reply {
 /// What happened.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Event {
-    /// Something is asked.
+    /// A job has arrived.
     Asked(Job),
     /// `Claim` came back.
     Claimed(Result<Claimed, Error>),
@@ -146,24 +147,24 @@ pub enum Event {
     Charged(BTreeMap<String, u64>),
     /// `Consult` came back.
     Decided(Result<Decision, Undecided>),
-    /// `Archive` came back. It runs beside all else.
+    /// `Archive` came back. This can happen in any phase.
     Archived(Result<Moved, Error>),
     /// `ArchiveLater` is over.
     ArchiveDue,
     /// `Wait` is over.
     Woke,
-    /// The shard is being swept: let what runs finish, begin nothing.
+    /// The shard is leaving: let the running job finish, and begin no other.
     Stop,
     /// The grace is over.
     StopNow,
-    /// Memory is short: leave, marked as not running.
+    /// Mark the agent as not running and end, because it is idle or its memory is needed.
     Leave,
 }
 
 /// What is to be done.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Effect {
-    /// Take the oplog's record.
+    /// Record this writer as the oplog's only one, which fences earlier writers.
     Claim,
     /// Read entries from here on, at most so many.
     Read(EntryIndex, u32),
@@ -175,21 +176,21 @@ pub enum Effect {
     Suspend,
     /// Delete the oplog, whose next index is this.
     Delete(EntryIndex),
-    /// Move entries to the archive layer, beside whatever else is done.
+    /// Move entries to the archive layer, in the background.
     Archive(Upto),
     /// Come back with [`Event::ArchiveDue`] after so long.
     ArchiveLater(Duration),
     /// Reserve quotas for a job.
     Reserve(JobId, Costs),
-    /// Ask outside.
+    /// Ask the type's decider.
     Consult(Question),
-    /// Break off what is being asked outside.
+    /// Cancel the question to the decider.
     DropConsultation,
     /// Come back with [`Event::Woke`] after so long.
     Wait(Duration),
     /// Answer a job.
     Answer(JobId, Result<Reply, CallError>),
-    /// Say that storage refused this writer (F6).
+    /// Report that the store has fenced this writer, with the epoch that it has recorded.
     TellFenced(Option<ShardEpoch>),
     /// Say that a replay ended, of so many entries.
     Replayed(u64),
@@ -206,10 +207,10 @@ pub enum Effect {
     Stop,
 }
 
-/// What the agent can see of the world at an event.
+/// The time and the fence's answer at an event.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Moment {
-    /// Now, on the holder's clock.
+    /// The present time, on the clock of the executor's lease.
     pub now: Tick,
     /// Whether the fence still gives the admission that this agent runs under.
     pub gate: Result<(), Closed>,

@@ -1,14 +1,14 @@
-//! `AgentHost`: owns which agents run on this executor; one [`Agent`] each. Spawned by the executor process, one per process.
+//! `AgentHost` decides which agents are in memory on this executor, and runs one [`Agent`] actor for each.
 //!
-//! It sends `Ask`, [`Stop`] and `Leave` to agents, [`Fenced`] and `Cleared` to the `LeaseHolder`. It never decides ownership: the fence
-//! and the `LeaseHolder`'s `Sweep` and `Recover` do.
+//! An executor has one host. It sends `Ask`, [`Stop`] and `Leave` to agents, and [`Fenced`] and `Cleared` to the
+//! `LeaseHolder`. It never decides ownership: it obeys the fence, and the `LeaseHolder`'s `Sweep` and `Recover`.
 //!
-//! *Limits*: [`HostLimits`]. When all places are taken the agent that was idle longest is suspended; when none is idle the
-//! caller is refused with `OVERLOADED`. Who is idle for [`HostLimits::idle_after`] is suspended, too.
-//! *Agent ends*: only when told, or by a panic. The host is its parent: after a panic, the next call starts a fresh one
-//! from the oplog.
-//! *Stop or panic of the host*: agents are useless without it; the `LeaseHolder` notices the closed address and ends the
-//! process part. It is never restarted.
+//! Each agent in memory has a *slot*, and each actor that runs in a slot is an *incarnation* with its own instance number.
+//! [`HostLimits`] bounds the slots. When all are taken, the agent that has been idle longest is suspended. When none is
+//! idle, the caller is refused with `OVERLOADED`. An agent that is idle for [`HostLimits::idle_after`] is suspended too.
+//!
+//! An agent ends only when it is told to, or by a panic. After a panic, the next call starts a fresh one from the oplog.
+//! The host itself is never restarted: if it stops, the `LeaseHolder` notices that and ends the executor.
 
 use super::agent::{Agent, Stop, Surroundings};
 use super::agent_core::{Job, JobId, Reply, Work};
@@ -43,22 +43,24 @@ pub use limits::{HostLimits, HostQueue};
 use restarts::FailedAgents;
 use sweeping::Sweeping;
 
-/// rpc to `AgentHost`: run this; the fence admitted it. Checked against the fence again when it is handled, so that what was
-/// queued behind a lapse or a [`Sweep`](leasehold_actors::holder::message::Sweep) is refused.
+/// Runs an invocation that the fence has admitted.
+///
+/// The host checks the fence again, because the lease may have lapsed, or a
+/// [`Sweep`](leasehold_actors::holder::message::Sweep) may have come, while this message was queued.
 #[derive(Debug, Message)]
 #[rtype(result = "Result<InvocationAnswer, CallError>")]
 pub struct Invoke {
-    /// What.
+    /// The call.
     pub invocation: Invocation,
-    /// Under which admission.
+    /// The shard and the epoch under which it was admitted.
     pub admitted: Admitted,
-    /// The caller waits until then (holder's clock): later it is not begun.
+    /// When the caller stops waiting. The call does not begin after that.
     pub until: Tick,
     /// Its place in the [`HostQueue`].
     pub place: OwnedSemaphorePermit,
 }
 
-/// `recovery` to `AgentHost`: have this agent open. Answered when it is, or why not.
+/// Opens an agent for a recovery. The answer comes when its oplog is replayed, or says why that failed.
 #[derive(Debug, Clone, Message)]
 #[rtype(result = "Result<(), CallError>")]
 pub struct Open {
@@ -70,9 +72,9 @@ pub struct Open {
 
 /// What a host is made of.
 pub struct HostParts {
-    /// Who this process is, for refusals and answers.
+    /// This executor's name, for refusals and answers.
     pub name: ExecutorName,
-    /// The executor life that writes.
+    /// The id of the executor's present registration, under which agents write.
     pub life: CurrentLife,
     /// Fence, clock, store, counters and pulse, as every agent sees them.
     pub around: Surroundings,
@@ -80,7 +82,7 @@ pub struct HostParts {
     pub types: AgentTypes,
     /// The `LeaseHolder`.
     pub fenced: Recipient<Fenced>,
-    /// Bounds.
+    /// The limits of the host and of each agent.
     pub limits: HostLimits,
 }
 
@@ -90,7 +92,7 @@ enum SlotState {
     Live,
     /// It marks itself as not running and ends.
     Leaving,
-    /// It ends: swept, fenced or of an older epoch.
+    /// It is ending, because it was swept or fenced, or runs under an older epoch.
     Stopping,
 }
 
@@ -99,42 +101,44 @@ struct Slot {
     instance: u64,
     admitted: Admitted,
     state: SlotState,
-    /// Asked and not answered yet.
+    /// How many jobs the agent was given and has not answered.
     outstanding: usize,
-    /// When the present one of these began.
+    /// Since when the agent has been at its present job.
     began: Option<Tick>,
-    /// Its place in the order of idleness, and since when, while idle.
+    /// While the agent is idle: its key in [`AgentHost::idle`], and since when it has been idle.
     idle: Option<(u64, Tick)>,
-    /// What waits for it to end, to be given to the next incarnation.
+    /// The jobs that wait for this incarnation to end, and go to the next one.
     parked: Vec<Ask>,
 }
 
-/// The host.
+/// The actor that hosts an executor's agents.
 pub struct AgentHost {
     parts: HostParts,
     slots: HashMap<AgentId, Slot>,
     /// What the `LeaseHolder` said is held, by `Recover` and `Sweep`.
     held: BTreeMap<ShardId, ShardEpoch>,
-    /// Agents that storage refused at this admission: not tried again under it (no hot error loop, case 8).
+    /// The agents that the store has fenced, with their admission and the recorded epoch. They are not started again under
+    /// that admission, which would only repeat the error.
     latched: BTreeMap<AgentId, (Admitted, ShardEpoch)>,
     failed: FailedAgents,
     sweeps: Vec<Sweeping>,
-    /// Whether [`AgentHost::tell_cleared`] is about to run.
+    /// Whether [`AgentHost::tell_cleared`] is scheduled.
     telling: bool,
-    /// How long it waits next.
+    /// The delay with which it is scheduled next time.
     gather: Duration,
     /// Recoveries under way.
     recoveries: usize,
-    /// Places for the agents that all of them open at a time.
+    /// Limits how many agents all recoveries together open at a time.
     opening: Arc<Semaphore>,
-    /// Agents that were deleted during one, which may have found them running before: it is not to begin them anew.
+    /// The agents that were deleted during a recovery. It may have listed them before, and must not create them again.
     deleted: BTreeMap<AgentId, Admitted>,
-    /// Agents at work, by when they began.
+    /// The instances that are at work, ordered by when they began.
     busy: BTreeSet<(Tick, u64)>,
     /// Idle agents, the longest idle first.
     idle: BTreeMap<u64, AgentId>,
-    /// What is to be archived once it is old, the oldest first.
+    /// The suspended agents and gained shards whose entries are to be archived once they are old, the oldest first.
     aging: VecDeque<Aging>,
+    /// How many slots are in the state `Leaving`.
     leaving: usize,
     last_instance: u64,
     last_idle: u64,
@@ -202,6 +206,7 @@ impl AgentHost {
             }
             self.latched.remove(agent);
         }
+
         if self.deleted.get(agent) == Some(&ask.admitted) {
             match ask.job.work {
                 Work::Open => {
@@ -211,9 +216,10 @@ impl AgentHost {
                 Work::Delete => {}
             }
         }
+
         match self.slots.get(agent) {
             None => self.start(agent, ask, ctx),
-            // It has ended, and the message that says why is still on the way.
+            // The agent has ended, and the message that says why is check_parked on the way.
             Some(slot) if !slot.addr.connected() => self.park(agent, ask),
             Some(slot) if slot.state == SlotState::Live && slot.admitted == ask.admitted => self.give(agent, ask),
             Some(_) => self.park(agent, ask),
@@ -224,6 +230,7 @@ impl AgentHost {
     fn park(&mut self, agent: &AgentId, ask: Ask) {
         let limit = self.parts.limits.agent.queue;
         let slot = self.slots.get_mut(agent).expect("the caller has just seen the slot");
+
         // The shard came back under another epoch before this incarnation was told to go.
         if slot.state == SlotState::Live {
             slot.addr.do_send(Stop { grace: Duration::ZERO });
@@ -232,8 +239,9 @@ impl AgentHost {
         if slot.parked.len() >= limit {
             return ask.refuse(overloaded(format!("agent {agent}, which is ending"), limit, limit));
         }
+
         slot.parked.push(Ask { place: None, ..ask });
-        self.settle(agent);
+        self.update_activity(agent);
     }
 
     fn start(&mut self, agent: &AgentId, ask: Ask, ctx: &mut Context<Self>) {
@@ -246,6 +254,7 @@ impl AgentHost {
         if let Err(full) = self.make_room(ask.job.work == Work::Open) {
             return ask.refuse(full);
         }
+
         let slot = self.spawn(agent, kind, ask.admitted, ctx);
         self.slots.insert(agent.clone(), slot);
         self.give(agent, ask);
@@ -258,22 +267,28 @@ impl AgentHost {
         // `do_send` ignores the mailbox's capacity. The call's place in the `HostQueue` bounds it.
         slot.addr.do_send(ask);
         slot.outstanding += 1;
-        self.settle(agent);
+        self.update_activity(agent);
     }
 
-    /// One thing asked of `instance` was answered.
-    fn answered(&mut self, Answered { agent, instance, given, deleted }: &Answered) {
-        let (agent, instance) = (agent, *instance);
+    /// Updates an agent's slot after one of its jobs was answered.
+    fn answered(&mut self, answered: &Answered) {
+        let Answered { agent, instance, given, deleted } = answered;
+        let instance = *instance;
         let Some(slot) = self.slots.get_mut(agent).filter(|slot| slot.instance == instance) else { return };
         slot.outstanding = slot.outstanding.saturating_sub(1);
-        // Who came later and was turned away, say, is no sign that what it is at goes on.
+
+        // The answer to a job that came later, such as a refusal, does not show that the present job makes progress.
         if let Some(began) = slot.began.take_if(|began| *given <= *began || slot.outstanding == 0) {
             self.busy.remove(&(began, instance));
         }
-        self.settle(agent);
-        let Some(slot) = self.slots.get(agent).filter(|_| *deleted) else { return };
+        self.update_activity(agent);
+
+        if !*deleted {
+            return;
+        }
+        let Some(slot) = self.slots.get(agent) else { return };
         let idle = slot.idle.is_some();
-        // What was asked of it behind the deletion may have begun it anew already.
+        // A deleted agent that is not idle may have been created again by the next job.
         if idle && self.recoveries > 0 && self.deleted.len() < self.parts.limits.agents {
             self.deleted.insert(agent.clone(), slot.admitted);
         }
@@ -282,8 +297,8 @@ impl AgentHost {
         }
     }
 
-    /// Brings the orders of busy and idle agents, and the pulse, in line with `agent`'s slot.
-    fn settle(&mut self, agent: &AgentId) {
+    /// Updates the lists of busy and idle agents, and the pulse, after a change of `agent`'s slot.
+    fn update_activity(&mut self, agent: &AgentId) {
         if let Some(slot) = self.slots.get_mut(agent) {
             if slot.outstanding > 0 && slot.began.is_none() {
                 let began = self.parts.around.clock.now();
@@ -299,6 +314,7 @@ impl AgentHost {
                 self.idle.remove(&at);
             }
         }
+
         let count = |len: usize| u32::try_from(len).unwrap_or(u32::MAX);
         let pulse = &self.parts.around.pulse;
         pulse.agents.store(count(self.slots.len()), Ordering::Relaxed);
@@ -310,7 +326,7 @@ impl AgentHost {
     // --- Ending ---
 
     /// Forgets the ended incarnation in `agent`'s slot, and starts the next one if something waits for it.
-    fn bury(&mut self, agent: &AgentId, ctx: &mut Context<Self>) {
+    fn remove_slot(&mut self, agent: &AgentId, ctx: &mut Context<Self>) {
         let Some(slot) = self.slots.remove(agent) else { return };
         if slot.state == SlotState::Leaving {
             self.leaving -= 1;
@@ -323,17 +339,19 @@ impl AgentHost {
             self.idle.remove(&at);
         }
         self.gone(slot.instance, ctx);
-        self.settle(agent);
+
+        self.update_activity(agent);
+
         for ask in slot.parked {
-            match self.still(&ask) {
+            match self.check_parked(&ask) {
                 Ok(()) => self.ask(agent, ask, ctx),
                 Err(refusal) => ask.refuse(refusal),
             }
         }
     }
 
-    /// Whether what was parked may still be handed on.
-    fn still(&self, ask: &Ask) -> Result<(), Refusal> {
+    /// Checks that a parked job may check_parked be given to an agent.
+    fn check_parked(&self, ask: &Ask) -> Result<(), Refusal> {
         match ask.job.work {
             Work::Open => self.holds(ask.admitted),
             Work::Invoke { .. } | Work::Delete => self.admits(ask.admitted),
@@ -373,7 +391,10 @@ impl Handler<Invoke> for AgentHost {
             Ok(()) => self.ask(&agent, ask, ctx),
             Err(refusal) => ask.refuse(refusal),
         }
-        let (host, executor, metrics) = (ctx.address(), self.parts.name.clone(), self.parts.around.metrics.clone());
+
+        let host = ctx.address();
+        let executor = self.parts.name.clone();
+        let metrics = self.parts.around.metrics.clone();
         metrics.busiest.count(admitted.shard, &agent);
         metrics.running.inc();
         Box::pin(async move {
@@ -422,8 +443,12 @@ impl Handler<Recover> for AgentHost {
     fn handle(&mut self, recover: Recover, ctx: &mut Self::Context) -> Self::Result {
         self.recoveries += 1;
         self.held.extend(recover.shards.iter().copied());
-        recover.shards.iter().for_each(|(shard, epoch)| self.let_age(Admitted { shard: *shard, epoch: *epoch }, None));
-        let (around, opening) = (self.parts.around.clone(), Arc::clone(&self.opening));
+        for (shard, epoch) in &recover.shards {
+            self.let_age(Admitted { shard: *shard, epoch: *epoch }, None);
+        }
+
+        let around = self.parts.around.clone();
+        let opening = Arc::clone(&self.opening);
         let recovery = recovery::recover(ctx.address(), around, opening, recover.shards);
         Box::pin(recovery.into_actor(self).map(|(), host, _| {
             host.recoveries -= 1;
@@ -445,18 +470,20 @@ impl Handler<AgentFenced> for AgentHost {
         }
         slot.state = SlotState::Stopping;
         slot.addr.do_send(Stop { grace: Duration::ZERO });
-        // F1: without a record, or under an older one (the store lost its newest), this writer may claim anew.
+
+        // If the store has no writer recorded, or an older one because it lost data, this writer may claim the oplog again.
         if let Some(recorded) = recorded.filter(|recorded| *recorded >= admitted.epoch) {
             if self.latched.len() >= self.parts.limits.agents {
                 self.latched.pop_first();
             }
             self.latched.insert(agent.clone(), (admitted, recorded));
         }
+
         let Admitted { shard, epoch: held } = admitted;
         tracing::warn!(%agent, shard = shard.0, held = held.get(), recorded = recorded.map(|epoch| epoch.get()), "storage fenced the agent");
-        // Lost only if the LeaseHolder is gone, and then the fence is closed.
+        // The message is lost only if the `LeaseHolder` is gone, and then the fence is closed.
         self.parts.fenced.do_send(Fenced { shard, held, recorded });
-        self.settle(&agent);
+        self.update_activity(&agent);
     }
 }
 

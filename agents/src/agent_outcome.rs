@@ -9,15 +9,16 @@ use std::time::Duration;
 
 /// How often opening an oplog is tried for a recovery: about 7 s of waiting.
 pub const OPEN_ATTEMPTS: u32 = 8;
-/// How often an append, or opening for an invocation, is tried before the caller is refused (or told that nobody knows).
-/// Callers can try again, and elsewhere; they cannot tell what is wrong while they wait.
+/// How often an append, or opening for an invocation, is tried before the caller gets an error.
+///
+/// It is low, because a caller can retry elsewhere, and learns nothing of the fault while it waits.
 pub const APPEND_ATTEMPTS: u32 = 3;
-/// How often an unknown outcome is looked up before the caller is told that nobody knows: about 15 s of waiting.
+/// How often an unknown outcome is looked up before the caller is told that it is unknown: about 15 s of waiting.
 pub const READ_BACK_ATTEMPTS: u32 = 12;
 pub(super) const BACKOFF_BASE: Duration = Duration::from_millis(50);
 pub(super) const BACKOFF_CAP: Duration = Duration::from_secs(2);
 
-/// Whether `entries` begin with what `append` was to write. All or nothing: one of them there is all of them there.
+/// Whether `entries` begin with what `append` was to write. An append is atomic, so its first entry proves all of it.
 pub(super) fn stored(append: &Append, entries: &[Entry]) -> bool {
     entries.first().zip(append.entries.first()).is_some_and(|(found, sent)| {
         found.index == append.expected && found.writer == append.writer && found.entry == *sent
@@ -39,8 +40,10 @@ pub(super) const fn retryable(error: &Error) -> bool {
     }
 }
 
-/// The refusal for a call that did not work out and certainly wrote nothing. Where the outcome is unknown, it is that of opening the oplog or of
-/// reading it, which is not the caller's doubt: it must not read as if the call may have been written.
+/// The refusal for a job that has certainly written nothing.
+///
+/// An `Unknown` error here is from opening or reading the oplog. It becomes a refusal too, because the caller's own write
+/// was never sent.
 pub(super) fn given_up(error: &Error) -> Refusal {
     match error {
         Error::Fenced { recorded, offered } => Refusal::EpochFenced {
@@ -49,7 +52,7 @@ pub(super) fn given_up(error: &Error) -> Refusal {
         },
         Error::Unavailable(why) | Error::Unknown(why) => Refusal::StoreUnavailable { why: why.clone() },
         Error::IndexConflict { .. } => Refusal::StoreUnavailable { why: error.to_string() },
-        // Waiting does not mend these, so they are not among the refusals that are retried.
+        // Waiting does not mend these errors, so their refusals are ones that routers do not retry.
         Error::Corrupt { .. } => Refusal::OplogDamaged { why: error.to_string() },
         Error::Invalid(_) => Refusal::InvocationRejected { why: error.to_string() },
     }

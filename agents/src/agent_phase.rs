@@ -1,4 +1,4 @@
-//! Where one agent stands.
+//! The phases of an agent, and the data of the job that is under way in each.
 
 use super::agent_event::{Effect, Job, Work};
 use super::agent_type::{Decision, Question};
@@ -13,7 +13,7 @@ pub(super) struct Running {
     pub(super) append: Append,
     pub(super) events: Vec<Value>,
     pub(super) answer: Vec<u8>,
-    /// An earlier attempt may have been written; what the store said of it.
+    /// Set if an earlier attempt may have been written. The text is the store's error.
     pub(super) doubt: Option<String>,
     /// Attempts made.
     pub(super) attempts: u32,
@@ -30,7 +30,7 @@ impl Running {
 #[derive(Debug, Clone, PartialEq)]
 pub(super) struct Deletion {
     pub(super) job: Job,
-    /// An earlier attempt may have been carried out; what the store said of it.
+    /// Set if an earlier attempt may have been carried out. The text is the store's error.
     pub(super) doubt: Option<String>,
 }
 
@@ -49,11 +49,11 @@ pub(super) struct Prepared {
 pub(super) struct Consulting {
     pub(super) job: Job,
     pub(super) question: Question,
-    /// Attempts that came to nothing.
+    /// How many attempts have failed.
     pub(super) attempts: u32,
-    /// Whether one is under way; between two it waits.
+    /// Whether an attempt is under way. If not, the agent pauses before the next one.
     pub(super) asked: bool,
-    /// After an attempt that came to nothing: the refusal for callers who leave by this instant.
+    /// After a failed attempt: the earliest time of an answer, and the refusal for callers that leave before it.
     pub(super) unavailable: Option<(leasehold_model::Tick, leasehold_model::error::Refusal)>,
 }
 
@@ -62,17 +62,19 @@ pub(super) enum Phase {
     /// Nothing is known of the oplog.
     Dormant,
     Claiming,
-    /// Until this index is next; `None`: until the end.
+    /// The oplog is read until this index is the next one, or with `None` until its end.
     Replaying(Option<EntryIndex>),
     Idle,
+    /// The job's idempotency key is being looked up in the store.
     Finding(Job),
     Reserving(Box<Prepared>),
     Appending(Box<Running>),
+    /// The oplog is read to learn whether an append was stored.
     ReadingBack(Box<Running>),
     Suspending,
     Deleting(Box<Deletion>),
     Consulting(Box<Consulting>),
-    /// Latched: nothing is begun any more (F6).
+    /// The store has fenced this writer, so no job begins any more.
     Fenced(ShardEpoch),
     Stopped,
 }
@@ -109,7 +111,7 @@ impl Phase {
         }
     }
 
-    /// The store call that the phase is about; `next` is the oplog's next index, a replay reads `page` entries at a time.
+    /// The store call of this phase. `next` is the oplog's next index, and a replay reads `page` entries at a time.
     pub(super) fn call(&self, next: EntryIndex, page: u32) -> Option<Effect> {
         Some(match self {
             Self::Claiming => Effect::Claim,
@@ -119,7 +121,7 @@ impl Phase {
             Self::ReadingBack(running) => Effect::Read(running.append.expected, 1),
             Self::Suspending => Effect::Suspend,
             Self::Deleting(_) => Effect::Delete(next),
-            // A consultation is no call of the store: it begins only where the fence is looked at.
+            // A consultation is not repeated from here, because each attempt must first check the fence.
             Self::Consulting(_)
             | Self::Finding(_)
             | Self::Reserving(_)
@@ -136,6 +138,8 @@ impl Phase {
 /// Why the agent is about to end.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Closing {
+    /// Its shard is leaving this executor.
     Swept,
+    /// It is leaving memory, and will be marked as not running.
     Leaving,
 }

@@ -17,7 +17,7 @@ pub(super) struct KeyUse {
 }
 
 impl KeyUse {
-    /// `entry` is the encoded entry that `method` and `answer` are of.
+    /// `entry` is the encoded oplog entry of the call, which holds the payload's hash.
     pub(super) fn new(method: String, answer: Vec<u8>, entry: &[u8]) -> Self {
         Self { method, payload: payload_hash(entry), answer }
     }
@@ -43,13 +43,13 @@ impl KeyUse {
     }
 }
 
-/// Keys answered lately, the oldest forgotten first.
+/// The idempotency keys that were used most recently. The oldest is forgotten first.
 #[derive(Debug, Default)]
 pub(super) struct Recent {
     pub(super) answers: HashMap<String, KeyUse>,
     pub(super) order: VecDeque<String>,
     pub(super) bytes: usize,
-    /// Whether no key of the oplog is missing here: then the store need not be asked.
+    /// Whether every key of the oplog is here, so that the store need not be asked.
     pub(super) complete: bool,
 }
 
@@ -65,6 +65,7 @@ impl Recent {
         } else {
             self.order.push_back(key);
         }
+
         while self.order.len() > limits.recent_keys || self.bytes > limits.recent_bytes {
             let Some(oldest) = self.order.pop_front() else { break };
             let answer = self.answers.remove(&oldest).map_or(0, |used| used.bytes());

@@ -14,10 +14,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::Arc;
 
-/// What an invocation comes to.
+/// The outcome that an agent's type chooses for an invocation.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Decision {
-    /// The agent says no, in these words. Nothing is stored; the caller gets `INVOCATION_REJECTED`.
+    /// The agent refuses, with this message. Nothing is stored; the caller gets `INVOCATION_REJECTED`.
     Reject(String),
     /// The type has no such method; the caller gets `UNKNOWN_METHOD`.
     UnknownMethod,
@@ -30,7 +30,7 @@ pub enum Decision {
         /// What the caller is told, now and whenever it asks again under the same idempotency key.
         answer: Value,
     },
-    /// Somebody outside this process decides: the type's [`Decider`] is asked, and told this of the state.
+    /// The type's [`Decider`] is asked to decide. It gets this value as the agent's state.
     Outside(Value),
 }
 
@@ -51,8 +51,9 @@ pub struct Question {
     pub epoch: ShardEpoch,
 }
 
-/// Whether the agent may still begin anything: to be looked at right before a call leaves (F6). Also the call's
-/// access to quotas. Cheap to clone.
+/// Says whether the agent may still begin work, and gives the call access to quotas. It is cheap to clone.
+///
+/// Check it right before each outgoing call, because the shard may have been lost meanwhile.
 #[derive(Clone)]
 pub struct Admission {
     stands: Arc<dyn Fn() -> bool + Send + Sync>,
@@ -60,7 +61,7 @@ pub struct Admission {
 }
 
 impl Admission {
-    /// One that stands for as long as `stands` says so.
+    /// An admission that is valid for as long as `stands` returns `true`.
     pub fn new(stands: impl Fn() -> bool + Send + Sync + 'static) -> Self {
         Self { stands: Arc::new(stands), attempt: None }
     }
@@ -81,7 +82,7 @@ impl fmt::Debug for Admission {
 /// Why a [`Decider`] did not decide. Nothing is stored.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Undecided {
-    /// It may work in a moment: it is asked again, with back-off, while the caller waits.
+    /// The failure may be temporary. The decider is asked again, with backoff, while the caller waits.
     #[error("{0}")]
     Away(String),
     /// Asking again does not help; the caller gets `APP_FAULT`.
@@ -95,8 +96,9 @@ pub enum Undecided {
 /// Dropping the returned future must break the call off: the shard was lost. The decider bounds its own time.
 #[async_trait]
 pub trait Decider: Send + Sync + 'static {
-    /// What the method comes to: anything but [`Decision::Outside`]. Whoever waits before he calls anybody looks at `admission`
-    /// again, and answers [`Undecided::Away`] if it does not stand any more.
+    /// Decides the invocation. The decision may be anything but [`Decision::Outside`].
+    ///
+    /// After any wait, check `admission` again before calling out, and return [`Undecided::Away`] if it does not stand.
     ///
     /// # Errors
     /// Why there is no decision, and whether asking again may help.
@@ -115,9 +117,9 @@ pub struct Unreadable(pub String);
 /// reads no clock and draws no random numbers (what it needs of these comes in the payload).
 pub trait AgentState: Send + 'static {
     /// What `method` with `payload` comes to. Changes nothing.
-    fn decide(&self, method: &str, payload: &Value) -> Decision;
+    /// Decides the outcome of `method` with `payload`, and changes nothing.
 
-    /// Takes a stored event into the state.
+    /// Applies a stored event to the state.
     ///
     /// # Errors
     /// When the event is not one of this type's.
@@ -141,7 +143,7 @@ pub trait AgentType: Send + Sync + 'static {
     /// The state of an agent that has no entry yet; `key` is the part of its id after the `/`.
     fn start(&self, key: &str) -> Box<dyn AgentState>;
 
-    /// Where its agents' entries are written. An executor's configuration may say [`Durability::Ephemeral`] of any type.
+    /// Where its agents' entries are written. An executor's configuration can make any type [`Durability::Ephemeral`].
     fn durability(&self) -> Durability {
         Durability::Durable
     }
@@ -166,11 +168,11 @@ pub enum Durability {
 #[derive(Clone, Default)]
 pub struct AgentTypes {
     types: Arc<BTreeMap<String, Arc<dyn AgentType>>>,
-    /// Those that are ephemeral whatever they say.
+    /// The types that the configuration makes ephemeral, whatever they declare themselves.
     ephemeral: Arc<BTreeSet<String>>,
     /// `agents.uses` as given. It may name bridged types, which are added when the executor starts.
     uses: Arc<[QuotaUse]>,
-    /// The same by type, once it is checked.
+    /// The costs of `uses` by agent type, once they are checked.
     costs: Arc<BTreeMap<String, Arc<MethodCosts>>>,
 }
 
@@ -182,13 +184,13 @@ impl AgentTypes {
         Self { types: Arc::new(types), ..Self::default() }
     }
 
-    /// The same and `more`; of two with one name the later wins.
+    /// These types and `more`. Of two with one name, the later wins.
     #[must_use]
     pub fn with(&self, more: impl IntoIterator<Item = Arc<dyn AgentType>>) -> Self {
         Self { types: Self::new(self.types.values().cloned().chain(more)).types, ..self.clone() }
     }
 
-    /// The same, with methods that reserve quotas. The executor checks the entries when it starts.
+    /// These types, with methods that reserve quotas. The executor checks the entries when it starts.
     #[must_use]
     pub fn with_uses(&self, uses: &[QuotaUse]) -> Self {
         Self { uses: self.uses.iter().chain(uses).cloned().collect(), ..self.clone() }
@@ -198,10 +200,10 @@ impl AgentTypes {
         self.costs.get(name).cloned()
     }
 
-    /// The same, with the agents of these types ephemeral.
+    /// These types, with those in `names` made ephemeral.
     ///
     /// # Errors
-    /// The first of the names that is no type's.
+    /// The first name that is not a hosted type.
     pub fn with_ephemeral(&self, names: &[String]) -> Result<Self, String> {
         if let Some(unknown) = names.iter().find(|name| !self.types.contains_key(*name)) {
             return Err(unknown.clone());

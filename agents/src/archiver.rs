@@ -1,4 +1,6 @@
-//! What an executor's agents share of the archive: a bound on moves, the metrics, and the removal of objects that nobody needs.
+//! Moves oplog entries to the archive layer for all agents of an executor, and removes unused objects from the archive.
+//!
+//! It limits how many moves run at a time, and counts and logs their outcomes.
 
 use super::agent::Surroundings;
 use super::oplog_health::StoreCall;
@@ -12,7 +14,7 @@ use std::time::Duration;
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
-/// Moves of one executor at a time: each takes a part of a core and of the store.
+/// How many moves an executor runs at a time. Each takes part of a core and of the store's capacity.
 const MOVES: usize = 2;
 
 /// How long one move may take, the object's way into blob storage included.
@@ -24,10 +26,10 @@ const SWEEP_TIMEOUT: Duration = Duration::from_secs(600);
 /// Agents per page of the store's list.
 const PAGE: u32 = 256;
 
-/// Failures are logged this seldom; all of them are counted.
+/// The least time between two logged failures. All failures are counted.
 const WARN_EVERY: Duration = Duration::from_secs(60);
 
-/// See the module's documentation. Clones are the same.
+/// An executor's access to the archive layer. Clones share their limit on moves.
 #[derive(Clone)]
 pub struct Archiver {
     archive: Arc<dyn Archive>,
@@ -43,19 +45,22 @@ impl Archiver {
         Self { archive, moves: Arc::new(Semaphore::new(MOVES)), warned: Arc::default() }
     }
 
-    /// Moves one chunk, when it is its turn.
+    /// Moves one chunk, as soon as fewer than [`MOVES`] other moves run.
     pub(super) async fn archive(
         &self,
-        (agent, shard, writer): (&AgentId, ShardId, Writer),
+        agent: &AgentId,
+        shard: ShardId,
+        writer: Writer,
         upto: Upto,
     ) -> Result<Moved, Error> {
-        // Never closed; waiting for a turn does not count against the deadline.
+        // The semaphore is never closed. The wait for it does not count against the deadline.
         let _turn = self.moves.acquire().await;
         let moved = timeout(MOVE_TIMEOUT, self.archive.archive(agent, shard, writer, upto)).await;
         moved.unwrap_or_else(|_| Err(late(MOVE_TIMEOUT)))
     }
 
-    /// Appends straight to the archive layer. Somebody waits for it, so it takes no turn, and has its caller's deadline.
+    /// Appends straight to the archive layer. A caller waits for this, so it is not limited like a move, and has the
+    /// caller's deadline.
     pub(super) async fn append(&self, shard: ShardId, append: Append) -> Result<EntryIndex, Error> {
         self.archive.append_straight(shard, append).await
     }
@@ -76,8 +81,8 @@ impl Archiver {
     }
 }
 
-/// Whether waiting may mend it.
-fn is_away(error: &Error) -> bool {
+/// Whether the error is temporary.
+fn is_temporary(error: &Error) -> bool {
     matches!(error, Error::Unavailable(_) | Error::Unknown(_))
 }
 
@@ -86,8 +91,8 @@ fn late(limit: Duration) -> Error {
 }
 
 impl Surroundings {
-    /// Takes note of how a move ended.
-    pub(super) fn count_move(&self, (shard, agent): (ShardId, &AgentId), moved: &Result<Moved, Error>) {
+    /// Counts and logs how a move ended.
+    pub(super) fn count_move(&self, shard: ShardId, agent: &AgentId, moved: &Result<Moved, Error>) {
         match moved {
             Ok(moved) => {
                 self.metrics.archived_entries.inc_by(moved.entries);
@@ -97,7 +102,7 @@ impl Surroundings {
                     tracing::debug!(%agent, shard = shard.0, entries, raw, stored, "entries are archived");
                 }
             }
-            // Another owner, or another caller of this one, was first.
+            // Another owner has claimed the oplog, or another move has taken these entries.
             Err(Error::Fenced { .. } | Error::IndexConflict { .. }) => {}
             Err(error @ (Error::Unavailable(_) | Error::Unknown(_) | Error::Corrupt { .. } | Error::Invalid(_))) => {
                 self.metrics.count_archive_failure("move");
@@ -108,26 +113,30 @@ impl Surroundings {
         }
     }
 
-    /// Moves whatever `agent`, or each agent of the shard, has in the primary layer and is suspended with. `false`: storage is away, and it is to
-    /// be tried again.
+    /// Archives all entries of `agent`, or of every suspended agent of the shard.
+    ///
+    /// Returns `false` if the store is unavailable, and the move is to be tried again.
     pub(super) async fn archive_suspended(&self, held: Admitted, agent: Option<AgentId>) -> bool {
         if let Some(agent) = agent {
             return self.archive_rest(held, &agent).await;
         }
+
         let mut after = None;
         loop {
             let asked = self.store.agents(held.shard, after.as_ref(), PAGE);
             let page = Self::timed(self.store_timeout, asked).await;
-            self.note(StoreCall::Agents, (held.shard, None), page.as_ref().map(drop));
+            self.note(StoreCall::Agents, held.shard, None, page.as_ref().map(drop));
             let page = match page {
                 Ok(page) => page,
-                Err(error) => return !is_away(&error),
+                Err(error) => return !is_temporary(&error),
             };
+
             for (agent, _) in page.iter().filter(|(_, running)| !running) {
                 if !self.archive_rest(held, agent).await {
                     return false;
                 }
             }
+
             match page.into_iter().nth(PAGE as usize - 1) {
                 Some((last, _)) => after = Some(last),
                 None => return true,
@@ -135,29 +144,33 @@ impl Surroundings {
         }
     }
 
-    /// Nobody has the oplog open, and nobody claims it for this: each move is written under the record that stands there, so it is refused once
-    /// somebody has claimed the oplog meanwhile. That is then its agent's affair.
+    /// Archives all entries of one suspended agent. Returns `false` if that is to be tried again.
+    ///
+    /// The oplog is not claimed for this. Each move is made in the name of the recorded writer, so it is refused if the agent
+    /// has been opened meanwhile. The agent then archives its entries itself.
     async fn archive_rest(&self, held: Admitted, agent: &AgentId) -> bool {
         let Some(archiver) = &self.archiver else { return true };
         let all = Upto { index: EntryIndex(u64::MAX), least: 1 };
+
         while self.fence.admit(self.clock.now(), held.shard) == Ok(held) {
             let recorded = match Self::timed(self.store_timeout, self.store.recorded(agent)).await {
                 Ok(Some(recorded)) if recorded.epoch <= held.epoch => recorded,
                 Ok(_) => return true,
-                Err(error) => return !is_away(&error),
+                Err(error) => return !is_temporary(&error),
             };
-            let moved = archiver.archive((agent, held.shard, recorded), all).await;
-            self.count_move((held.shard, agent), &moved);
+
+            let moved = archiver.archive(agent, held.shard, recorded, all).await;
+            self.count_move(held.shard, agent, &moved);
             match moved {
                 Ok(Moved { entries: 1.., .. }) => {}
                 Ok(_) => return true,
-                Err(error) => return !is_away(&error),
+                Err(error) => return !is_temporary(&error),
             }
         }
         true
     }
 
-    /// Removes objects of these shards that no list names, as far as the shards are still held.
+    /// Removes the archived objects that no oplog refers to, in those of these shards that are still held.
     pub(super) async fn sweep_archive(&self, held: Vec<Admitted>) {
         let Some(archiver) = &self.archiver else { return };
         for admitted in held {

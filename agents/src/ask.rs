@@ -1,4 +1,4 @@
-//! What is asked of an agent, on its way there and back.
+//! Carries a job from the `AgentHost` to an agent, and its answer back.
 
 use super::agent::ReplyTo;
 use super::agent_core::{Job, Reply, Work};
@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 
-/// `AgentHost` to itself: something asked of an agent was answered.
+/// Tells the `AgentHost` that an agent has answered a job.
 #[derive(Debug, Clone, Message)]
 #[rtype(result = "()")]
 pub(super) struct Answered {
@@ -19,11 +19,11 @@ pub(super) struct Answered {
     pub(super) instance: u64,
     /// When it was given to the agent.
     pub(super) given: Tick,
-    /// It was deleted: unless something waits for it, it need not stay in memory.
+    /// Whether the job has deleted the agent, which then need not stay in memory.
     pub(super) deleted: bool,
 }
 
-/// `AgentHost` to `Agent`: do this after what was asked before.
+/// Gives a job to an `Agent`, which does it after its earlier jobs.
 #[derive(Message)]
 #[rtype(result = "()")]
 pub(super) struct Ask {
@@ -60,12 +60,12 @@ impl Ask {
 
     /// Answers it as done, without an agent.
     pub(super) fn done(self) {
-        // A caller that went away is answered in vain.
+        // The caller may have gone away.
         let _ = self.reply.send(Ok(Reply::default()));
     }
 
     pub(super) fn refuse(self, refusal: Refusal) {
-        // A caller that went away is refused in vain.
+        // The caller may have gone away.
         let _ = self.reply.send(Err(refusal.into()));
     }
 }
@@ -89,7 +89,7 @@ impl Pending {
         };
 
         if let Some(&(instance, given)) = self.delivery.given.get() {
-            // Ignores the mailbox's capacity on purpose: a lost note would count the agent as busy for ever.
+            // `do_send` ignores the mailbox's capacity. If this message were lost, the agent would count as busy for ever.
             let deleted = self.deletion && answer.is_ok();
             host.do_send(Answered { agent: agent.clone(), instance, given, deleted });
         }

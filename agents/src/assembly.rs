@@ -35,11 +35,11 @@ pub type WrapHost = Box<dyn FnOnce(Box<dyn ShardHost>) -> Box<dyn ShardHost>>;
 pub struct ExecutorParts {
     /// The lease's timing.
     pub settings: Settings,
-    /// Who registers.
+    /// The name and address under which the executor registers.
     pub identity: Identity,
     /// Makes an id and a lease key for each registration.
     pub mint: Box<dyn FnMut() -> Life + Send>,
-    /// Stands between holder and agents. The identity function, except in the simulation.
+    /// Wraps the agents' host, as the `LeaseHolder` sees it. It is the identity function, except in the simulation.
     pub wrap_host: WrapHost,
     /// The source of all jitter. Should differ between processes.
     pub seed: u64,
@@ -47,7 +47,7 @@ pub struct ExecutorParts {
     pub keeper: FenceKeeper,
     /// Where the `LeaseHolder` publishes its current id.
     pub life: CurrentLife,
-    /// The holder's clock.
+    /// The clock on which the lease is measured.
     pub clock: SharedClock,
     /// The agent types to host.
     pub types: AgentTypes,
@@ -76,9 +76,10 @@ pub struct Executor {
 }
 
 impl Executor {
-    /// Serves on while the leader drains it. Then lets running calls finish within the grace, and deregisters. A second call only waits.
+    /// Shuts the executor down: it serves on while the leader drains it, lets running calls finish within the grace, and
+    /// deregisters. A second call only waits for that.
     pub async fn shut_down(&self) -> Exit {
-        // A second `Shutdown` would end the holder at once.
+        // A second `Shutdown` would end the `LeaseHolder` at once.
         if self.front.draining.ask() {
             self.holder.do_send(Shutdown);
         }
@@ -115,13 +116,16 @@ impl ExecutorParts {
     ) -> Result<Executor, E> {
         let Self { settings, identity, mint, seed, keeper, life, clock, wrap_host, .. } = self;
         let Self { types, store, archiver, pulse, limits, queue, .. } = self;
-        let (name, fence) = (identity.name.clone(), keeper.fence());
+        let name = identity.name.clone();
+        let fence = keeper.fence();
         let metrics = ExecutorMetrics::register(registry);
         let quotas = Quotas::new(Arc::clone(&clock));
         quotas.register_metrics(registry);
-        // Holder and host need each other's address. Messages wait in the host's mailbox until it runs.
+
+        // The `LeaseHolder` and the host need each other's address. Messages wait in the host's mailbox until it runs.
         let context = Context::<AgentHost>::new();
-        let (host, draining) = (context.address(), Draining::default());
+        let host = context.address();
+        let draining = Draining::default();
         let (holder, exit) = start_holder(HolderParts {
             settings,
             identity,
@@ -134,6 +138,7 @@ impl ExecutorParts {
             host: wrap_host(Box::new(HostLink::new(&host, Arc::clone(&pulse), draining.clone()))),
             metrics: LeaseMetrics::register(registry, fence.clone(), Arc::clone(&clock)),
         })?;
+
         let reserver = Reserver::new(quotas.clone(), Arc::clone(&clock));
         let front = Arc::new(ExecutorFront {
             name: name.clone(),
@@ -153,6 +158,7 @@ impl ExecutorParts {
             metrics: metrics.clone(),
             reservations: Reservations::new(reserver.clone()),
         });
+
         let store_timeout = limits.store_timeout;
         let around = Surroundings { fence, clock, store, archiver, store_timeout, metrics, pulse, quotas: reserver };
         let fenced = holder.clone().recipient();

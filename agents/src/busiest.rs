@@ -28,9 +28,9 @@ pub struct Busiest(Mutex<Windows>);
 #[derive(Debug, Default)]
 struct Windows {
     /// When the current one began.
-    began: Option<Instant>,
+    /// When the current window began.
     current: Window,
-    /// Shared, so that a scrape sorts it without the lock that calls take.
+    /// The last complete window. It is shared, so that a scrape sorts it without the lock that calls take.
     complete: Arc<Window>,
 }
 
@@ -50,9 +50,11 @@ impl Busiest {
         }
     }
 
-    /// The windows, moved on to the present.
+    /// Locks the windows, and begins a new one if the current one is over.
     fn windows(&self) -> MutexGuard<'_, Windows> {
-        let (mut windows, now) = (self.0.lock().unwrap_or_else(abort_or_recover), Instant::now());
+        let mut windows = self.0.lock().unwrap_or_else(abort_or_recover);
+        let now = Instant::now();
+
         let end = *windows.began.get_or_insert(now) + WINDOW;
         if now >= end + WINDOW {
             *windows = Windows { began: Some(now), ..Windows::default() };
@@ -94,6 +96,7 @@ fn encode_top<K: Display + Ord>(
 ) -> fmt::Result {
     let mut top: Vec<_> = counts.iter().map(|(key, calls)| (Reverse(*calls), key)).collect();
     top.sort_unstable();
+
     let help = format!("Invocations a second of the {SHOWN} busiest {label}s in the last complete {WINDOW:?}.");
     let mut metric = encoder.encode_descriptor(name, &help, None, MetricType::Gauge)?;
     for (Reverse(calls), key) in top.into_iter().take(SHOWN) {

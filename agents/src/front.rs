@@ -1,5 +1,6 @@
-//! The executor as its callers see it: [`Invoker`] and [`ExecutorApi`] in front of the actors. It admits at the fence and
-//! hands on; it decides nothing else.
+//! The executor as its callers see it: [`Invoker`] and [`ExecutorApi`] in front of the actors.
+//!
+//! The front checks each call, admits it at the fence, and passes it to an actor.
 
 mod late;
 mod reservations;
@@ -39,7 +40,10 @@ pub const MAX_WAIT: Duration = Duration::from_secs(300);
 /// How long the `LeaseHolder` may take to answer a push or an inspection, and the `AgentHost` to list agents.
 const HOLDER_WAIT: Duration = Duration::from_secs(5);
 
-/// How far a stop has come. The executor serves on while the leader drains it, and then admits nothing new. Cheap to clone, shared.
+/// How far the executor's stop has come. Clones share the state.
+///
+/// Once it is *asked* to stop, the executor serves on while the leader drains it. Once the stop has *begun*, it admits
+/// nothing new.
 #[derive(Debug, Clone, Default)]
 pub struct Draining {
     asked: Arc<AtomicBool>,
@@ -53,24 +57,24 @@ impl Draining {
         !self.asked.swap(true, Ordering::AcqRel)
     }
 
-    /// Whether it was asked to stop.
+    /// Whether the executor was asked to stop.
     #[must_use]
     pub fn asked(&self) -> bool {
         self.asked.load(Ordering::Acquire)
     }
 
-    /// Admits nothing new from now on. Whether it had not begun before.
+    /// Admits nothing new from now on. Returns whether that is new.
     pub fn begin(&self) -> bool {
         !self.begun.swap(true, Ordering::AcqRel)
     }
 
-    /// Whether it began.
+    /// Whether the executor has stopped admitting calls.
     #[must_use]
     pub fn begun(&self) -> bool {
         self.begun.load(Ordering::Acquire)
     }
 
-    /// If it began, waits a moment for the callers that are between two attempts to collect their answers.
+    /// Once the stop has begun, gives callers that are between two attempts a moment to collect their answers.
     pub(crate) async fn answers_collected(&self) {
         if self.begun() {
             self.late.collected().await;
@@ -82,11 +86,11 @@ impl Draining {
 pub struct ExecutorFront {
     /// This executor's name.
     pub name: ExecutorName,
-    /// Whom it is registered as.
+    /// The id of the executor's present registration.
     pub life: CurrentLife,
-    /// Admission.
+    /// The admission fence.
     pub fence: Fence,
-    /// The holder's clock.
+    /// The clock on which the lease is measured.
     pub clock: SharedClock,
     /// The types hosted: an invocation of another is refused before it reaches an actor.
     pub types: AgentTypes,
@@ -94,7 +98,7 @@ pub struct ExecutorFront {
     pub host: Recipient<Invoke>,
     /// The `AgentHost`, for deletions.
     pub delete: Recipient<Delete>,
-    /// What may wait for it, of all three.
+    /// Bounds the invocations, deletions and lists that wait for the `AgentHost`.
     pub queue: HostQueue,
     /// The `AgentHost`, for lists.
     pub list: Recipient<ListAgents>,
@@ -102,23 +106,25 @@ pub struct ExecutorFront {
     pub assign: Recipient<Assign>,
     /// The `LeaseHolder`, for hints to renew.
     pub renew: Recipient<RenewNow>,
-    /// The `LeaseHolder`, for questions.
+    /// The `LeaseHolder`, for inspections.
     pub inspect: Recipient<Inspect>,
     /// Whether this executor is leaving.
     pub draining: Draining,
     /// Counts the calls of each shard.
     pub pulse: Arc<Pulse>,
-    /// What is counted.
+    /// The executor's metrics.
     pub metrics: ExecutorMetrics,
     /// Quota reservations that gateways make as version 0.1.0 does.
     pub reservations: Reservations,
 }
 
 impl ExecutorFront {
-    /// Whether work for `agent` may begin here; a refusal is counted.
+    /// Admits a call to `agent`, and counts it as a call of its shard or as a refusal.
     fn admit(&self, agent: &AgentId) -> Result<Admitted, Refusal> {
         let admitted = self.admitted(agent).inspect_err(|it| self.metrics.count_admission_refusal(it.reason()))?;
-        self.fence.shard_count().inspect(|count| self.pulse.calls.add(*count, admitted.shard, 1));
+        if let Some(count) = self.fence.shard_count() {
+            self.pulse.calls.add(count, admitted.shard, 1);
+        }
         Ok(admitted)
     }
 
@@ -135,7 +141,7 @@ impl ExecutorFront {
 
     fn admitted(&self, agent: &AgentId) -> Result<Admitted, Refusal> {
         let admitted = self.owns(agent)?;
-        // Only the owner can say so for good: while a new type is rolled out, others may not know it yet.
+        // Only the owner refuses an unknown type, which is final. During a rollout, another executor may not know it yet.
         let kind = agent.kind();
         match self.types.find(kind) {
             Some(_) => Ok(admitted),
@@ -151,7 +157,7 @@ impl ExecutorFront {
     fn holds(&self, shard: ShardId) -> Result<Admitted, Refusal> {
         self.fence.admit(self.clock.now(), shard).map_err(|closed| match closed {
             Closed::NotReady => self.not_ready(),
-            // An executor knows what it holds, not what others do: the owner is left for the router to find.
+            // An executor knows only its own shards, so the router must find the owner.
             Closed::NotHeld => Refusal::WrongOwner { shard, owner: None, revision: self.fence.revision() },
         })
     }
@@ -178,7 +184,7 @@ fn check(invocation: &Invocation) -> Result<(), InvalidValue> {
     }
 }
 
-/// A message that did not come back: the actor may have acted on it.
+/// The error for a message that got no answer. The outcome is unknown, because the actor may have acted on it.
 fn lost(who: &str, error: &MailboxError, within: Duration) -> CallError {
     CallError::Unknown(match error {
         MailboxError::Closed => format!("the {who} ended"),
@@ -200,18 +206,22 @@ impl Invoker for ExecutorFront {
             // Boxed, so that the futures of ordinary calls stay small.
             return Ok(Box::pin(self.reservation(&invocation, within)).await?);
         }
-        let (id, within) = (CallId::of(&invocation), within.min(MAX_WAIT));
+
+        let id = CallId::of(&invocation);
+        let within = within.min(MAX_WAIT);
         let timed_out = |_| lost("agent", &MailboxError::Timeout, within);
         if self.draining.begun()
             && let Some(answer) = timeout(within, self.draining.late.collect(id)).await.map_err(timed_out)?
         {
             return answer;
         }
+
         let admitted = self.admit(&invocation.agent)?;
         if !self.host.connected() {
             return Err(self.not_ready().into());
         }
         let place = self.enter()?;
+
         let until = self.clock.now().plus(within);
         let answer = self.host.send(Invoke { invocation, admitted, until, place });
         let answer = answer.map(move |answer| answer.unwrap_or_else(|error| Err(lost("agent", &error, within))));
@@ -223,6 +233,7 @@ impl Invoker for ExecutorFront {
         if !self.delete.connected() {
             return Err(self.not_ready().into());
         }
+
         let place = self.enter()?;
         let within = within.min(MAX_WAIT);
         let until = self.clock.now().plus(within);
@@ -239,7 +250,7 @@ impl ExecutorApi for ExecutorFront {
     }
 
     async fn assign_and_renew(&self, push: Push) -> Result<PushAnswer, CallError> {
-        // Only a push that has proved itself gets an answer.
+        // The hint is passed on only after the `LeaseHolder` has authenticated the push.
         let answer = self.assign(push).await?;
         let hinted = self.renew.send(RenewNow).timeout(HOLDER_WAIT).await;
         hinted.map(|()| answer).map_err(|error| lost("LeaseHolder", &error, HOLDER_WAIT))

@@ -38,10 +38,11 @@ impl ShardHost for HostLink {
     }
 
     fn sweep(&self, closed: Sweep) -> HostWork {
-        let (swept, draining) = (self.sweep.clone().send(closed), self.draining.clone());
+        let swept = self.sweep.clone().send(closed);
+        let draining = self.draining.clone();
         Box::pin(async move {
             swept.await.map_err(|_| HostGone)?;
-            // After its last sweep the executor deregisters, and routers stop asking it.
+            // After its last sweep the executor deregisters, and routers could no longer collect late answers from it.
             draining.answers_collected().await;
             Ok(())
         })

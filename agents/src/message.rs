@@ -9,20 +9,21 @@ use leasehold_model::{AgentId, ShardEpoch};
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::time::Duration;
 
-/// How the `AgentHost` is doing, written by it and read by the `LeaseHolder` without asking: a wedged host cannot delay a renewal (R45).
+/// How the `AgentHost` is doing. The `LeaseHolder` reads this without sending a message, so a stuck host cannot delay a
+/// renewal.
 #[derive(Debug, Default)]
 pub struct Pulse {
     /// Agents in memory.
     pub agents: AtomicU32,
     /// Agents at work: running an invocation or being recovered.
     pub running: AtomicU32,
-    /// When the oldest of them began, in nanoseconds of the holder's clock; 0 when none runs.
+    /// When the oldest of those began, in nanoseconds of the lease's clock, or 0 if none is at work.
     pub oldest_began: AtomicU64,
     /// Whether the agents' oplog store works.
     pub oplogs: OplogHealth,
     /// The calls that were admitted, by shard.
     pub calls: LoadMeter,
-    /// Which store that is ([`Condition::oplog_store`]).
+    /// Identifies the oplog store. See [`Condition::oplog_store`].
     pub store: u64,
 }
 
@@ -57,7 +58,7 @@ pub struct AgentStopped {
     pub has_succeeded: bool,
 }
 
-/// `Agent` to `AgentHost`: storage refused its writer; it latched and begins nothing more (F6).
+/// Tells the `AgentHost` that the store has fenced an agent, which begins no more jobs.
 #[derive(Debug, Clone, Message)]
 #[rtype(result = "()")]
 pub struct AgentFenced {

@@ -1,4 +1,4 @@
-//! What an executor counts. Every name here is in docs/reference/metrics.md; success and failure are told apart (case 47).
+//! The metrics of an executor's agents. Their names are listed in docs/reference/metrics.md.
 
 use super::agent_type::{Decision, Undecided};
 use crate::busiest::Busiest;
@@ -14,7 +14,7 @@ use std::sync::Arc;
 /// A call of the oplog store.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
 pub struct Call {
-    /// Which.
+    /// The call's name.
     pub call: &'static str,
 }
 
@@ -27,7 +27,7 @@ pub struct ExecutorMetrics {
     pub running: Gauge,
     /// The shards and agents with the most invocations.
     pub busiest: Arc<Busiest>,
-    /// Invocations that were refused before they reached it, by reason.
+    /// Invocations that were refused before they reached the `AgentHost`, by reason.
     pub admission_refusals: Family<Reason, Counter>,
     /// Agents that storage fenced.
     pub fenced: Counter,
@@ -43,7 +43,7 @@ pub struct ExecutorMetrics {
     pub oplog_failures: Family<Call, Counter>,
     /// Deletions that reached an agent, by outcome.
     pub deletions: Family<Outcome, Counter>,
-    /// Times that an application was asked what a method comes to, by outcome.
+    /// How often an application was asked to decide a method, by outcome.
     pub consultations: Family<Outcome, Counter>,
     /// Agents of gained shards that were left alone because this executor does not know their type.
     pub unknown_types: Counter,
@@ -57,9 +57,9 @@ pub struct ExecutorMetrics {
     pub archived_entries: Counter,
     /// Bytes of the chunks that they are in.
     pub archived_bytes: Counter,
-    /// Moves and sweeps that failed, by which.
+    /// Failed moves and sweeps of the archive.
     pub archive_failures: Family<Call, Counter>,
-    /// Objects removed from the archive because no list named them.
+    /// Objects removed from the archive because no oplog refers to them.
     pub swept_objects: Counter,
 }
 
@@ -69,6 +69,7 @@ impl ExecutorMetrics {
     pub fn register(registry: &mut Registry) -> Self {
         let all = Self::default();
         all.restarts.register(registry, &[Kind::Agent]);
+
         let executor = registry.sub_registry_with_prefix("leasehold_executor");
         executor.register("invocations", "Invocations that reached an agent, by outcome", all.invocations.clone());
         executor.register(
@@ -90,6 +91,7 @@ impl ExecutorMetrics {
             "Calls of the oplog store that failed or were not answered in time, by call",
             all.oplog_failures.clone(),
         );
+
         executor.register("deletions", "Deletions that reached an agent, by outcome", all.deletions.clone());
         executor.register(
             "consultations",
@@ -106,6 +108,7 @@ impl ExecutorMetrics {
             "Idle agents suspended, to make room or after agents.idle_after",
             all.suspensions.clone(),
         );
+
         executor.register("agent_panics", "Agents that ended by a panic", all.agent_panics.clone());
         executor.register("running_invocations", "Invocations that run or wait at an agent", all.running.clone());
         executor.register_collector(Box::new(Arc::clone(&all.busiest)));

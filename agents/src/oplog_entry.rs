@@ -1,5 +1,6 @@
-//! How an agent's entries look inside the store: `version, tag, entry id`, then what the tag says. Decoding is total:
-//! every byte string is an entry or an error that says what is wrong.
+//! The stored format of an agent's entries: a version, a tag and an entry id, then a body that depends on the tag.
+//!
+//! Decoding never panics: every byte string gives an entry, or an error that says what is wrong.
 //!
 //! | part | bytes |
 //! | --- | --- |
@@ -23,7 +24,7 @@ const TAG_SNAPSHOT: u8 = 2;
 /// Marks the second half of an entry id as a payload's hash. No serial number gets this far.
 const HASHED: u64 = 1 << 63;
 
-/// Tells one written entry from every other, so that a writer recognises its own after an unknown outcome (case 3).
+/// Identifies a written entry, so that a writer recognises its own after an append of unknown outcome.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct EntryId(pub [u8; 16]);
 
@@ -34,17 +35,18 @@ impl EntryId {
         Self((u128::from(life) << 64 | u128::from(serial)).to_be_bytes())
     }
 
-    /// The same for an invocation with an idempotency key: both numbers share the first half, and the second has the payload's
-    /// hash. It stands here because every reader of format 1 skips the id, and refuses bytes added anywhere else.
+    /// The id of an invocation with an idempotency key. Its first half mixes both numbers, and its second is the payload's hash.
+    ///
+    /// The hash is stored in the id because readers of format 1 skip the id, and refuse bytes added anywhere else.
     pub(crate) fn keyed(life: u64, serial: u64, payload: PayloadHash) -> Self {
-        // The incarnations of one writer are numbered in the low bits.
+        // The incarnations of one writer differ in the low bits, so the serial number goes into the high bits.
         Self::new(life.wrapping_add(serial.reverse_bits()), HASHED | payload.0)
     }
 }
 
 /// The hash of the payload that the encoded entry was written for, if its id has one.
 pub(crate) fn payload_hash(entry: &[u8]) -> Option<PayloadHash> {
-    // After the version, the tag and the first half of the id.
+    // The hash comes after the version, the tag and the first half of the id.
     let half = u64::from_be_bytes(*entry.get(2 + 8..)?.first_chunk()?);
     (half & HASHED != 0).then_some(PayloadHash(half & !HASHED))
 }
@@ -84,7 +86,7 @@ pub enum Error {
         /// Which part.
         what: &'static str,
     },
-    /// Not of the kind that the store has it down as, or of none.
+    /// The tag is unknown, or differs from the kind that the store has recorded.
     #[error("the tag is {found}, the store says {kind:?}")]
     Tag {
         /// What stands there.
@@ -146,6 +148,7 @@ impl Body {
         if version == 0 || version > VERSION {
             return Err(Error::Newer { found: version });
         }
+
         let tag = take(&mut rest, 1, "the tag")?[0];
         take(&mut rest, 16, "the entry id")?;
         match (kind, tag) {
@@ -160,16 +163,19 @@ fn decode_invocation(mut rest: &[u8]) -> Result<Invoked, Error> {
     let method = String::from_utf8(field(&mut rest, "the method")?.to_vec())
         .map_err(|e| Error::Text { what: "the method", why: e.to_string() })?;
     let answer = field(&mut rest, "the answer")?.to_vec();
+
     let count = number(&mut rest, "the number of events")?;
     // An event takes at least its length's four bytes: a count beyond that is refused before anything is reserved.
     if count > rest.len() / 4 {
         return Err(Error::Length { what: "the list of events" });
     }
+
     let mut events = Vec::with_capacity(count);
     for _ in 0..count {
         let text = field(&mut rest, "an event")?;
         events.push(serde_json::from_slice(text).map_err(|e| Error::Text { what: "an event", why: e.to_string() })?);
     }
+
     if rest.is_empty() { Ok(Invoked { method, answer, events }) } else { Err(Error::Length { what: "the entry" }) }
 }
 

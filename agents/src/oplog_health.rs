@@ -1,4 +1,6 @@
-//! Whether the oplog store works, as the agents' calls of it show: for the log and for the renewals. It asks the store nothing.
+//! Tracks whether the oplog store works, for the log and for the renewals.
+//!
+//! It never probes the store, and only watches the outcomes of the agents' own calls.
 
 use leasehold_actors::throttle::Throttle;
 use leasehold_model::Tick;
@@ -36,7 +38,7 @@ pub enum StoreCall {
     ArchiveRead,
 }
 
-/// What a call shows to work: a full disk can be read, and the archive may be away alone.
+/// The part of the store that a call needs. Parts fail separately: a full disk can be read, and the archive can fail alone.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Part {
     Reads,
@@ -92,9 +94,9 @@ impl StoreCall {
 /// What is to be logged.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Line {
-    /// It fails; so many failures went unlogged since the line before.
+    /// The store fails.
     Fails {
-        /// How many.
+        /// How many failures were not logged since the previous line.
         suppressed: u64,
     },
     /// It works again.
@@ -106,11 +108,11 @@ pub enum Line {
     },
 }
 
-/// One trouble with the store, from its first failure on.
+/// One outage of the store, from its first failure on.
 #[derive(Debug)]
-struct Trouble {
+struct Outage {
     began: Tick,
-    /// What has to work again until it is over.
+    /// The parts that must work again before the outage is over.
     failing: BTreeSet<Part>,
     failures: u64,
     logged: bool,
@@ -118,7 +120,7 @@ struct Trouble {
 
 #[derive(Debug, Default)]
 struct Account {
-    trouble: Option<Trouble>,
+    outage: Option<Outage>,
     warnings: Throttle,
 }
 
@@ -126,7 +128,7 @@ struct Account {
 #[derive(Debug, Default)]
 pub struct OplogHealth {
     account: Mutex<Account>,
-    /// Since when it fails, in nanoseconds of the holder's clock; 0 while it works.
+    /// When the outage began, in nanoseconds of the lease's clock, or 0 while the store works.
     began: AtomicU64,
     /// When a call of it last failed.
     failed_at: AtomicU64,
@@ -138,15 +140,17 @@ impl OplogHealth {
         let mut account = self.account.lock().unwrap_or_else(abort_or_recover);
         let warn = account.warnings.admit(now);
         if now.since(Tick(self.failed_at.load(Ordering::Relaxed))) > STALE_AFTER {
-            account.trouble = None;
+            account.outage = None;
         }
-        let trouble =
-            account.trouble.get_or_insert(Trouble { began: now, failing: BTreeSet::new(), failures: 0, logged: false });
-        trouble.failing.insert(call.part());
-        trouble.failures += 1;
-        trouble.logged |= warn.is_some();
+
+        let outage =
+            account.outage.get_or_insert(Outage { began: now, failing: BTreeSet::new(), failures: 0, logged: false });
+        outage.failing.insert(call.part());
+        outage.failures += 1;
+        outage.logged |= warn.is_some();
+
         self.failed_at.store(now.0, Ordering::Relaxed);
-        self.began.store(trouble.began.0.max(1), Ordering::Relaxed);
+        self.began.store(outage.began.0.max(1), Ordering::Relaxed);
         warn.map(|suppressed| Line::Fails { suppressed })
     }
 
@@ -155,13 +159,15 @@ impl OplogHealth {
         if self.began.load(Ordering::Relaxed) == 0 {
             return None;
         }
+
         let mut account = self.account.lock().unwrap_or_else(abort_or_recover);
-        let trouble = account.trouble.as_mut()?;
-        trouble.failing.remove(&call.part());
-        if !trouble.failing.is_empty() {
+        let outage = account.outage.as_mut()?;
+        outage.failing.remove(&call.part());
+        if !outage.failing.is_empty() {
             return None;
         }
-        let Trouble { began, failures, logged, .. } = account.trouble.take()?;
+
+        let Outage { began, failures, logged, .. } = account.outage.take()?;
         self.began.store(0, Ordering::Relaxed);
         account.warnings.told();
         logged.then_some(Line::Works { failing: now.since(began), failures })
@@ -170,7 +176,8 @@ impl OplogHealth {
     /// For how long it has been failing at `now`; zero if it works, or if nothing has been tried for long.
     #[must_use]
     pub fn failing(&self, now: Tick) -> Duration {
-        let (began, failed_at) = (self.began.load(Ordering::Relaxed), self.failed_at.load(Ordering::Relaxed));
+        let began = self.began.load(Ordering::Relaxed);
+        let failed_at = self.failed_at.load(Ordering::Relaxed);
         if began == 0 || now.since(Tick(failed_at)) > STALE_AFTER {
             return Duration::ZERO;
         }

@@ -1,9 +1,9 @@
-//! JSON payloads by their meaning, however a language writes them.
+//! Compares JSON payloads by their meaning, because each language writes the same value differently.
 
 use serde_json::{Number, Value};
 use xxhash_rust::xxh3::xxh3_64;
 
-/// Tells payloads apart: 63 bits. Blanks, the order of fields and the spelling of whole numbers do not count.
+/// A 63-bit hash of a payload. Blanks, the order of fields and the spelling of whole numbers do not change it.
 /// It is stored in oplogs, so how it is computed must never change.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct PayloadHash(pub u64);
@@ -16,7 +16,9 @@ impl PayloadHash {
     }
 }
 
-/// Not JSON text, which depends on the version and the features of the JSON library. The parser bounds the depth.
+/// Writes the bytes that are hashed. They are not JSON text, which depends on the JSON library's version and features.
+///
+/// The recursion is bounded, because the parser limits a value's depth.
 fn write_canonical(value: &Value, out: &mut Vec<u8>) {
     match value {
         Value::Null => write_head(b'n', 0, out),

@@ -1,5 +1,6 @@
-//! Recovering the agents of gained shards: pages of those marked as running, a bounded number at a time. One that cannot be
-//! recovered is logged and counted and never holds up the rest; it is recovered when it is next invoked.
+//! Opens the agents of gained shards that the store has marked as running, a bounded number at a time.
+//!
+//! An agent that cannot be opened is logged and counted, and never holds up the rest. Its next invocation tries again.
 
 use super::agent::Surroundings;
 use super::agent_host::{AgentHost, Open};
@@ -17,7 +18,7 @@ use tokio::sync::Semaphore;
 
 /// Agents per page of the store's list.
 const PAGE: u32 = 256;
-/// How often a page is asked for, with [`PAGE_PAUSE`] times the attempt between.
+/// How often a page is asked for. The pause after an attempt is [`PAGE_PAUSE`] times the attempt's number.
 const PAGE_ATTEMPTS: u32 = 5;
 const PAGE_PAUSE: Duration = Duration::from_millis(200);
 /// A line of progress after so many agents.
@@ -45,13 +46,16 @@ pub(super) async fn recover(
 ) {
     let count = shards.len();
     let progress = Progress::default();
+
     futures::stream::iter(shards)
         .flat_map(|(shard, epoch)| agents_of(Admitted { shard, epoch }, &around, &progress))
         .then(|found| async { (found, places.acquire().await) })
         .for_each_concurrent(None, |((agent, held), place)| {
-            let (host, around, progress) = (&host, &around, &progress);
+            let host = &host;
+            let around = &around;
+            let progress = &progress;
             async move {
-                // Never closed, so it is one.
+                // The permit is held until the agent is open. The semaphore is never closed, so this is no error.
                 let _place = place;
                 let opened = host.send(Open { agent: agent.clone(), held }).await;
                 let opened = opened.unwrap_or_else(|lost| Err(CallError::Unreachable(lost.to_string())));
@@ -59,6 +63,7 @@ pub(super) async fn recover(
             }
         })
         .await;
+
     for (kind, agents) in progress.unknown.take() {
         tracing::warn!(
             kind,
@@ -67,7 +72,9 @@ pub(super) async fn recover(
              the type owns their shards"
         );
     }
-    let (recovered, failed) = (progress.recovered.get(), progress.failed.get());
+
+    let recovered = progress.recovered.get();
+    let failed = progress.failed.get();
     if recovered + failed > 0 {
         tracing::info!(shards = count, recovered, failed, "recovered the agents of gained shards");
     }
@@ -82,11 +89,11 @@ impl Progress {
                     tracing::info!(recovered = self.recovered.get(), failed = self.failed.get(), "recovering agents");
                 }
             }
-            // No failure: the shard moved on, and so do its agents.
+            // This is no failure: the shard has moved on, and its next owner recovers the agents.
             Err(CallError::Refused(Refusal::HandoffInProgress { .. })) => {
                 self.lost.borrow_mut().insert(held.shard);
             }
-            // Nothing was claimed: another executor can serve it.
+            // The agent's type is unknown here. Its oplog was not claimed, so another executor can serve it.
             Err(CallError::Refused(Refusal::UnknownMethod { .. })) => {
                 around.metrics.unknown_types.inc();
                 *self.unknown.borrow_mut().entry(agent.kind().to_owned()).or_default() += 1;
@@ -109,6 +116,7 @@ fn agents_of<'a>(
     around: &'a Surroundings,
     progress: &'a Progress,
 ) -> impl futures::Stream<Item = (AgentId, Admitted)> + 'a {
+    // The stream's state: the rest of the present page, the last agent given out, and whether this page is the last.
     let start = (VecDeque::new(), None::<AgentId>, false);
     Box::pin(futures::stream::unfold(start, move |(mut page, mut after, mut last)| async move {
         if page.is_empty() && !last && !progress.lost.borrow().contains(&held.shard) {
@@ -128,7 +136,7 @@ async fn next_page(held: Admitted, after: Option<&AgentId>, around: &Surrounding
     for attempt in 1..=PAGE_ATTEMPTS {
         let asked = around.store.running(held.shard, after, PAGE);
         let page = Surroundings::timed(around.store_timeout, asked).await;
-        around.note(StoreCall::Running, (held.shard, None), page.as_ref().map(drop));
+        around.note(StoreCall::Running, held.shard, None, page.as_ref().map(drop));
         let why = match page {
             Ok(page) => return page.into(),
             Err(error) => error.to_string(),

@@ -13,16 +13,16 @@ use tokio::sync::watch;
 /// The quotas of the call under way.
 #[derive(Default)]
 pub(super) struct CallQuotas {
-    /// Until when it may wait. Dropping this ends the wait.
+    /// Until when the call may wait for a quota. Dropping the sender ends the wait.
     deadline: Option<watch::Sender<Tick>>,
-    /// What is reserved and not passed to a decider.
+    /// What is reserved for a job, until it is passed to a decider.
     held: Option<(JobId, Held)>,
 }
 
 impl CallQuotas {
-    /// `job` has run, or may have.
+    /// Counts the reservations of `job` as used, because it has run or may have run.
     pub(super) fn spend(&mut self, job: JobId) {
-        if let Some((_, mut held)) = self.held.take_if(|(holder, _)| *holder == job) {
+        if let Some((_, mut held)) = self.held.take_if(|(reserved_for, _)| *reserved_for == job) {
             held.set_spent(true);
         }
     }
@@ -33,17 +33,26 @@ impl Agent {
     pub(super) fn count_charges(&mut self, mut used: BTreeMap<String, u64>, ctx: &mut Context<Self>) {
         used.retain(|resource, _| self.around.quotas.kind(resource) == Some(Kind::Capacity));
         if !used.is_empty() {
-            self.happen(Event::Charged(used), ctx);
+            self.step(Event::Charged(used), ctx);
         }
     }
 
     pub(super) fn reserve(&mut self, job: JobId, costs: Costs, ctx: &mut Context<Self>) {
         self.quotas.held = None;
-        let (reserver, who, deadline) = (self.around.quotas.clone(), self.identity.agent.to_string(), self.deadline());
+        let reserver = self.around.quotas.clone();
+        let who = self.identity.agent.to_string();
+        let deadline = self.deadline();
+
         let reserving = async move { reserver.reserve(who, costs, deadline).await };
         ctx.spawn(reserving.into_actor(self).map(move |reserved, agent, ctx| {
-            let reserved = reserved.map(|held| agent.quotas.held = Some((job, held)));
-            agent.happen(Event::Reserved(reserved.map_err(|failed| failed.refusal(&agent.identity.executor))), ctx);
+            let outcome = match reserved {
+                Ok(held) => {
+                    agent.quotas.held = Some((job, held));
+                    Ok(())
+                }
+                Err(failed) => Err(failed.refusal(&agent.identity.executor)),
+            };
+            agent.step(Event::Reserved(outcome), ctx);
         }));
     }
 
@@ -54,9 +63,10 @@ impl Agent {
         Attempt::new(self.around.quotas.clone(), self.identity.agent.clone(), self.deadline(), held)
     }
 
-    /// After each step: returns what a refused call had reserved, and tells a waiting one how long it may wait.
+    /// Runs after each step. Gives back what a refused call had reserved, and updates the deadline of a waiting call.
     pub(super) fn update_quotas(&mut self) {
         self.quotas.held.take_if(|(job, _)| Some(*job) != self.core.running_job());
+
         let Some(deadline) = &self.quotas.deadline else { return };
         match self.core.quota_deadline() {
             Some(until) => drop(deadline.send_if_modified(|known| std::mem::replace(known, until) != until)),
@@ -64,7 +74,7 @@ impl Agent {
         }
     }
 
-    /// [`Self::update_quotas`] sets its value before anybody reads it.
+    /// A new deadline for a wait. [`Self::update_quotas`] sets its value before the wait first reads it.
     fn deadline(&mut self) -> watch::Receiver<Tick> {
         self.quotas.deadline.insert(watch::Sender::new(Tick::NEVER)).subscribe()
     }

@@ -1,4 +1,4 @@
-//! Moves to the archive layer, which go on beside the agent's jobs.
+//! Starts and ends moves to the archive layer. A move runs in the background, and no job waits for it.
 
 use super::super::agent_phase::Phase;
 use super::{AgentCore, Effect};
@@ -17,15 +17,18 @@ impl AgentCore {
         }
     }
 
-    /// A move ended, whatever the agent does meanwhile. Being fenced latches here as on every path (F6); a call of the store that is under way
-    /// hears the same, and says what became of its job.
+    /// Handles the end of a move. If the store has fenced this writer, the agent stops for good.
+    ///
+    /// While another store call is under way, that is left to the call: it is fenced too, and knows the outcome of its job.
     pub(super) fn archived(&mut self, phase: Phase, answer: Result<Moved, Error>, out: &mut Vec<Effect>) {
         self.archiving.ended(answer.as_ref().ok().copied(), self.moment.now);
-        // Without a record it may be that this agent was deleted meanwhile; its own next call tells.
+
+        // A fence without a recorded writer may only mean that the agent was deleted. Its own next call finds out.
         let Err(Error::Fenced { recorded: recorded @ Some(_), .. }) = answer else {
             self.phase = phase;
             return;
         };
+
         match phase {
             Phase::Idle | Phase::Dormant => self.latch(recorded, None, out),
             Phase::Reserving(call) => self.latch(recorded, Some((call.job.id, false)), out),

@@ -1,6 +1,7 @@
-//! Deleting an agent (F5). Its one moment is the store's: before it the agent is whole, after it gone. So a deletion that is cut
-//! short before has done nothing, whoever asks again is answered by the next owner, and one that is cut short after has happened.
-//! It needs nothing of what a replay would read: an oplog that cannot be read can still be deleted.
+//! Deletes an agent.
+//!
+//! A deletion is one atomic call of the store. If this executor stops before that call, nothing is deleted, and the next
+//! owner answers the caller's retry. A deletion needs no replay, so an oplog that cannot be read can still be deleted.
 
 use super::super::agent_outcome::given_up;
 use super::super::agent_phase::{Deletion, Phase};
@@ -9,7 +10,9 @@ use leasehold_model::error::{CallError, Refusal};
 use leasehold_persistence::oplog::{EntryIndex, Error};
 
 impl AgentCore {
-    /// Deletes right after the claim, if that is what waits first. `next` is the index that the claim gave.
+    /// Begins a deletion without a replay, if that is the first job after the claim. Returns whether it did.
+    ///
+    /// `next` is the oplog's next index, as the claim gave it.
     pub(super) fn delete_unread(&mut self, next: EntryIndex, out: &mut Vec<Effect>) -> bool {
         while let Some(job) = self.queue.pop_front_if(|job| job.work == Work::Delete) {
             match self.gate(self.moment, &job) {
@@ -24,7 +27,7 @@ impl AgentCore {
         false
     }
 
-    /// Does what is asked of a deleted agent and begins no new life: a recovery that found it running before, and another deletion.
+    /// Answers the jobs that must not create a deleted agent again: another deletion, and a recovery that had listed it.
     pub(super) fn stay_deleted(&mut self, out: &mut Vec<Effect>) {
         let begins_nothing = |job: &mut Job| matches!(job.work, Work::Open | Work::Delete);
         while self.gone
@@ -45,20 +48,21 @@ impl AgentCore {
 
     pub(super) fn deleted(&mut self, mut deletion: Box<Deletion>, answer: Result<(), Error>, out: &mut Vec<Effect>) {
         let job = deletion.job.id;
-        // Whatever became of it, what is known of the oplog is not to be trusted any more.
+        // Whatever the outcome, the next job must claim and read the oplog again.
         self.phase = Phase::Dormant;
         self.gone = answer.is_ok();
+
         let refused = match answer {
             Ok(()) => return out.push(Effect::Answer(job, Ok(Reply::default()))),
             Err(Error::Fenced { recorded, .. }) => {
                 return self.latch(recorded, Some((job, deletion.doubt.is_some())), out);
             }
-            // An append of unknown outcome came in late: the deletion is of what is there now.
+            // An append of unknown outcome was stored late. The deletion is tried once more, on the oplog as it is now.
             Err(Error::IndexConflict { .. }) if self.conflicted != Some(job) => {
                 self.conflicted = Some(job);
                 return self.queue.push_front(deletion.job);
             }
-            // The same deletion once more is harmless: it is of this life of the agent alone.
+            // Repeating the deletion is safe: it names the oplog's next index, so it cannot delete later entries.
             Err(Error::Unknown(said)) => {
                 deletion.doubt = Some(said.clone());
                 if self.wait(APPEND_ATTEMPTS, out) {
@@ -76,6 +80,7 @@ impl AgentCore {
             }
             Err(error @ (Error::IndexConflict { .. } | Error::Corrupt { .. } | Error::Invalid(_))) => given_up(&error),
         };
+
         let answer = match deletion.doubt {
             Some(said) => CallError::Unknown(format!("{} may or may not be deleted: {said}", self.identity.agent)),
             None => refused.into(),

@@ -1,4 +1,4 @@
-//! How an agent ends, and how a job that cannot be done does.
+//! Ends an agent, and answers the jobs that cannot be done.
 
 use super::super::agent_outcome::{given_up, retryable};
 use super::super::agent_phase::{Closing, Phase, Running};
@@ -8,15 +8,19 @@ use leasehold_model::error::{CallError, Refusal};
 use leasehold_persistence::oplog::{Error, Writer};
 
 impl AgentCore {
-    /// F6: stops, refuses what waits, tells. `running` is the job under way and whether its entries may be stored.
+    /// Stops the agent for good because the store has fenced it: refuses all jobs, and tells the host.
+    ///
+    /// `running` is the job under way, and whether an earlier attempt of it may have been stored.
     pub(super) fn latch(&mut self, recorded: Option<Writer>, running: Option<(JobId, bool)>, out: &mut Vec<Effect>) {
         let recorded = recorded.map(|writer| writer.epoch);
         let shown = recorded.unwrap_or(ShardEpoch::NEVER_OWNED);
         let refusal = self.identity.fenced(shown);
+
         if let Some((job, doubt)) = running {
             let unknown = || CallError::Unknown(format!("{refusal}; an earlier attempt may have been written"));
             out.push(Effect::Answer(job, Err(if doubt { unknown() } else { refusal.clone().into() })));
         }
+
         self.refuse_queue(&refusal, out);
         self.phase = Phase::Fenced(shown);
         out.push(Effect::TellFenced(recorded));
@@ -28,6 +32,7 @@ impl AgentCore {
     pub(super) fn stop(&mut self, phase: Phase, out: &mut Vec<Effect>) {
         self.closing = Some(Closing::Swept);
         self.refuse_queue(&self.identity.handoff(), out);
+
         match phase {
             Phase::Finding(_) | Phase::Appending(_) | Phase::ReadingBack(_) | Phase::Deleting(_) => self.phase = phase,
             Phase::Reserving(_) => self.stop_now(phase, out),
@@ -46,9 +51,10 @@ impl AgentCore {
         }
     }
 
-    /// Ends now. An append under way may or may not be written: never claimed either way.
+    /// Ends the agent at once. The caller of a write that is under way is told that its outcome is unknown.
     pub(super) fn stop_now(&mut self, phase: Phase, out: &mut Vec<Effect>) {
         self.refuse_queue(&self.identity.handoff(), out);
+
         match phase {
             Phase::Reserving(call) => out.push(Effect::Answer(call.job.id, Err(self.identity.handoff().into()))),
             Phase::Finding(job) => out.push(Effect::Answer(job.id, Err(self.identity.handoff().into()))),
@@ -72,6 +78,7 @@ impl AgentCore {
             | Phase::Fenced(_)
             | Phase::Stopped => {}
         }
+
         self.end(out);
     }
 
@@ -80,9 +87,10 @@ impl AgentCore {
         out.push(Effect::Stop);
     }
 
-    /// The store has less than it acknowledged, as after a failover to a replica that lagged. What was lost stays
-    /// lost: the state is given up, and the job decided anew on what is left, once. An attempt in doubt may still
-    /// arrive, so nobody can deny it.
+    /// Handles a store that has lost acknowledged entries, as after a failover to a replica that lagged.
+    ///
+    /// The state is given up, and the job is decided once more on the entries that are left. If an earlier attempt may still
+    /// be stored, the caller is told that the outcome is unknown.
     pub(super) fn fall_back(&mut self, running: Running, error: &Error, out: &mut Vec<Effect>) {
         self.phase = Phase::Dormant;
         let answer = if running.doubt.is_some() {
@@ -103,9 +111,10 @@ impl AgentCore {
         CallError::Unknown(format!("the entry of {} may or may not be stored: {why}{said}", self.identity.agent))
     }
 
-    /// Nobody can say what became of the append: the caller is told so, and the state is read again from the oplog. Its
-    /// record is ours still, so that nothing need be written for that: a full disk stops no reader.
-    pub(super) fn lose(&mut self, running: &Running, why: &str, out: &mut Vec<Effect>) {
+    /// Tells the caller that the outcome of the append is unknown, and replays the oplog from the last known entry.
+    ///
+    /// The oplog is not claimed again, because a claim is a write, and reads should go on while the store's disk is full.
+    pub(super) fn answer_unknown(&mut self, running: &Running, why: &str, out: &mut Vec<Effect>) {
         out.push(Effect::Answer(running.job.id, Err(self.in_doubt(running, why))));
         self.phase = Phase::Dormant;
         if self.closing.is_none() {
@@ -118,6 +127,7 @@ impl AgentCore {
         if let Error::Fenced { recorded, .. } = error {
             return self.latch(recorded, None, out);
         }
+
         self.turn_away(&error, out);
         if retryable(&error) && !self.queue.is_empty() && self.wait(OPEN_ATTEMPTS, out) {
             self.phase = phase;
@@ -126,7 +136,8 @@ impl AgentCore {
         }
     }
 
-    /// A caller hears what is wrong after a few attempts, instead of his own time-out. Recoveries are patient.
+    /// Refuses the waiting callers after a few attempts, so that they get the store's error before they time out.
+    /// Recoveries keep waiting.
     pub(super) fn turn_away(&mut self, error: &Error, out: &mut Vec<Effect>) {
         if self.attempts + 1 >= APPEND_ATTEMPTS {
             let (opens, invocations) = self.queue.drain(..).partition(|job| job.work == Work::Open);
@@ -136,13 +147,13 @@ impl AgentCore {
         }
     }
 
-    /// The oplog cannot be opened: whoever waits is refused; the next job tries again.
+    /// Refuses all waiting jobs because the oplog cannot be opened. The next job tries again.
     pub(super) fn give_up(&mut self, error: &Error, out: &mut Vec<Effect>) {
         self.refuse_queue(&given_up(error), out);
         self.phase = Phase::Dormant;
     }
 
-    /// As [`Self::give_up`], for an oplog that is open and cannot be read; deletions need not read it and go on.
+    /// Like [`Self::give_up`], for an oplog that is claimed but cannot be read. Deletions stay queued, as they read nothing.
     pub(super) fn give_up_reading(&mut self, error: &Error, out: &mut Vec<Effect>) {
         let (deletions, others) = self.queue.drain(..).partition(|job| job.work == Work::Delete);
         self.queue = others;

@@ -8,11 +8,15 @@ use crate::oplog_entry::Body;
 use leasehold_persistence::oplog::{Entry, EntryIndex, Error, NewEntry};
 
 impl AgentCore {
-    /// A caller that gave up an attempt asks again under its key. However full the queue is, it hears what came of that, or waits for it, or takes
-    /// the place of its earlier attempt, which `job` is then: what would be refused might have run.
+    /// Handles a caller's retry that finds the queue full. Returns whether `job` is dealt with.
+    ///
+    /// A retry must not be refused, because its earlier attempt may have run. So it gets the remembered answer, or is queued
+    /// behind the running attempt, or is swapped with the queued attempt. In that last case, `job` becomes the earlier
+    /// attempt, and the caller refuses that.
     pub(super) fn answers_again(&mut self, job: &mut Job, out: &mut Vec<Effect>) -> bool {
         let Some(key) = job.work.key() else { return false };
-        // Before it is open, what it remembers may be of a life that is over.
+
+        // Until the oplog is open, the remembered keys may be from before a deletion.
         if self.phase.is_open()
             && let Some(used) = self.recent.find(key)
             && self.gate(self.moment, job).is_ok()
@@ -20,10 +24,11 @@ impl AgentCore {
             out.push(Effect::Answer(job.id, used.answer(&job.work)));
             return true;
         }
+
         if let Some(earlier) = self.queue.iter_mut().find(|waiting| waiting.work.key() == Some(key)) {
             std::mem::swap(earlier, job);
         } else if self.phase.job().is_some_and(|running| running.work.key() == Some(key)) {
-            // One beyond the limit: the next attempt takes its place.
+            // The queue exceeds its limit by this one job. A further retry is swapped with it.
             self.queue.push_back(job.clone());
             return true;
         }
@@ -34,7 +39,7 @@ impl AgentCore {
     pub(super) fn found(&mut self, job: Job, answer: Result<Option<Entry>, Error>, out: &mut Vec<Effect>) {
         match answer {
             Ok(None) => self.decide(job, out),
-            // It was written late, after the state was read: who hears of it must find it in the state.
+            // The entry was stored after the replay. It is replayed first, so that the state reflects the answer.
             Ok(Some(entry)) if entry.index >= self.next && self.closing != Some(Closing::Swept) => {
                 self.queue.push_front(job);
                 self.replayed = 0;

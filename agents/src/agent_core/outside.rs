@@ -1,5 +1,7 @@
-//! Deciding outside: the agent's type asks an application what a method comes to. No call leaves for an agent that is fenced, or whose
-//! shard is lost or being handed off (F6); each attempt is a call of its own (at least once), what it comes to is stored once.
+//! Asks an application to decide a method, for agent types that *decide outside* this process.
+//!
+//! The application is never called for an agent that is fenced, or whose shard is lost or being handed off. It may be
+//! called several times for one invocation, but its decision is stored once.
 
 use super::super::agent_outcome::backoff;
 use super::super::agent_phase::{Closing, Consulting, Phase};
@@ -14,7 +16,7 @@ use std::time::Duration;
 pub(crate) const TIME_TO_ANSWER: Duration = Duration::from_millis(100);
 
 impl AgentCore {
-    /// What is to be asked for `job`; `state` is what the type wants said of the agent's state.
+    /// Builds the question for `job`. `state` is what the agent's type sends of its state.
     pub(super) fn question(&self, job: &Job, payload: Value, state: Value) -> Question {
         let Work::Invoke { method, key, .. } = &job.work else {
             unreachable!("only invocations are decided, this is {job:?}")
@@ -36,7 +38,7 @@ impl AgentCore {
         }
     }
 
-    /// Asks, if the agent may begin anything now.
+    /// Asks the application, if the job may still begin.
     pub(super) fn consult(&mut self, mut consulting: Box<Consulting>, out: &mut Vec<Effect>) {
         match self.may_begin(&consulting.job) {
             Ok(()) => {
@@ -48,7 +50,7 @@ impl AgentCore {
         }
     }
 
-    /// The application answered, or could not be asked.
+    /// Handles the application's answer, or the failure to get one.
     pub(super) fn decided(
         &mut self,
         mut consulting: Box<Consulting>,
@@ -62,11 +64,13 @@ impl AgentCore {
                 return self.fault(&consulting.job, refusal, out);
             }
         }
-        // What was decided for an owner whose lease is over is not stored: its successor may be at work.
+
+        // Once the lease is over, the decision is not stored, because the next owner may already be at work.
         if self.moment.gate == Err(Closed::NotReady) {
             let executor = self.identity.executor.to_string();
             return self.refuse(&consulting.job, Refusal::ShardingNotReady { executor }, out);
         }
+
         match answer {
             Ok(Decision::Outside(_)) => {
                 let why = "it cannot ask in its turn".to_owned();
@@ -78,8 +82,9 @@ impl AgentCore {
                 consulting.attempts += 1;
                 consulting.asked = false;
                 let pause = backoff(consulting.attempts);
-                let (answer_by, unavailable) =
-                    (self.moment.now.plus(pause + TIME_TO_ANSWER), Refusal::AppUnavailable { kind, why });
+                let answer_by = self.moment.now.plus(pause + TIME_TO_ANSWER);
+                let unavailable = Refusal::AppUnavailable { kind, why };
+
                 if self.closing == Some(Closing::Swept) {
                     let refusal = self.identity.handoff();
                     self.refuse(&consulting.job, refusal, out);
@@ -100,7 +105,7 @@ impl AgentCore {
         let Phase::Consulting(consulting) = &self.phase else { return };
         let Some((answer_by, refusal)) = &consulting.unavailable else { return };
         self.queue.retain(|job| {
-            // Another attempt at the present call may still succeed with it.
+            // A retry of the present call stays, because it can share that call's answer.
             let is_repeat = job.work.key().is_some() && job.work.key() == consulting.job.work.key();
             let waits = job.until > *answer_by || is_repeat || !matches!(job.work, Work::Invoke { .. });
             if !waits {
@@ -110,17 +115,19 @@ impl AgentCore {
         });
     }
 
-    /// Answers `job`, which has written nothing, and whoever waits with the same call under the same key: a caller
-    /// that left an attempt and makes another. Nothing was written since `job` began, so the answer is as fresh as one
-    /// that they would get now.
+    /// Answers `job`, which has written nothing, and the queued retries of the same call.
+    ///
+    /// Nothing has been written since `job` began, so the retries would get the same answer by running now.
     pub(super) fn conclude(&mut self, job: &Job, answer: Result<Reply, CallError>, out: &mut Vec<Effect>) {
         let keyed = matches!(job.work, Work::Invoke { key: Some(_), .. });
+
         if !keyed || !self.queue.iter().any(|queued| queued.work == job.work) {
             return out.push(Effect::Answer(job.id, answer));
         }
+
         out.push(Effect::Answer(job.id, answer.clone()));
         for queued in std::mem::take(&mut self.queue) {
-            // Who may not be served any more is refused in its turn.
+            // A retry that may not begin any more stays queued, and is refused in its turn.
             if queued.work == job.work && self.gate(self.moment, &queued).is_ok() {
                 out.push(Effect::Answer(queued.id, answer.clone()));
             } else {
@@ -129,7 +136,7 @@ impl AgentCore {
         }
     }
 
-    /// The application gave no usable answer, and is not asked again.
+    /// Refuses `job` and its retries, because the application gave no usable answer.
     fn fault(&mut self, job: &Job, refusal: Refusal, out: &mut Vec<Effect>) {
         self.phase = Phase::Idle;
         self.conclude(job, Err(refusal.into()), out);

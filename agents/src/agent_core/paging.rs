@@ -1,21 +1,21 @@
-//! How many entries a replay asks for at a time: as many as a call of the store has time for, and memory room.
+//! Chooses how many entries a replay reads at a time, so that a page fits the store call's deadline and the memory.
 
 use leasehold_persistence::oplog::Entry;
 
-/// What a page may come to, as far as the one before it can tell: 8 MiB.
+/// The size in bytes that a page should not exceed, estimated from the entries of the previous page.
 const TARGET_BYTES: usize = 8 << 20;
 
-/// By how much a page may be greater than the one before, and smaller than one that did not come.
+/// The most that a page grows after a success, and the factor by which it shrinks after a failure.
 const STEP: u32 = 8;
 
-/// See the module.
+/// The size of a replay's next page.
 pub(super) struct Paging {
     most: u32,
     size: u32,
 }
 
 impl Paging {
-    /// Pages of at most `most` entries, of which the first has as many.
+    /// Starts with pages of `most` entries, which is also their largest size.
     pub(super) fn new(most: u32) -> Self {
         Self { most, size: most }
     }
@@ -25,17 +25,16 @@ impl Paging {
         self.size
     }
 
-    /// A page was read.
+    /// Adjusts the size after `entries` were read.
     pub(super) fn read(&mut self, entries: &[Entry]) {
-        let Some(mean) = entries.iter().map(|entry| entry.entry.body.len()).sum::<usize>().checked_div(entries.len())
-        else {
-            return;
-        };
+        let bytes: usize = entries.iter().map(|entry| entry.entry.body.len()).sum();
+        let Some(mean) = bytes.checked_div(entries.len()) else { return };
+
         let fits = u32::try_from(TARGET_BYTES / mean.max(1)).unwrap_or(u32::MAX);
         self.size = fits.min(self.size.saturating_mul(STEP)).clamp(1, self.most.max(1));
     }
 
-    /// A page did not come: perhaps for want of time.
+    /// Shrinks the size after a failed read, which may have been too large for its deadline.
     pub(super) fn failed(&mut self) {
         self.size = (self.size / STEP).max(1);
     }

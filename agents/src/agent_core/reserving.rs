@@ -1,5 +1,6 @@
-//! Reserves what a method costs, right before it runs. Replays and repeats under a used idempotency key never get
-//! here, so they reserve nothing (Q11).
+//! Reserves the quotas that a method costs, right before it runs.
+//!
+//! Replays, and retries whose idempotency key is already used, reserve nothing. A call is *free* if it needs no quota.
 
 use super::{AgentCore, Effect, Job, JobId, TIME_TO_ANSWER, Work};
 use crate::agent_phase::{Closing, Consulting, Phase, Prepared};
@@ -10,7 +11,8 @@ use leasehold_model::error::Refusal;
 use leasehold_model::refusal::QuotaExhausted;
 use std::sync::Arc;
 
-/// How often a call that waits for a quota lets the agent's free calls pass. Each time it risks its place.
+/// How often a call that waits for a quota lets the agent's free calls pass. Each time, it may lose its place in the
+/// quota's queue.
 const MAX_YIELDS: u32 = 8;
 
 impl AgentCore {
@@ -26,9 +28,13 @@ impl AgentCore {
         self.phase.job().map(|job| job.id)
     }
 
-    /// When a wait for a quota must end. `None`: nothing may wait, as during a hand-over.
+    /// When a wait for a quota must end. `None` means that nothing may wait, as during a hand-over.
     pub(crate) fn quota_deadline(&self) -> Option<Tick> {
-        let job = self.phase.job().filter(|_| self.closing != Some(Closing::Swept))?;
+        if self.closing == Some(Closing::Swept) {
+            return None;
+        }
+        let job = self.phase.job()?;
+
         let jobs = self.queue.iter().chain([job]);
         if let Phase::Consulting(_) = self.phase {
             let is_same_call =
@@ -37,6 +43,7 @@ impl AgentCore {
         } else if !matches!(self.phase, Phase::Reserving(_)) {
             None
         } else if self.yields_of(job) < MAX_YIELDS && self.queue.iter().any(|queued| self.is_free(queued)) {
+            // The wait is interrupted at once, to let the free calls pass.
             Some(Tick(0))
         } else {
             jobs.map(|job| job.until).min()
@@ -51,16 +58,20 @@ impl AgentCore {
         {
             return self.refuse(&call.job, Refusal::InvalidField(misspelt), out);
         }
-        let is_rejected = matches!(call.decision, Decision::Reject(_) | Decision::UnknownMethod);
-        let Some(costs) = self.costs_of(&call.job).filter(|_| !is_rejected) else { return self.run(call, out) };
+
+        if matches!(call.decision, Decision::Reject(_) | Decision::UnknownMethod) {
+            return self.run(call, out);
+        }
+        let Some(costs) = self.costs_of(&call.job) else { return self.run(call, out) };
         if let Err(refusal) = self.may_begin(&call.job) {
             return self.refuse(&call.job, refusal, out);
         }
+
         out.push(Effect::Reserve(call.job.id, Arc::clone(costs)));
         self.phase = Phase::Reserving(Box::new(call));
     }
 
-    /// Each attempt calls the application, so each reserves anew.
+    /// Asks the application again. Each attempt uses the quotas, so each reserves them anew.
     pub(super) fn consult_again(&mut self, consulting: Box<Consulting>, out: &mut Vec<Effect>) {
         if self.costs_of(&consulting.job).is_none() {
             return self.consult(consulting, out);
@@ -80,21 +91,24 @@ impl AgentCore {
         }
     }
 
-    /// The decider passed on the failure of a reservation of its own.
+    /// Refuses `job`, because its decider could not get a reservation of its own.
     pub(super) fn decider_not_served(&mut self, job: &Job, refusal: Refusal, out: &mut Vec<Effect>) {
         self.phase = Phase::Idle;
         let refusal = if self.closing == Some(Closing::Swept) { self.identity.handoff() } else { refusal };
         self.conclude(job, Err(refusal.into()), out);
     }
 
-    /// Lets free calls pass, and refuses the others whose time is up: their callers would time out and not know that
-    /// nothing was done. Then the first that is left goes on waiting.
+    /// Interrupts the wait for a quota, and queues the free calls first.
+    ///
+    /// Of the other calls, those whose time is up are refused: their callers would otherwise time out without knowing that
+    /// nothing was done. The first that is left waits for the quota again.
     fn interrupt_wait(&mut self, job: Job, refusal: &Refusal, out: &mut Vec<Effect>) {
         self.phase = Phase::Idle;
         let (free, limited): (Vec<_>, Vec<_>) =
             std::mem::take(&mut self.queue).into_iter().partition(|queued| self.is_free(queued));
         self.yields = (job.id, self.yields_of(&job) + u32::from(!free.is_empty()));
         self.queue.extend(free);
+
         for job in [job].into_iter().chain(limited) {
             if job.until > self.moment.now.plus(TIME_TO_ANSWER) {
                 self.queue.push_back(job);

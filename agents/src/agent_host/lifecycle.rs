@@ -1,4 +1,4 @@
-//! How agents leave: deleted, or suspended to make room or after a time without work. And which there are.
+//! Deletes agents, suspends them to make room or after a time without work, archives their entries, and lists them.
 
 use super::super::agent::{Leave, Surroundings};
 use super::super::agent_archive::RETRY_AFTER;
@@ -14,7 +14,7 @@ use leasehold_model::{AgentId, Tick};
 use std::time::Duration;
 use tokio::sync::OwnedSemaphorePermit;
 
-/// Agents that may be on their way out while others have taken their places.
+/// How many agents may still be leaving memory after others have taken their places.
 pub(super) const MAX_LEAVING: usize = 64;
 /// How often idle agents are looked at: a quarter of [`HostLimits::idle_after`], within these bounds.
 const LOOK_AT_IDLE: (Duration, Duration) = (Duration::from_millis(10), Duration::from_secs(1));
@@ -22,49 +22,50 @@ const LOOK_AT_IDLE: (Duration, Duration) = (Duration::from_millis(10), Duration:
 /// How often the oldest of [`AgentHost::aging`] is looked at: a quarter of the archive's age, within these bounds.
 const LOOK_AT_AGING: (Duration, Duration) = (Duration::from_millis(10), Duration::from_secs(60));
 
-/// Entries that nobody in memory looks after, and since when this executor knows them.
+/// Entries of suspended agents, which the host archives once they are old.
 #[derive(Debug, Clone)]
 pub(super) struct Aging {
     since: Tick,
     pub(super) held: Admitted,
-    /// Whose; `None`: those of every agent of the shard that is suspended.
+    /// The agent, or `None` for every suspended agent of the shard.
     agent: Option<AgentId>,
 }
 
-/// rpc to `AgentHost`: delete this agent; the fence admitted it. It waits behind what was asked of the agent before.
+/// Deletes an agent, after the jobs that it was given before. The fence has admitted the call.
 #[derive(Debug, Message)]
 #[rtype(result = "Result<DeletionAnswer, CallError>")]
 pub struct Delete {
     /// Which agent.
     pub agent: AgentId,
-    /// Under which admission.
+    /// The shard and the epoch under which the call was admitted.
     pub admitted: Admitted,
-    /// The caller waits until then (holder's clock): later it is not begun.
+    /// When the caller stops waiting. The deletion does not begin after that.
     pub until: Tick,
     /// Its place in the [`super::HostQueue`].
     pub place: OwnedSemaphorePermit,
 }
 
-/// rpc to `AgentHost`: which agents are there?
+/// Lists the agents of some shards.
 #[derive(Debug, Message)]
 #[rtype(result = "Result<ShardsPage, CallError>")]
 pub struct ListAgents {
-    /// Which.
+    /// The shards, and the page that is asked for.
     pub query: ShardsQuery,
     /// Its place in the [`super::HostQueue`].
     pub place: OwnedSemaphorePermit,
 }
 
 impl AgentHost {
-    /// Makes sure that one more agent fits, suspending the one that was idle longest unless the newcomer is `patient`.
-    pub(super) fn make_room(&mut self, patient: bool) -> Result<(), Refusal> {
+    /// Makes sure that one more agent fits, by suspending the one that has been idle longest. A recovery suspends nobody.
+    pub(super) fn make_room(&mut self, is_recovery: bool) -> Result<(), Refusal> {
         let limit = self.parts.limits.agents;
         let used = self.slots.len().saturating_sub(self.leaving);
         if used < limit {
             return Ok(());
         }
+
         let full = overloaded("agents in memory".to_owned(), used, limit);
-        if patient || self.leaving >= MAX_LEAVING {
+        if is_recovery || self.leaving >= MAX_LEAVING {
             return Err(full);
         }
         let Some(longest) = self.idle.first_key_value().map(|(_, agent)| agent.clone()) else { return Err(full) };
@@ -79,10 +80,10 @@ impl AgentHost {
         slot.state = SlotState::Leaving;
         slot.addr.do_send(Leave);
         self.leaving += 1;
-        self.settle(agent);
+        self.update_activity(agent);
     }
 
-    /// Suspends those that were idle for `after`, and comes back later.
+    /// Suspends the agents that have been idle for `after`, and schedules the next check.
     pub(super) fn look_at_idle(&mut self, after: Duration, ctx: &mut Context<Self>) {
         let now = self.parts.around.clock.now();
         while self.leaving < MAX_LEAVING
@@ -92,12 +93,14 @@ impl AgentHost {
             self.parts.around.metrics.suspensions.inc();
             self.let_go(&longest);
         }
+
         let (least, most) = LOOK_AT_IDLE;
         ctx.run_later((after / 4).clamp(least, most), move |host, ctx| host.look_at_idle(after, ctx));
     }
 
-    /// Notes that entries of `agent`, or of all suspended agents of a shard that was gained, are to be archived once they are old. Where too many
-    /// wait already, an agent's stay until it is called or its shard moves.
+    /// Schedules the entries of `agent`, or of all suspended agents of a gained shard, for archiving once they are old.
+    ///
+    /// If too many wait already, an agent's entries stay in the primary layer until it is called or its shard moves.
     pub(super) fn let_age(&mut self, held: Admitted, agent: Option<AgentId>) {
         let wanted = self.parts.limits.agent.archive.is_some() && self.parts.around.archiver.is_some();
         if wanted && (agent.is_none() || self.aging.len() < self.parts.limits.agents) {
@@ -105,20 +108,24 @@ impl AgentHost {
         }
     }
 
-    /// Archives what has been suspended for `after`, one after the other, and comes back later.
+    /// Archives the entries of one agent or shard that has been suspended for `after`, and schedules the next check.
     pub(super) fn archive_aged(&mut self, after: Duration, ctx: &mut Context<Self>) {
         let now = self.parts.around.clock.now();
-        // Agents that are back look after their entries themselves.
+        // Agents that are in memory again archive their entries themselves.
         let back = |aging: &Aging| aging.agent.as_ref().is_some_and(|agent| self.slots.contains_key(agent));
         while self.aging.front().is_some_and(back) {
             self.aging.pop_front();
         }
+
         let Some(aging) = self.aging.pop_front_if(|aging| now.since(aging.since) >= after) else {
             let (least, most) = LOOK_AT_AGING;
             ctx.run_later((after / 4).clamp(least, most), move |host, ctx| host.archive_aged(after, ctx));
             return;
         };
-        let (around, held, agent) = (self.parts.around.clone(), aging.held, aging.agent.clone());
+
+        let around = self.parts.around.clone();
+        let held = aging.held;
+        let agent = aging.agent.clone();
         let moving = async move { around.archive_suspended(held, agent).await };
         ctx.spawn(moving.into_actor(self).map(move |moved, host, ctx| {
             if moved {
@@ -130,7 +137,7 @@ impl AgentHost {
         }));
     }
 
-    /// Sweeps the archive of the shards held after a while, and comes back when that is done.
+    /// Schedules a sweep of the held shards' archive. The next one is scheduled when that has ended.
     pub(super) fn sweep_archive_later(&mut self, ctx: &mut Context<Self>) {
         ctx.run_later(self.parts.limits.sweep_archive_every, |host, ctx| {
             let held = host.held.iter().map(|(shard, epoch)| Admitted { shard: *shard, epoch: *epoch }).collect();
@@ -140,7 +147,7 @@ impl AgentHost {
         });
     }
 
-    /// Where `agent` stands, which storage has marked as `running` or not.
+    /// The status of `agent` for a list. `running` is its mark in the store.
     fn listed(&self, agent: AgentId, running: bool) -> ListedAgent {
         let standing = match self.slots.get(&agent) {
             Some(slot) if slot.outstanding > 0 => AgentStanding::Working,
@@ -161,7 +168,10 @@ impl Handler<Delete> for AgentHost {
             Ok(()) => self.ask(&agent, ask, ctx),
             Err(refusal) => ask.refuse(refusal),
         }
-        let (host, executor, metrics) = (ctx.address(), self.parts.name.clone(), self.parts.around.metrics.clone());
+
+        let host = ctx.address();
+        let executor = self.parts.name.clone();
+        let metrics = self.parts.around.metrics.clone();
         Box::pin(async move {
             let answer = pending.answer(&agent, &host).await;
             metrics.count_deletion(answer.as_ref().map_or_else(CallError::reason, |_| "deleted"));
@@ -181,14 +191,15 @@ impl Handler<ListAgents> for AgentHost {
         drop(place);
         let around = self.parts.around.clone();
         let stored = async move {
-            // One more tells where the list goes on.
+            // One agent beyond the limit is read, to learn in which shard the next page begins.
             let asked = around.store.agents_of(&query.shards, query.after.as_ref(), query.limit + 1);
             let stored = Surroundings::timed(around.store_timeout, asked).await;
             if let Some(first) = query.shards.first() {
-                around.note(StoreCall::Agents, (*first, None), stored.as_ref().map(drop));
+                around.note(StoreCall::Agents, *first, None, stored.as_ref().map(drop));
             }
             (stored, query)
         };
+
         Box::pin(stored.into_actor(self).map(|(stored, query), host, _| {
             let mut stored = stored.map_err(|error| Refusal::StoreUnavailable { why: error.to_string() })?;
             let next = stored.get(query.limit as usize).map(|(shard, ..)| *shard);

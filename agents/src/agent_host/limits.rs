@@ -10,8 +10,10 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 /// Calls that may wait for the host.
 pub(super) const MAILBOX: usize = 1024;
 
-/// The calls on their way to the host. actix keeps whatever is sent, also beyond a mailbox's capacity and for callers
-/// that have gone: so each call takes a place here first and carries it along. Cheap to clone, shared.
+/// Bounds the calls on their way to the host. Clones share the bound.
+///
+/// actix queues every message, even beyond a mailbox's capacity and for callers that have gone. So each call takes a place
+/// here first, and carries it along.
 #[derive(Debug, Clone)]
 pub struct HostQueue {
     places: Arc<Semaphore>,
@@ -19,13 +21,13 @@ pub struct HostQueue {
 }
 
 impl HostQueue {
-    /// One for `limit` calls.
+    /// A queue with `limit` places.
     #[must_use]
     pub fn new(limit: usize) -> Self {
         Self { places: Arc::new(Semaphore::new(limit)), limit }
     }
 
-    /// A place, free again once the call is taken up or has reached its agent's queue.
+    /// Takes a place. It is free again once the call is answered or has reached its agent's queue.
     ///
     /// # Errors
     /// `Overloaded` if there is none.
@@ -52,7 +54,7 @@ pub struct HostLimits {
     pub store_timeout: Duration,
     /// After so long without work an agent is suspended; `None`: only when memory is short.
     pub idle_after: Option<Duration>,
-    /// How often objects that nobody needs are looked for in the archive of the shards held.
+    /// How often the archive of the held shards is searched for objects that no oplog needs.
     pub sweep_archive_every: Duration,
     /// Bounds of each agent.
     pub agent: AgentLimits,
@@ -60,8 +62,13 @@ pub struct HostLimits {
 
 impl Default for HostLimits {
     fn default() -> Self {
-        let (store_timeout, agent) = (Duration::from_secs(5), AgentLimits::default());
-        let sweep_archive_every = Duration::from_secs(3600);
-        Self { agents: 10_000, recoveries: 256, store_timeout, idle_after: None, sweep_archive_every, agent }
+        Self {
+            agents: 10_000,
+            recoveries: 256,
+            store_timeout: Duration::from_secs(5),
+            idle_after: None,
+            sweep_archive_every: Duration::from_secs(3600),
+            agent: AgentLimits::default(),
+        }
     }
 }

@@ -157,6 +157,6 @@ impl Handler<AgentStopped> for AgentHost {
             self.note_failure(&agent, admitted, failure);
         }
 
-        self.bury(&agent, ctx);
+        self.remove_slot(&agent, ctx);
     }
 }

@@ -1,4 +1,7 @@
-//! Letting go of shards that were lost: each as soon as its own agents have stopped.
+//! Stops the agents of shards that are leaving this executor, which is called a *sweep*.
+//!
+//! A shard is *clear* once its own agents have stopped. The `LeaseHolder` is told then, so that it can release the shard
+//! without waiting for the rest of the sweep.
 
 use super::super::agent::Stop;
 use super::{AgentHost, SlotState};
@@ -11,8 +14,8 @@ use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
 use tokio::sync::oneshot;
 
-/// How long a shard without agents waits for others to be told with it, at first; twice as long after each notice, up to
-/// [`GATHER_LONGEST`]. Idle agents stop within moments of each other, and each notice makes the executor renew and the manager write.
+/// How long the first clear shard waits for others, so that one notice covers them all. The wait doubles after each notice,
+/// up to [`GATHER_LONGEST`]. Idle agents stop within moments of each other, and each notice costs a renewal and a write.
 pub(super) const GATHER: Duration = Duration::from_millis(10);
 const GATHER_LONGEST: Duration = Duration::from_millis(320);
 
@@ -21,7 +24,7 @@ pub(super) struct Sweeping {
     id: WorkId,
     /// Agents that have not stopped yet, by instance, each with its shard.
     left: HashMap<u64, ShardId>,
-    /// How many of them each shard has; those without any are not in it.
+    /// How many of those agents each shard has. A shard without any is absent.
     busy: BTreeMap<ShardId, usize>,
     /// Shards without agents that the `LeaseHolder` was not told of yet.
     clear: Vec<ShardId>,
@@ -30,7 +33,7 @@ pub(super) struct Sweeping {
 }
 
 impl Sweeping {
-    /// `instance` is no more. Returns whether that was the last one of its shard.
+    /// Records that `instance` has ended. Returns whether it was the last agent of its shard.
     fn gone(&mut self, instance: u64) -> bool {
         let Some(shard) = self.left.remove(&instance) else { return false };
         let count = self.busy.get_mut(&shard).expect("a shard is counted for as long as an agent of it is left");
@@ -45,18 +48,23 @@ impl Sweeping {
 }
 
 impl AgentHost {
-    /// Tells every agent of what was lost to end. The receiver hears when none is left, `sweep.cleared` before that of the shards that
-    /// have none.
+    /// Tells every agent of the lost shards to end. The returned receiver completes when all have ended.
+    ///
+    /// Until then, `sweep.cleared` is told of each shard that becomes clear.
     fn sweep(&mut self, sweep: Sweep, ctx: &mut Context<Self>) -> oneshot::Receiver<()> {
         let Sweep { id, shards, grace, cleared } = sweep;
         let lost: BTreeMap<ShardId, ShardEpoch> = shards.into_iter().collect();
         let covers = |admitted: Admitted| lost.get(&admitted.shard).is_some_and(|epoch| admitted.epoch <= *epoch);
+
         self.held.retain(|shard, epoch| !covers(Admitted { shard: *shard, epoch: *epoch }));
         self.latched.retain(|_, (admitted, _)| !covers(*admitted));
         self.failed.forget(covers);
         self.aging.retain(|aging| !covers(aging.held));
-        let (mut left, mut busy) = (HashMap::new(), BTreeMap::new());
-        let (mut refused, mut touched) = (Vec::new(), Vec::new());
+
+        let mut left = HashMap::new();
+        let mut busy = BTreeMap::new();
+        let mut refused = Vec::new();
+        let mut touched = Vec::new();
         for (agent, slot) in &mut self.slots {
             refused.extend(slot.parked.extract_if(.., |ask| covers(ask.admitted)));
             if covers(slot.admitted) {
@@ -64,22 +72,26 @@ impl AgentHost {
                     self.leaving -= 1;
                 }
                 slot.state = SlotState::Stopping;
-                // Again for one that is ending already: this grace may be shorter.
+                // An agent that is ending already is told again, because this grace may be shorter.
                 slot.addr.do_send(Stop { grace });
                 left.insert(slot.instance, slot.admitted.shard);
                 *busy.entry(slot.admitted.shard).or_default() += 1;
                 touched.push(agent.clone());
             }
         }
-        touched.iter().for_each(|agent| self.settle(agent));
+
+        for agent in &touched {
+            self.update_activity(agent);
+        }
         for ask in refused {
             let refusal = self.handoff(ask.admitted.shard);
             ask.refuse(refusal);
         }
         tracing::info!(shards = lost.len(), agents = left.len(), "sweeping");
+
         let (done, swept) = oneshot::channel();
         if left.is_empty() {
-            // Nobody listens only if the LeaseHolder went away.
+            // Sending fails only if the `LeaseHolder` has gone away.
             let _ = done.send(());
         } else {
             let clear: Vec<_> = lost.into_keys().filter(|shard| !busy.contains_key(shard)).collect();
@@ -92,7 +104,7 @@ impl AgentHost {
         swept
     }
 
-    /// `instance` is no more: sweeps that waited for it go on.
+    /// Tells the sweeps that `instance` has ended, and completes those that waited only for it.
     pub(super) fn gone(&mut self, instance: u64, ctx: &mut Context<Self>) {
         let mut any_clear = false;
         for sweep in &mut self.sweeps {
@@ -115,12 +127,12 @@ impl AgentHost {
         }
     }
 
-    /// One notice for each sweep that has something new to tell.
+    /// Sends one notice for each sweep that has newly clear shards.
     fn tell_cleared(&mut self) {
         self.telling = false;
         for sweep in self.sweeps.iter_mut().filter(|sweep| !sweep.clear.is_empty()) {
             let shards = std::mem::take(&mut sweep.clear);
-            // Lost only if the LeaseHolder is gone. Its mailbox gets at most one for each sweep in GATHER.
+            // The notice is lost only if the `LeaseHolder` is gone. Each sweep sends at most one in `GATHER`.
             sweep.cleared.do_send(Cleared { id: sweep.id, shards });
         }
     }
@@ -132,7 +144,7 @@ impl Handler<Sweep> for AgentHost {
     fn handle(&mut self, sweep: Sweep, ctx: &mut Self::Context) -> Self::Result {
         let swept = self.sweep(sweep, ctx);
         Box::pin(async move {
-            // Closed without a word only when the host itself ends, and its agents with it.
+            // The channel closes without a message only when the host itself ends, and its agents end with it.
             let _ = swept.await;
         })
     }

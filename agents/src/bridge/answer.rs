@@ -1,4 +1,4 @@
-//! What an application's answer comes to. Total: it is a decision, or what is wrong with it, by the name of the field.
+//! Turns an application's answer into a decision. Any other body gives an error that names the wrong field.
 
 use super::{STATE_MOST, merged, set};
 use crate::agent_type::{Admission, Decision, MAX_EVENTS};
@@ -11,14 +11,18 @@ pub(super) fn decision(body: &[u8], state: Value, admission: &Admission) -> Resu
     let Value::Object(mut fields) = body else {
         return Err("the body: expected an object such as {\"answer\": …}".to_owned());
     };
+
     if let Some(used) = fields.remove("used") {
         report_use(used, admission)?;
     }
+
     let answer = fields.remove("answer").ok_or("field answer: absent; null will do")?;
-    let (entries, whole) = (fields.remove("entries"), fields.remove("state"));
+    let entries = fields.remove("entries");
+    let whole = fields.remove("state");
     if let Some(unknown) = fields.keys().next() {
         return Err(format!("field {unknown}: unknown; there are answer, entries, state and used"));
     }
+
     let events = match (entries, whole) {
         (None, None) => return Ok(Decision::Answer(answer)),
         (Some(_), Some(_)) => return Err("fields entries and state: give one of them".to_owned()),
@@ -44,12 +48,14 @@ fn report_use(mut used: Value, admission: &Admission) -> Result<(), String> {
     let Value::Object(used) = used else {
         return Err("field used: expected an object such as {\"openai\": 3}".to_owned());
     };
-    used.iter().try_for_each(|(resource, amount)| {
-        let amount = amount.as_u64().filter(|amount| *amount <= MAX_AMOUNT);
-        let amount =
-            amount.ok_or_else(|| format!("field used.{resource}: expected a whole number, 0 to {MAX_AMOUNT}"))?;
-        admission.used(resource, amount).map_err(|error| format!("field {error}"))
-    })
+
+    for (resource, amount) in &used {
+        let Some(amount) = amount.as_u64().filter(|amount| *amount <= MAX_AMOUNT) else {
+            return Err(format!("field used.{resource}: expected a whole number, 0 to {MAX_AMOUNT}"));
+        };
+        admission.used(resource, amount).map_err(|error| format!("field {error}"))?;
+    }
+    Ok(())
 }
 
 fn patches(entries: Value, mut state: Value) -> Result<Vec<Value>, String> {
@@ -59,6 +65,7 @@ fn patches(entries: Value, mut state: Value) -> Result<Vec<Value>, String> {
     if entries.len() > MAX_EVENTS {
         return Err(format!("field entries: {} of them, {MAX_EVENTS} are allowed", entries.len()));
     }
+
     for (at, entry) in entries.iter().enumerate() {
         if !entry.is_object() {
             return Err(format!("field entries[{at}]: expected an object, a JSON merge patch (RFC 7396) of the state"));
@@ -68,6 +75,7 @@ fn patches(entries: Value, mut state: Value) -> Result<Vec<Value>, String> {
         }
         json_patch::merge(&mut state, entry);
     }
+
     bounded(&state)?;
     Ok(entries.into_iter().map(merged).collect())
 }

@@ -1,4 +1,4 @@
-//! One application: a bounded, cancellable POST for each question.
+//! Calls a bridged application: one POST for each question, with a deadline and a limit on concurrent calls.
 
 use super::{ANSWER_MOST, BridgeSettings, answer};
 use crate::agent_type::{Admission, Decider, Decision, Question, Undecided};
@@ -21,21 +21,21 @@ use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-/// The most characters of an application's own words that are passed on.
+/// The most characters of an application's error text that are passed on.
 const WORDS_MOST: usize = 1000;
-/// The most bytes read of an answer that is no 200.
+/// The most bytes that are read of an answer whose status is not 200.
 const REFUSAL_MOST: usize = 64 * 1024;
 
-/// Where questions go.
+/// The client of one application.
 pub(super) struct App(Arc<Inner>);
 
 struct Inner {
-    /// Without a slash at its end.
+    /// The application's URL, without a slash at its end.
     base: String,
     client: Client<tls::Connector, Body>,
     calls: Semaphore,
     settings: BridgeSettings,
-    /// It was logged that there is no answer.
+    /// Whether the application was last logged as not answering.
     away: AtomicBool,
 }
 
@@ -44,16 +44,18 @@ impl App {
         let refused = || InvalidValue::new("url", url, "http://HOST:PORT or https://HOST:PORT, with a path if need be");
         let uri: Uri = url.parse().map_err(|_| refused())?;
         let encrypted = uri.scheme_str() == Some("https");
-        let spoken = encrypted || uri.scheme_str() == Some("http");
-        if !spoken || uri.host().is_none_or(str::is_empty) || uri.query().is_some() {
+        let is_http = encrypted || uri.scheme_str() == Some("http");
+        if !is_http || uri.host().is_none_or(str::is_empty) || uri.query().is_some() {
             return Err(refused());
         }
+
         let ca_file = settings.ca_file.as_ref().map(|path| File::new("bridge.ca_file", path));
         let connector = tls::connector(encrypted, ca_file.clone(), settings.timeout).map_err(|why| {
             let file = ca_file.map(|file| file.to_string()).unwrap_or_default();
             InvalidValue::new("ca_file", file, format!("certificates to trust, in PEM: {why}"))
         })?;
         let client = Client::builder(TokioExecutor::new()).build(connector);
+
         let base = url.trim_end_matches('/').to_owned();
         let calls = Semaphore::new(settings.calls.clamp(1, Semaphore::MAX_PERMITS));
         Ok(Self(Arc::new(Inner { base, client, calls, settings, away: AtomicBool::new(false) })))
@@ -66,21 +68,24 @@ impl Decider for App {
         let inner = Arc::clone(&self.0);
         // Nothing is used until the request leaves.
         admission.set_spent(false);
-        // On the runtime's workers, not on the thread of the actors. Dropping the set breaks the call off.
+
+        // The call runs on the runtime's workers, not on the actors' thread. Dropping the set cancels it.
         let mut asking = JoinSet::new();
         asking.spawn(async move {
-            let (within, mut request) = (inner.settings.timeout, inner.request(&question, &admission)?);
+            let within = inner.settings.timeout;
+            let mut request = inner.request(&question, &admission)?;
             let connection = capture_connection(&mut request);
             let decided = timeout(within, inner.ask(request, question.state, &admission)).await.unwrap_or_else(|_| {
                 admission.set_spent(connection.connection_metadata().is_some());
                 Err(Undecided::Away(format!("no answer within {}", humantime::format_duration(within))))
             });
-            // Without an admission it was not asked.
+            // Without an admission the application was not asked, so the failure says nothing about it.
             if admission.stands() {
                 inner.note(&decided);
             }
             decided
         });
+
         match asking.join_next().await {
             Some(Ok(decided)) => decided,
             Some(Err(error)) => Err(Undecided::Away(format!("asking it broke off: {error}"))),
@@ -90,7 +95,7 @@ impl Decider for App {
 }
 
 impl Inner {
-    /// One line when it is away, and one when it is back.
+    /// Logs one line when the application stops answering, and one when it answers again.
     fn note(&self, decided: &Result<Decision, Undecided>) {
         let url = &self.base;
         match decided {
@@ -109,22 +114,25 @@ impl Inner {
     async fn ask(&self, request: Request<Body>, state: Value, admission: &Admission) -> Result<Decision, Undecided> {
         let _place = self.calls.acquire().await.map_err(|_| Undecided::Away("the executor ends".to_owned()))?;
         admission.set_spent(true);
-        // Waiting for a place may have taken longer than the lease, or the machine has slept.
+        // The lease may have ended during the wait for a place, or while the machine slept.
         if !admission.stands() {
             admission.set_spent(false);
             return Err(Undecided::Away("its shard is not held any more".to_owned()));
         }
+
         let response = self.client.request(request).await.map_err(|error| {
             admission.set_spent(!error.is_connect());
             unreached(&error)
         })?;
         let response = response.map(Body::new);
+
         let status = response.status();
         if status == StatusCode::OK {
             let body = body(response, ANSWER_MOST).await.map_err(Undecided::Away)?;
             let body = body.ok_or_else(|| Undecided::Unusable(format!("the body is over {ANSWER_MOST} bytes")))?;
             return answer::decision(&body, state, admission).map_err(Undecided::Unusable);
         }
+
         let later = [StatusCode::REQUEST_TIMEOUT, StatusCode::TOO_EARLY, StatusCode::TOO_MANY_REQUESTS];
         let said = words(response, admission).await;
         if status.is_server_error() || later.contains(&status) {
@@ -147,6 +155,7 @@ impl Inner {
         if !reserved.is_empty() {
             body["reserved"] = json!(reserved);
         }
+
         Request::builder()
             .method(Method::POST)
             .uri(format!("{}/agents/{path}", self.base))
@@ -157,7 +166,7 @@ impl Inner {
     }
 }
 
-/// Percent-encoded, so that a `/` in an id moves no border; dots alone would be taken for a folder.
+/// Percent-encodes one segment of a path. A text of dots alone is encoded too, as `.` and `..` have a meaning in paths.
 fn segment(text: &str) -> String {
     let dots = text.bytes().all(|byte| byte == b'.');
     let mut out = String::with_capacity(text.len());
@@ -185,7 +194,7 @@ async fn body(response: Response<Body>, most: usize) -> Result<Option<Vec<u8>>, 
     Ok(Some(body))
 }
 
-/// The text of an answer that is no 200, shortened. What it used is reported to `admission`.
+/// The shortened text of an answer whose status is not 200. The quotas that it has used are reported to `admission`.
 async fn words(response: Response<Body>, admission: &Admission) -> Result<String, Undecided> {
     let body = body(response, REFUSAL_MOST).await.map_err(Undecided::Away)?.unwrap_or_default();
     answer::report_failed_use(&body, admission);
@@ -204,7 +213,7 @@ fn unreached(error: &(dyn Error + 'static)) -> Undecided {
     }
 }
 
-/// An error and what lies beneath it: "client error (Connect)" alone does not say why.
+/// The text of an error and of its sources, because "client error (Connect)" alone does not say why.
 fn chain(error: &dyn Error) -> String {
     let mut text = error.to_string();
     let mut source = error.source();

@@ -1,7 +1,7 @@
 //! Agents whose behaviour is an application beside the executor, in any language. docs/bridge.md is its contract.
 //!
-//! The executor keeps the state, the oplog, the idempotency keys and the fence; the application gets a state and a payload and says
-//! what becomes of them. Replaying asks nobody: an entry holds the new state, or how it differs from the one before.
+//! The executor keeps the state, the oplog, the idempotency keys and the fence. The application gets a state and a payload,
+//! and returns an answer and the new state. A replay never calls it, because each entry holds the new state or a patch.
 
 mod answer;
 mod app;
@@ -16,7 +16,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// What `body` comes to as an application's answer, for `fuzz/`.
+/// Parses `body` as an application's answer, for `fuzz/`.
 ///
 /// # Errors
 /// What is wrong with it.
@@ -37,7 +37,7 @@ pub struct BridgeSettings {
     pub timeout: Duration,
     /// Calls under way at once (64).
     pub calls: usize,
-    /// Who signs its certificate, in PEM, if that is nobody whom the system trusts. For `https://` alone.
+    /// The authority that signs the application's certificate, in PEM, if the system does not trust it. Only for `https://`.
     pub ca_file: Option<PathBuf>,
 }
 
@@ -57,7 +57,7 @@ impl Bridge {
     /// The type `name`, decided for by the application at `url` (`http://HOST:PORT` or `https://HOST:PORT`, with a path if need be).
     ///
     /// # Errors
-    /// Names `url` when it is none that can be called, and `ca_file` when there is nobody to trust.
+    /// The error names `url` if that cannot be called, and `ca_file` if there is no authority to trust.
     pub fn new(name: &str, url: &str, settings: BridgeSettings) -> Result<Self, InvalidValue> {
         Ok(Self { name: name.to_owned(), app: Arc::new(App::new(url, settings)?) })
     }
@@ -77,7 +77,7 @@ impl AgentType for Bridge {
     }
 }
 
-/// Whatever the application made of it; `null` at first.
+/// The JSON value that the application last returned as the state, or `null` at first.
 struct State(Value);
 
 /// The event that replaces the state.

@@ -1,7 +1,7 @@
 //! Answers that come after their caller's attempt has ended.
 //!
 //! A router ends a slow attempt and asks again under the same idempotency key. Normally the agent answers that. A stopping
-//! executor admits nothing, and may have no successor to ask. So it answers the repeat from here, and waits for it.
+//! executor admits nothing, and may have no successor to ask. So it keeps the answer here, and waits for the repeat.
 
 use futures::FutureExt;
 use leasehold_model::error::CallError;
@@ -41,7 +41,7 @@ struct Call {
     collected: bool,
 }
 
-/// See the module. Cheap to clone, shared.
+/// The calls whose attempt ended before their answer came. Clones share them.
 #[derive(Debug, Clone, Default)]
 pub(super) struct LateAnswers(watch::Sender<BTreeMap<CallId, Call>>);
 
@@ -56,7 +56,8 @@ impl LateAnswers {
 
     /// Waits for the final answer to an earlier attempt of the call. `None` if there will be none.
     pub(super) async fn collect(&self, id: Option<CallId>) -> Option<Answer> {
-        let (id, mut calls) = (id?, self.0.subscribe());
+        let id = id?;
+        let mut calls = self.0.subscribe();
         let ended = calls.wait_for(|calls| calls.get(&id).is_none_or(|call| call.answer.is_some()));
         let answer = ended.await.ok()?.get(&id)?.answer.clone();
         self.change(id, |call| call.collected = true);
@@ -70,6 +71,7 @@ impl LateAnswers {
         drop(timeout(KEPT, calls.wait_for(|calls| calls.values().all(|call| call.collected)).map(drop)).await);
     }
 
+    /// Awaits the answer of an attempt that its caller has left, and keeps it for a moment if it is final.
     async fn follow(self, id: CallId, answer: impl Pending) {
         let answer = answer.await;
         if answer.is_ok() || matches!(&answer, Err(CallError::Refused(why)) if why.class() == Class::Rejected) {
@@ -98,13 +100,15 @@ impl<F: Future<Output = Answer> + Send + Unpin + 'static> Pending for F {}
 struct Attempt<'a, F: Pending> {
     late: &'a LateAnswers,
     id: Option<CallId>,
-    /// `None` once it has come.
+    /// `None` once the answer has come.
     answer: Option<F>,
 }
 
 impl<F: Pending> Drop for Attempt<'_, F> {
     fn drop(&mut self) {
-        let (Some(id), Some(answer)) = (self.id, self.answer.take()) else { return };
+        let Some(id) = self.id else { return };
+        let Some(answer) = self.answer.take() else { return };
+
         let has_room = self.late.0.borrow().len() < MAX_CALLS;
         if has_room && let Ok(runtime) = Handle::try_current() {
             self.late.change(id, |call| call.attempts += 1);

@@ -1,4 +1,4 @@
-//! Answers the invocations that stand for quota reservations.
+//! Answers quota reservations that gateways send as invocations, as those of version 0.1.0 do.
 
 use super::{ExecutorFront, MAX_WAIT};
 use crate::quotas::Opening;
@@ -17,6 +17,7 @@ impl ExecutorFront {
             invalid("payload", &String::from_utf8_lossy(&call.payload), "what /v1/quotas/NAME/reservations sends")
         })?;
         let resource = call.agent.key();
+
         let (Admitted { shard, epoch }, state) = match request {
             ReservationRequest::Open { amount, ttl } => {
                 let admitted = self.owns(&call.agent)?;
@@ -30,7 +31,7 @@ impl ExecutorFront {
                 let admit = || self.owns(&call.agent).map(|_| self.life.read());
                 (admitted, self.reservations.open(opening, &self.name, admit).await?)
             }
-            // A reservation stays here when the shard moves. The answer needs some epoch, which no gateway shows.
+            // A reservation stays here when the shard moves. The answer must have an epoch, but no gateway uses it.
             ReservationRequest::Close { id, used } if id.executor == self.life.read() => {
                 let epoch = ShardEpoch::owned(1).map_err(Refusal::InvalidField)?;
                 (Admitted { shard: self.shard_of(&call.agent)?, epoch }, self.reservations.close(resource, id, used))
@@ -38,6 +39,7 @@ impl ExecutorFront {
             // The router asks the shard's owner when the reservation's executor has left the cluster.
             ReservationRequest::Close { .. } => (self.owns(&call.agent)?, ReservationState::Gone),
         };
+
         let payload = serde_json::to_vec(&state).expect("numbers and ids are valid JSON");
         Ok(InvocationAnswer { payload, shard, epoch, executor: self.name.clone(), replayed: false })
     }

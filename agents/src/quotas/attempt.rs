@@ -15,7 +15,7 @@ use std::sync::{Arc, Mutex};
 use std::task::Poll;
 use tokio::sync::watch;
 
-/// Shared between an agent and its decider.
+/// The quotas of one call of a decider. The agent and its decider share it.
 pub(crate) struct Attempt {
     reserver: Reserver,
     agent: AgentId,
@@ -44,8 +44,16 @@ impl Drop for SettleOnDrop<'_> {
 
 impl Attempt {
     pub(crate) fn new(reserver: Reserver, agent: AgentId, deadline: watch::Receiver<Tick>, held: Held) -> Arc<Self> {
-        let (used, losses, losses_changed, failed) = Default::default();
-        Arc::new(Self { reserver, agent, deadline, held: Mutex::new(Some(held)), used, losses, losses_changed, failed })
+        Arc::new(Self {
+            reserver,
+            agent,
+            deadline,
+            held: Mutex::new(Some(held)),
+            used: Mutex::default(),
+            losses: Mutex::default(),
+            losses_changed: AtomicWaker::new(),
+            failed: Mutex::default(),
+        })
     }
 
     /// Whether what was reserved for it may still be used.
@@ -58,13 +66,15 @@ impl Attempt {
         std::mem::take(&mut lock(&self.used))
     }
 
-    /// Runs the decider, and stops it when a slot is lost with the lease (Q3). The outer error is a reservation's
-    /// failure that the decider passed on.
+    /// Runs the decider, and stops it when a slot is lost with the lease.
+    ///
+    /// The outer error is a failed reservation that the decider has passed on with `?`.
     pub(crate) async fn run(
         &self,
         deciding: impl Future<Output = Result<Decision, Undecided>>,
     ) -> Result<Result<Decision, Undecided>, NotReserved> {
         let _settle = SettleOnDrop(self);
+
         let configured_slot_lost = {
             let mut held = lock(&self.held);
             let held = held.as_mut().expect("an attempt runs once");
@@ -76,6 +86,7 @@ impl Attempt {
             let lost = lock(&self.losses).values_mut().any(|loss| loss.poll_unpin(cx).is_ready());
             if lost { Poll::Ready(()) } else { Poll::Pending }
         });
+
         let stopped = || Err(Undecided::Away("its slot was lost with the executor's lease".to_owned()));
         let decided = tokio::select! {
             biased;
@@ -83,6 +94,7 @@ impl Attempt {
             () = own_slot_lost => stopped(),
             decided = deciding => decided,
         };
+
         let failed = lock(&self.failed).take();
         match failed {
             Some(failed) if decided == Err(failed.error.clone().into()) => Err(failed),
@@ -109,9 +121,11 @@ impl Admission {
     pub async fn reserve(&self, resource: &str, amount: u64) -> Result<Reservation, QuotaError> {
         let resource = resource.to_owned();
         let Some(attempt) = &self.attempt else { return Err(QuotaError::NoQuotas { resource }) };
+
         let costs = [Cost { resource: resource.clone(), amount }].into();
         let reserved = attempt.reserver.reserve(attempt.agent.to_string(), costs, attempt.deadline.clone()).await;
         let reservation = reserved.map_err(|failed| lock(&attempt.failed).insert(failed).error.clone())?.into_single();
+
         if reservation.holds_slots() {
             lock(&attempt.losses).entry(resource).or_insert_with(|| reservation.lost().boxed());
             attempt.losses_changed.wake();

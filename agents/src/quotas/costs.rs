@@ -53,6 +53,7 @@ impl MethodCosts {
         if self.0.contains_key(method) {
             return Ok(());
         }
+
         let is_alike = |listed: &str| {
             let edits = strsim::osa_distance(&listed.to_ascii_lowercase(), &method.to_ascii_lowercase());
             listed != OTHER_METHODS && edits <= if listed.len() < 8 { 1 } else { 2 }
@@ -77,7 +78,8 @@ fn split<'a>(target: &'a str, types: &'a AgentTypes) -> Result<(&'a str, &'a str
     if let Some((other, _)) = readings.next() {
         return Err(format!("it may mean agent type {} or {}; rename one of them", kind.name(), other.name()));
     }
-    // `decide` changes nothing, so a blank agent can be asked.
+
+    // `decide` changes nothing, so a fresh state can be asked whether the method exists.
     if method != OTHER_METHODS && kind.start("0").decide(method, &Value::Null) == Decision::UnknownMethod {
         return Err(format!("agent type {} has no method {method}", kind.name()));
     }

@@ -41,7 +41,9 @@ impl Held {
 
     /// Counts `amount` of `resource` as used. Returns whether that resource is held.
     pub(crate) fn set_used(&mut self, resource: &str, amount: u64) -> bool {
-        self.0.iter_mut().find(|(held, _)| held.resource() == resource).map(|(_, used)| *used = amount).is_some()
+        let Some((_, used)) = self.0.iter_mut().find(|(held, _)| held.resource() == resource) else { return false };
+        *used = amount;
+        true
     }
 
     pub(super) fn is_current(&self) -> bool {

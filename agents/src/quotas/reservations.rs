@@ -59,16 +59,18 @@ impl Table {
     fn end(&mut self, resource: &str, id: ReservationId, used: Option<u64>) -> ReservationState {
         let entry = self.by_key.get_mut(&id.key).filter(|entry| entry.id == id && entry.cost.resource == resource);
         let Some(entry) = entry else { return ReservationState::Gone };
+
         let state = match &mut entry.state {
             State::Ended(state) => return *state,
             State::Open { held, expiry, .. } => {
                 expiry.abort();
-                let used = used.filter(|_| !held.is_lost());
+                let used = if held.is_lost() { None } else { used };
                 held.set_used(resource, used.unwrap_or(entry.cost.amount));
                 used.map_or(ReservationState::Gone, |used| ReservationState::Closed { used })
             }
         };
         entry.state = State::Ended(state);
+
         if self.ended.len() >= MAX_ENDED
             && let Some(oldest) = self.ended.pop_front()
         {
@@ -101,31 +103,36 @@ impl Reservations {
         Self { reserver, table: Arc::default() }
     }
 
-    /// Reserves, once for each idempotency key. `admit` is asked after the wait, and says which executor life this is.
+    /// Reserves, once for each idempotency key. `admit` is called after the wait, and returns the executor's present id.
     pub(crate) async fn open(
         &self,
         Opening { cost, ttl, idempotency_key, deadline }: Opening<'_>,
         name: &ExecutorName,
         admit: impl FnOnce() -> Result<ExecutorId, Refusal>,
     ) -> Result<ReservationState, Refusal> {
-        let (clock, ttl) = (&self.reserver.clock, ttl.min(MAX_TTL));
+        let clock = &self.reserver.clock;
+        let ttl = ttl.min(MAX_TTL);
         let who = format!("{}\n{idempotency_key}", cost.resource);
         let key = xxh3_128(who.as_bytes());
         if let Some(answer) = lock(&self.table).repeat(key, cost.amount, clock.now()) {
             return answer;
         }
+
         let deadline = watch::Sender::new(deadline);
         let reserved = self.reserver.reserve(who, [cost.clone()].into(), deadline.subscribe()).await;
+
         let mut table = lock(&self.table);
         // Another attempt may have been served meanwhile.
         if let Some(answer) = table.repeat(key, cost.amount, clock.now()) {
             return answer;
         }
+
         let mut held = reserved.map_err(|failed| failed.refusal(name))?;
         if table.by_key.len() - table.ended.len() >= MAX_OPEN {
             let limit = MAX_OPEN as u64;
             return Err(Refusal::Overloaded { resource: "open reservations".to_owned(), used: limit, limit });
         }
+
         table.last_serial += 1;
         let id = ReservationId { executor: admit()?, key, serial: table.last_serial };
         held.set_spent(true);

@@ -1,7 +1,7 @@
 //! Reserves several quotas for one call, and keeps a waiting call's place between the router's attempts.
 //!
 //! An attempt lasts about two seconds. A call that still waits is refused just before that, so that its outcome is
-//! known, and the router repeats it at once. Meanwhile its place in the quota's queue is kept here (Q10).
+//! known, and the router repeats it at once. Meanwhile its place in the quota's queue is kept here.
 
 use super::{Costs, Held};
 use crate::agent_core::TIME_TO_ANSWER;
@@ -43,7 +43,8 @@ impl NotReserved {
     /// What the caller is told.
     pub(crate) fn refusal(self, executor: &ExecutorName) -> Refusal {
         if let QuotaError::Exhausted { resource, used, limit, retry_after, .. } = self.error {
-            QuotaExhausted::new(resource, (used, limit), (!self.spent).then_some(retry_after), self.waited).into()
+            let retry_after = if self.spent { None } else { Some(retry_after) };
+            QuotaExhausted::new(resource, (used, limit), retry_after, self.waited).into()
         } else if let QuotaError::NoLease { .. } = self.error {
             Refusal::ShardingNotReady { executor: executor.to_string() }
         } else if let QuotaError::QueueFull { resource, waiting, .. } = self.error {
@@ -64,7 +65,7 @@ struct Waiter {
 
 /// Who waits, and for what.
 type PlaceKey = (String, Costs);
-/// Empty once the next attempt has taken it.
+/// A waiter that is kept between two attempts. It is `None` once the next attempt has taken it.
 type Place = Arc<Mutex<Option<Waiter>>>;
 
 /// Reserves for the calls of one executor. Clones share everything.
@@ -72,7 +73,7 @@ type Place = Arc<Mutex<Option<Waiter>>>;
 pub struct Reserver {
     quotas: Quotas,
     pub(super) clock: SharedClock,
-    /// Each is a waiter of a quota, whose queue bounds them.
+    /// The kept places. Each is a waiter in a quota's queue, so those queues bound their number.
     places: Arc<Mutex<BTreeMap<PlaceKey, Place>>>,
 }
 
@@ -83,7 +84,7 @@ impl Reserver {
         Self { quotas, clock, places: Arc::default() }
     }
 
-    /// One without a lease holder, for hosts whose agents use no quota.
+    /// A reserver without a `LeaseHolder`, for hosts whose agents use no quota.
     #[must_use]
     pub fn detached(clock: SharedClock) -> Self {
         Self::new(Quotas::new(Arc::clone(&clock)), clock)
@@ -105,6 +106,8 @@ impl Reserver {
         let key = (who, costs);
         let place = lock(&self.places).remove(&key);
         let mut waiter = place.and_then(|place| lock(&place).take()).unwrap_or_else(|| self.waiter(&key.1));
+
+        // The wait ends with an error of the quota, or with none at the deadline. Only in that last case may the caller return.
         let (error, waited, may_return) = loop {
             let left = deadline.borrow_and_update().since(self.clock.now());
             tokio::select! {
@@ -117,19 +120,26 @@ impl Reserver {
                 () = sleep(left - TIME_TO_ANSWER.min(left / 2)) => break (None, true, true),
             }
         };
+
         let Cost { resource, amount } = &key.1[waiter.waits_for.load(Ordering::Relaxed)];
         let error = error.unwrap_or_else(|| self.quotas.exhausted(resource, *amount));
-        let (kind, spent) = (self.kind(resource), self.quotas.is_spent(resource, *amount));
+        let kind = self.kind(resource);
+        let spent = self.quotas.is_spent(resource, *amount);
         if may_return {
             self.keep_place(key, waiter);
         }
         Err(NotReserved { error, waited, kind, spent })
     }
 
-    /// Everybody reserves in one order, so no two calls wait for each other. Capacity comes first, so that no slot
-    /// is held while a budget is empty. Rates come last, so that the work starts when its token is due.
+    /// Begins to reserve `costs`. All calls reserve in the same order, so that no two wait for each other.
+    ///
+    /// Capacities come first, so that no slot is held while a budget is empty. Rates come last, so that the work starts when
+    /// its token is due.
     fn waiter(&self, costs: &Costs) -> Waiter {
-        let (quotas, costs, waits_for) = (self.quotas.clone(), Arc::clone(costs), Arc::new(AtomicUsize::new(0)));
+        let quotas = self.quotas.clone();
+        let costs = Arc::clone(costs);
+        let waits_for = Arc::new(AtomicUsize::new(0));
+
         let mut order: Vec<usize> = (0..costs.len()).collect();
         order.sort_by_cached_key(|at| {
             let resource = &costs[*at].resource;
@@ -141,6 +151,7 @@ impl Reserver {
             };
             (rank, resource)
         });
+
         let progress = Arc::clone(&waits_for);
         let reserving = async move {
             loop {
@@ -158,10 +169,12 @@ impl Reserver {
         Waiter { reserving: reserving.boxed(), waits_for }
     }
 
-    /// If its turn comes while the caller is away, everything goes to the next waiter at once.
+    /// Keeps a waiter in its queue until the next attempt. If it is served before that, its reservations are given back at once.
     fn keep_place(&self, key: PlaceKey, waiter: Waiter) {
-        let (place, places) = (Arc::new(Mutex::new(Some(waiter))), Arc::clone(&self.places));
+        let place = Arc::new(Mutex::new(Some(waiter)));
+        let places = Arc::clone(&self.places);
         lock(&places).insert(key.clone(), Arc::clone(&place));
+
         tokio::spawn(async move {
             let taken_or_served = poll_fn(|cx| {
                 let mut place = lock(&place);

@@ -72,6 +72,7 @@ impl State {
     fn put(&self, payload: &Value) -> Result<Decision, Decision> {
         let Put { key, value } = read(payload)?;
         let value = value.to_string();
+
         if key.is_empty() || key.len() > MAX_KEY {
             return Err(Decision::Reject(format!("a key has 1 to {MAX_KEY} bytes, not {}", key.len())));
         }
@@ -83,6 +84,7 @@ impl State {
             let why = format!("its pairs would take {bytes} bytes, {MAX_BYTES} are allowed: use more agents");
             return Err(Decision::Reject(why));
         }
+
         let answer = json!({ "replaced": self.pairs.contains_key(&key) });
         Ok(Decision::Append { events: vec![json!({ "put": [key, value] })], answer })
     }
@@ -106,6 +108,7 @@ impl State {
         if limit == 0 || limit > MAX_LISTED {
             return Err(Decision::Reject(format!("limit is 1 to {MAX_LISTED}, not {limit}")));
         }
+
         let past = |key: &str| after.as_deref().is_none_or(|after| key > after);
         let mut matching = self
             .pairs

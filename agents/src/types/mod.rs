@@ -42,7 +42,8 @@ fn read<T: DeserializeOwned>(payload: &Value) -> Result<T, Decision> {
         // Deserializing would take the items of an array for the fields, in their order.
         return Err(Decision::Reject("payload: expected an object, such as {}".to_owned()));
     }
-    // Only on a second try, so that a field which takes any JSON keeps its `5.0`.
+
+    // Whole numbers are converted only in a second try, so that a field which takes any JSON keeps its `5.0`.
     let with_integers = |_| {
         let mut payload = payload.clone();
         crate::payload::make_integers(&mut payload);
@@ -61,7 +62,7 @@ fn stored<T: DeserializeOwned>(event: &Value) -> Result<T, Unreadable> {
 #[serde(deny_unknown_fields)]
 struct Nothing {}
 
-/// Either way of a decision that may end early.
+/// Merges a method's result, whose `Err` is a rejection that `?` has returned early.
 fn settle(decision: Result<Decision, Decision>) -> Decision {
     decision.unwrap_or_else(|early| early)
 }

@@ -90,11 +90,13 @@ impl State {
         if words.is_empty() && added.is_empty() {
             return Err(Decision::Reject("payload: `words` or `counts` is needed".to_owned()));
         }
+
         for word in words {
             let count = added.entry(word).or_insert(0);
             *count = count.saturating_add(1);
         }
         self.check(&added)?;
+
         let sum: u64 = added.values().sum();
         let answer = json!({ "added": sum, "total": self.total + sum });
         Ok(Decision::Append { events: vec![json!({ "add": added })], answer })
@@ -103,7 +105,8 @@ impl State {
     /// Whether `added` keeps every bound.
     fn check(&self, added: &BTreeMap<String, u64>) -> Result<(), Decision> {
         let reject = |why: String| Err(Decision::Reject(why));
-        let (mut total, mut bytes) = (self.total, self.bytes);
+        let mut total = self.total;
+        let mut bytes = self.bytes;
         for (word, count) in added {
             if word.is_empty() || word.len() > MAX_WORD {
                 return reject(format!("a word has 1 to {MAX_WORD} bytes, not {}", word.len()));
@@ -114,6 +117,7 @@ impl State {
             total = total.saturating_add(*count);
             bytes += if self.counts.contains_key(word) { 0 } else { word.len() + BYTES_PER_WORD };
         }
+
         if total > MAX_COUNT {
             return reject(format!("the total would exceed {MAX_COUNT}"));
         }
@@ -149,8 +153,9 @@ impl State {
         if n == 0 || n > MAX_MANY {
             return Err(Decision::Reject(format!("n is 1 to {MAX_MANY}, not {n}")));
         }
+
         let mut words: Vec<(&String, u64)> = self.counts.iter().map(|(word, count)| (word, *count)).collect();
-        // Equal counts in the order of the words, so that every replica and repetition answers the same.
+        // Words with equal counts are sorted alphabetically, so that the answer is deterministic.
         words.sort_by(|(a, x), (b, y)| y.cmp(x).then_with(|| a.cmp(b)));
         let top: Vec<Value> =
             words.iter().take(n).map(|(word, count)| json!({ "word": word, "count": count })).collect();
