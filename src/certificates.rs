@@ -17,7 +17,7 @@ use xxhash_rust::xxh3::xxh3_64;
 /// The name of the authority's files.
 pub(crate) const CA: &str = "ca";
 
-/// From an hour ago, for clocks that are behind, until `days` from now.
+/// A validity that ends `days` from now. It begins an hour ago, to allow for clocks that are behind.
 #[must_use]
 pub fn valid_for(days: u16) -> Range<SystemTime> {
     let now = SystemTime::now();
@@ -58,9 +58,13 @@ impl Authority {
             Failure::new(Exit::BadConfiguration, format!("{}: {why}; {advice}", file.display()))
         };
         let read = |file: &Path| std::fs::read_to_string(file).map_err(|error| unusable(file, &error.to_string()));
+
         let key = KeyPair::from_pem(&read(&key_file)?).map_err(|_| unusable(&key_file, "not a PKCS #8 key in PEM"))?;
         let authority = Self { folder: folder.to_owned(), key };
-        let (pem, name) = (read(&cert_file)?, authority.name());
+
+        // Only an authority that `create` made for this key has the name that is derived from the key.
+        let pem = read(&cert_file)?;
+        let name = authority.name();
         let mut certificates = CertificateDer::pem_slice_iter(pem.as_bytes()).map_while(Result::ok);
         if !certificates.any(|der| der.windows(name.len()).any(|bytes| bytes == name.as_bytes())) {
             return Err(unusable(&cert_file, "made by another tool, or for another key"));
@@ -68,12 +72,13 @@ impl Authority {
         Ok(authority)
     }
 
-    /// Writes a certificate for a server at `hosts` and for a client. Returns the settings for mutual TLS with it.
+    /// Writes a certificate that serves for a client and for a server at `hosts`. Returns the settings for mutual TLS.
     ///
     /// # Errors
     /// Exit code 64 for an invalid name or host, 1 for a file that cannot be written.
     pub fn issue(&self, name: &str, hosts: &[&str], validity: Range<SystemTime>) -> Result<SecuritySettings, Failure> {
         check(name, hosts)?;
+
         let names: Vec<_> = hosts.iter().map(|host| (*host).to_owned()).collect();
         let mut params = with_validity(CertificateParams::new(names).map_err(failed)?, validity);
         params.distinguished_name.push(DnType::CommonName, name);
@@ -81,17 +86,22 @@ impl Authority {
         params.use_authority_key_identifier_extension = true;
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages = if hosts.is_empty() { vec![ClientAuth] } else { vec![ServerAuth, ClientAuth] };
+
         let key = KeyPair::generate().map_err(failed)?;
         let certificate = params.signed_by(&key, &Issuer::new(self.params(), &self.key)).map_err(failed)?;
         self.save(name, &certificate, &key)?;
+
+        let [cert_file, key_file] = files(&self.folder, name);
+        let [ca_file, _] = files(&self.folder, CA);
         let mut settings = SecuritySettings::default();
-        [settings.cert_file, settings.key_file] = files(&self.folder, name).map(Some);
-        [settings.ca_file, _] = files(&self.folder, CA).map(Some);
+        settings.cert_file = Some(cert_file);
+        settings.key_file = Some(key_file);
+        settings.ca_file = Some(ca_file);
         settings.require_client_cert = true;
         Ok(settings)
     }
 
-    /// Follows from the key, so that two authorities in one `tls.ca_file` have different names.
+    /// The authority's name. It is derived from the key, so that two authorities in one `tls.ca_file` have different names.
     fn name(&self) -> String {
         format!("Leasehold CA {:016x}", xxh3_64(self.key.public_key_raw()))
     }
@@ -117,8 +127,9 @@ fn check(name: &str, hosts: &[&str]) -> Result<(), Failure> {
         let expected = "1 to 64 of letters, digits, '.', '_', '-', other than \"ca\"";
         return Err(Failure::new(Exit::Usage, format!("NAME {name:?} is not accepted; expected {expected}")));
     }
-    if let Some(host) = hosts.iter().find(|host| ServerName::try_from(host.strip_prefix("*.").unwrap_or(host)).is_err())
-    {
+
+    let is_valid = |host: &str| ServerName::try_from(host.strip_prefix("*.").unwrap_or(host)).is_ok();
+    if let Some(host) = hosts.iter().find(|host| !is_valid(host)) {
         let expected = "a DNS name or an IP address, without a port";
         return Err(Failure::new(Exit::Usage, format!("HOST {host:?} is not accepted; expected {expected}")));
     }
@@ -127,7 +138,8 @@ fn check(name: &str, hosts: &[&str]) -> Result<(), Failure> {
 
 fn with_validity(mut params: CertificateParams, validity: Range<SystemTime>) -> CertificateParams {
     let date = |time: SystemTime| date_time_ymd(1970, 1, 1) + time.duration_since(UNIX_EPOCH).unwrap_or_default();
-    (params.not_before, params.not_after) = (date(validity.start), date(validity.end));
+    params.not_before = date(validity.start);
+    params.not_after = date(validity.end);
     params
 }
 

@@ -1,4 +1,4 @@
-//! What every HTTP listener has: health and metrics here, the handling of connections in [`server`].
+//! The HTTP side of every process. This file has the routes for health and metrics, and [`server`] handles connections.
 
 mod access;
 mod exchange;
@@ -25,7 +25,7 @@ use leasehold_actors::manager::LeaderStatus;
 use std::sync::Arc;
 use tokio::sync::watch;
 
-/// What `/readyz` and `/metrics` tell.
+/// The sources from which `/readyz` and `/metrics` answer.
 pub(crate) struct Operations {
     /// Why the process cannot serve at the moment; `None` when it can.
     pub(crate) not_ready: Box<dyn Fn() -> Option<String> + Send + Sync>,
@@ -42,11 +42,11 @@ pub(crate) fn operations(operations: Operations) -> Router {
 }
 
 /// `/leaderz`: 200 on the leader; elsewhere 503, with the leader's address if it is known.
-pub(crate) fn leaderz(standing: watch::Receiver<LeaderStatus>, own: leasehold_model::Address) -> Router {
+pub(crate) fn leaderz(status: watch::Receiver<LeaderStatus>, own: leasehold_model::Address) -> Router {
     let answer = move || {
-        let standing = standing.borrow();
+        let status = status.borrow();
         // The last leader that this process saw may be its own former leadership.
-        let answer = match (standing.leadership(), standing.leader().filter(|leader| **leader != own)) {
+        let answer = match (status.leadership(), status.leader().filter(|leader| **leader != own)) {
             (Some(_), _) => (StatusCode::OK, "this process leads\n".to_owned()),
             (None, Some(leader)) => (StatusCode::SERVICE_UNAVAILABLE, format!("{leader} leads\n")),
             (None, None) => (StatusCode::SERVICE_UNAVAILABLE, "no leader is known\n".to_owned()),
@@ -56,7 +56,7 @@ pub(crate) fn leaderz(standing: watch::Receiver<LeaderStatus>, own: leasehold_mo
     Router::new().route("/leaderz", get(answer))
 }
 
-/// `routes`, which are at `paths`, and for every other path a 404 that names them.
+/// Adds a fallback to `routes` that answers 404 and lists `paths`, the paths that are served.
 pub(crate) fn only(routes: Router, paths: &'static str) -> Router {
     routes.fallback(move |uri: Uri| {
         std::future::ready((StatusCode::NOT_FOUND, format!("{} is not served here; there are {paths}\n", uri.path())))
@@ -93,13 +93,15 @@ async fn scrape(State(operations): State<Arc<Operations>>, uri: Uri, headers: He
     operations.metrics.respond(&uri, &headers).await
 }
 
-/// The weight that `Accept` gives to `media_type` by name: 0 if it does not name it.
+/// The weight (`q`) that the `Accept` header gives to `media_type`, or 0 if it does not name it. Wildcards do not count.
 pub(crate) fn quality(headers: &HeaderMap, media_type: &str) -> f32 {
     let lists = headers.get_all(header::ACCEPT).iter().filter_map(|list| list.to_str().ok());
     let weights = lists.flat_map(|list| list.split(',')).filter_map(|entry| {
         let mut parts = entry.split(';').map(str::trim);
-        let named = parts.next()?.eq_ignore_ascii_case(media_type);
-        named.then(|| parts.find_map(|part| part.strip_prefix("q=")?.parse().ok()).unwrap_or(1.0))
+        if !parts.next()?.eq_ignore_ascii_case(media_type) {
+            return None;
+        }
+        Some(parts.find_map(|part| part.strip_prefix("q=")?.parse().ok()).unwrap_or(1.0))
     });
     weights.fold(0.0, f32::max)
 }

@@ -1,8 +1,8 @@
-//! Leasehold decides which process owns which shard, by renewable leases with fencing epochs, and keeps that safe when a
-//! process is paused, partitioned or wrong.
+//! Leasehold decides which process owns which shard. It uses renewable leases with fencing epochs, so that ownership
+//! stays safe when a process is paused, partitioned or faulty.
 //!
-//! Two binaries are made of this crate: `shard-manager` keeps the shard map, `shard-executor` holds shards, runs agents on
-//! them and routes calls to whoever does. A Rust service can use the parts:
+//! This crate builds two binaries. `shard-manager` assigns the shards. `shard-executor` holds shards and runs agents on
+//! them, or routes calls to their owners. A Rust service can use the parts:
 //!
 //! | module | for |
 //! | --- | --- |
@@ -17,7 +17,7 @@
 //!
 //! These modules are the public API, as `api/` lists it. [`page`] serves our benchmark, and may change.
 //!
-//! The protocol itself is `leasehold_model`; `docs/internals/architecture.md` has the picture.
+//! The protocol itself is in `leasehold_model`. `docs/internals/architecture.md` shows how the crates fit together.
 
 pub mod certificates;
 pub mod cli;

@@ -1,7 +1,7 @@
-//! The queue between those who log and standard error.
+//! Keeps logging from blocking the process.
 //!
-//! A reader of the log may hang: a full pipe, a stalled collector, Ctrl-S. Only this module's thread waits for it.
-//! Lines that do not fit the queue are dropped and counted.
+//! Writing to standard error can hang, on a full pipe, a stalled collector or Ctrl-S. So log lines go into a queue, and
+//! only this module's thread writes them. Lines that do not fit the queue are dropped and counted.
 
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::registry::Registry;
@@ -61,7 +61,7 @@ pub(crate) struct LogQueue {
 #[derive(Default)]
 struct State {
     lines: VecDeque<Vec<u8>>,
-    /// Of `lines`, and of the line that is being written.
+    /// The size of `lines`, plus that of the line that is being written.
     bytes: usize,
     /// A flush timed out and nothing was written since, so the next flush does not wait.
     stalled: bool,
@@ -85,6 +85,7 @@ impl LogQueue {
             self.dropped.inc();
             return;
         }
+
         state.bytes += line.len();
         state.lines.push_back(line);
         drop(state);
@@ -96,7 +97,8 @@ impl LogQueue {
         state.unwrap_or_else(PoisonError::into_inner).lines.pop_front().unwrap_or_default()
     }
 
-    /// One write for each line, so that processes which share a pipe do not tear each other's lines.
+    /// Writes the queued lines to `out` for ever. Each line is one write, so that processes which share a pipe do not
+    /// tear each other's lines.
     fn copy_to(&self, mut out: impl Write) {
         let mut reported = 0;
         loop {
@@ -108,6 +110,7 @@ impl LogQueue {
                 reported += dropped;
                 tracing::warn!(dropped, "log lines were dropped; check what reads standard error");
             }
+
             let mut state = self.state();
             state.bytes -= line.len();
             state.stalled = false;

@@ -3,7 +3,7 @@
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use std::sync::{Once, OnceLock};
 
-/// Kept for stores, outgoing connections and the runtime.
+/// The number of files that are set aside for stores, outgoing connections and the runtime.
 const RESERVE: u64 = 256;
 
 static FIRST_LIMIT: OnceLock<Option<u64>> = OnceLock::new();
@@ -21,7 +21,7 @@ pub(crate) fn raise_limit() {
     let _ = setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit });
 }
 
-/// Warns if `tunnels` do not fit. An executor with `executor.via` takes more files than its tunnel's one.
+/// Warns if the limit is too low for that many tunnels. It counts one file for each, though `executor.via` takes more.
 pub(crate) fn warn_if_too_few_for_tunnels(tunnels: u32) {
     let needed = u64::from(tunnels) + RESERVE;
     if let Some(limit) = getrlimit(Resource::Nofile).current.filter(|limit| *limit < needed) {

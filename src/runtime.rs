@@ -9,7 +9,7 @@ use std::process::{self, ExitCode};
 use std::thread;
 use tokio::runtime::{Builder, Handle};
 
-/// Runs `command` on the main thread as an actix system over a multi-thread tokio runtime, and says why it failed, if it did.
+/// Runs `command` on the main thread, in an actix system over a multi-thread tokio runtime. Prints why it failed, if it did.
 pub fn run(command: impl Future<Output = Result<Exit, Failure>>) -> ExitCode {
     open_files::raise_limit();
     let runtime = Builder::new_multi_thread().enable_all().thread_name("leasehold-worker").build();
@@ -19,22 +19,27 @@ pub fn run(command: impl Future<Output = Result<Exit, Failure>>) -> ExitCode {
             return finish(Err(Failure::new(Exit::Failed, format!("cannot start worker threads: {error}")))).into();
         }
     };
+
     let system = actix_rt::System::with_tokio_rt(|| runtime);
     let exit = finish(system.block_on(command));
-    // The runtime's end waits for calls of the file system, and on a mount that hangs they have none.
-    let last = thread::Builder::new().name("leasehold-end".to_owned()).spawn(move || {
+
+    // Dropping the runtime waits for its file system calls, which never return on a mount that hangs. This thread then
+    // ends the process.
+    let watchdog = thread::Builder::new().name("leasehold-end".to_owned()).spawn(move || {
         thread::sleep(GRACE);
         process::exit(exit.code().into());
     });
-    drop((system, last));
+    drop(system);
+    drop(watchdog);
+
     log_queue::flush();
     exit.into()
 }
 
-/// A runtime with a thread of its own, called `name`, until `end`: what else this process works on keeps nothing waiting there.
+/// Starts a runtime on a new thread called `name`, which runs until `end`. Other work of the process cannot delay it.
 ///
 /// # Errors
-/// The system gives no thread.
+/// The operating system cannot start the thread.
 pub fn on_own_thread(name: &str, end: impl Future<Output = ()> + Send + 'static) -> io::Result<Handle> {
     let runtime = Builder::new_current_thread().enable_all().build()?;
     let handle = runtime.handle().clone();

@@ -1,4 +1,4 @@
-//! `shard-executor`: holds shards by lease, runs the agents on them, routes calls to whoever does.
+//! `shard-executor`: holds shards by lease and runs the agents on them, or routes calls to their owners.
 
 use std::process::ExitCode;
 

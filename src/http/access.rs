@@ -25,7 +25,7 @@ pub(crate) struct Guarded {
     routes: Router,
     forwarder: Option<Arc<Forwarder>>,
     pub(super) access: Access,
-    /// Where connections run, if not on the current runtime.
+    /// The threads on which connections run. With `None`, they run on the current runtime.
     pub(super) cores: Option<Arc<Cores>>,
     /// How long an HTTP/1 connection is kept without a request.
     pub(super) idle_timeout: Duration,
@@ -40,24 +40,24 @@ impl Guarded {
         Self { routes, forwarder: None, access: access.clone(), cores: None, idle_timeout: SILENCE }
     }
 
-    /// A gateway's. `forwarder` takes the requests that it wants, and checks their callers itself.
+    /// The routes of a gateway. `forwarder` takes the requests that it wants, and checks their callers itself.
     pub(crate) fn forwarding(routes: Router, access: &Access, forwarder: Arc<Forwarder>, cores: Arc<Cores>) -> Self {
         // A check that cannot fail would still cost each call several allocations.
         let routes = if access.admits_everybody() { routes.with_state(()) } else { Self::new(routes, access).routes };
         Self { routes, forwarder: Some(forwarder), access: access.clone(), cores: Some(cores), idle_timeout: SILENCE }
     }
 
-    /// The same with the operator's time for idle connections, if there is one.
+    /// Sets how long idle connections are kept. `None` means the default.
     pub(crate) fn with_idle_timeout(self, idle_timeout: Option<Duration>) -> Self {
         Self { idle_timeout: idle_timeout.unwrap_or(SILENCE), ..self }
     }
 
-    /// How long the caller may read nothing of its answer, if the request has a say in that.
+    /// How long the caller of `request` may pause in reading its answer. Only a gateway knows such a time.
     pub(super) fn longest_pause(&self, request: &Request) -> Option<Duration> {
         self.forwarder.as_ref().map(|forwarder| forwarder.longest_pause(request))
     }
 
-    /// Whether its requests may be for a service, and so must pass if nginx would let them.
+    /// Whether requests may be forwarded to a service. The listener must then accept every request that nginx would.
     pub(super) const fn forwards(&self) -> bool {
         self.forwarder.is_some()
     }
@@ -67,11 +67,14 @@ impl Guarded {
         self.forwarder.as_ref().is_some_and(|forwarder| forwarder.shares_port())
     }
 
+    /// Answers `request`, by forwarding it or from the routes. On a gateway, it first waits for a place, unless it is a probe.
     pub(super) async fn answer(&self, peer: &Peer, admission: &Admission, request: Request) -> Response {
         let Some(forwarder) = &self.forwarder else { return self.answer_itself(peer, request).await };
-        let (origin, forwards) = (forwarder.cross_origin(&request), forwarder.wants(&request));
+        let origin = forwarder.cross_origin(&request);
+        let forwards = forwarder.wants(&request);
         let must_wait = !admission.has_place() && !forwarder.is_probe(&request);
         let patience = must_wait.then(|| forwarder.patience(&request));
+
         let response = if let Some(patience) = patience
             && let Err(limit) = Box::pin(admission.take_place_within(patience)).await
         {
@@ -81,6 +84,8 @@ impl Guarded {
         } else {
             self.answer_itself(peer, request).await
         };
+
+        // The CORS headers go only on the gateway's own answers. A service sets its own.
         match origin {
             Some(origin) if !forwards || Forwarder::is_own_error(&response) => origin.allow(response),
             Some(_) | None => response,
@@ -94,6 +99,9 @@ impl Guarded {
     }
 }
 
+/// The middleware that applies the access rules.
+///
+/// Behind a proxy with basic authentication, a 401 would make the browser forget the proxy's password, so it becomes 403.
 async fn check(State(access): State<Access>, request: Request, next: Next) -> Response {
     let keeps_password = page::is_behind_basic_proxy(&request);
     let mut response = answer(&access, request, next).await;
@@ -111,10 +119,13 @@ async fn answer(access: &Access, request: Request, next: Next) -> Response {
     let Some(rule) = rule else {
         return (StatusCode::FORBIDDEN, format!("{route} has no access rule\n")).into_response();
     };
+
     match access.check(route, rule, &Peer::of(request.extensions()), request.headers()) {
         Ok(()) => {
             let held = access.held_tokens(rule, request.headers());
             let response = next.run(request).await;
+
+            // A body of unknown length is a stream, which may outlive the token that admitted it, so it is guarded.
             if response.body().size_hint().exact().is_some() {
                 return response;
             }

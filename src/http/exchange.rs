@@ -1,4 +1,7 @@
-//! What holds for every request and answer, whatever the route.
+//! Handles one request and its answer, with the steps that every route shares.
+//!
+//! These steps mark the connection as busy, time out a request body that stalls, and tell the client if the connection
+//! will close after the answer.
 
 use super::Guarded;
 use super::places::{Admission, Busy};
@@ -31,7 +34,7 @@ pub(super) struct Client {
     pub(super) stop: Stop,
     pub(super) admission: Admission,
     pub(super) wishes: Arc<Wishes>,
-    /// That of its first request.
+    /// The HTTP version of the connection's first request.
     pub(super) version: OnceLock<Version>,
 }
 
@@ -57,15 +60,15 @@ pub(super) async fn answer(client: Arc<Client>, mut request: Request) -> Result<
     let mut response = routes.answer(peer, admission, request).await;
 
     // The connection ends after an unread body. A client that is not told would send its next request there.
-    let ends =
+    let will_close =
         *stop.begun.borrow() || !admission.has_place() || unread.is_some_and(|unread| unread.load(Ordering::Relaxed));
-    if is_http1 && ends && response.status() != StatusCode::SWITCHING_PROTOCOLS {
+    if is_http1 && will_close && response.status() != StatusCode::SWITCHING_PROTOCOLS {
         response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
     }
     // hyper caches its own date, which stands still after the wall clock is set back.
     response.headers_mut().insert(header::DATE, date());
 
-    // HTTP/1.0 has no chunks.
+    // HTTP/1.0 has no chunks, so only the end of the connection delimits a body of unknown length.
     let has_length = response.headers().contains_key(header::CONTENT_LENGTH) || response.size_hint().exact().is_some();
     if version == Version::HTTP_10 && !has_length {
         wishes.reset_unless_shut_down();
@@ -117,6 +120,7 @@ impl HttpBody for AnswerBody {
     }
 }
 
+/// A part of a body that keeps its connection busy until hyper drops it.
 struct Chunk {
     bytes: Bytes,
     _busy: Busy,
@@ -128,6 +132,7 @@ impl AsRef<[u8]> for Chunk {
     }
 }
 
+/// The value of the `Date` header. Each thread formats it once a second.
 fn date() -> HeaderValue {
     thread_local!(static LAST: RefCell<Option<(u64, HeaderValue)>> = const { RefCell::new(None) });
     let now = SystemTime::now();
@@ -139,7 +144,7 @@ fn date() -> HeaderValue {
     })
 }
 
-/// The same body. It fails when its sender is silent for too long, and clears `unread` at its end.
+/// Wraps a request's body, so that it fails if the client is silent for too long. Clears `unread` at the body's end.
 fn watched(body: Body, stop: Stop, unread: Arc<AtomicBool>) -> Body {
     let parts = stream::unfold((body.into_data_stream(), stop, unread), |(mut parts, mut stop, unread)| async {
         let cuts_pauses = !stop.closing.waits_for_uploads;

@@ -1,9 +1,14 @@
-//! Merges OpenMetrics texts. A scraper wants each family in one piece, and each series once.
+//! Merges several OpenMetrics texts into one.
+//!
+//! A *family* is all series with one metric name. Texts cannot simply be joined, because a scraper wants each family in
+//! one piece, and each series only once.
 
 use std::collections::{BTreeMap, HashSet};
 
+/// The last line of an OpenMetrics text.
 pub(super) const END: &str = "# EOF\n";
-/// What is taken from an application. It has the unit's certificates, whose alert would come once more for each copy.
+/// The prefixes of the families that are taken from an application. The expiry of certificates is left out: they are
+/// the unit's, and their alert would fire once more for each copy.
 const OF_APPLICATION: [&str; 2] = ["leasehold_objects_", "leasehold_executor_"];
 
 #[derive(Default)]
@@ -14,13 +19,14 @@ pub(super) struct Families {
 
 #[derive(Default)]
 struct Family {
-    /// By `HELP`, `TYPE` and `UNIT`.
+    /// The values of the `HELP`, `TYPE` and `UNIT` lines, by those words.
     metadata: BTreeMap<String, String>,
     samples: String,
 }
 
 impl Families {
-    /// The series of an application get the label `copy`. Of two equal series, the first counts.
+    /// Adds the families of `text`. If it is from a copy of the application, its series get the label `copy`.
+    /// Of two equal series, the first is kept.
     pub fn add(&mut self, text: &str, copy: Option<u32>) {
         let mut family = None;
         for line in text.lines() {
@@ -31,7 +37,9 @@ impl Families {
                 if let Some(family) = &mut family {
                     family.metadata.insert(field.to_owned(), value.to_owned());
                 }
-            } else if let (Some(family), Some((series, value))) = (&mut family, line.rsplit_once(' ')) {
+            } else if let Some(family) = &mut family
+                && let Some((series, value)) = line.rsplit_once(' ')
+            {
                 let series = copy.map_or_else(|| series.to_owned(), |copy| labelled(series, copy));
                 if !self.series.contains(&series) {
                     family.samples.extend([series.as_str(), " ", value, "\n"]);
@@ -41,7 +49,8 @@ impl Families {
         }
     }
 
-    /// Prometheus's own format has no units and no end, and names a counter with its suffix.
+    /// The merged text, in OpenMetrics or in Prometheus's own format. The latter has no units and no [`END`], and names a
+    /// counter with its suffix.
     pub fn text(&self, is_open_metrics: bool) -> String {
         let mut text = String::new();
         for (name, Family { metadata, samples }) in &self.by_name {
@@ -50,6 +59,7 @@ impl Families {
             for (field, value) in metadata.iter().filter(|(field, _)| is_open_metrics || *field != "UNIT") {
                 text += &format!("# {field} {name}{suffix} {value}\n");
             }
+
             if is_open_metrics {
                 text += samples;
             } else {
@@ -60,10 +70,12 @@ impl Families {
     }
 }
 
-/// Prometheus's own format has `le="2"` for `le="2.0"`, and a scraper would take the two for different series.
+/// Splits `sample` into two parts that leave out the `.0` of a bucket's bound.
+///
+/// Prometheus's own format writes `le="2"` for `le="2.0"`, and a scraper would take the two for different series.
 fn with_plain_bound(sample: &str) -> [&str; 2] {
-    let rest = ["{le=\"", ",le=\""].into_iter().find_map(|label| Some(sample.split_once(label)?.1));
-    let end = rest.and_then(|rest| Some(sample.len() - rest.len() + rest.find('"')?));
+    let from_bound = ["{le=\"", ",le=\""].into_iter().find_map(|label| Some(sample.split_once(label)?.1));
+    let end = from_bound.and_then(|rest| Some(sample.len() - rest.len() + rest.find('"')?));
     let (before, after) = sample.split_at(end.unwrap_or(0));
     [before.strip_suffix(".0").unwrap_or(before), after]
 }

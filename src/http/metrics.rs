@@ -18,7 +18,7 @@ use tokio::io::AsyncReadExt;
 use tokio::net::UnixStream;
 use tokio::time::timeout;
 
-/// What one copy of the application may take.
+/// How long one copy of the application may take to give its metrics.
 const COPY_PATIENCE: Duration = Duration::from_secs(1);
 const MAX_COPY_BYTES: u64 = 32 << 20;
 
@@ -32,12 +32,12 @@ pub(crate) struct Metrics {
 /// Where the metrics of a unit's other parts are.
 pub(crate) struct UnitMetrics {
     pub manager: Option<Metrics>,
-    /// The socket of each copy. `dev` starts them after its gateway.
+    /// The socket at which each copy of the application gives its metrics. `dev` sets them after its gateway has started.
     pub copies: OnceLock<Vec<PathBuf>>,
 }
 
 impl Metrics {
-    /// `registry` itself has no prefix.
+    /// Serves `registry`, which must have no prefix, and adds the metric of dropped log lines to it.
     pub(crate) fn new(mut registry: Registry) -> Self {
         log_queue::register(&mut registry);
         Self { registry: Arc::new(registry), unit: None }
@@ -50,10 +50,12 @@ impl Metrics {
     pub(super) async fn respond(&self, uri: &Uri, headers: &HeaderMap) -> Response {
         let wanted = quality(headers, "application/openmetrics-text");
         let is_open_metrics = wanted > 0.0 && wanted >= quality(headers, "text/plain");
-        let kind = match is_open_metrics {
-            true => "application/openmetrics-text; version=1.0.0; charset=utf-8",
-            false => "text/plain; version=0.0.4; charset=utf-8",
+        let kind = if is_open_metrics {
+            "application/openmetrics-text; version=1.0.0; charset=utf-8"
+        } else {
+            "text/plain; version=0.0.4; charset=utf-8"
         };
+
         let scope = uri.query().unwrap_or_default().split('&').find_map(|pair| pair.strip_prefix("scope="));
         let text = match (&self.unit, scope) {
             (None, _) | (_, None) => encode(&self.registry, is_open_metrics),
@@ -62,6 +64,7 @@ impl Metrics {
                 return (StatusCode::BAD_REQUEST, "scope: expected unit\n").into_response();
             }
         };
+
         match text {
             Ok(text) => ([(header::CONTENT_TYPE, kind), (header::VARY, "accept")], text).into_response(),
             Err(error) => (StatusCode::INTERNAL_SERVER_ERROR, format!("{error}\n")).into_response(),
@@ -71,7 +74,9 @@ impl Metrics {
     async fn merge(&self, unit: &UnitMetrics) -> Result<Families, fmt::Error> {
         let sockets = unit.copies.get().map(Vec::as_slice).unwrap_or_default();
         let texts = join_all(sockets.iter().map(PathBuf::as_path).map(read_copy)).await;
-        let (mut all, answered) = (Families::default(), Family::<_, Gauge>::default());
+
+        let mut all = Families::default();
+        let answered = Family::<_, Gauge>::default();
         for (copy, text) in (1_u32..).zip(texts) {
             answered.get_or_create(&[("copy", copy)]).set(text.is_ok().into());
             match text {
@@ -79,6 +84,7 @@ impl Metrics {
                 Err(error) => tracing::debug!(copy, %error, "the application has given no metrics"),
             }
         }
+
         let mut scrape = Registry::default();
         scrape.register("leasehold_application_scraped", "1 if this scrape has the metrics of that copy", answered);
         let manager = unit.manager.as_ref().map(|it| &*it.registry);
@@ -99,5 +105,5 @@ async fn read_copy(socket: &Path) -> io::Result<String> {
     let mut text = String::new();
     let read = async { UnixStream::connect(socket).await?.take(MAX_COPY_BYTES).read_to_string(&mut text).await };
     timeout(COPY_PATIENCE, read).await??;
-    text.ends_with(END).then_some(text).ok_or_else(|| io::ErrorKind::UnexpectedEof.into())
+    if text.ends_with(END) { Ok(text) } else { Err(io::ErrorKind::UnexpectedEof.into()) }
 }

@@ -4,7 +4,8 @@
 //! on it, and *idle* otherwise. When no place is free, a new connection gets that of the connection that has been idle
 //! longest, provided that this is at least [`MIN_IDLE`]. If there is none, the new connection waits.
 //!
-//! A listener accepts [`SPARE`] connections beyond its limit. On a port that a service shares with probes, these are read:
+//! A listener accepts [`SPARE`] connections beyond its limit. If a service and the probes share the port, requests on
+//! these connections are read, so that a full port fails no probe:
 //!
 //! | request on a connection without a place | answer |
 //! | --- | --- |
@@ -25,7 +26,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 /// How many connections are accepted beyond the limit.
 pub(super) const SPARE: usize = 192;
-/// How many requests may wait on them. The other spare connections turn over quickly.
+/// How many requests may wait for a place. The other spare connections stay available, because they turn over quickly.
 const MAX_WAITING: usize = 64;
 /// How long a connection must be idle before it is closed for lack of places. Until then its next request is likely.
 pub(super) const MIN_IDLE: Duration = Duration::from_secs(1);
@@ -36,7 +37,7 @@ pub(super) struct Places {
     free: Arc<Semaphore>,
     queue: Semaphore,
     next_id: AtomicU64,
-    /// The connections that hold a place, by a time and their id. None has been idle since before its time.
+    /// The connections that hold a place, by [`State::listed_at`] and id. A connection has been idle at most since that time.
     /// Lock this before the state of a connection.
     holders: Mutex<BTreeMap<(Instant, u64), Arc<Connection>>>,
 }
@@ -69,7 +70,7 @@ impl Places {
         })
     }
 
-    /// Frees the place of the connection that has been idle longest, and tells it to close (F11).
+    /// Frees the place of the connection that has been idle longest, and tells it to close.
     /// If none has been idle long enough, the error is the earliest time at which that can change.
     fn evict(&self) -> Result<(), Instant> {
         let now = Instant::now();
@@ -167,12 +168,15 @@ impl Admission {
             tokio::select! {
                 biased;
                 place = &mut freed => return self.hold(place.expect("the semaphore is never closed")),
-                () = sleep_until(next_eviction) => next_eviction = self.places.evict().err().unwrap_or_else(Instant::now),
+                () = sleep_until(next_eviction) => {
+                    next_eviction = self.places.evict().err().unwrap_or_else(Instant::now);
+                }
             }
         }
     }
 
-    /// Waits for a place on behalf of a request. If too many wait or none comes in time, the error is the limit.
+    /// Waits for a place on behalf of a request. Fails if too many requests wait or no place comes in time. The error is
+    /// the limit of connections, for the answer to name.
     pub(super) async fn take_place_within(&self, patience: Duration) -> Result<(), usize> {
         if self.make_room() {
             return Ok(());

@@ -37,7 +37,8 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout_at};
 
-/// How long a client may be silent within a request, and by default before one. Proxies keep idle connections for less: usually 60 s.
+/// How long a client may be silent within a request, and by default before one. It exceeds the 60 s for which proxies
+/// usually keep an idle connection.
 pub(super) const SILENCE: Duration = Duration::from_secs(75);
 
 /// How long a stopping server waits for TCP handshakes that are under way: several round trips of a local network.
@@ -46,11 +47,11 @@ const HANDSHAKE: Duration = Duration::from_millis(10);
 /// How long a stopping server waits for its clients.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Closing {
-    /// For a late request on an idle connection, and for the rest of a request's head.
+    /// How long it waits for a late request on an idle connection, and for the rest of a request's head.
     pub(super) linger: Duration,
-    /// For requests under way.
+    /// How long it waits for requests under way.
     pub(super) grace: Duration,
-    /// Whether a body may pause for the whole grace. Otherwise it may for one linger.
+    /// Whether a request's body may pause for the whole `grace`. Otherwise it may pause only for `linger`.
     pub(super) waits_for_uploads: bool,
 }
 
@@ -64,12 +65,13 @@ impl Closing {
     pub(crate) const QUICK: Self =
         Self { linger: Duration::from_millis(100), grace: Duration::from_millis(300), waits_for_uploads: false };
 
-    /// The same with another time for requests under way.
+    /// Sets how long requests under way may take.
     pub(crate) const fn with_grace(self, grace: Duration) -> Self {
         Self { grace, ..self }
     }
 
-    /// When WebSockets are closed: as the port closes, so that their clients do not come back, and within the grace.
+    /// How long after the stop WebSockets are closed. That is when the port closes, so that their clients cannot
+    /// reconnect here, but at the latest after half the grace.
     pub(crate) fn websockets_after(self) -> Duration {
         self.linger.min(self.grace / 2)
     }
@@ -83,7 +85,7 @@ pub(super) struct Stop {
 }
 
 impl Stop {
-    /// Resolves one linger after the stop, or after this call if that is later.
+    /// Resolves [`Closing::linger`] after the stop has begun, or after this call if that is later.
     pub(super) async fn lingered(&mut self) {
         // An error means that the server is gone.
         drop(self.begun.wait_for(|begun| *begun).await);
@@ -142,6 +144,7 @@ pub(crate) async fn serve(
     let limit = connections.max(1) + SPARE;
     let mut open = Connections { routes, stop, places, limit, tasks: JoinSet::new(), has_had_clients: false };
     open.accept_until(shutdown, &mut listener).await;
+
     begin_stop.send_replace(true);
     let stopped = Instant::now();
     let lingering = async {
@@ -149,11 +152,12 @@ pub(crate) async fn serve(
             open.accept_or_reap(&mut listener).await;
         }
     };
-    // Either way it is time to close the port.
+    // The port closes when no connection is left, or else after the linger.
     drop(timeout_at(stopped + closing.linger, lingering).await);
     if refuse_new_connections(&listener) && open.has_had_clients {
         open.accept_until(sleep(HANDSHAKE), &mut listener).await;
     }
+
     if let Err(error) = open.close(listener) {
         tracing::warn!(%error, "HTTP connections that waited to be accepted are reset");
     }
@@ -178,7 +182,7 @@ struct Connections {
     routes: Guarded,
     stop: Stop,
     places: Arc<Places>,
-    /// How many are accepted.
+    /// The most connections that may be open, including the spare ones.
     limit: usize,
     tasks: JoinSet<()>,
     has_had_clients: bool,
@@ -195,16 +199,16 @@ impl Connections {
     /// Waits until one connection has begun or ended.
     async fn accept_or_reap(&mut self, listener: &mut TcpListener) {
         tokio::select! {
-            // It pauses and tries again when accepting fails.
+            // axum's `accept` pauses and tries again after an error.
             (stream, _) = Listener::accept(listener), if self.tasks.len() < self.limit => self.start(stream),
             Some(_) = self.tasks.join_next() => {}
         }
     }
 
-    /// Closes the port, and serves those in its backlog: they may have sent a request already.
+    /// Closes the port, and serves the connections in its backlog, which may have sent a request already.
     fn close(&mut self, listener: TcpListener) -> io::Result<()> {
         let listener = listener.into_std()?;
-        // The listener does not block: an empty backlog is an error.
+        // The listener does not block, so an empty backlog gives an error, which ends the list.
         let waiting: Vec<_> = listener.incoming().map_while(Result::ok).take(self.limit - self.tasks.len()).collect();
         drop(listener);
         for stream in waiting {
@@ -226,7 +230,12 @@ impl Connections {
             serve_connection(stream, arrival, routes, stop, streams)
         };
 
-        let Some(cores) = &self.routes.cores else { return drop(self.tasks.spawn(serve(stream))) };
+        let Some(cores) = &self.routes.cores else {
+            self.tasks.spawn(serve(stream));
+            return;
+        };
+
+        // A stream is bound to its runtime, so it moves to the other one as a standard stream.
         let stream = stream.into_std();
         let moved = async move {
             match stream.and_then(TcpStream::from_std) {
@@ -238,7 +247,8 @@ impl Connections {
     }
 }
 
-/// Runs the streams of an HTTP/2 connection. A proxy may send everything on one, which must not bind it to one core.
+/// Runs the streams of an HTTP/2 connection on the shared runtime. A proxy may send all its requests on one connection,
+/// and they must not all run on one core.
 #[derive(Clone)]
 struct Streams(Handle);
 
@@ -255,13 +265,14 @@ pub(super) struct Arrival {
     pub(super) wishes: Arc<Wishes>,
 }
 
-/// Serves one connection to its end. Its errors are the client's to report.
+/// Serves one connection to its end. Errors of the connection are not logged: the client sees them.
 pub(super) async fn serve_connection<T>(stream: T, arrival: Arrival, routes: Guarded, mut stop: Stop, streams: Handle)
 where
     T: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
     let Arrival { from, admission, wishes } = arrival;
-    // Only a probe is answered without a place. Where no service can crowd probes out, nothing is read before there is one.
+    // Only a probe is answered without a place. Unless probes share this port with a service, nothing is read until the
+    // connection has one.
     if !routes.shares_port_with_probes() && !admission.has_place() {
         tokio::select! {
             () = admission.take_place() => {}
@@ -276,11 +287,11 @@ where
     let client = Arc::new(Client { routes, peer, stop: stop.clone(), admission, wishes, version: OnceLock::new() });
     let service = service_fn(|request: Request<Incoming>| {
         let client = Arc::clone(&client);
-        // Boxed, so that its 5 KB are not copied again and again.
+        // The future is boxed, so that its 5 KB are not copied at each move.
         early_answer::guard(request, move |request| Box::pin(exchange::answer(client, request.map(Body::new))))
     });
 
-    // In a task of its own, so that it is not polled with each request.
+    // The reasons to close are awaited in a task of their own, so that they are not polled with each request.
     let mut closing = JoinSet::new();
     let watched = Arc::clone(&client);
     closing.spawn(async move {

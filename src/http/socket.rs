@@ -1,4 +1,7 @@
-//! The first and the last bytes of an HTTP connection, which hyper does not look after.
+//! Handles the start and the end of an HTTP connection, where hyper falls short.
+//!
+//! At the start, it times out a client that is silent before its version of HTTP is known. At the end, it discards what
+//! the client still sends, so that the close does not reset the connection.
 
 use super::targets::Targets;
 use std::io;
@@ -11,18 +14,19 @@ use tokio::time::{Instant, Sleep, sleep};
 
 /// What an HTTP/2 client sends first. hyper has no timeout while what it has read could be the start of this.
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
-/// How long a closing connection is read from.
+/// The longest time for which a closing connection is still read.
 pub(super) const DRAIN_MOST: Duration = Duration::from_secs(30);
-/// How long its client may be silent meanwhile.
+/// A closing connection is read no further once its client has been silent for this long.
 const DRAIN_SILENCE: Duration = Duration::from_secs(2);
 
 /// An accepted connection.
 pub(super) struct Socket<T> {
     stream: T,
     targets: Targets,
-    /// Until the version of HTTP is known: the timeout, and what is missing of [`PREFACE`].
+    /// The timeout for a silent client, and the bytes of [`PREFACE`] that have not come yet. `None` once the version of
+    /// HTTP is known.
     silent: Option<(Pin<Box<Sleep>>, &'static [u8])>,
-    /// Once our side has ended: the timeout, and how far it may be put off.
+    /// The timeout for a silent client, and the latest time to which it may be put off. `None` until our side has ended.
     draining: Option<(Pin<Box<Sleep>>, Instant)>,
     close_at_once: watch::Receiver<bool>,
 }
@@ -55,10 +59,13 @@ impl<T: AsyncRead + Unpin> AsyncRead for Socket<T> {
         let before = buf.filled().len();
         let Self { stream, targets, .. } = &mut *self;
         let read = targets.poll_read(Pin::new(stream), cx, buf);
+
         let Some((silent, missing)) = &mut self.silent else { return read };
         if read.is_pending() {
             return silent.as_mut().poll(cx).map(|()| Err(io::ErrorKind::TimedOut.into()));
         }
+
+        // The version is still unknown only if the new bytes continue the preface without completing it.
         match missing.strip_prefix(&buf.filled()[before..]) {
             Some(rest) if !rest.is_empty() && rest.len() < missing.len() => *missing = rest,
             Some(_) | None => self.silent = None,
@@ -83,6 +90,7 @@ impl<T: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Socket<T> {
         if draining.is_none() {
             ready!(Pin::new(&mut *stream).poll_shutdown(cx))?;
         }
+
         let (timer, latest) =
             draining.get_or_insert_with(|| (Box::pin(sleep(DRAIN_SILENCE)), Instant::now() + DRAIN_MOST));
         let mut scratch = [0; 16 * 1024];

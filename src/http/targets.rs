@@ -9,9 +9,9 @@ use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use tokio::io::{AsyncRead, ReadBuf};
 
-/// Bytes that are kept of a line. The lines that matter are shorter.
+/// How many bytes of a line are kept. The lines that matter are shorter.
 const MAX_LINE: usize = 64;
-/// Bytes of a target that are held back. hyper refuses a longer one.
+/// The most bytes of a target that are held back. hyper refuses a longer target.
 const MAX_TARGET: usize = 64 * 1024;
 
 /// Reads the requests of one connection.
@@ -19,17 +19,18 @@ pub(super) struct Targets {
     state: State,
     /// The start of the current line, or the part of a target that is held back.
     held: Vec<u8>,
-    /// What has been changed and not yet read.
+    /// Rewritten bytes that hyper has not read yet.
     pending: Bytes,
 }
 
+/// The part of a request that the next byte belongs to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum State {
     Method,
     Target {
         in_query: bool,
     },
-    /// From the first byte that may need a change. The rest is held back, because a character may come in parts.
+    /// A target, from the first byte that may need encoding. Its rest is held back, because a character may come in parts.
     OddTarget {
         in_query: bool,
     },
@@ -39,13 +40,14 @@ enum State {
         left: u64,
         is_chunk: bool,
     },
+    /// The next request cannot be found for sure, or encoding is off. All further bytes pass as they are.
     Unchanged,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Line {
     Version,
-    /// With what the earlier headers have said of the body.
+    /// A header line, with what the earlier headers have said about the body.
     Header(Option<Framing>),
     ChunkSize,
     ChunkEnd,
@@ -59,7 +61,7 @@ enum Framing {
 }
 
 impl Targets {
-    /// Unless `encodes`, it changes nothing.
+    /// If `encodes` is false, all bytes pass unchanged.
     pub(super) const fn new(encodes: bool) -> Self {
         Self { state: if encodes { State::Method } else { State::Unchanged }, held: Vec::new(), pending: Bytes::new() }
     }
@@ -79,6 +81,7 @@ impl Targets {
             if unchanged == read.len() {
                 return Poll::Ready(Ok(()));
             }
+
             self.pending = self.rewrite(&read[unchanged..]).into();
             buf.set_filled(before + unchanged);
             if unchanged > 0 {
@@ -89,7 +92,7 @@ impl Targets {
         Poll::Ready(Ok(()))
     }
 
-    /// Follows `bytes` up to the first that must be held back. Returns how many it has followed.
+    /// Parses `bytes` up to the first one that must be held back. Returns how many may pass unchanged.
     fn pass(&mut self, bytes: &[u8]) -> usize {
         let mut rest = bytes;
         while !rest.is_empty() && !matches!(self.state, State::OddTarget { .. }) {
@@ -98,7 +101,7 @@ impl Targets {
         bytes.len() - rest.len()
     }
 
-    /// Follows `bytes` until the state changes. Returns how many it has followed.
+    /// Parses `bytes` until the state changes. Returns how many it has consumed.
     fn step(&mut self, bytes: &[u8]) -> usize {
         let after = |wanted| bytes.iter().position(|byte| *byte == wanted).map(|at| at + 1);
         let next = match self.state {
@@ -111,12 +114,13 @@ impl Targets {
             }),
             State::Line(line) => {
                 let end = after(b'\n');
-                self.held.extend_from_slice(&bytes[..end.unwrap_or(bytes.len()).min(MAX_LINE - self.held.len())]);
-                end.map(|end| {
-                    let next = line.next(&self.held);
-                    self.held.clear();
-                    (end, next.unwrap_or(State::Unchanged))
-                })
+                let length = end.unwrap_or(bytes.len()).min(MAX_LINE - self.held.len());
+                self.held.extend_from_slice(&bytes[..length]);
+                let Some(end) = end else { return bytes.len() };
+
+                let next = line.next(&self.held);
+                self.held.clear();
+                Some((end, next.unwrap_or(State::Unchanged)))
             }
             State::Data { left, is_chunk } => Some(match left.checked_sub(bytes.len() as u64) {
                 Some(left @ 1..) => (bytes.len(), State::Data { left, is_chunk }),
@@ -125,12 +129,13 @@ impl Targets {
             State::OddTarget { .. } => Some((0, self.state)),
             State::Unchanged => None,
         };
-        let followed;
-        (followed, self.state) = next.unwrap_or((bytes.len(), self.state));
-        followed
+
+        let Some((consumed, state)) = next else { return bytes.len() };
+        self.state = state;
+        consumed
     }
 
-    /// What `bytes` become, without what is held back.
+    /// Returns `bytes` with their targets encoded. A target that is not complete yet stays in `held`.
     fn rewrite(&mut self, mut bytes: &[u8]) -> Vec<u8> {
         let mut rewritten = Vec::new();
         while let State::OddTarget { in_query } = self.state {
@@ -140,10 +145,12 @@ impl Targets {
             if end.is_none() && self.held.len() <= MAX_TARGET {
                 break;
             }
+
             encode(&std::mem::take(&mut self.held), in_query, &mut rewritten);
             self.state = if rest.starts_with(b" ") { State::Target { in_query } } else { State::Unchanged };
-            let unchanged;
-            (unchanged, bytes) = rest.split_at(self.pass(rest));
+
+            let (unchanged, remaining) = rest.split_at(self.pass(rest));
+            bytes = remaining;
             rewritten.extend_from_slice(unchanged);
         }
         rewritten
@@ -159,27 +166,43 @@ impl Line {
             (Self::Header(None) | Self::BodyEnd, Some(b"")) => State::Method,
             (Self::Header(Some(Framing::Length(left))), Some(b"")) => State::Data { left, is_chunk: false },
             (Self::Header(Some(Framing::Chunked)) | Self::ChunkEnd, Some(b"")) => State::Line(Self::ChunkSize),
-            (Self::Header(framing), _) => {
-                let colon = text.iter().position(|byte| *byte == b':').or((text.len() == MAX_LINE).then_some(0))?;
-                let is = |name: &str| text[..colon].eq_ignore_ascii_case(name.as_bytes());
-                let value = || Some(whole?[colon + 1..].trim_ascii());
-                State::Line(Self::Header(if is("content-length") {
-                    Some(Framing::Length(number(value().filter(|_| framing.is_none())?, 10)?))
-                } else if is("transfer-encoding") {
-                    Some((framing.is_none() && value()?.eq_ignore_ascii_case(b"chunked")).then_some(Framing::Chunked)?)
-                } else if is("upgrade") && !value()?.eq_ignore_ascii_case(b"h2c") {
-                    // Java's client offers h2c with each request, and never gets it.
-                    return None;
-                } else {
-                    framing
-                }))
-            }
+            (Self::Header(framing), _) => Self::after_header(framing, text)?,
             (Self::ChunkSize, Some(size)) => match number(size, 16)? {
                 0 => State::Line(Self::BodyEnd),
                 left => State::Data { left, is_chunk: true },
             },
             (Self::Version | Self::ChunkSize | Self::ChunkEnd | Self::BodyEnd, _) => return None,
         })
+    }
+
+    /// The state after the header line that starts with `text`. `framing` is what earlier headers have said of the body.
+    fn after_header(framing: Option<Framing>, text: &[u8]) -> Option<State> {
+        let colon = match text.iter().position(|byte| *byte == b':') {
+            Some(colon) => colon,
+            // A name that fills the kept part of the line is none of those below.
+            None if text.len() == MAX_LINE => 0,
+            None => return None,
+        };
+        let is = |name: &str| text[..colon].eq_ignore_ascii_case(name.as_bytes());
+        let value = || Some(text.strip_suffix(b"\r\n")?[colon + 1..].trim_ascii());
+
+        let framing = if is("content-length") {
+            if framing.is_some() {
+                return None;
+            }
+            Some(Framing::Length(number(value()?, 10)?))
+        } else if is("transfer-encoding") {
+            if framing.is_some() || !value()?.eq_ignore_ascii_case(b"chunked") {
+                return None;
+            }
+            Some(Framing::Chunked)
+        } else if is("upgrade") && !value()?.eq_ignore_ascii_case(b"h2c") {
+            // Another protocol may follow an upgrade. h2c is never granted, and Java's client offers it with each request.
+            return None;
+        } else {
+            framing
+        };
+        Some(State::Line(Self::Header(framing)))
     }
 }
 

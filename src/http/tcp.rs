@@ -14,7 +14,7 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 
-/// Bytes that wait in the kernel to be sent on one connection.
+/// The most bytes that may wait in the kernel to be sent on one connection.
 const MAX_UNSENT: u32 = 64 * 1024;
 
 /// A caller whose machine acknowledges nothing for this long has vanished. The kernel's timers may add a few seconds.
@@ -31,14 +31,15 @@ pub(super) struct Wishes {
 }
 
 impl Wishes {
-    /// For a body that only the end of the connection delimits (F11). Any end but an orderly shutdown is then a reset,
-    /// even the death of this process. A plain close would make the body look complete.
+    /// Makes any end but an orderly shutdown reset the connection, even the death of this process.
+    ///
+    /// This is for a body that only the end of the connection delimits. A plain close would make it look complete.
     pub(super) fn reset_unless_shut_down(&self) {
         self.reset_unless_shut_down.store(true, Ordering::Relaxed);
     }
 
-    /// For a caller that may read nothing for `pause`. The kernel's limit on unacknowledged data cannot tell such a caller
-    /// from one that has vanished, so a long pause lifts that limit. Keepalive stays.
+    /// Lets the caller read nothing for `pause`. The kernel's limit on unacknowledged data cannot tell such a caller
+    /// from one that has vanished, so a long pause lifts that limit. Keepalive stays on.
     pub(super) fn allow_pause(&self, pause: Duration) {
         if pause >= VANISHED_AFTER {
             self.allow_long_pauses.store(true, Ordering::Relaxed);
@@ -57,11 +58,11 @@ pub(super) struct Tcp {
 impl Tcp {
     /// A socket that refuses one of these options still works, so errors are ignored.
     pub(super) fn new(stream: TcpStream, wishes: Arc<Wishes>) -> Self {
-        // Without it a lone client waits for its delayed acknowledgement (44 ms).
+        // Without this option, a lone client waits for its own delayed acknowledgement (44 ms).
         drop(stream.set_nodelay(true));
         drop(Platform::current().limit_unsent(&stream, MAX_UNSENT));
 
-        // The kernel sends no keepalive probes while data is unacknowledged, as the heartbeat of a stream would be.
+        // Keepalive alone is not enough: the kernel sends no probes while data, such as a heartbeat, is unacknowledged.
         drop(SockRef::from(&stream).set_tcp_keepalive(&KEEPALIVE));
         drop(Platform::current().limit_unacknowledged(&stream, Some(VANISHED_AFTER)));
 

@@ -1,4 +1,6 @@
-//! Deletes, drops and retries. The owners of the objects carry them out.
+//! The changes that an operator can ask for: deleting, dropping and retrying.
+//!
+//! None of them writes an object's rows itself. The object's owner carries each change out.
 
 use super::namespace::{HttpsArgs, Namespace};
 use super::text::line;
@@ -9,7 +11,7 @@ use leasehold_objects_storage::{Error, ObjectId, limits, problems};
 use leasehold_persistence::objects::inspect::TaskSelection;
 use serde_json::{Value, json};
 
-/// The characters that are shown of what an owner says.
+/// The most characters that are shown of an owner's error.
 pub const MAX_REASON: usize = 1000;
 
 /// What an operator asks for.
@@ -17,7 +19,7 @@ pub const MAX_REASON: usize = 1000;
 pub enum Change {
     /// Has the owner change one object.
     Operate(ObjectId, Operation),
-    /// Retries all that `status` lists of one object.
+    /// Retries every problem that `status` lists for one object.
     RetryObject(ObjectId),
     /// Retries a method's messages, a definition's tasks, or else the kind's alarms.
     RetryAll { kind: String, method: Option<String>, task: Option<String> },
@@ -29,34 +31,42 @@ pub enum Change {
 pub struct Changed {
     /// `false` if there was nothing to change.
     pub is_done: bool,
-    /// For programs.
+    /// The result as JSON, for programs.
     pub report: Value,
-    /// For people.
+    /// The result as a sentence, for people.
     pub text: String,
 }
 
 impl Change {
     pub fn retry_all(kind: String, method: Option<String>, task: Option<String>) -> Result<Self, Failure> {
         limits::check_name("kind", &kind).map_err(usage)?;
-        method.iter().try_for_each(|method| limits::check_name("--method", method)).map_err(usage)?;
-        task.iter().try_for_each(|task| limits::check_name("--task", task)).map_err(usage)?;
+        if let Some(method) = &method {
+            limits::check_name("--method", method).map_err(usage)?;
+        }
+        if let Some(task) = &task {
+            limits::check_name("--task", task).map_err(usage)?;
+        }
         Ok(Self::RetryAll { kind, method, task })
     }
 
-    /// Without a key, it drops only failed tasks, unless `all` is set.
+    /// Without a `key`, the change drops only failed tasks, unless `all` is set.
     pub fn drop_tasks(kind: String, task: String, key: Option<String>, all: bool) -> Result<Self, Failure> {
-        limits::check_name("kind", &kind).and(limits::check_name("--task", &task)).map_err(usage)?;
-        key.as_ref().map(|key| object_id(&kind, key)).transpose()?;
+        limits::check_name("kind", &kind).map_err(usage)?;
+        limits::check_name("--task", &task).map_err(usage)?;
+        if let Some(key) = &key {
+            object_id(&kind, key)?;
+        }
         Ok(Self::DropTasks { only_failed: key.is_none() && !all, kind, task, key })
     }
 
-    /// Only a failure with [`Exit::TryAgain`] leaves open whether something has changed.
+    /// Carries the change out. A failure means that nothing has changed, unless its exit code is [`Exit::TryAgain`].
     pub async fn apply(&self, namespace: &Namespace, https: HttpsArgs) -> Result<Changed, Failure> {
         match self {
             Self::Operate(id, operation) => operate(namespace, https, id, *operation).await,
             Self::RetryObject(id) => {
                 let name = problems::name(id);
-                Ok(Changed { is_done: true, text: retry::object(&name, &namespace.ask).await?, report: json!(name) })
+                let text = retry::object(&name, &namespace.ask).await?;
+                Ok(Changed { is_done: true, text, report: json!(name) })
             }
             Self::RetryAll { kind, method, task } => {
                 retry::all(namespace, https, kind, method.as_deref(), task.as_deref()).await
@@ -75,7 +85,8 @@ async fn operate(
     id: &ObjectId,
     operation: Operation,
 ) -> Result<Changed, Failure> {
-    let (name, owners) = (problems::name(id), namespace.reach_owners(https).await?);
+    let name = problems::name(id);
+    let owners = namespace.reach_owners(https).await?;
     let (what, done) = match operation {
         Operation::Delete => (name.to_string(), "deleted"),
         Operation::Migrate => (name.to_string(), "migrated"),
@@ -84,6 +95,7 @@ async fn operate(
         Operation::RetryMessage(id) => (format!("message {id} of {name}"), "retried"),
         Operation::RestartTasks => (format!("each running task of {name}"), "retried"),
     };
+
     let found = match (owners.operate(id.clone(), operation, namespace.ask.timeout).await, operation) {
         (Err(Error::UnknownMethod(_)), Operation::RetryMessage(_)) => {
             let why = format!("its owner is older than 0.1.5; retry the whole object with `{}`", name.retry_command());
@@ -91,6 +103,7 @@ async fn operate(
         }
         (answer, _) => answer.map_err(|error| failure(&what, done, &error))?,
     };
+
     let text = match (found, operation) {
         (true, _) => format!("{what} is {done}"),
         (false, Operation::Delete) => format!("{what} had no row; any stored results are deleted"),
@@ -106,17 +119,18 @@ async fn operate(
     Ok(Changed { is_done: found || operation == Operation::Delete, report, text })
 }
 
-/// Whether nothing has happened, and waiting may help.
+/// Whether the error means that the request was not carried out, and that a later one may succeed.
 pub const fn is_unserved(error: &Error) -> bool {
     matches!(error, Error::Unreachable(_) | Error::StoreUnavailable(_) | Error::Overloaded(_))
 }
 
-/// Only exit code 75 leaves open whether something has changed.
+/// The failure for an owner's `error`, worded as "`what` is not `done`". Only exit code 75 leaves the outcome open.
 pub fn failure(what: &str, done: &str, error: &Error) -> Failure {
     let why = line(&error.to_string(), MAX_REASON);
     if matches!(error, Error::OutcomeUnknown(_)) {
         return Failure::new(Exit::TryAgain, format!("{what} may have been {done}: {why}; run the command again"));
     }
+
     let exit = if is_unserved(error) {
         Exit::NobodyAnswers
     } else if matches!(error, Error::BadSecret(_)) {

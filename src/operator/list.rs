@@ -5,11 +5,11 @@ use crate::cli::Failure;
 use leasehold_persistence::objects::inspect::{KindCount, Selection, Summary};
 use serde_json::{Value, json};
 
-/// One page.
+/// One page of a list.
 pub struct Listing<T> {
     pub rows: Vec<T>,
     pub has_more: bool,
-    /// The same for programs.
+    /// The same page as JSON, for programs.
     pub report: Value,
 }
 
@@ -31,7 +31,7 @@ pub async fn keys(namespace: &Namespace, kind: &str, selection: Selection<'_>) -
     Ok(Listing { rows, has_more: next.is_some(), report })
 }
 
-/// One more row says whether there is a next page.
+/// Asks for one row more than the page holds. That row shows whether there is a next page.
 const fn one_more(selection: Selection<'_>) -> Selection<'_> {
     Selection { limit: selection.limit + 1, ..selection }
 }
@@ -40,5 +40,5 @@ const fn one_more(selection: Selection<'_>) -> Selection<'_> {
 fn cut<T>(rows: &mut Vec<T>, limit: u32, name: impl Fn(&T) -> &String) -> Option<String> {
     let has_more = rows.len() > limit as usize;
     rows.truncate(limit as usize);
-    rows.last().filter(|_| has_more).map(name).cloned()
+    if has_more { rows.last().map(name).cloned() } else { None }
 }

@@ -1,6 +1,6 @@
 //! What an operator can do with objects. The `objects` commands and the page both use it, so it prints nothing.
 //!
-//! Reads come from the database, and changes go through the object's owner (U9).
+//! Reads come from the database, and changes go through the object's owner.
 
 pub mod change;
 mod drop;
@@ -15,7 +15,8 @@ use leasehold_objects_storage::{Error, ObjectId, limits};
 
 pub fn object_id(kind: &str, key: &str) -> Result<ObjectId, Failure> {
     let id = ObjectId { kind: kind.into(), key: key.into() };
-    limits::check_keys(&id, None).map(|()| id).map_err(usage)
+    limits::check_keys(&id, None).map_err(usage)?;
+    Ok(id)
 }
 
 pub fn usage(error: Error) -> Failure {

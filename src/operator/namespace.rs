@@ -32,7 +32,7 @@ pub struct HttpsArgs {
     calls_server_name: Option<String>,
 }
 
-/// A namespace that a service has used. Clones share their sessions.
+/// A namespace that a service has used. Clones share their database sessions.
 #[derive(Clone)]
 pub struct Namespace {
     pub name: String,
@@ -42,11 +42,13 @@ pub struct Namespace {
 }
 
 impl Namespace {
-    /// It asks a manager only if nothing else tells which namespace is meant.
+    /// Opens the namespace `name`. The default is the name of the given cluster, or else the database's only namespace.
+    /// Only if neither settles it is a manager asked for its cluster's name.
     pub async fn open(ask: Asked, name: Option<String>) -> Result<Self, Failure> {
         let inspector = Inspector::open(ask.store()?, ask.timeout).await.map_err(unread)?;
         let known = inspector.namespaces().await.map_err(unread)?;
         let listed = Vec::from_iter(known.iter().map(|it| quoted(it))).join(", ");
+
         let name = match (name.or_else(|| ask.cluster().map(ToString::to_string)), &known[..]) {
             (_, []) => {
                 return Err(Failure::new(Exit::BadConfiguration, "--store: no service keeps objects in this database"));
@@ -60,6 +62,7 @@ impl Namespace {
                 status(&ask).await.map_err(unclear)?.cluster.to_string()
             }
         };
+
         let Some(count) = inspector.shard_count(&name).await.map_err(unread)? else {
             let why = format!("the database has no namespace {}, but {listed}; give --namespace", quoted(&name));
             return Err(Failure::new(Exit::BadConfiguration, why));
@@ -70,10 +73,11 @@ impl Namespace {
 
 async fn status(ask: &Asked) -> Result<ClusterStatus, Failure> {
     let status = ask.answer(ask.manager().status(Detail::Brief)).await?;
-    ask.check_cluster(&status).map(|()| status)
+    ask.check_cluster(&status)?;
+    Ok(status)
 }
 
-/// The database was not read.
+/// The failure for an error in reading the database.
 pub fn unread(error: StoreError) -> Failure {
     let exit = match error {
         StoreError::Invalid(_) => Exit::BadConfiguration,
@@ -87,7 +91,7 @@ impl Namespace {
         routing::shard_of_key(key, self.shard_count)
     }
 
-    /// The managers, and what they say of the cluster.
+    /// The way to the managers, and the cluster's status. Fails if the cluster's shard count is not the namespace's.
     pub async fn cluster(&self) -> Result<(&Asked, ClusterStatus), Failure> {
         let ask = &self.ask;
         let status = status(ask).await?;
@@ -104,7 +108,7 @@ impl Namespace {
         Ok((ask, status))
     }
 
-    /// The owners, for a change. It makes the namespace's secret if there is none.
+    /// A client for asking owners to change objects. It makes the namespace's secret if there is none.
     pub async fn reach_owners(&self, https: HttpsArgs) -> Result<Client, Failure> {
         let (ask, status) = self.cluster().await?;
         let mut settings = Settings::new(ask.store()?.to_owned());
@@ -112,7 +116,7 @@ impl Namespace {
         owners(ask, &status, SecretSource::Store(settings), https).await
     }
 
-    /// The owners, for a question. It makes no secret, because that would make tables.
+    /// A client for asking owners questions. It never makes the secret, because that would create tables.
     pub async fn ask_owners(&self, status: &ClusterStatus, https: HttpsArgs) -> Result<Client, Failure> {
         let secret = self.inspector.secret(&self.name).await.map_err(unread)?;
         let secret = secret.ok_or_else(|| Failure::new(Exit::Failed, NO_SECRET))?;
@@ -129,7 +133,13 @@ async fn owners(
 ) -> Result<Client, Failure> {
     let tls = ServiceTls { ca_file: https.calls_ca_file, server_name: https.calls_server_name };
     let services = if https.calls_over_https { Reach::over_https(ask.dialer.security(), &tls)? } else { Dialer::tcp() };
-    let (cluster, managers) = (status.cluster.clone(), (ask.dialer.clone(), ask.managers.clone()));
-    let client = Client::for_worker(Reach { cluster, managers, gateways: ask.dialer.clone(), services }, secret).await;
+    let reach = Reach {
+        cluster: status.cluster.clone(),
+        managers: (ask.dialer.clone(), ask.managers.clone()),
+        gateways: ask.dialer.clone(),
+        services,
+    };
+
+    let client = Client::for_worker(reach, secret).await;
     client.map_err(|error| Failure::new(Exit::BadConfiguration, error.to_string()))
 }

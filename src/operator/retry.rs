@@ -16,6 +16,7 @@ use tokio::time::{Instant, sleep};
 const POLL: Duration = Duration::from_millis(50);
 const NOTHING_TO_RETRY: &str = "has nothing to retry; `shard-manager status` names what has";
 
+/// Has every executor retry the messages of `method`, the tasks of `task`, or else the alarms of `kind`.
 pub(super) async fn all(
     namespace: &Namespace,
     https: HttpsArgs,
@@ -26,12 +27,15 @@ pub(super) async fn all(
     let stored = task.map(|task| format!("{METHOD_PREFIX}{task}")).or_else(|| method.map(str::to_owned));
     let routine = Routine { kind: kind.into(), method: stored.map(Into::into) };
     let what = task.map_or_else(|| routine.to_string(), |task| format!("the task {kind}.{task}"));
-    let (owners, ask) = (namespace.reach_owners(https).await?, &namespace.ask);
+
+    let owners = namespace.reach_owners(https).await?;
+    let ask = &namespace.ask;
     let table = ask.answer(ask.manager().routing()).await?.table;
     let found = owners.retry(&table, &routine, ask.timeout).await.map_err(|error| {
         // Other executors may have done their part.
         change::failure(&what, "retried in part", &Error::OutcomeUnknown(error.to_string()))
     })?;
+
     let text = if found { format!("{what} is retried") } else { format!("{what} {NOTHING_TO_RETRY}") };
     Ok(Changed {
         is_done: found,
@@ -40,9 +44,11 @@ pub(super) async fn all(
     })
 }
 
-/// The leader only passes the request on, so this waits until the owner has withdrawn the problem.
+/// Retries the problems of one object. The leader only passes the request on, so this waits until the owner has
+/// withdrawn them.
 pub async fn object(object: &ObjectName, ask: &Asked) -> Result<String, Failure> {
-    let (manager, deadline) = (ask.manager(), Instant::now() + ask.timeout);
+    let manager = ask.manager();
+    let deadline = Instant::now() + ask.timeout;
     let leader = ask.answer(manager.status(Detail::Brief)).await?.manager;
     ask.answer(manager.retry_object(object.clone())).await.map_err(|mut failure| {
         if failure.exit == Exit::Usage {
@@ -50,10 +56,13 @@ pub async fn object(object: &ObjectName, ask: &Asked) -> Result<String, Failure>
         }
         failure
     })?;
+
     let why = loop {
         let status = ask.answer(manager.status(Detail::Brief)).await?;
+        if status.manager != leader {
+            break "the leader has changed".to_owned();
+        }
         match status.problems.iter().find(|it| it.problem.can_retry && it.problem.object.as_ref() == Some(object)) {
-            _ if status.manager != leader => break "the leader has changed".to_owned(),
             None => return Ok(format!("{object} is retried")),
             Some(it) if !it.retrying => break format!("{} reports it again", it.executor),
             Some(it) if Instant::now() >= deadline => break format!("{} has not confirmed it yet", it.executor),

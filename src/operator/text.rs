@@ -3,7 +3,7 @@
 use leasehold_persistence::objects::inspect::MAX_COUNTED;
 use std::fmt::Write;
 
-/// A kind, key or name: as it is if it is one plain word, and else in quotes with escapes.
+/// Formats a kind, key or name. One plain word stays as it is, and anything else gets quotes and escapes.
 pub fn quoted(text: &str) -> String {
     let is_plain = |letter: char| !letter.is_whitespace() && letter != '"' && letter != '\\' && is_printable(letter);
     if !text.is_empty() && text.chars().all(is_plain) { text.to_owned() } else { format!("{text:?}") }
@@ -16,7 +16,11 @@ pub fn line(text: &str, most: usize) -> String {
         match letter {
             '\n' | '\r' | '\t' => shown.push(' '),
             _ if is_printable(letter) => shown.push(letter),
-            _ => letter.encode_utf16(&mut [0; 2]).iter().for_each(|unit| _ = write!(shown, "\\u{unit:04x}")),
+            _ => {
+                for unit in letter.encode_utf16(&mut [0; 2]).iter() {
+                    _ = write!(shown, "\\u{unit:04x}");
+                }
+            }
         }
     }
     if text.chars().nth(most).is_some() {
@@ -25,13 +29,13 @@ pub fn line(text: &str, most: usize) -> String {
     shown
 }
 
-/// Control characters are not, and neither are those that reorder text or are invisible.
+/// Whether `letter` is safe to print. Control characters are not, nor those that reorder text or are invisible.
 fn is_printable(letter: char) -> bool {
-    // After another letter, a combining mark counts as printable.
+    // `escape_debug` leaves only printable characters as they are. The `a` makes it accept a combining mark too.
     letter.is_ascii_graphic() || String::from_iter(['a', letter]).escape_debug().count() == 2
 }
 
-/// A count, which may have stopped at its bound.
+/// Formats a count. Counting stops at [`MAX_COUNTED`], so the true number may then be higher.
 pub fn count(counted: u64) -> String {
     if counted < MAX_COUNTED { counted.to_string() } else { format!("{MAX_COUNTED} or more") }
 }

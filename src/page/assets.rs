@@ -1,4 +1,4 @@
-//! The page's files. They hold no data of the cluster.
+//! Serves the page's static files, which are compiled in. They hold no data of the cluster.
 
 use crate::http::quality;
 use axum::extract::{Path, Request};

@@ -1,4 +1,4 @@
-//! Changes from the page (O6): what a drain would move, and the drain itself.
+//! The routes by which the page drains an executor: one previews which shards would move, and one starts the drain.
 
 use super::{Page, Parameters, forward, parameters};
 use axum::Json;
@@ -38,7 +38,7 @@ pub(super) async fn plan(page: State<Arc<Page>>, query: Parameters<Change>) -> R
     let Change { executor, draining, .. } = parameters(query, ACCEPTED)?;
     let question = Question { by: None, draining: Some((executor.clone(), draining)) };
     let preview = page.source.leader()?.preview(question).await?;
-    // The preview also has moves between others, which need no drain.
+    // The preview also has moves between other executors, which would happen anyway.
     let moves = preview.moves.iter().filter(|it| it.to == executor || it.from.as_ref() == Some(&executor));
     let shards: BTreeSet<_> = moves.flat_map(|it| &it.shards).collect();
     Ok(Json(json!({ "shards": shards })))
@@ -49,18 +49,20 @@ pub(super) async fn apply(
     query: Parameters<Change>,
     request: Request,
 ) -> Result<Response, Problem> {
-    // Stricter than the route's rule: without a token, any web site could make a visitor's browser send this.
+    // This is stricter than the route's rule: without a token, any web site could make a visitor's browser send this.
     let admin = TokenKind::Admin;
-    if !admin
+    let has_token = admin
         .find(request.headers())
-        .is_some_and(|token| page.security.has(admin) && page.security.accepts(admin, token))
-    {
+        .is_some_and(|token| page.security.has(admin) && page.security.accepts(admin, token));
+    if !has_token {
         return Ok(unauthorized(Denied::Token(admin)));
     }
+
     let change = parameters(query, ACCEPTED)?;
     let user = forward::origin(request.headers())
         .map_or_else(|| "the page".to_owned(), |origin| format!("the page at {origin} through a standby"));
     let requester = Requester::new(Peer::of(request.extensions()), &user, change.reason()?);
+
     let Change { executor, draining, .. } = change;
     requester.set_draining(&page.source.leader()?, executor.clone(), draining).await?;
     Ok(Json(json!({ "executor": executor, "draining": draining })).into_response())

@@ -1,5 +1,8 @@
-//! The event stream (O4). One task encodes the page's parts for all viewers, and runs only while there are any.
-//! Each viewer is sent the parts that changed since its last message, so a slow one queues nothing.
+//! The stream of server-sent events that keeps the page up to date.
+//!
+//! Many viewers must not cost the leader more than one. So a single task gathers and encodes the page's *parts* (see
+//! [`super::parts`]), and it runs only while there are viewers. It publishes a *frame*, the newest event of each part.
+//! Each viewer is sent the parts that changed since its last frame, so nothing queues up for a slow viewer.
 
 use super::parts::{Frame, HEARTBEAT, Parts};
 use super::{Page, forward};
@@ -35,7 +38,7 @@ const QUOTAS_TICK: Duration = Duration::from_secs(1);
 const MAX_VIEWERS: usize = 1024;
 
 pub(super) struct Feed {
-    /// Alive while a viewer is.
+    /// The frames of the task that produces them. Only viewers keep this alive, and the task ends with the last of them.
     frames: Mutex<Weak<watch::Receiver<Frame>>>,
     limit: usize,
     slots: Arc<Semaphore>,
@@ -46,9 +49,11 @@ pub(super) struct Feed {
 
 impl Feed {
     pub(super) fn new(connections: usize, stopping: watch::Receiver<bool>, registry: &mut Registry) -> Self {
-        let (viewers, updates) = (Gauge::default(), Counter::default());
+        let viewers = Gauge::default();
+        let updates = Counter::default();
         registry.register("leasehold_page_viewers", "Open event streams of the page", viewers.clone());
         registry.register("leasehold_page_updates", "Times the page's data was gathered", updates.clone());
+
         // Viewers must leave connections for probes.
         let limit = MAX_VIEWERS.min(connections / 2);
         Self { frames: Mutex::default(), limit, slots: Arc::new(Semaphore::new(limit)), stopping, viewers, updates }
@@ -63,7 +68,7 @@ impl Feed {
     }
 }
 
-/// Counts one open stream, be it this process's own or the leader's.
+/// Counts one open stream, whether it is made here or passed on from the leader.
 struct Slot {
     _permit: OwnedSemaphorePermit,
     viewers: Gauge,
@@ -76,6 +81,7 @@ impl Drop for Slot {
 }
 
 struct Viewer {
+    /// Keeps [`Feed::frames`] alive.
     _shared: Arc<watch::Receiver<Frame>>,
     frames: watch::Receiver<Frame>,
     sent: Frame,
@@ -96,10 +102,14 @@ impl Viewer {
     async fn next(&mut self) -> Option<Vec<Bytes>> {
         self.frames.changed().await.ok()?;
         let frame = self.frames.borrow_and_update().clone();
-        // An unchanged part keeps its allocation.
-        let changed =
-            frame.iter().filter(|(name, part)| self.sent.get(*name).is_none_or(|sent| sent.as_ptr() != part.as_ptr()));
-        let changed = changed.map(|(_, part)| part.clone()).collect();
+
+        // An unchanged part keeps its allocation, so comparing pointers is enough.
+        let mut changed = Vec::new();
+        for (name, part) in &frame {
+            if self.sent.get(*name).is_none_or(|sent| sent.as_ptr() != part.as_ptr()) {
+                changed.push(part.clone());
+            }
+        }
         self.sent = frame;
         Some(changed)
     }
@@ -107,10 +117,14 @@ impl Viewer {
 
 /// The leader's stream, from this process or another. It ends when the leader changes, and the page then asks again.
 pub(super) async fn events(State(page): State<Arc<Page>>, request: Request) -> Result<Response, Problem> {
-    let (slot, leader, request) = (page.feed.admit()?, page.source.other_leader(), request.into_parts().0);
-    let answer = match leader.as_ref().filter(|_| forward::origin(&request.headers).is_none()) {
-        Some(leader) => forward::events(&page, leader, &request).await,
-        None => {
+    let slot = page.feed.admit()?;
+    let leader = page.source.other_leader();
+    let request = request.into_parts().0;
+
+    // A request that another standby has passed on is not passed on again.
+    let answer = match &leader {
+        Some(leader) if forward::origin(&request.headers).is_none() => forward::events(&page, leader, &request).await,
+        Some(_) | None => {
             let messages =
                 stream::unfold(Viewer::join(&page), |mut viewer| async { Some((viewer.next().await?, viewer)) });
             Response::new(Body::from_stream(messages.flat_map(stream::iter).map(Ok::<_, Infallible>)))
@@ -119,6 +133,7 @@ pub(super) async fn events(State(page): State<Arc<Page>>, request: Request) -> R
     if !answer.status().is_success() {
         return Ok(answer);
     }
+
     let is_current = move |_: &_| {
         // The stream holds the slot until it is dropped.
         let _slot = &slot;
@@ -128,42 +143,53 @@ pub(super) async fn events(State(page): State<Arc<Page>>, request: Request) -> R
     Ok((headers, answer.map(|body| Body::from_stream(body.into_data_stream().take_while(is_current)))).into_response())
 }
 
-/// `None` if no leader in this process answers. The next full report says why.
+/// The leader and its overview, or `None` if no leader in this process answers. [`super::Source::peers`] says why.
 async fn overview(page: &Page) -> Option<(ManagerHandle, ClusterOverview)> {
     let leader = page.source.leader().ok()?;
     let overview = leader.cluster_overview().await.ok()?;
     Some((leader, overview))
 }
 
+/// Publishes frames until the last viewer has left, or the process stops.
 async fn produce(page: Arc<Page>, frames: watch::Sender<Frame>) {
     let (peers, mut known) = watch::channel(None);
-    // In a loop of its own, so that a member of the store that hangs delays nothing else.
+    // The store is asked in a loop of its own, so that a server of it that hangs delays nothing else.
     let ask_peers = async {
         loop {
             peers.send_replace(Some(Arc::new(page.source.peers().await)));
             sleep(PEERS_TICK).await;
         }
     };
+
     let ask_leader = async {
-        let (mut parts, mut quotas_due) = (Parts::default(), Instant::now());
+        let mut parts = Parts::default();
+        let mut quotas_due = Instant::now();
         while let Some(peers) = known.wait_for(Option::is_some).await.ok().and_then(|peers| peers.clone()) {
             page.feed.updates.inc();
-            let (began, answer, page) = (Instant::now(), overview(&page).await, Arc::clone(&page));
-            if let Some((leader, _)) = answer.as_ref().filter(|_| began >= quotas_due)
+            let began = Instant::now();
+            let answer = overview(&page).await;
+            if began >= quotas_due
+                && let Some((leader, _)) = &answer
                 && let Ok(quotas) = leader.quotas(None).await
             {
                 parts.set_quotas(&quotas);
                 quotas_due = began + QUOTAS_TICK;
             }
+
+            // The encoding may move to another thread, so `parts` goes there and comes back.
             let executors = answer.as_ref().map_or(0, |(_, overview)| overview.state.executors().len());
-            let frame;
-            (frame, parts) = blocking::if_large(executors, move || (parts.update(&page, &peers, answer), parts)).await;
+            let page = Arc::clone(&page);
+            let update = move || (parts.update(&page, &peers, answer), parts);
+            let (frame, updated) = blocking::if_large(executors, update).await;
+            parts = updated;
             if let Some(frame) = frame {
                 frames.send_replace(frame);
             }
+
             sleep((began.elapsed() * PAUSE_PER_UPDATE).clamp(TICK, HEARTBEAT)).await;
         }
     };
+
     let mut stopping = page.feed.stopping.clone();
     tokio::select! {
         biased;

@@ -24,30 +24,32 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, timeout, timeout_at};
 
-/// In a request that a standby passed on: its caller's address.
+/// The header in which a standby tells the leader the address of the original caller.
 const ORIGIN: HeaderName = HeaderName::from_static("leasehold-forwarded-for");
-/// In an answer that a standby passed on: the standby's address.
+/// The header in which a standby tells the caller its own address, on an answer that it passes on.
 const STANDBY: HeaderName = HeaderName::from_static("leasehold-standby");
-/// For a whole call. The page waits 10 s.
+/// How long a whole call to the leader may take. It is less than the 10 s for which the page waits.
 pub(super) const CALL_DEADLINE: Duration = Duration::from_secs(8);
-/// For the start of the event stream. The page waits 5 s.
+/// How long the leader's event stream may take to start. It is less than the 5 s for which the page waits.
 pub(super) const STREAM_DEADLINE: Duration = Duration::from_secs(3);
 /// A leader's stream that is silent for this long is cut.
 const SILENCE: Duration = Duration::from_secs(5);
 const MAX_ANSWER_BYTES: usize = 4 << 20;
 
-/// For whom a standby passed this request on, as the sender states it. `None` if it came directly.
+/// The original caller of a request that a standby passed on, as the sender states it. `None` if it came directly.
 pub(super) fn origin(headers: &HeaderMap) -> Option<String> {
     let address = headers.get(ORIGIN)?.to_str().ok().and_then(|text| text.parse::<SocketAddr>().ok());
     Some(address.map_or_else(|| "an unknown address".to_owned(), |address| address.to_string()))
 }
 
-/// Lets the leader answer a call, if it is another process.
+/// The middleware that passes a call on to the leader, if that is another process.
 pub(super) async fn call(State(page): State<Arc<Page>>, request: Request, next: Next) -> Response {
     let Some(leader) = page.source.other_leader().filter(|_| origin(request.headers()).is_none()) else {
         return next.run(request).await;
     };
-    let (request, deadline) = (request.into_parts().0, Instant::now() + CALL_DEADLINE);
+
+    let request = request.into_parts().0;
+    let deadline = Instant::now() + CALL_DEADLINE;
     let answer = async {
         let address = locate(&page, &leader, deadline).await?;
         let (head, body) = send(&page, &address, &request, deadline).await?.into_parts();
@@ -60,11 +62,13 @@ pub(super) async fn call(State(page): State<Arc<Page>>, request: Request, next: 
 
 /// The leader's event stream, or one event that says why it cannot be had.
 pub(super) async fn events(page: &Page, leader: &Address, request: &Parts) -> Response {
-    let (deadline, mut leader_http) = (Instant::now() + STREAM_DEADLINE, None);
+    let deadline = Instant::now() + STREAM_DEADLINE;
+    let mut leader_http = None;
     let answer = async {
         let address = leader_http.insert(locate(page, leader, deadline).await?);
         send(page, address, request, deadline).await
     };
+
     let why = match answer.await {
         Ok(answer) => return answer.map(cut_when_silent),
         Err(CallError::Unreachable(why) | CallError::Unknown(why)) => why,
@@ -74,7 +78,7 @@ pub(super) async fn events(page: &Page, leader: &Address, request: &Parts) -> Re
     absent(&NoReport { reason, leader_http })
 }
 
-/// An event stream that only says why there is no other.
+/// An event stream with one event, which says why there is no report.
 pub(super) fn absent(why: &NoReport) -> Response {
     Response::new(event("head", &json!({ "absent": why })).into())
 }
@@ -111,6 +115,7 @@ pub(super) async fn exchange(
     let invalid = |error| CallError::Unreachable(format!("the request cannot be passed on: {error}"));
     let onward = onward.body(()).map_err(invalid)?;
     let answer = timeout_at(deadline, dialer.send_http1(address, onward)).await.map_err(|_| late(address))??;
+
     let mut passed = Response::builder().status(answer.status());
     for name in [header::CONTENT_TYPE, header::WWW_AUTHENTICATE, header::RETRY_AFTER] {
         if let Some(value) = answer.headers().get(&name) {
@@ -120,7 +125,7 @@ pub(super) async fn exchange(
     passed.body(Body::new(answer.into_body())).map_err(|error| CallError::Unknown(error.to_string()))
 }
 
-/// The same request for `address`. Of the caller's headers it has only the join token, so a proxy's credentials stay here.
+/// Copies `request` for `address`. Of its headers only the join token is copied, so a proxy's credentials stay here.
 pub(super) fn readdressed(address: &Address, request: &Parts) -> Builder {
     let path = request.uri.path_and_query().map_or("/", |path| path.as_str());
     let mut onward = Request::builder().method(&request.method).uri(path).header(header::HOST, address.as_str());
@@ -130,9 +135,10 @@ pub(super) fn readdressed(address: &Address, request: &Parts) -> Builder {
     onward
 }
 
-/// A standby's request for the leader.
+/// The request that a standby sends to the leader. It carries the caller's admin token only if the standby accepts it.
 fn onward(page: &Page, address: &Address, request: &Parts) -> Builder {
-    let (mut onward, admin) = (readdressed(address, request), TokenKind::Admin);
+    let mut onward = readdressed(address, request);
+    let admin = TokenKind::Admin;
     if let Some(token) = admin.find(&request.headers).filter(|token| page.security.accepts(admin, token)) {
         // A leader of an earlier release reads only this header.
         onward = onward.header(header::AUTHORIZATION, [b"Bearer ", token].concat());

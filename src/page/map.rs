@@ -1,4 +1,6 @@
-//! The parts that the shard map is drawn from. Each joins equal neighbours, to stay small with 65,536 shards.
+//! Encodes the data from which the page draws its map of the shards.
+//!
+//! To stay small with 65,536 shards, consecutive shards with equal values are joined into one *run*.
 
 use leasehold_model::leader::View;
 use leasehold_model::state::ClusterState;
@@ -9,7 +11,8 @@ use std::collections::HashMap;
 #[derive(Serialize)]
 pub(super) struct Owners {
     owners: Vec<ExecutorId>,
-    /// Equal neighbours: how many, their route, their epoch. Route 0 is no owner; 2i+1, `owners[i]` owns; 2i+2, it releases.
+    /// For each run: its length, its route and its epoch. Route 0 means no owner, `2i + 1` means that `owners[i]` owns
+    /// the shards, and `2i + 2` that it is releasing them.
     runs: Vec<(usize, usize, u64)>,
 }
 
@@ -18,16 +21,18 @@ pub(super) fn owners(state: &ClusterState) -> Owners {
     let index: HashMap<_, usize> = owners.iter().zip(0..).collect();
     let rows: Vec<_> = state.shards().map(|(_, row)| row).collect();
     let runs = rows.chunk_by(|one, next| one == next).map(|run| {
-        let releasing = usize::from(run[0].state.owner().is_none());
-        (run.len(), run[0].state.executor().map_or(0, |id| 2 * index[&id] + 1 + releasing), run[0].epoch.get())
+        let row = &run[0];
+        let releasing = usize::from(row.state.owner().is_none());
+        let route = row.state.executor().map_or(0, |id| 2 * index[&id] + 1 + releasing);
+        (run.len(), route, row.epoch.get())
     });
     Owners { runs: runs.collect(), owners }
 }
 
-/// What changes without a commit.
+/// The states of shards that can change without a commit to the store.
 #[derive(Serialize)]
 pub(super) struct Moving {
-    /// The first and the last of consecutive shards.
+    /// The first and the last shard of each run of loading shards.
     loading: Vec<(ShardId, ShardId)>,
     /// Each shard with its next owner.
     preparing: Vec<(ShardId, ExecutorId)>,
@@ -49,7 +54,7 @@ pub(super) fn moving(view: &View) -> Moving {
 
 #[derive(Debug, PartialEq, Serialize)]
 pub(super) struct Load {
-    /// The most load a minute in the shades `b` to `f`. Shade `g` is above them, and `a` is unknown.
+    /// The highest load per minute of each of the shades `b` to `f`. Shade `g` is any higher load, and `a` an unknown one.
     bounds: [u64; 5],
     /// For each run its shade, then its length unless that is 1: `c12ac3`.
     shades: String,
@@ -62,10 +67,13 @@ pub(super) fn load(loads: &[Option<u64>]) -> Option<Load> {
     let mean = sum.checked_div(known().count() as u64)?.max(2);
     let bounds = [0, mean / 2, mean.saturating_mul(2), mean.saturating_mul(4), mean.saturating_mul(16)];
     let shade = |load: &Option<u64>| load.map_or(b'a', |load| b"bcdefg"[bounds.partition_point(|most| *most < load)]);
+
     let mut shades = String::new();
     for run in loads.iter().map(shade).collect::<Vec<_>>().chunk_by(|one, next| one == next) {
         shades.push(char::from(run[0]));
-        shades.extend((run.len() > 1).then(|| run.len().to_string()));
+        if run.len() > 1 {
+            shades.push_str(&run.len().to_string());
+        }
     }
     Some(Load { bounds, shades })
 }

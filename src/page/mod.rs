@@ -1,4 +1,7 @@
-//! The operator's page and the HTTP routes behind it: `docs/run/page.md`.
+//! The operator's page, and the HTTP routes of a manager that report on the cluster. See `docs/run/page.md`.
+//!
+//! Every manager serves the page. The leader has the data, so a standby passes the page's requests on to it. The page
+//! gets most of its data from one event stream. `local` is a second server for the same page, which also shows objects.
 
 mod assets;
 mod drain;
@@ -81,11 +84,12 @@ pub(crate) async fn refusal(denied: Denied) -> Response {
     Response::from_parts(head, problem.to_string().into())
 }
 
-/// Whether the page asks, with a proxy's Basic password. A browser forgets that password at each 401.
+/// Whether this is a request of the page that carries a proxy's Basic password. A browser forgets that at each 401.
 pub(crate) fn is_behind_basic_proxy(request: &Request) -> bool {
-    request.headers().get(header::AUTHORIZATION).is_some_and(|it| it.as_bytes().starts_with(b"Basic "))
-        && (wants_document(request)
-            || ["/v1/events", "/v1/explain", "/v1/drain-plan", "/v1/drain"].contains(&request.uri().path()))
+    let has_password =
+        request.headers().get(header::AUTHORIZATION).is_some_and(|it| it.as_bytes().starts_with(b"Basic "));
+    let routes_of_page = ["/v1/events", "/v1/explain", "/v1/drain-plan", "/v1/drain"];
+    has_password && (wants_document(request) || routes_of_page.contains(&request.uri().path()))
 }
 
 type Parameters<T> = Result<Query<T>, QueryRejection>;
@@ -136,7 +140,7 @@ struct Restart {
 
 async fn may_restart(page: State<Arc<Page>>, query: Parameters<Restart>) -> Result<(StatusCode, String), Problem> {
     const ACCEPTED: &str = "executor=NAME or manager=HOST:PORT";
-    let no = match parameters(query, ACCEPTED)? {
+    let blocker = match parameters(query, ACCEPTED)? {
         Restart { executor: Some(_), manager: Some(_) } => {
             return Err(InvalidValue::new("query", "both", ACCEPTED).into());
         }
@@ -146,7 +150,8 @@ async fn may_restart(page: State<Arc<Page>>, query: Parameters<Restart>) -> Resu
             Err(absent) => Some(absent.to_string()),
         },
     };
-    Ok(match no {
+
+    Ok(match blocker {
         None => (StatusCode::OK, "yes\n".to_owned()),
         Some(why) => (StatusCode::SERVICE_UNAVAILABLE, format!("no: {why}\n")),
     })
@@ -160,9 +165,11 @@ struct Find {
 
 async fn explain(page: State<Arc<Page>>, query: Parameters<Find>) -> Result<Json<Value>, Problem> {
     const ACCEPTED: &str = "shard=NUMBER or key=TEXT";
-    let (Find { shard, key }, leader) = (parameters(query, ACCEPTED)?, page.source.leader()?);
+    let Find { shard, key } = parameters(query, ACCEPTED)?;
+    let leader = page.source.leader()?;
     let shard = shard.or(key.map(|key| shard_of_key(&key, leader.published().state.shard_count)));
     let mut found = json!(leader.explain(shard.ok_or_else(|| InvalidValue::new("query", "", ACCEPTED))?).await?);
+
     let query = history::Query { shard, ..history::Query::default() };
     found["moves"] = json!(leader.shared_history().entries().map(|entries| {
         entries.iter().rev().filter_map(|entry| query.select(entry)).take(MOVES_OF_A_SHARD).collect::<Vec<_>>()

@@ -1,4 +1,5 @@
-//! What the event stream carries: named parts, each as JSON. `assets/manager.js` reads them.
+//! Builds the *parts* that the event stream carries. A part is a named piece of JSON, such as `head` or `map`, and is
+//! sent again only when it changes. `assets/manager.js` reads the parts.
 
 use super::source::{NoReport, Peers};
 use super::{Page, map};
@@ -19,7 +20,7 @@ use tokio::time::Instant;
 
 /// How often leases are sent if nothing else changes. The page takes a longer silence for a lost connection.
 pub(super) const HEARTBEAT: Duration = Duration::from_secs(1);
-/// Rises when the parts change their form. Through a standby, the script and the parts can be of different releases.
+/// The version of the parts' format. The script checks it, because behind a standby it may be of another release.
 const FORMAT: u32 = 2;
 /// How many of the last transfers are sent.
 const TRANSFERS: usize = 200;
@@ -33,14 +34,14 @@ pub(super) struct Parts {
     frame: Frame,
     changed: bool,
     sent_at: Option<Instant>,
-    /// What the costly parts were made of.
+    /// What the costly parts `map`, `load` and `moves` were last built from. Each is rebuilt only when that changes.
     map_of: Option<(ManagerId, Revision)>,
     load_of: Option<(ManagerId, u32, bool)>,
     moves_of: Option<(ManagerId, u64, i64)>,
 }
 
 impl Parts {
-    /// Takes in the leader's answer, if one in this process gave any. Returns the frame if viewers should get it.
+    /// Updates the parts from the leader's answer, if this process leads. Returns the frame if viewers should get it.
     pub(super) fn update(
         &mut self,
         page: &Page,
@@ -48,17 +49,20 @@ impl Parts {
         answer: Option<(ManagerHandle, ClusterOverview)>,
     ) -> Option<Frame> {
         let now_ms = chrono::Utc::now().timestamp_millis();
-        let overview = answer.map(|answer| self.set_cluster(page, peers, answer, now_ms));
+        let overview = answer.map(|(leader, overview)| self.set_cluster(page, peers, &leader, overview, now_ms));
         if overview.is_none() {
             self.set("head", &json!({ "absent": peers.as_ref().err() }));
         }
+
         if !self.changed && self.sent_at.is_some_and(|at| at.elapsed() < HEARTBEAT) {
             return None;
         }
+
         let status = overview.as_ref().map(|overview| &overview.status);
         let left: Vec<_> = status.iter().flat_map(|it| &it.executors).map(|it| it.lease_remaining_ms).collect();
         self.set("leases", &json!({ "now_ms": now_ms, "leading_ms": status.map(|it| it.leading_ms), "left_ms": left }));
-        (self.changed, self.sent_at) = (false, Some(Instant::now()));
+        self.changed = false;
+        self.sent_at = Some(Instant::now());
         Some(self.frame.clone())
     }
 
@@ -67,7 +71,8 @@ impl Parts {
         &mut self,
         page: &Page,
         peers: &Result<Peers, NoReport>,
-        (leader, mut overview): (ManagerHandle, ClusterOverview),
+        leader: &ManagerHandle,
+        mut overview: ClusterOverview,
         now_ms: i64,
     ) -> ClusterOverview {
         let status = &mut overview.status;
@@ -78,36 +83,42 @@ impl Parts {
         if status.managers.is_empty() && matches!(page.source, super::Source::Replica(..)) {
             status.block_restarts("the other managers are unknown");
         }
-        let (manager, revision) = (status.manager, status.revision);
+        let map_of = Some((status.manager, status.revision));
+        let manager = status.manager;
+
         self.set("head", &head(page, &overview));
         self.set("processes", &processes(&overview));
-        if self.map_of.replace((manager, revision)) != Some((manager, revision)) {
+        if self.map_of != map_of {
+            self.map_of = map_of;
             self.set("map", &map::owners(&overview.state));
         }
         self.set("moving", &map::moving(&overview.view));
         self.set("placement", &overview.status.placement.as_ref().map(placement));
-        // A round without any call is not counted, though it takes every load to zero.
+
+        // A round without any call does not raise `load_round`, though it takes every load to zero.
         let is_idle = overview.status.placement.as_ref().is_none_or(|it| it.hottest.is_empty());
         let load_of = Some((manager, overview.view.load_round(), is_idle));
         if self.load_of != load_of {
             self.load_of = load_of;
             self.set("load", &map::load(&overview.view.loads()));
         }
+
         let moves_of = Some((manager, leader.shared_history().version(), now_ms / MINUTE_MS));
         if self.moves_of != moves_of {
             let entries = leader.shared_history().entries();
-            self.moves_of = moves_of.filter(|_| entries.is_some());
+            // Until the stored history has been read, each update tries again.
+            self.moves_of = if entries.is_some() { moves_of } else { None };
             self.set("moves", &entries.map(|entries| moves(&entries, now_ms)));
         }
         overview
     }
 
     pub(super) fn set_quotas(&mut self, quotas: &[ResourceStatus]) {
-        let rows = quotas.iter().filter(|it| !it.removed).map(|it| {
+        let rows = quotas.iter().filter(|it| !it.removed).map(|quota| {
             json!({
-                "name": it.name, "limit": it.definition.limit.to_string(), "free": it.free, "held": it.held,
-                "in_use": it.in_use, "spent": it.spent, "written_off": it.written_off, "waiting": it.waiting,
-                "deficit": it.deficit,
+                "name": quota.name, "limit": quota.definition.limit.to_string(), "free": quota.free,
+                "held": quota.held, "in_use": quota.in_use, "spent": quota.spent, "written_off": quota.written_off,
+                "waiting": quota.waiting, "deficit": quota.deficit,
             })
         });
         self.set("limits", &rows.collect::<Vec<_>>());
@@ -169,25 +180,26 @@ fn processes(overview: &ClusterOverview) -> Vec<Process<'_>> {
     let programs = overview.status.programs.iter();
     let versions: HashMap<_, _> =
         programs.flat_map(|it| it.executors.iter().map(|name| (name, &it.program.version))).collect();
-    let rows = overview.status.executors.iter().map(|it| Process {
-        id: it.id,
-        name: it.name.as_str(),
-        zone: it.zone.as_deref(),
-        owned: it.owned,
-        releasing: it.releasing,
-        loading: it.loading,
-        preparing: it.preparing,
-        load_per_min: it.load_per_min,
-        version: versions.get(&it.name).and_then(|version| version.as_ref()),
-        draining: it.draining,
-        doubt: overview.doubts.get(&it.id),
-        says: overview.reports.get(&it.id),
+
+    let rows = overview.status.executors.iter().map(|executor| Process {
+        id: executor.id,
+        name: executor.name.as_str(),
+        zone: executor.zone.as_deref(),
+        owned: executor.owned,
+        releasing: executor.releasing,
+        loading: executor.loading,
+        preparing: executor.preparing,
+        load_per_min: executor.load_per_min,
+        version: versions.get(&executor.name).and_then(|version| version.as_ref()),
+        draining: executor.draining,
+        doubt: overview.doubts.get(&executor.id),
+        says: overview.reports.get(&executor.id),
     });
     rows.collect()
 }
 
 fn placement(PlacementStatus { by, paused, planned_moves, pins, hottest }: &PlacementStatus) -> Value {
-    // In whole minutes, so that a pin does not change the part with every update.
+    // A pin's time is in whole minutes, so that it does not change the part with every update.
     let minutes = |ms: u64| ms.div_ceil(MINUTE_MS.unsigned_abs());
     let pins: Vec<_> = pins.iter().map(|it| (it.shard, &it.to, it.left_ms.map(minutes))).collect();
     json!({ "by": by, "paused": paused, "planned_moves": planned_moves, "pins": pins, "hottest": hottest })
@@ -196,18 +208,22 @@ fn placement(PlacementStatus { by, paused, planned_moves, pins, hottest }: &Plac
 fn moves(entries: &[Arc<Entry>], now_ms: i64) -> Value {
     let newest_first =
         || entries.iter().rev().flat_map(|entry| entry.transfers.iter().map(move |it| (entry.at_ms, it)));
-    let (mut by_minute, mut longest_ms) = ([0_u64; 60], None);
+
+    // The last hour: how many shards moved in each minute, and the longest time that one was not served.
+    let mut by_minute = [0_u64; 60];
+    let mut longest_ms = None;
     for (at_ms, transfer) in newest_first().filter(|(_, transfer)| transfer.to.is_some()) {
         let age = usize::try_from(now_ms.saturating_sub(at_ms) / MINUTE_MS).unwrap_or(0);
         let Some(count) = by_minute.get_mut(age) else { break };
         *count += u64::from(transfer.count);
         longest_ms = longest_ms.max(transfer.not_served_ms);
     }
+
     let day_ago_ms = now_ms - 24 * 60 * MINUTE_MS;
-    let last = newest_first().take(TRANSFERS).map(|(at_ms, it)| {
+    let last = newest_first().take(TRANSFERS).map(|(at_ms, transfer)| {
         json!({
-            "at_ms": at_ms, "count": it.count, "from": it.from, "to": it.to, "cause": it.cause,
-            "asked_by": it.asked_by, "not_served_ms": it.not_served_ms,
+            "at_ms": at_ms, "count": transfer.count, "from": transfer.from, "to": transfer.to, "cause": transfer.cause,
+            "asked_by": transfer.asked_by, "not_served_ms": transfer.not_served_ms,
         })
     });
     json!({

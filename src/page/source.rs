@@ -1,4 +1,4 @@
-//! Where the page's answers come from: the leader in this process, or else where that leader is.
+//! Gets the page's data from the leader, if this process leads. Otherwise it says why there is none, and who leads.
 
 use leasehold_actors::manager::{ManagerFront, ManagerHandle};
 use leasehold_model::Address;
@@ -43,7 +43,10 @@ pub(super) struct NoReport {
 impl fmt::Display for NoReport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.reason)?;
-        self.leader_http.iter().try_for_each(|address| write!(f, " Its HTTP address is {address}."))
+        if let Some(address) = &self.leader_http {
+            write!(f, " Its HTTP address is {address}.")?;
+        }
+        Ok(())
     }
 }
 
@@ -75,7 +78,7 @@ impl Source {
         }
         let report = self.report().await?;
         let peers = |report: ClusterStatus| Peers { managers: report.managers, store_members: report.store_members };
-        // Freeing the rest of a large report takes milliseconds.
+        // Freeing the rest of a large report takes milliseconds, so it must not happen on this thread.
         Ok(blocking::if_large(report.executors.len(), move || peers(report)).await)
     }
 
@@ -121,6 +124,7 @@ impl Source {
         let Self::Replica(_, roster, _) = self else { return None };
         let port = roster.http_port(manager).await;
         let port = port.inspect_err(|error| tracing::debug!(%error, "the leader's HTTP port is unknown")).ok()??;
-        format!("{}:{port}", manager.as_str().rsplit_once(':')?.0).parse().ok()
+        let (host, _) = manager.as_str().rsplit_once(':')?;
+        format!("{host}:{port}").parse().ok()
     }
 }

@@ -1,4 +1,7 @@
-//! The archive of an executor's oplogs, as it is configured.
+//! Sets up the archive of an executor's oplogs from its configuration.
+//!
+//! Old oplog entries can move to an archive: either a list in the oplog store, or blobs in a folder or in S3. A wrong
+//! setting stops the start. An archive that is only unavailable does not.
 
 use crate::cli::{Exit, Failure};
 use leasehold_agents::agent_event::ArchivePolicy;
@@ -11,47 +14,55 @@ use leasehold_persistence::oplog::layers::{ChunkStore, Layered};
 use leasehold_persistence::oplog::{Error, OplogStore};
 use std::sync::Arc;
 
-/// What agents read and write, and what moves their entries if anything does.
+/// The store that agents read and write, and the archiver that moves their old entries, if archiving is on.
 pub(crate) struct Layers {
     pub store: Arc<dyn OplogStore>,
     pub archiver: Option<Archiver>,
 }
 
-/// `store` with the archive that `config` names before it. Whatever was moved is read, wherever entries go now.
+/// Combines `store` with the archive that `config` names. Archived entries stay readable, wherever new ones go now.
 ///
 /// # Errors
-/// 78 when the archive can never be used as it is configured. One that is away is waited for while the executor serves.
+/// Exit code 78 if the archive can never be used as it is configured.
 pub(crate) async fn layered(config: &ExecutorConfig, store: Arc<dyn ChunkStore>) -> Result<Layers, Failure> {
     let archive = &config.oplog.archive;
     let blobs = match &archive.blobs {
-        Some(storage) => Some((open_blobs(&config.cluster, storage, begin(&*store, storage).await?).await?, storage)),
+        Some(storage) => {
+            let begin = may_begin(&*store, storage).await?;
+            let blobs = open_blobs(&config.cluster, storage, begin).await?;
+            Some((blobs, storage))
+        }
         None => None,
     };
+
     let layered = match (archive.to, blobs) {
         (ArchiveTo::Blobs, Some((blobs, storage))) => {
             check(&blobs, storage).await?;
             Layered::in_blobs(store, Arc::new(blobs))
         }
-        // Blobs without a place are refused when the configuration is read.
+        // The configuration refuses `to = blobs` without a URL, so that case does not occur here.
         (ArchiveTo::None | ArchiveTo::List | ArchiveTo::Blobs, blobs) => match blobs {
             Some((blobs, _)) => Layered::in_list(store).reading(Arc::new(blobs)),
             None => Layered::in_list(store),
         },
     };
+
     let layered = Arc::new(layered);
     let archiver = (archive.to != ArchiveTo::None).then(|| Archiver::new(Arc::clone(&layered) as _));
     Ok(Layers { store: layered, archiver })
 }
 
-/// When entries move, if they do.
+/// When entries move to the archive, or `None` if archiving is off.
 pub(crate) fn policy(config: &ExecutorConfig) -> Option<ArchivePolicy> {
     let Archive { to, after_entries, after_age, .. } = config.oplog.archive;
     (to != ArchiveTo::None).then_some(ArchivePolicy { after_entries, after_age })
 }
 
-/// Whether an archive may be begun where there is none: not once objects are listed, for then it is only not mounted.
-async fn begin(store: &dyn ChunkStore, storage: &BlobStorage) -> Result<Begin, Failure> {
-    // Nor while nobody can tell: a mount may hang.
+/// Whether a new archive may be created if none is found.
+///
+/// It may not if the store lists archived objects, because then the archive exists and is only not mounted.
+async fn may_begin(store: &dyn ChunkStore, storage: &BlobStorage) -> Result<Begin, Failure> {
+    // An error may come from a mount that hangs, and so does not show that there is no archive.
     if ObjectBlobs::is_begun(&storage.url, storage.request_timeout).await != Ok(false) {
         return Ok(Begin::Never);
     }
@@ -59,13 +70,13 @@ async fn begin(store: &dyn ChunkStore, storage: &BlobStorage) -> Result<Begin, F
     Ok(if listed { Begin::Never } else { Begin::IfNone })
 }
 
-/// Refuses settings of S3 that make no sense, without calling it.
+/// Refuses invalid S3 settings, without calling S3.
 pub(crate) async fn check_settings(config: &ExecutorConfig) -> Result<(), Failure> {
     match &config.oplog.archive.blobs {
         Some(storage @ BlobStorage { url: ArchiveUrl::S3 { .. }, .. }) => {
             open_blobs(&config.cluster, storage, Begin::Never).await.map(drop)
         }
-        // A folder tells nothing until it is touched.
+        // A folder can only be checked by using it.
         Some(BlobStorage { url: ArchiveUrl::Files(_), .. }) | None => Ok(()),
     }
 }
@@ -73,7 +84,7 @@ pub(crate) async fn check_settings(config: &ExecutorConfig) -> Result<(), Failur
 /// The blob storage of `cluster`. S3 is not called yet.
 ///
 /// # Errors
-/// 78 when it can never be used as it is configured, 75 when its folder may be usable later.
+/// Exit code 78 if it can never be used as it is configured, 75 if its folder may be usable later.
 pub(crate) async fn open_blobs(
     cluster: &ClusterName,
     storage: &BlobStorage,
@@ -102,7 +113,7 @@ fn refused(storage: &BlobStorage, error: &Error) -> Failure {
     Failure::new(exit, format!("oplog.archive.url = {}: {error}", storage.url))
 }
 
-/// Tries it out, so that a wrong key or bucket is told at the start and not with the first move.
+/// Tries the blob storage out, so that a wrong key or bucket shows at the start and not when the first entry moves.
 async fn check(blobs: &ObjectBlobs, storage: &BlobStorage) -> Result<(), Failure> {
     match blobs.check().await {
         Ok(()) => {

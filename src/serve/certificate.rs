@@ -1,4 +1,5 @@
-//! What each role demands of its certificate, for a start and for `config check`, and the metric of its expiry.
+//! Checks that a process's certificate suits its role, at a start and for `config check`. Also exports the metric that
+//! says when certificates expire.
 
 use crate::cli::Failure;
 use leasehold_actors::expiry::register_metric;
@@ -14,12 +15,12 @@ use tokio::time::timeout;
 /// How often a store's certificate is read for the metric.
 const READ_EVERY: Duration = Duration::from_secs(10);
 
-/// Port 0 makes no address, and a certificate names no port.
+/// Replaces the port, which may be 0, so that an `Address` can be made. Any port will do: a certificate names none.
 fn with_any_port(listen: SocketAddr) -> SocketAddr {
     SocketAddr::new(listen.ip(), 1)
 }
 
-/// A manager knows what members dial only if standbys redirect them to its address.
+/// Checks a manager's certificate. The address that members dial is known only if standbys redirect them to it.
 pub(crate) fn check_manager(
     security: &Security,
     leadership: Option<&Leadership>,
@@ -30,7 +31,7 @@ pub(crate) fn check_manager(
     Ok(security.require(DialledBy::Members(address))?)
 }
 
-/// Nobody dials an executor behind a tunnel.
+/// Checks an executor's certificate. An executor behind a tunnel needs none, because nobody dials it.
 pub(crate) fn check_executor(
     security: &Security,
     config: &ExecutorConfig,
@@ -43,15 +44,21 @@ pub(crate) fn check_executor(
     Ok(security.require(DialledBy::Members(address))?)
 }
 
-/// Members dial a gateway only for its tunnels.
+/// Checks a gateway's certificate. Members dial a gateway only if it accepts tunnels.
 pub(crate) fn check_gateway(security: &Security, tunnels: Option<&Tunnels>) -> Result<(), Failure> {
-    Ok(security.require(tunnels.map_or(DialledBy::Callers, |it| DialledBy::Members(Some(it.address.clone()))))?)
+    let dialled_by = match tunnels {
+        Some(tunnels) => DialledBy::Members(Some(tunnels.address.clone())),
+        None => DialledBy::Callers,
+    };
+    Ok(security.require(dialled_by)?)
 }
 
-/// Shows when the process's certificates expire. `for_store` is the one that it shows to its store.
+/// Registers the metric of when the process's certificates expire. `for_store` is its client certificate for its store.
 pub(super) fn register_expiry(registry: &mut Registry, security: &Security, for_store: Option<File>) {
-    let (security, (sender, of_store)) = (security.clone(), watch::channel(None));
-    register_metric(registry, move || security.expiries().into_iter().chain(*of_store.borrow()).collect());
+    let security = security.clone();
+    let (sender, store_expiry) = watch::channel(None);
+    register_metric(registry, move || security.expiries().into_iter().chain(*store_expiry.borrow()).collect());
+
     let Some(file) = for_store else { return };
     tokio::spawn(async move {
         loop {

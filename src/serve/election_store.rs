@@ -1,4 +1,6 @@
-//! The store on which several managers elect their leader: what a configuration becomes, for etcd and for PostgreSQL.
+//! Turns a configuration into the store in which several managers elect their leader: etcd or PostgreSQL.
+//!
+//! The store provides two things: the election itself, and the *roster*, which lists the managers that run.
 
 use super::manager::{configured, store_failure};
 use super::replica::InUnit;
@@ -18,14 +20,14 @@ use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-/// How long a starting process waits for etcd's first answer before it serves HTTP: its probes are not to fail for longer.
+/// How long a start waits for etcd's first answer. It is short, because probes fail until HTTP is served.
 const FIRST_ANSWER: Duration = Duration::from_secs(1);
 
 /// A store that is configured and not yet reached.
 pub(crate) struct ElectionStore<'a> {
     config: &'a ManagerConfig,
     backend: Backend,
-    /// The leadership's ttl that is asked for.
+    /// The length of the leader's lease that this manager asks for.
     pub ttl: Ttl,
 }
 
@@ -35,16 +37,19 @@ enum Backend {
 }
 
 impl<'a> ElectionStore<'a> {
-    /// Refuses what can be refused for the configuration alone: for a start, and for `config check`.
+    /// Checks the configuration without connecting. Both a start and `config check` call this.
     ///
     /// # Errors
-    /// 78, naming the key.
+    /// Exit code 78, naming the key.
     pub fn new(config: &'a ManagerConfig, leadership: &Leadership) -> Result<Self, Failure> {
         let ttl = Ttl::from_duration(leadership.lease_ttl);
         let ttl = ttl.map_err(|error| Failure::new(Exit::BadConfiguration, error.to_string()))?;
+
         let EtcdAccess { endpoints, request_timeout, compaction_retention_revisions, user, ca_file, identity } =
             leadership.etcd.clone();
-        let backend = if let (StorageUrl::Postgres(url), true) = (&config.store, endpoints.is_empty()) {
+        let backend = if let StorageUrl::Postgres(url) = &config.store
+            && endpoints.is_empty()
+        {
             configured(config)?;
             Backend::Postgres(PostgresOptions::new(url.clone(), ttl, request_timeout))
         } else {
@@ -56,7 +61,7 @@ impl<'a> ElectionStore<'a> {
         Ok(Self { config, backend, ttl })
     }
 
-    /// What people call it.
+    /// The store's name, for messages.
     pub const fn name(&self) -> &'static str {
         match self.backend {
             Backend::Etcd(_) => "etcd",
@@ -64,7 +69,7 @@ impl<'a> ElectionStore<'a> {
         }
     }
 
-    /// What is said of it when it can elect a leader.
+    /// The message that says that the store can elect a leader.
     pub const fn healthy(&self) -> &'static str {
         match self.backend {
             Backend::Etcd(_) => "etcd has a quorum",
@@ -72,7 +77,7 @@ impl<'a> ElectionStore<'a> {
         }
     }
 
-    /// The file of the certificate that this process shows it.
+    /// The file of the client certificate that this process presents to the store.
     pub fn certificate(&self) -> Option<File> {
         match &self.backend {
             Backend::Etcd(options) => Some(File::new("store.cert_file", &options.tls.as_ref()?.identity.as_ref()?.0)),
@@ -80,17 +85,19 @@ impl<'a> ElectionStore<'a> {
         }
     }
 
-    /// The managers and the store's members.
+    /// The roster, which lists the managers and the store's own servers.
     pub fn roster(&self) -> Result<Arc<dyn Roster>, Failure> {
-        let (cluster, failed) = (&self.config.cluster, |error| store_failure(self.config, &error));
+        let cluster = &self.config.cluster;
+        let failed = |error| store_failure(self.config, &error);
         Ok(match &self.backend {
             Backend::Etcd(options) => Arc::new(EtcdRoster::new(options, cluster.clone()).map_err(failed)?),
             Backend::Postgres(options) => Arc::new(PostgresRoster::new(options, cluster).map_err(failed)?),
         })
     }
 
-    /// The election and its roster, whether or not the store answers yet: who starts before it waits for it. What it refuses later ends the election.
-    /// Leaderships write on the runtime `storing`.
+    /// The election and its roster. While this manager leads, it writes to the store on the runtime `storing`.
+    ///
+    /// The store need not answer yet: the election waits for it, and ends if the store then refuses this manager.
     pub async fn elections(
         &self,
         storing: Handle,
@@ -98,7 +105,8 @@ impl<'a> ElectionStore<'a> {
         unit: Option<&InUnit>,
         hears_leader: watch::Receiver<bool>,
     ) -> Result<(Arc<dyn Elections>, Arc<dyn Roster>), Failure> {
-        let (cluster, failed) = (&self.config.cluster, |error| store_failure(self.config, &error));
+        let cluster = &self.config.cluster;
+        let failed = |error| store_failure(self.config, &error);
         let options = match &self.backend {
             Backend::Etcd(options) => options,
             Backend::Postgres(options) => {
@@ -117,14 +125,17 @@ impl<'a> ElectionStore<'a> {
                 return Ok((Arc::new(elections), Arc::new(roster)));
             }
         };
+
         let connection = EtcdConnection::driven_by(storing, options.clone()).map_err(failed)?;
         let silent = || Err(StoreError::Unavailable(format!("no etcd endpoint answered within {FIRST_ANSWER:?}")));
         match timeout(FIRST_ANSWER, connection.reach(cluster)).await.unwrap_or_else(|_| silent()) {
             Err(error @ StoreError::Unavailable(_)) => tracing::warn!(%error, "etcd does not answer; trying on"),
             reached => reached.map_err(failed)?,
         }
-        // R45: a connection of its own, driven by the election's own thread.
+
+        // The election gets a connection of its own, driven by its own thread, so that no other work delays a renewal.
         let electing = EtcdConnection::lazy(options.clone()).map_err(failed)?;
-        Ok((Arc::new(EtcdElections::new(electing, cluster.clone()).storing_by(connection)), self.roster()?))
+        let elections = EtcdElections::new(electing, cluster.clone()).storing_by(connection);
+        Ok((Arc::new(elections), self.roster()?))
     }
 }

@@ -1,10 +1,12 @@
-//! An executor process: ports, oplog store, actors; the lease on a thread of its own.
+//! Assembles an agent executor from its configuration: it binds the ports, opens the oplog store and starts the actors.
+//!
+//! The lease is renewed on a thread of its own, so that busy agents cannot delay a renewal.
 
 use super::archive::{self, Layers};
 use super::load_security;
 use super::servers::Servers;
 use super::uplink::{self, ManagerLink};
-use super::{aside, bind, certificate, limits, store_url};
+use super::{bind, certificate, limits, on_worker_thread, store_url};
 use crate::agents::Quotas;
 use crate::bridge::{Bridge, BridgeSettings};
 use crate::cli::{Exit, Failure};
@@ -45,7 +47,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 /// An executor that serves, or tries to register.
 pub struct ExecutorProcess {
-    /// Its name.
+    /// The executor's name, which survives restarts.
     pub name: ExecutorName,
     /// Where gRPC is served.
     pub grpc: SocketAddr,
@@ -59,8 +61,10 @@ impl ExecutorProcess {
     /// Binds, opens the oplog store and starts to register. Agents run on the current `LocalSet`, servers on the runtime's workers.
     ///
     /// # Errors
-    /// A port in use (1), an address that nobody can dial (78), an oplog store that cannot be used (75, corrupt: 1,
-    /// a folder that cannot be: 78), an archive that never can (78).
+    /// A [`Failure`] with one of these exit codes:
+    /// - 1 if a port is in use, or the oplog store is corrupt;
+    /// - 75 if the oplog store is unavailable;
+    /// - 78 if nobody could dial the executor's address, or the oplog folder or the archive can never be used.
     pub async fn from_loaded(loaded: &Loaded<ExecutorConfig>, types: AgentTypes) -> Result<Self, Failure> {
         Self::launch(loaded, types, &load_security(&loaded.security)?).await
     }
@@ -70,16 +74,19 @@ impl ExecutorProcess {
         types: AgentTypes,
         security: &Security,
     ) -> Result<Self, Failure> {
-        let (config, uplink) = (&loaded.config, loaded.uplink.as_ref());
+        let config = &loaded.config;
+        let uplink = loaded.uplink.as_ref();
         let types = configured(types.with_uses(&loaded.uses), config).await?;
         certificate::check_executor(security, config, uplink)?;
+
         let (grpc_listener, grpc) = bind("listen.grpc", config.listen.grpc).await?;
         let (http_listener, http) = bind("listen.http", config.listen.http).await?;
         let access = Access::for_listeners(Role::Executor, security, grpc, http);
         let resolved = uplink::resolve(&config.executor, uplink, grpc);
         let (name, address) = resolved.map_err(|error| Failure::new(Exit::BadConfiguration, error.to_string()))?;
-        let opened = config.clone();
-        let (layers, oplog_store) = aside(async move { open_oplogs(&opened).await }).await??;
+
+        let own_config = config.clone();
+        let (layers, oplog_store) = on_worker_thread(async move { open_oplogs(&own_config).await }).await??;
         let identity = holder::Identity {
             cluster: config.cluster.clone(),
             name: name.clone(),
@@ -90,35 +97,40 @@ impl ExecutorProcess {
             oplog_store: Some(oplog_store),
             program: Program::new(Some(AGENTS_SERVICE.parse()?), Some(crate::VERSION.parse()?)),
         };
+
         let mut registry = Registry::default();
         certificate::register_expiry(&mut registry, security, store_url(&config.oplog.url, None).certificate());
         let (link, tunnel) = uplink::prepare(&config.executor, uplink, Dialer::tcp().secured(security))?;
-        let actors = start_actors(loaded, link, identity, layers, (types, &mut registry))?;
+        let actors = start_actors(loaded, link, identity, layers, types, &mut registry)?;
         let front = Arc::clone(&actors.front);
+
         let mut servers = Servers::default();
         let server = || ExecutorServer::new(front.clone(), front.clone()).limits(limits(&config.limits));
         let tunnel = tunnel.map(|tunnel| tunnel.serve(server().tunnel_service(), &mut servers, &mut registry));
         let metrics = Metrics::new(registry);
         let routes = http::operations(Operations { not_ready: not_ready(&front, tunnel), metrics });
         let routes = http::only(routes, "/livez, /readyz and /metrics");
+
         let connections = config.limits.connections as usize;
         let calls = server().access(&access).serve(grpc_listener, servers.shutdown());
         servers.serve("gRPC", calls);
         let routes = Guarded::new(routes, &access);
-        servers
-            .serve("HTTP", http::serve(http_listener, routes, connections, servers.shutdown(), http::Closing::PATIENT));
+        let requests = http::serve(http_listener, routes, connections, servers.shutdown(), http::Closing::PATIENT);
+        servers.serve("HTTP", requests);
+
         tracing::info!(executor = %name, %grpc, %http, "serving");
         Ok(Self { name, grpc, http, actors, servers })
     }
 
-    /// The cluster's quotas, for work in this process that is no agent's. A decider reserves through its `Admission`.
+    /// The cluster's quotas, for work in this process outside agents. An agent reserves through its `Admission`.
     #[must_use]
     pub fn quotas(&self) -> Quotas {
         self.actors.quotas.clone()
     }
 
-    /// How the executor ended by itself: it could not register, was superseded, lost an actor, or its gRPC listener died. Then it
-    /// gives its shards back first: renewing what nobody can call would keep them from everybody.
+    /// Resolves if the executor ends by itself: it could not register, was superseded, lost an actor, or a listener died.
+    ///
+    /// If a listener died, the executor first gives its shards back, because nobody could reach them here.
     pub async fn ended(&self) -> holder::Exit {
         let mut exit = self.actors.exit.clone();
         tokio::select! {
@@ -130,8 +142,8 @@ impl ExecutorProcess {
         }
     }
 
-    /// Serves on while the leader drains it (P5). Then R37: lets running invocations finish within the grace, deregisters, closes the ports. Safe to drop:
-    /// then it goes on by itself.
+    /// Stops in order. The executor keeps serving while the leader drains it. Then it lets running invocations finish
+    /// within the grace, deregisters, and closes the ports. The stop goes on even if this future is dropped.
     pub async fn shut_down(self) -> holder::Exit {
         let end = self.actors.shut_down().await;
         self.close().await;
@@ -149,46 +161,49 @@ impl ExecutorProcess {
     }
 }
 
-/// The agent types as `config` wants them. What is refused for the configuration alone is refused here, before anything is touched: by a start,
-/// and by `config check`.
+/// Checks `config` before anything is opened, and returns the agent types with `config` applied. Both a start and
+/// `config check` call this.
 ///
 /// # Errors
-/// 78, naming the key.
+/// Exit code 78, naming the key.
 pub(crate) async fn configured(types: AgentTypes, config: &ExecutorConfig) -> Result<AgentTypes, Failure> {
     oplog::check(&store_url(&config.oplog.url, config.oplog.ca_file.as_deref()))
         .map_err(|error| unopened(config, &error))?;
     let checked = config.clone();
-    aside(async move { check_folder(&checked) }).await??;
+    on_worker_thread(async move { check_folder(&checked) }).await??;
     archive::check_settings(config).await?;
+
     let types = with_ephemeral(with_apps(types, config)?, config)?;
     resolve_uses(&types).map_err(|why| Failure::new(Exit::BadConfiguration, format!("agents.uses: {why}")))
 }
 
-/// A folder for oplogs is made, but none above one that somebody has placed: a path that is mistyped, or on a disk that is not mounted, must
-/// not become a new store, in which every agent begins anew.
+/// Refuses a configured oplog folder whose parent does not exist.
+///
+/// A path that is mistyped, or on a disk that is not mounted, must not become a new store in which every agent is empty.
 fn check_folder(config: &ExecutorConfig) -> Result<(), Failure> {
     let StorageUrl::Sqlite(folder) = &config.oplog.url else { return Ok(()) };
-    let missing =
-        folder.parent().filter(|above| !above.as_os_str().is_empty() && matches!(above.try_exists(), Ok(false)));
-    match missing.filter(|_| !config.oplog.is_built_in()) {
-        None => Ok(()),
-        Some(above) => {
-            let why = format!("there is no folder {}; make it, or correct the path", above.display());
-            Err(Failure::new(Exit::BadConfiguration, format!("oplog.url = {}: {why}", config.oplog.url)))
-        }
+    let Some(parent) = folder.parent() else { return Ok(()) };
+
+    let is_missing = !parent.as_os_str().is_empty() && matches!(parent.try_exists(), Ok(false));
+    if is_missing && !config.oplog.is_built_in() {
+        let why = format!("there is no folder {}; make it, or correct the path", parent.display());
+        return Err(Failure::new(Exit::BadConfiguration, format!("oplog.url = {}: {why}", config.oplog.url)));
     }
+    Ok(())
 }
 
-/// The types that applications decide for, beside `types`.
+/// Adds an agent type to `types` for each application in `bridge.apps`.
 fn with_apps(types: AgentTypes, config: &ExecutorConfig) -> Result<AgentTypes, Failure> {
     let leasehold_config::Bridge { apps, ca_file, timeout, calls } = config.bridge.clone();
     let settings = BridgeSettings { timeout, calls, ca_file };
+
     let mut bridges: Vec<Arc<dyn AgentType>> = Vec::new();
     for BridgedApp { kind, url } in &apps {
         let refused = |why: String| Failure::new(Exit::BadConfiguration, format!("bridge.apps: {kind}={url}: {why}"));
         if types.find(kind).is_some() {
             return Err(refused("this executor has that agent type itself; call yours something else".to_owned()));
         }
+
         let bridge =
             Bridge::new(kind, url, settings.clone()).map_err(|error| refused(error.within("bridge").to_string()))?;
         tracing::info!(kind, url, "an application decides for this agent type");
@@ -197,7 +212,7 @@ fn with_apps(types: AgentTypes, config: &ExecutorConfig) -> Result<AgentTypes, F
     Ok(types.with(bridges))
 }
 
-/// The same with those ephemeral that the configuration names.
+/// Marks the types that `oplog.archive.ephemeral` names as ephemeral.
 fn with_ephemeral(types: AgentTypes, config: &ExecutorConfig) -> Result<AgentTypes, Failure> {
     let archive = &config.oplog.archive;
     let types = types.with_ephemeral(&archive.ephemeral).map_err(|name| {
@@ -205,12 +220,14 @@ fn with_ephemeral(types: AgentTypes, config: &ExecutorConfig) -> Result<AgentTyp
         let why = format!("oplog.archive.ephemeral: this executor has no agent type {name:?}; it has {there}");
         Failure::new(Exit::BadConfiguration, why)
     })?;
+
     if let (ArchiveTo::None, Some(name)) = (archive.to, types.ephemeral().next()) {
         let why = format!(
             "oplog.archive.to: none, and agents of type {name:?} are ephemeral: their entries go straight to the archive; set it to list or blobs"
         );
         return Err(Failure::new(Exit::BadConfiguration, why));
     }
+
     for name in types.ephemeral() {
         tracing::info!(kind = name, "agents of this type are ephemeral: their entries go straight to the archive");
     }
@@ -222,21 +239,25 @@ async fn open_oplogs(config: &ExecutorConfig) -> Result<(Layers, OplogStoreRef),
     if let StorageUrl::Sqlite(folder) = url {
         make_folder(folder).map_err(|failure| failure.about(&format!("oplog.url = {url}")))?;
     }
+
     let place = store_url(url, config.oplog.ca_file.as_deref());
     let opened = oplog::open(&place, &config.cluster, config.oplog.step_around_after).await;
     let opened = opened.map_err(|error| unopened(config, &error))?;
     for warning in opened.warnings {
         tracing::warn!(%warning, "oplog.url");
     }
+
     let mut location = url.to_string();
     if let StorageUrl::Sqlite(_) = url {
         // The same path is another disk on each machine.
         location = format!("{location} on {}", rustix::system::uname().nodename().to_string_lossy());
     }
-    Ok((archive::layered(config, opened.store).await?, OplogStoreRef::new(opened.mark, &location)))
+
+    let layers = archive::layered(config, opened.store).await?;
+    Ok((layers, OplogStoreRef::new(opened.mark, &location)))
 }
 
-/// What the oplog store said, and the exit code for it.
+/// Turns an error from opening the oplog store into a message and an exit code.
 fn unopened(config: &ExecutorConfig, error: &OplogError) -> Failure {
     let exit = match error {
         OplogError::Corrupt { .. } => Exit::Failed,
@@ -249,21 +270,25 @@ fn unopened(config: &ExecutorConfig, error: &OplogError) -> Failure {
     Failure::new(exit, format!("oplog.url = {}: {error}", config.oplog.url))
 }
 
-/// Makes a folder for a store, with those above it. Where it cannot be, the configuration is wrong; where there is no room, wait.
+/// Makes a store's folder and its parents. A full or read-only disk may recover, so it is reported as "try again".
+/// Any other error counts as a wrong configuration.
 pub(super) fn make_folder(folder: &Path) -> Result<(), Failure> {
     let failed = |error: io::Error| {
-        let waits = [io::ErrorKind::StorageFull, io::ErrorKind::QuotaExceeded, io::ErrorKind::ReadOnlyFilesystem];
-        let exit = if waits.contains(&error.kind()) { Exit::TryAgain } else { Exit::BadConfiguration };
+        let transient = [io::ErrorKind::StorageFull, io::ErrorKind::QuotaExceeded, io::ErrorKind::ReadOnlyFilesystem];
+        let exit = if transient.contains(&error.kind()) { Exit::TryAgain } else { Exit::BadConfiguration };
         Failure::new(exit, format!("the folder {} cannot be made: {error}", folder.display()))
     };
     std::fs::create_dir_all(folder).map_err(failed)
 }
 
-/// A number for the store at `url`, the same for all who use that one ([`leasehold_model::message::Condition`]): so that the manager notices
-/// executors on copies of a store, which share its mark.
-/// A folder is known by its place on the disk of a running machine, also where containers call
-/// it differently. Of servers only the kind is told: one server has many names.
-fn which_store(url: &StorageUrl) -> u64 {
+/// A number that is the same for all executors that use the store at `url`.
+///
+/// Executors report it in [`leasehold_model::message::Condition`]. The manager needs it to notice executors on different
+/// copies of a store, because a copy has the same mark as its original.
+///
+/// A folder is identified by its machine, device and inode, because containers may know it by different paths. A server
+/// is identified only by its kind, because one server has many names.
+fn store_fingerprint(url: &StorageUrl) -> u64 {
     let known = match url {
         StorageUrl::Sqlite(folder) => {
             // The line break is part of the number that earlier releases report.
@@ -279,12 +304,15 @@ fn which_store(url: &StorageUrl) -> u64 {
 
 /// Starts the actors with the real clock and network.
 fn start_actors(
-    Loaded { config, stop_drain, .. }: &Loaded<ExecutorConfig>,
-    ManagerLink { dialer, addresses: managers, life, mint }: ManagerLink,
+    loaded: &Loaded<ExecutorConfig>,
+    link: ManagerLink,
     identity: holder::Identity,
     layers: Layers,
-    (types, registry): (AgentTypes, &mut Registry),
+    types: AgentTypes,
+    registry: &mut Registry,
 ) -> Result<Executor, Failure> {
+    let Loaded { config, stop_drain, .. } = loaded;
+    let ManagerLink { dialer, addresses: managers, life, mint } = link;
     let parts = ExecutorParts {
         settings: holder_settings(config, *stop_drain, &managers),
         identity,
@@ -297,10 +325,11 @@ fn start_actors(
         types,
         store: layers.store,
         archiver: layers.archiver,
-        pulse: Arc::new(Pulse { store: which_store(&config.oplog.url), ..Pulse::default() }),
+        pulse: Arc::new(Pulse { store: store_fingerprint(&config.oplog.url), ..Pulse::default() }),
         limits: host_limits(config),
         queue: HostQueue::new(config.limits.calls as usize),
     };
+
     let dial = move || Managers::dial(dialer, &managers).without_deadline();
     parts
         .start(registry, move || Arc::new(dial()))

@@ -1,4 +1,7 @@
-//! The gateway (`shard-executor route`): a [`leasehold_gateway::router::Router`] served over gRPC and HTTP/JSON. Stateless, any number of replicas.
+//! Assembles a gateway from its configuration, for `shard-executor route`, `up` and `dev`.
+//!
+//! A gateway serves a [`leasehold_gateway::router::Router`] over gRPC and HTTP/JSON. It can also forward HTTP requests to
+//! the owners of their keys, and accept tunnels from executors. It stores nothing, so any number of gateways can run.
 
 use super::load_security;
 use crate::cli::target::router;
@@ -34,18 +37,18 @@ use std::time::Duration;
 /// How long a join or a heartbeat may take.
 const BEAT_DEADLINE: Duration = Duration::from_secs(3);
 
-/// What the gateway of `up` or `dev` does at its HTTP port, which serves the application and one health path.
+/// Describes the public HTTP port of the gateway of `up` or `dev`. That port serves the application and one health path.
 pub(crate) struct Public {
-    /// What callers must show there, in place of the gateway's own security.
+    /// The credentials that callers need at the public port, in place of the gateway's own.
     pub security: Security,
     pub health_path: String,
     /// Why the application is not ready, if it is not.
     pub not_ready: Arc<dyn Fn() -> Option<String> + Send + Sync>,
-    /// As [`forward::Unit::executor`].
+    /// The unit's own executor, while that is ready. See [`forward::Unit::executor`].
     pub executor: Arc<dyn Fn() -> Option<Owner> + Send + Sync>,
-    /// As [`forward::Unit::is_aside`].
+    /// Whether the unit has stepped aside. See [`forward::Unit::is_aside`].
     pub is_aside: Arc<dyn Fn() -> bool + Send + Sync>,
-    /// What its own `/metrics` adds.
+    /// The metrics of the unit's other parts, which the gateway's `/metrics` can add.
     pub metrics: Arc<UnitMetrics>,
 }
 
@@ -83,7 +86,7 @@ impl GatewayProcess {
     /// Binds and serves at once, whether or not a manager answers yet: calls wait for the first table within their deadlines.
     ///
     /// # Errors
-    /// A port in use (1), with what to do.
+    /// Exit code 1 if a port is in use.
     pub async fn from_loaded(loaded: &Loaded<GatewayConfig>) -> Result<Self, Failure> {
         Self::launch(loaded, &load_security(&loaded.security)?).await
     }
@@ -92,38 +95,47 @@ impl GatewayProcess {
         Self::launch_for(None, loaded, security).await
     }
 
-    /// The same beside an application.
+    /// Starts a gateway. `public` is given if it runs beside an application, under `up` or `dev`.
     pub(crate) async fn launch_for(
         public: Option<Public>,
         loaded: &Loaded<GatewayConfig>,
         security: &Security,
     ) -> Result<Self, Failure> {
-        let (config, tunnels) = (&loaded.config, loaded.tunnels.as_ref());
+        let config = &loaded.config;
+        let tunnels = loaded.tunnels.as_ref();
         certificate::check_gateway(security, tunnels)?;
         let services = service_dialer(loaded, security)?;
         check_buffer_folder(loaded)?;
         let cores = if public.is_some() { Cores::shared_beside_application() } else { Cores::shared() };
         let cores = cores.map_err(|error| Failure::new(Exit::Failed, format!("cannot start threads: {error}")))?;
+
         let (grpc_listener, grpc) = bind("listen.grpc", config.listen.grpc).await?;
         let (http_listener, http) = bind("listen.http", config.listen.http).await?;
         let api = if let Keyless::Any { api } = loaded.forwarding.keyless { Some(api) } else { None };
         let api_listener = OptionFuture::from(api.map(|api| bind("listen.api", api))).await.transpose()?;
         let api = api_listener.as_ref().map_or(http, |(_, api)| *api);
+
+        // With `public`, the HTTP port has access rules of its own, so the gateway's rules do not cover it.
         let exposed = if http.ip().is_loopback() || public.is_some() { api } else { http };
         let access = Access::for_gateway(security, grpc, exposed, tunnels.map(|tunnels| tunnels.listen));
         let of_callers = public.as_ref().map_or_else(|| access.clone(), |it| Access::new(Role::Gateway, &it.security));
+
         let settings = RouterSettings::with_calls(config.limits.calls as usize);
         let settings = RouterSettings { cluster: config.cluster.clone(), ..settings };
         let router = router(Dialer::tcp().secured(security), &config.route.managers, settings);
+
         let mut limits = Limits { invocation: config.route.call_deadline, ..limits(&config.limits) };
         let grace = stop_grace(loaded);
         let closing = grace.map_or(Closing::GATEWAY, |grace| Closing::GATEWAY.with_grace(grace));
         limits.grace = grace.unwrap_or(limits.grace);
+
         let tunnels = match tunnels {
             Some(tunnels) => Some(start_tunnels(loaded, tunnels, security, &access, &router).await?),
             None => None,
         };
-        let (dialer, deadline) = (Dialer::tcp().secured(security), config.route.call_deadline);
+
+        let dialer = Dialer::tcp().secured(security);
+        let deadline = config.route.call_deadline;
         let mut servers = Servers::default();
         let forwarder = Forwarder::new(forward::Parts {
             router: router.clone(),
@@ -139,26 +151,31 @@ impl GatewayProcess {
         if let Some(tunnels) = &tunnels {
             tunnels.set_forwarder(Arc::clone(&forwarder));
         }
+
         let managers = || Managers::dial(dialer.clone(), &config.route.managers);
         let reservations = ReservationClient::new(managers, config.limits.calls, servers.shutdown());
         let operations = operations(&router, &forwarder, tunnels.as_ref(), security, public.as_ref());
         let routes = http::routes(router.clone(), reservations, deadline, operations);
+
         let connections = config.limits.connections as usize;
         let server = AgentServer::new(Arc::new(router.clone())).limits(limits).access(&access);
         let calls = server.serve(grpc_listener, servers.shutdown());
         servers.serve("gRPC", calls);
+
         if let Some((listener, _)) = api_listener {
             let routes = Guarded::new(routes.clone(), &access);
             servers.serve("listen.api", crate::http::serve(listener, routes, connections, servers.shutdown(), closing));
         }
+
         let routes = public.map_or(routes, |public| public.routes(router.clone()));
         let routes = Guarded::forwarding(routes, &of_callers, forwarder, cores);
         let routes = routes.with_idle_timeout(loaded.forwarding.idle_timeout);
         servers.serve("HTTP", crate::http::serve(http_listener, routes, connections, servers.shutdown(), closing));
+
         Ok(Self { grpc, http, api, router, dialer, servers, tunnels })
     }
 
-    /// Why nobody can call it any more, once that is so.
+    /// Resolves with the reason if one of the gateway's servers fails.
     pub async fn ended(&self) -> String {
         self.servers.failed().await.message
     }
@@ -188,14 +205,15 @@ impl GatewayProcess {
     }
 }
 
-/// What reaches the services without a tunnel, if `route.forward` is on. Over TLS it presents the gateway's certificate.
+/// The dialer for services that have no tunnel, if `route.forward` is on. Over TLS it presents the gateway's certificate.
 pub(crate) fn service_dialer(loaded: &Loaded<GatewayConfig>, security: &Security) -> Result<Option<Dialer>, Failure> {
-    let (forwarding, own) = (&loaded.forwarding, security.settings());
+    let forwarding = &loaded.forwarding;
     if forwarding.scheme != Some(Scheme::Https) {
         return Ok(forwarding.scheme.map(|_| Dialer::tcp()));
     }
-    let settings =
-        ServiceTls { ca_file: forwarding.ca_file.clone(), server_name: forwarding.server_name.clone() }.settings(own);
+
+    let tls = ServiceTls { ca_file: forwarding.ca_file.clone(), server_name: forwarding.server_name.clone() };
+    let settings = tls.settings(security.settings());
     let security = Security::load(&settings).map_err(|error| {
         let why =
             error.to_string().replace("tls.ca_file", "route.ca_file").replace("tls.server_name", "route.server_name");
@@ -204,9 +222,13 @@ pub(crate) fn service_dialer(loaded: &Loaded<GatewayConfig>, security: &Security
     Ok(Some(Dialer::tcp().secured(&security)))
 }
 
-/// With `route.buffer_uploads`, a folder that takes no files must show at the start, and not with the first upload.
+/// With `route.buffer_uploads`, checks that temporary files can be made. Otherwise only the first upload would tell.
 fn check_buffer_folder(loaded: &Loaded<GatewayConfig>) -> Result<(), Failure> {
-    let Some(Err(error)) = loaded.forwarding.buffer_space_mib.map(|_| tempfile::tempfile()) else { return Ok(()) };
+    if loaded.forwarding.buffer_space_mib.is_none() {
+        return Ok(());
+    }
+    let Err(error) = tempfile::tempfile() else { return Ok(()) };
+
     let folder = std::env::temp_dir();
     let why = format!(
         "route.buffer_uploads: cannot make a file in {}: {error}; set TMPDIR to a writable folder",
@@ -227,17 +249,21 @@ async fn start_tunnels(
     access: &Access,
     router: &Router,
 ) -> Result<Tunnels, Failure> {
-    let (config, grace) = (&loaded.config, stop_grace(loaded).unwrap_or(tunnels.grace));
+    let config = &loaded.config;
+    let grace = stop_grace(loaded).unwrap_or(tunnels.grace);
+
     let (listener, _) = bind("tunnels.listen", tunnels.listen).await?;
     crate::open_files::warn_if_too_few_for_tunnels(tunnels.limit);
     let incoming = futures::stream::unfold(listener, |mut listener| async {
-        // It pauses and tries again when accepting fails.
+        // axum's `accept` pauses and tries again after an error.
         let (stream, from) = Listener::accept(&mut listener).await;
-        // A socket that refuses this still works.
+        // A socket that refuses this option still works.
         drop(stream.set_nodelay(true));
         Some(((stream, Some(from)), listener))
     });
-    let (dialer, connections) = (Dialer::tcp().secured(security), config.limits.connections);
+
+    let dialer = Dialer::tcp().secured(security);
+    let connections = config.limits.connections;
     let parts = Parts {
         identity: Identity::random(tunnels.address.clone()),
         settings: Settings { tunnels: tunnels.limit, connections, grace, ..Settings::default() },
@@ -266,8 +292,10 @@ fn operations(
     if let Some(tunnels) = tunnels {
         tunnels.register_metrics(own);
     }
-    let (asked, joining) = (router.clone(), tunnels.map(Tunnels::readiness));
-    let not_ready = move || asked.not_ready().or_else(|| joining.as_ref()?()).map(str::to_owned);
+
+    let router = router.clone();
+    let tunnels_not_ready = tunnels.map(Tunnels::readiness);
+    let not_ready = move || router.not_ready().or_else(|| tunnels_not_ready.as_ref()?()).map(str::to_owned);
     let metrics = Metrics::new(registry).with_unit(public.map(|it| Arc::clone(&it.metrics)));
     crate::http::operations(Operations { not_ready: Box::new(not_ready), metrics })
 }

@@ -1,7 +1,9 @@
-//! C8: keeps a manager out of the election of another cluster that has the same store and name.
+//! Keeps a manager out of the election of another cluster that has the same store and name.
 //!
 //! Each manager with join tokens lists their fingerprints in the store while it runs. A starting one takes no part in the
 //! election until it shares a token with every listed manager. Older managers, and those without tokens, list nothing.
+//!
+//! A *stranger* is a listed manager that shares no token with this one.
 
 use async_trait::async_trait;
 use leasehold_config::{Loaded, ManagerConfig};
@@ -18,11 +20,12 @@ use std::time::Duration;
 use tokio::sync::SetOnce;
 use tokio::time::{Instant, sleep, timeout};
 
-/// How often the entry is renewed after a failure, or a rotation of tokens. Otherwise it waits twice as long.
+/// The pause between two renewals of this manager's entry, after a failure or a rotation of tokens. Otherwise the pause
+/// is twice as long.
 const RENEW_EVERY: Duration = Duration::from_secs(1);
 /// The longest pause between two comparisons.
 const PAUSE: Duration = Duration::from_millis(500);
-/// How long another manager must stay listed to count as live. The entry of a killed one ends sooner.
+/// How long another manager must stay listed to count as live. The entry of a killed manager expires sooner.
 const PATIENCE: Duration = JoinTokens::LISTED_FOR.saturating_add(Duration::from_secs(2));
 /// How often the list may fail while the election works. Then the manager starts without the check.
 const MAX_FAILURES: u32 = 10;
@@ -30,7 +33,7 @@ const MAX_FAILURES: u32 = 10;
 /// Whether this manager may take part, or why not.
 type Verdict = Arc<SetOnce<Result<(), String>>>;
 
-/// See the module.
+/// Compares this manager's join tokens with those of the others, and keeps its own listed.
 pub(super) struct TokenCheck {
     cluster: ClusterName,
     shard_count: ShardCount,
@@ -62,12 +65,14 @@ impl TokenCheck {
         }
     }
 
-    /// The election, which waits for the check, and the task that makes it and then keeps this manager listed until `stop`.
+    /// Returns the election, wrapped so that it waits for the check, and a task for the caller to spawn. The task makes
+    /// the check, and then keeps this manager listed until `stop`.
     pub(super) fn start(self, stop: impl Future<Output = ()>) -> (Arc<dyn Elections>, impl Future<Output = ()>) {
         let has_tokens = !self.own().fingerprints.is_empty();
         if !has_tokens || !self.is_enforced {
             self.verdict.set(Ok(())).expect("nothing has run yet");
         }
+
         let checked = Checked { inner: Arc::clone(&self.elections), verdict: Arc::clone(&self.verdict) };
         let run = async move {
             if !has_tokens {
@@ -95,14 +100,16 @@ impl TokenCheck {
         if self.verdict.wait().await.is_err() {
             return pending().await;
         }
+
         let mut was_listed = true;
         loop {
             let own = self.own();
             let listed = self.roster.list_join_tokens(&own).await;
-            if let (Err(error), true) = (&listed, was_listed) {
+            if was_listed && let Err(error) = &listed {
                 tracing::warn!(%error, "this manager's join tokens are not listed for starting managers; trying again");
             }
             was_listed = listed.is_ok();
+
             sleep(RENEW_EVERY).await;
             if was_listed && self.own().fingerprints == own.fingerprints {
                 sleep(RENEW_EVERY).await;
@@ -110,8 +117,10 @@ impl TokenCheck {
         }
     }
 
+    /// Decides whether this manager may join the election. It may not if a stranger stays listed for [`PATIENCE`].
     async fn judge(&self) -> Result<(), String> {
-        let (mut failures, mut first_seen) = (0, None);
+        let mut failures = 0;
+        let mut first_seen = None;
         loop {
             match self.enter().await {
                 Ok(None) => return Ok(()),
@@ -124,9 +133,10 @@ impl TokenCheck {
                         return Err(self.refusal(&stranger));
                     }
                 }
-                // The election reports an outage. The wait for an entry to end begins again after it.
+                // The store is down, which the election reports. After the outage, the wait for a stranger starts anew.
                 Err(_) if self.elections.check(&self.cluster, self.shard_count).await.is_err() => {
-                    (failures, first_seen) = (0, None);
+                    failures = 0;
+                    first_seen = None;
                 }
                 Err(error) if failures == MAX_FAILURES => {
                     tracing::warn!(%error, "the join tokens of other managers cannot be compared; starting without that check");
@@ -138,7 +148,9 @@ impl TokenCheck {
         }
     }
 
-    /// Lists this manager, or else returns one that shares no token with it. Of two that start together, at most one stays.
+    /// Lists this manager, unless there is a stranger. Returns the stranger's address if there is one.
+    ///
+    /// The second look, after listing, ensures that of two strangers that start together at most one stays listed.
     async fn enter(&self) -> Result<Option<Address>, Error> {
         let own = self.own();
         let mut stranger = self.stranger(&own).await?;

@@ -1,8 +1,10 @@
-//! A manager process: ports, store, actors.
+//! Assembles a manager that runs alone, without an election: it binds the ports, opens the store and starts the actors.
+//!
+//! A manager that has standbys is in [`super::replica`].
 
 use super::executor::make_folder;
 use super::servers::Servers;
-use super::{aside, bind, certificate, limits, load_security, store_url};
+use super::{bind, certificate, limits, load_security, on_worker_thread, store_url};
 use crate::cli::{Exit, Failure};
 use crate::http::{self, Guarded, Metrics, Operations};
 use crate::page::{self, Source};
@@ -48,7 +50,7 @@ pub struct ManagerProcess {
     /// Where HTTP is served.
     pub http: SocketAddr,
     pub(crate) metrics: Metrics,
-    /// The way to its actors.
+    /// The handle through which its actors are called.
     pub handle: ManagerHandle,
     ended: watch::Receiver<Option<LeadershipEnd>>,
     servers: Servers,
@@ -79,7 +81,7 @@ pub(super) fn settings(loaded: &Loaded<ManagerConfig>) -> manager::Settings {
     }
 }
 
-/// What the store said, and the exit code for it.
+/// Turns an error of the store into a message and an exit code.
 pub(super) fn store_failure(config: &ManagerConfig, error: &StoreError) -> Failure {
     let exit = match error {
         StoreError::Incompatible(_) => Exit::BadConfiguration,
@@ -89,16 +91,18 @@ pub(super) fn store_failure(config: &ManagerConfig, error: &StoreError) -> Failu
     Failure::new(exit, format!("store.url = {}: {error}", config.store))
 }
 
-/// Refuses what can be refused for the configuration alone, before anything is touched: for a start, and for `config check`.
+/// Checks the configuration before anything is opened. Both a start and `config check` call this.
 ///
 /// # Errors
-/// 78, naming the key.
+/// Exit code 78, naming the key.
 pub(crate) fn configured(config: &ManagerConfig) -> Result<(), Failure> {
     cluster::check(&store_url(&config.store, None)).map_err(|error| store_failure(config, &error))
 }
 
-/// The folder to make for a store that nobody has placed. Where somebody has, it must be there: a path that is mistyped, or on a disk that is
-/// not mounted, must not become a new store, which knows of no shard's owner.
+/// The folder of the default store, if it has yet to be made.
+///
+/// The folder of a configured store is never made. A path that is mistyped, or on a disk that is not mounted, must not
+/// become a new store, which would know no shard's owner.
 fn folder_to_make(config: &ManagerConfig) -> Option<&Path> {
     let StorageUrl::Sqlite(path) = &config.store else { return None };
     path.parent().filter(|folder| config.has_built_in_store() && !folder.exists())
@@ -107,7 +111,7 @@ fn folder_to_make(config: &ManagerConfig) -> Option<&Path> {
 /// Refuses a store that has no folder, as a start would; for `config check`.
 ///
 /// # Errors
-/// 78, naming the key.
+/// Exit code 78, naming the key.
 pub(crate) fn check_folder(config: &ManagerConfig) -> Result<(), Failure> {
     if folder_to_make(config).is_some() {
         return Ok(());
@@ -128,8 +132,10 @@ impl ManagerProcess {
     /// Binds, opens the store, takes over and serves. Actors run on the current `LocalSet`, servers on the runtime's workers.
     ///
     /// # Errors
-    /// A port in use (1), a store of somebody else or unavailable (75), of another cluster or shard count (78), corrupt (1),
-    /// credentials that cannot be read (78): each with what to do.
+    /// A [`Failure`] with one of these exit codes:
+    /// - 1 if a port is in use, or the store is corrupt;
+    /// - 75 if the store is unavailable, or another manager has it;
+    /// - 78 if the store has another cluster or shard count, or credentials cannot be read.
     pub async fn from_loaded(loaded: &Loaded<ManagerConfig>) -> Result<Self, Failure> {
         Self::launch(loaded, &load_security(&loaded.security)?).await
     }
@@ -138,22 +144,27 @@ impl ManagerProcess {
         let config = &loaded.config;
         configured(config)?;
         certificate::check_manager(security, None, config.listen.grpc)?;
+
         let (grpc_listener, grpc) = bind("listen.grpc", config.listen.grpc).await?;
         let (http_listener, http) = bind("listen.http", config.listen.http).await?;
         let access = Access::for_listeners(Role::Manager, security, grpc, http);
+
         let failed = |error: StoreError| store_failure(config, &error);
-        let (of, at) = (config.clone(), grpc.to_string());
-        let store = aside(async move { open_store(&of, &at).await }).await??;
+        let own_config = config.clone();
+        let address = grpc.to_string();
+        let store = on_worker_thread(async move { open_store(&own_config, &address).await }).await??;
+
         let mut registry = Registry::default();
         certificate::register_expiry(&mut registry, security, store_url(&config.store, None).certificate());
-        let with = ManagerContext {
+        let context = ManagerContext {
             proven: None,
             witnesses: None,
             links: Arc::new(Dialed(Dialer::tcp().secured(security))),
             clock: Arc::new(GranterClock),
             metrics: ManagerMetrics::register(&mut registry),
         };
-        let Running { handle, ended } = manager::start(settings(loaded), store, with).await.map_err(failed)?;
+        let Running { handle, ended } = manager::start(settings(loaded), store, context).await.map_err(failed)?;
+
         let mut servers = Servers::default();
         let not_ready = not_ready(ended.clone());
         let connections = config.limits.connections as usize;
@@ -165,17 +176,19 @@ impl ManagerProcess {
             routes.merge(lookup::at_manager(handle.clone())),
             "/, /v1/status, /v1/may-restart, /v1/where/KEY, /v1/presence/NAME, /livez, /readyz and /metrics",
         );
+
         let server = ManagerServer::new(Arc::new(handle.clone())).limits(limits(&config.limits)).access(&access);
         let calls = server.serve(grpc_listener, servers.shutdown());
         servers.serve("gRPC", calls);
         let routes = Guarded::new(routes, &access);
-        servers
-            .serve("HTTP", http::serve(http_listener, routes, connections, servers.shutdown(), http::Closing::QUICK));
+        let requests = http::serve(http_listener, routes, connections, servers.shutdown(), http::Closing::QUICK);
+        servers.serve("HTTP", requests);
+
         tracing::info!(%grpc, %http, "serving");
         Ok(Self { grpc, http, metrics, handle, ended, servers })
     }
 
-    /// Why the leadership ended, once it has, or why nobody can call this process any more.
+    /// Resolves with the reason if the leadership ends, or one of the servers fails.
     pub async fn ended(&self) -> LeadershipEnd {
         let mut ended = self.ended.clone();
         let ended = tokio::select! {

@@ -1,8 +1,10 @@
-//! Whole processes: what a configuration becomes. The binaries and `shard-manager dev` are made of these.
+//! Assembles managers, executors and gateways from their configuration, and runs them inside the current process.
+//!
+//! The two binaries, `shard-manager up` and `shard-manager dev` all start their parts through this module.
 
 pub(crate) mod archive;
 pub(crate) mod certificate;
-mod door;
+mod leader_listener;
 pub(crate) mod election_store;
 pub mod executor;
 pub(crate) mod gateway;
@@ -28,7 +30,7 @@ use tokio::net::TcpListener;
 /// How long calls under way may take to end when a process stops.
 pub const GRACE: Duration = Duration::from_secs(2);
 
-/// The same place, in the stores' words. `ca_file` is of a server in `rediss:`.
+/// Converts a configured URL to the type that the stores take. `ca_file` applies only to a `rediss:` server.
 pub(crate) fn store_url(url: &StorageUrl, ca_file: Option<&Path>) -> StoreUrl {
     match url {
         StorageUrl::Memory => StoreUrl::Memory,
@@ -51,12 +53,12 @@ pub(crate) fn load_security(settings: &SecuritySettings) -> Result<Security, Fai
     Ok(security)
 }
 
-/// Does `work` on a worker thread: a file system that hangs in it keeps no signal from being heard.
-pub(crate) async fn aside<T: Send + 'static>(work: impl Future<Output = T> + Send + 'static) -> Result<T, Failure> {
+/// Runs `work` on a worker thread, so that the main thread still handles signals if a file system hangs.
+pub(crate) async fn on_worker_thread<T: Send + 'static>(work: impl Future<Output = T> + Send + 'static) -> Result<T, Failure> {
     tokio::spawn(work).await.map_err(|error| Failure::new(Exit::Failed, format!("the start was cut short: {error}")))
 }
 
-/// A listener and where it is.
+/// Binds `address`, and returns the listener with its actual address. `what` names the setting in an error.
 pub(crate) async fn bind(what: &str, address: SocketAddr) -> Result<(TcpListener, SocketAddr), Failure> {
     let failure = |error: std::io::Error| Failure::new(Exit::Failed, error.to_string());
     let listener = http::bind(what, address).await.map_err(failure)?;

@@ -1,6 +1,7 @@
-//! U10: keeps a leader on a copy of the database from the original's witnesses, which stored leases name.
+//! Keeps a leader that runs on a copy of the database from calling the witnesses of the original cluster.
 //!
-//! A poll is not harmless: it can have executors refused, and a later timeline stops the original's leader.
+//! The copied leases name those witnesses, and even a poll can harm them: it can make them refuse executors, and a later
+//! timeline in it stops the original's leader. So a witness is called only if it is known to belong to this cluster.
 
 use async_trait::async_trait;
 use leasehold_model::Address;
@@ -23,8 +24,12 @@ impl ProvenWitnesses {
             return Ok(());
         }
         let live = self.roster.live_managers().await.map_err(|error| CallError::Unreachable(error.to_string()))?;
+        if live.contains(witness) {
+            return Ok(());
+        }
+
         let why = "it is not asked, because it is neither in --peers nor seen to use this database";
-        live.contains(witness).then_some(()).ok_or_else(|| CallError::Unreachable(why.to_owned()))
+        Err(CallError::Unreachable(why.to_owned()))
     }
 }
 

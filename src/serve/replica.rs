@@ -1,9 +1,10 @@
-//! A manager process of several, on etcd or PostgreSQL: it stands by and leads, again and again, until it is told to stop.
+//! Assembles a *replica*: one of several managers that elect their leader in etcd or PostgreSQL. It leads or stands by
+//! until it is told to stop.
 //!
-//! HTTP is served all the time. gRPC is served while this process leads (`leadership.standby_grpc = closed`: an open port is the
-//! leader's), or all the time (`redirect`: a standby answers `NOT_LEADER`).
+//! HTTP is served all the time. For gRPC, `leadership.standby_grpc` decides: with `closed`, only the leader's port is
+//! open. With `redirect`, the port is always open, and a standby answers `NOT_LEADER`.
 
-use super::door::Door;
+use super::leader_listener::LeaderListener;
 use super::election_store::ElectionStore;
 use super::join_tokens::TokenCheck;
 use super::manager::{Dialed, LAST_WRITE, settings, store_failure};
@@ -40,7 +41,7 @@ use tokio::time::timeout;
 
 /// A replica that runs.
 pub struct ReplicaProcess {
-    /// Where gRPC is served when it is.
+    /// Where gRPC is served. With `standby_grpc = closed`, the port is open only while this manager leads.
     pub grpc: SocketAddr,
     /// Where HTTP is served.
     pub http: SocketAddr,
@@ -54,11 +55,11 @@ pub struct ReplicaProcess {
     servers: Servers,
 }
 
-/// What the manager of a unit has, and no other.
+/// What a manager gets from its unit, if it runs in one.
 pub(crate) struct InUnit {
     pub host: Arc<dyn HostingUnit>,
     pub mandate: watch::Receiver<Mandate>,
-    /// The unit's own session, if that is on the managers' store.
+    /// The unit's database session, if the unit uses the same database as the managers.
     pub values: Option<Arc<ClusterValues>>,
 }
 
@@ -71,7 +72,8 @@ fn listed_witnesses(loaded: &Loaded<ManagerConfig>) -> Vec<Address> {
     loaded.witnesses.iter().flat_map(|it| it.terms.managers.addresses()).cloned().collect()
 }
 
-/// `proof` is what a unit's manager knows of who uses its database.
+/// `proof` is given for a unit's manager, whose database may be a copy of another cluster's. It says which executors
+/// (the table) and which managers (the roster) are known to belong to this cluster.
 fn manager_context(
     loaded: &Loaded<ManagerConfig>,
     dialer: &Dialer,
@@ -92,7 +94,7 @@ fn manager_context(
     }
 }
 
-/// R45: what a leader asks of its store before it grants waits behind no other call that this process works on.
+/// Starts a thread for the store's calls. A leader asks its store before it grants, so no other work may delay them.
 fn store_thread(servers: &Servers) -> Result<Handle, Failure> {
     on_own_thread("store", servers.shutdown())
         .map_err(|error| Failure::new(Exit::Failed, format!("cannot start the store's thread: {error}")))
@@ -103,7 +105,8 @@ impl ReplicaProcess {
     /// `LocalSet`, servers on the runtime's workers.
     ///
     /// # Errors
-    /// A port in use (1); a store without an election, credentials that etcd refuses or files that cannot be read (78): each with what to do.
+    /// Exit code 1 if a port is in use. Exit code 78 if the store has no election, etcd refuses the credentials, or a
+    /// file cannot be read.
     pub async fn from_loaded(loaded: &Loaded<ManagerConfig>) -> Result<Self, Failure> {
         Self::launch(loaded, &load_security(&loaded.security)?).await
     }
@@ -117,17 +120,23 @@ impl ReplicaProcess {
         loaded: &Loaded<ManagerConfig>,
         security: &Security,
     ) -> Result<Self, Failure> {
-        let (config, leadership, is_unit) = (&loaded.config, leadership(&loaded.config)?, unit.is_some());
+        let config = &loaded.config;
+        let leadership = leadership(config)?;
         let store = ElectionStore::new(config, leadership)?;
         certificate::check_manager(security, Some(leadership), config.listen.grpc)?;
+
         let (grpc_listener, grpc) = bind("listen.grpc", config.listen.grpc).await?;
         let (http_listener, http) = bind("listen.http", config.listen.http).await?;
         let access = Access::for_listeners(Role::Manager, security, grpc, http);
         let address = leadership.reached_at(grpc).map_err(|it| Failure::new(Exit::BadConfiguration, it.to_string()))?;
-        let (mut servers, mut registry, signs) = (Servers::default(), Registry::default(), Arc::<Signs>::default());
-        let (dialer, witnesses) = (Dialer::tcp().secured(security), listed_witnesses(loaded));
+
+        let mut servers = Servers::default();
+        let mut registry = Registry::default();
+        let dialer = Dialer::tcp().secured(security);
+        let witnesses = listed_witnesses(loaded);
         let _witness_names = dialer.keep_names(&witnesses);
         let keeper = TableKeeper::new(config.cluster.clone(), address.clone(), witnesses, dialer.clone());
+
         let (elections, roster) = store
             .elections(store_thread(&servers)?, loaded.witnesses.as_ref(), unit.as_ref(), keeper.hears_leader())
             .await?;
@@ -135,17 +144,21 @@ impl ReplicaProcess {
         let (elections, checking) = check.start(servers.shutdown());
         servers.spawn(checking);
         certificate::register_expiry(&mut registry, security, store.certificate());
-        // Longer than its own lease no leadership waits for its store.
+
+        // A leader waits for its store no longer than its own lease lasts.
         let manager = Settings { store_patience: leadership.lease_ttl, ..settings(loaded) };
-        let (ttl, allowance, connections) = (store.ttl, config.lease.allowance, config.limits.connections as usize);
         let client = Arc::new(WitnessClient::new(dialer.clone()));
         let peers = Peers::new(&manager, client.clone());
-        let proof = is_unit.then(|| (keeper.table(), Arc::clone(&roster)));
+        let proof = unit.is_some().then(|| (keeper.table(), Arc::clone(&roster)));
         let parts = ElectionParts {
             mandate: unit.as_ref().map(|unit| unit.mandate.clone()),
             elections,
-            // As patient as a successor, who would wait for the lease of one that is dead.
-            election: election::Settings { ttl, allowance, patience: leadership.lease_ttl },
+            // The patience is one lease, which is how long a successor would wait for a dead leader.
+            election: election::Settings {
+                ttl: store.ttl,
+                allowance: config.lease.allowance,
+                patience: leadership.lease_ttl,
+            },
             call_deadline: leadership.etcd.request_timeout,
             address: address.clone(),
             clock: Arc::new(HolderClock),
@@ -154,43 +167,58 @@ impl ReplicaProcess {
             stage: Stage::on_this_thread(),
             metrics: ElectionMetrics::register(&mut registry, Arc::new(HolderClock)),
         };
-        let (election, standing, ended) = elect_on_own_thread(parts)
+        let (election, leader_status, ended) = elect_on_own_thread(parts)
             .map_err(|error| Failure::new(Exit::Failed, format!("cannot start the election's thread: {error}")))?;
-        let introduced = introduce(standing.clone(), Arc::clone(&signs));
+
+        let signs = Arc::<Signs>::default();
+        let introduced = introduce(leader_status.clone(), Arc::clone(&signs));
         servers.spawn(announce(introduced, Arc::clone(&roster), address.clone(), http.port(), servers.stopping()));
-        let not_ready = not_ready(standing.clone(), leadership.standby_grpc, Arc::clone(&signs), store.name());
-        // Also without `witness.managers`: while that setting is rolled out or back, a leader may list this manager.
-        let witness = Witness::start(address.clone(), Arc::new(GranterClock), standing.clone(), peers, &mut registry);
+        let not_ready = not_ready(leader_status.clone(), leadership.standby_grpc, Arc::clone(&signs), store.name());
+
+        // The witness runs even without `witness.managers`: during a rollout of that setting, a leader may list it.
+        let witness = Witness::start(address.clone(), Arc::new(GranterClock), leader_status.clone(), peers, &mut registry);
         servers.spawn_until_stop(witness.clone().recover());
-        let front = ManagerFront::new(standing.clone()).with_roster(roster.clone()).with_witness(witness.clone());
-        let (front, status) = (front.with_unit(unit.as_ref().map(|it| it.host.clone())), standing.clone());
+        let front = ManagerFront::new(leader_status.clone()).with_roster(roster.clone()).with_witness(witness.clone());
+        let front = front.with_unit(unit.as_ref().map(|it| it.host.clone()));
+        let status = leader_status.clone();
+
+        let connections = config.limits.connections as usize;
         let source = Source::Replica(front.clone(), roster, address.clone());
         let page = page::routes(source, security, connections, servers.stopping(), &mut registry);
         let metrics = Metrics::new(registry);
         let routes = http::operations(Operations { not_ready, metrics: metrics.clone() }).merge(page);
-        let routes = routes.merge(http::leaderz(standing.clone(), address.clone()));
+        let routes = routes.merge(http::leaderz(leader_status.clone(), address.clone()));
         let routes = Guarded::new(http::only(routes.merge(lookup::at_manager(front.clone())), PATHS), &access);
+
         match leadership.standby_grpc {
             StandbyGrpc::Redirect => {
                 let front = front.with_table(keeper.table());
-                servers.spawn_until_stop(keeper.run(standing));
+                servers.spawn_until_stop(keeper.run(leader_status));
                 let server = ManagerServer::new(Arc::new(front)).greeter(unit.map(|it| it.host as _));
                 let server = server.limits(limits(&config.limits)).access(&access);
                 servers.serve("gRPC", server.serve(grpc_listener, servers.shutdown()));
             }
             StandbyGrpc::Closed => {
                 drop(grpc_listener);
-                let (stopping, limits) = (servers.stopping(), limits(&config.limits));
-                let (open, unreachable) = (Arc::clone(&signs.open), servers.unreachable.clone());
-                servers.spawn(Door { front, standing, stopping, limits, access, open, unreachable }.keep(grpc));
+                let listener = LeaderListener {
+                    front,
+                    leader_status,
+                    stopping: servers.stopping(),
+                    limits: limits(&config.limits),
+                    access,
+                    open: Arc::clone(&signs.open),
+                    unreachable: servers.unreachable.clone(),
+                };
+                servers.spawn(listener.keep(grpc));
             }
         }
         servers.serve("HTTP", http::serve(http_listener, routes, connections, servers.shutdown(), Closing::PATIENT));
+
         tracing::info!(%grpc, %http, "serving");
         Ok(Self { grpc, http, metrics, status, election, ended, signs, witness, _witness_names, servers })
     }
 
-    /// Why it can never lead, or not be reached where it does, once that is known.
+    /// Resolves if the election ends for good, or if one of the servers fails.
     pub async fn ended(&self, config: &ManagerConfig) -> Result<Exit, Failure> {
         let mut ended = self.ended.clone();
         let end = tokio::select! {
@@ -204,7 +232,7 @@ impl ReplicaProcess {
         }
     }
 
-    /// Gives up what it leads or waits for, lets the write in flight end, closes the ports.
+    /// Leaves the election, waits for a write in flight, and closes the ports.
     pub async fn stop(self) {
         self.signs.leaving.store(true, Ordering::Release);
         self.election.do_send(StopElection);
@@ -217,17 +245,17 @@ impl ReplicaProcess {
     }
 }
 
-/// What a 404 suggests.
+/// The paths that a 404 lists.
 const PATHS: &str =
     "/, /v1/status, /v1/may-restart, /v1/where/KEY, /v1/presence/NAME, /livez, /readyz, /leaderz and /metrics";
 
 /// `/readyz` needs no credentials, so the store's own error stays in the log.
 const CHECK_STORE: &str = "if this lasts, the store is down or read-only, and this manager's log says which";
 
-/// What `/readyz` goes by, besides who leads.
+/// The facts that decide `/readyz`, besides who leads.
 #[derive(Default)]
 struct Signs {
-    /// `standby_grpc = closed`: the gRPC port is open.
+    /// Whether the gRPC port is open. It matters only with `standby_grpc = closed`.
     open: Arc<AtomicBool>,
     /// The store has said once who leads.
     introduced: AtomicBool,
@@ -235,23 +263,26 @@ struct Signs {
     leaving: AtomicBool,
 }
 
-/// With `closed`, ready is who can be reached and leads: balancers send everything there.
+/// The check behind `/readyz`.
 ///
-/// With `redirect`, ready is whoever has found the election, and it stays so until it stops. It is not asked again: a rollout must not go on
-/// while a new process has not found the store, but nobody has a leader during an election, and replicas that all turned unready at
-/// once would be taken out of a balancer together, and come back only a probe after the election.
+/// With `closed`, only a leader with an open port is ready, so that balancers send everything there.
+///
+/// With `redirect`, a manager turns ready once it has learnt who leads, so a rollout waits until a new process has found
+/// the store. It then stays ready until it stops. Otherwise all managers would turn unready together during an
+/// election, and a balancer would leave them all out until its next probe.
 fn not_ready(
-    standing: watch::Receiver<LeaderStatus>,
+    leader_status: watch::Receiver<LeaderStatus>,
     standby: StandbyGrpc,
     signs: Arc<Signs>,
     store: &'static str,
 ) -> Box<dyn Fn() -> Option<String> + Send + Sync> {
     Box::new(move || {
-        let standing = standing.borrow();
+        let leader_status = leader_status.borrow();
         if signs.leaving.load(Ordering::Acquire) {
             return Some("stopping".to_owned());
         }
-        match (standby, standing.leadership(), standing.leader()) {
+
+        match (standby, leader_status.leadership(), leader_status.leader()) {
             (StandbyGrpc::Redirect, ..) if signs.introduced.load(Ordering::Acquire) => None,
             (StandbyGrpc::Redirect, ..) => Some(format!("{store} has not said yet who leads; {CHECK_STORE}")),
             (StandbyGrpc::Closed, Some(_), _) if signs.open.load(Ordering::Acquire) => None,
@@ -276,10 +307,10 @@ async fn announce(
     }
 }
 
-/// Notes when it is first known who leads. `false` if the election ends before that.
-async fn introduce(mut standing: watch::Receiver<LeaderStatus>, signs: Arc<Signs>) -> bool {
-    let known = |standing: &LeaderStatus| standing.leadership().is_some() || standing.leader().is_some();
-    let introduced = standing.wait_for(known).await.is_ok();
+/// Waits until it is first known who leads, and records that in `signs`. Returns `false` if the election ends first.
+async fn introduce(mut leader_status: watch::Receiver<LeaderStatus>, signs: Arc<Signs>) -> bool {
+    let known = |status: &LeaderStatus| status.leadership().is_some() || status.leader().is_some();
+    let introduced = leader_status.wait_for(known).await.is_ok();
     signs.introduced.store(introduced, Ordering::Release);
     introduced
 }

@@ -82,6 +82,6 @@ pub(super) fn log_failure(name: &str, end: Result<(), impl Display>) -> Option<F
 
 /// Resolves when `stopping` turns true, or its sender is gone.
 pub(super) async fn told(mut stopping: watch::Receiver<bool>) {
-    // An error means that whoever would tell us is gone.
+    // An error means that the sender is gone.
     drop(stopping.wait_for(|stop| *stop).await);
 }

@@ -22,9 +22,11 @@ const GRACE: Duration = Duration::from_secs(5);
 /// How the lease holder registers.
 pub(super) struct ManagerLink {
     pub(super) dialer: Dialer,
-    /// What it dials to find the leader.
+    /// The addresses that the lease holder dials to find the leader.
     pub(super) addresses: Vec<Address>,
+    /// The executor's current registration, which a tunnel must follow.
     pub(super) life: CurrentLife,
+    /// Makes the identity for each new registration.
     pub(super) mint: fn() -> Life,
 }
 
@@ -34,7 +36,9 @@ pub(super) struct PendingTunnel {
     lives: watch::Receiver<Option<TunnelLife>>,
 }
 
-/// The name and address to register. Behind NAT many executors are bound to the same address, so it cannot name them.
+/// The name and the address under which the executor registers.
+///
+/// Behind a tunnel, the default name comes from the host's name, because behind NAT many executors have the same address.
 pub(super) fn resolve(
     identity: &Identity,
     uplink: Option<&Uplink>,
@@ -45,10 +49,14 @@ pub(super) fn resolve(
         let name = format!("{}-{}", rustix::system::uname().nodename().to_string_lossy(), grpc.port());
         ExecutorName::new(name).map_err(|error| error.within("executor"))
     };
-    Ok((identity.name.clone().map_or_else(of_host, Ok)?, uplink.gateways[0].clone()))
+    let name = match &identity.name {
+        Some(name) => name.clone(),
+        None => of_host()?,
+    };
+    Ok((name, uplink.gateways[0].clone()))
 }
 
-/// The executor's connections. Nothing is dialled yet.
+/// Prepares the executor's connection to the managers, and its tunnel if it has an `uplink`. Nothing is dialled yet.
 pub(super) fn prepare(
     identity: &Identity,
     uplink: Option<&Uplink>,
@@ -58,17 +66,23 @@ pub(super) fn prepare(
     let Some(uplink) = uplink else {
         return Ok((ManagerLink { dialer, addresses: managers, life: CurrentLife::default(), mint: fresh_life }, None));
     };
+
     let proxy = if uplink.proxy_from_env { Proxy::from_env() } else { Ok(None) };
     let dialer = dialer.proxy(proxy.map_err(|error| Failure::new(Exit::BadConfiguration, error.to_string()))?);
     let mut gateways = uplink.gateways.clone();
-    // Executors with the same configuration spread over the gateways.
+    // The shuffle spreads executors with the same configuration over the gateways.
     gateways.shuffle(&mut rand::rng());
     let client = TunnelClient::new(dialer.clone(), gateways.clone(), rand::random());
-    let (dialer, addresses) = match (uplink.via, uplink.managers_named) {
-        (false, _) => (dialer, managers),
-        (true, true) => (dialer.via(gateways, managers.clone()), managers),
-        (true, false) => (dialer.via(gateways.clone(), []), gateways),
+
+    let (dialer, addresses) = if !uplink.via {
+        (dialer, managers)
+    } else if uplink.managers_named {
+        // The gateways carry the connection, and may lead only to the named managers.
+        (dialer.via(gateways, managers.clone()), managers)
+    } else {
+        (dialer.via(gateways.clone(), []), gateways)
     };
+
     let (life, lives) = CurrentLife::tunnelled();
     Ok((ManagerLink { dialer, addresses, life, mint: fresh_follower }, Some(PendingTunnel { client, lives })))
 }
@@ -81,7 +95,8 @@ impl PendingTunnel {
         servers: &mut Servers,
         registry: &mut Registry,
     ) -> watch::Receiver<TunnelStatus> {
-        let (status, shutdown) = (self.client.status(), servers.shutdown());
+        let status = self.client.status();
+        let shutdown = servers.shutdown();
         register_metrics(registry, status.clone());
         servers.spawn(async move {
             tokio::select! {

@@ -1,25 +1,26 @@
-//! One object for programs. Stored JSON is passed on as it is, so that no number loses digits.
+//! Describes one object as JSON, for programs. Stored JSON is passed on as it is, so that no number loses digits.
 
-use super::Shown;
 use super::task::Task;
+use super::{Live, Shown};
 use leasehold_persistence::objects::inspect::{Collection, EntryStart, Sent, Work};
 use leasehold_persistence::objects::tasks::task_of;
 use serde::Serialize;
 use serde_json::value::RawValue;
 use serde_json::{Value, json};
 
-/// Fields, and stored JSON beside them.
+/// An item that has a stored value, such as a state, an entry or a message.
 #[derive(Serialize)]
 struct WithValue<'a> {
     #[serde(flatten)]
     fields: Value,
     #[serde(skip_serializing_if = "Option::is_none")]
     value: Option<&'a RawValue>,
-    /// The text, if that is cut or is no JSON.
+    /// The value as text, in place of `value`, if it was cut short or is not JSON.
     #[serde(skip_serializing_if = "Option::is_none")]
     start: Option<&'a str>,
 }
 
+/// A list of items, with fields about the list itself.
 #[derive(Serialize)]
 struct Listed<'a> {
     #[serde(flatten)]
@@ -39,7 +40,7 @@ pub struct Document<'a> {
 }
 
 impl Document<'_> {
-    /// Moves each value to `start`, as text. A browser would round the numbers in it.
+    /// Moves each value to `start`, as text, because a browser would round the numbers in it.
     pub fn with_values_as_text(mut self) -> Self {
         let lists = self.entries.iter_mut().chain([&mut self.timers, &mut self.messages, &mut self.tasks]);
         for item in lists.flat_map(|it| &mut it.items).chain(&mut self.state) {
@@ -56,17 +57,21 @@ pub fn work(Work { kind, key, sent }: &Work) -> Value {
     fields
 }
 
-/// `text` is the start of a value of so many `bytes`.
+/// Adds a stored value to `fields`. The whole value has `bytes` bytes, and `text` may be only its start.
 fn with_value(mut fields: Value, text: Option<&str>, bytes: u64) -> WithValue<'_> {
     fields["bytes"] = bytes.into();
-    let value = text.filter(|it| it.len() as u64 == bytes).and_then(|it| serde_json::from_str(it).ok());
-    WithValue { fields, value, start: text.filter(|_| value.is_none()) }
+    let whole = text.filter(|it| it.len() as u64 == bytes);
+    let value: Option<&RawValue> = whole.and_then(|it| serde_json::from_str(it).ok());
+    let start = if value.is_none() { text } else { None };
+    WithValue { fields, value, start }
 }
 
 fn entry(entry: &EntryStart) -> WithValue<'_> {
     let place = entry.place();
-    let fields =
-        place.as_number().map_or_else(|| json!({ "key": place.as_key() }), |number| json!({ "number": number }));
+    let fields = match place.as_number() {
+        Some(number) => json!({ "number": number }),
+        None => json!({ "key": place.as_key() }),
+    };
     with_value(fields, Some(&entry.value), entry.bytes)
 }
 
@@ -75,10 +80,9 @@ fn collection(Collection { name, is_log, count, entries }: &Collection) -> Liste
     Listed { fields, items: entries.iter().map(entry).collect() }
 }
 
-/// An id is text, because it has more digits than many programs keep of a number.
-fn message(
-    Sent { id, to_kind, to_key, method, args, bytes, due, name, failures, retry_at, error, .. }: &Sent,
-) -> WithValue<'_> {
+/// Describes a message or a timer. Its id is text, because many programs would round a number of so many digits.
+fn message(row: &Sent) -> WithValue<'_> {
+    let Sent { id, to_kind, to_key, method, args, bytes, due, name, failures, retry_at, error, .. } = row;
     let fields = json!({
         "id": id.to_string(), "kind": to_kind, "key": to_key, "method": method, "due_ms": due, "name": name,
         "failures": failures, "retry_ms": retry_at, "error": error.as_ref().map(|it| &it.summary),
@@ -99,21 +103,26 @@ fn task(row: &Sent) -> WithValue<'_> {
     with_value(fields, Some(&row.args), row.bytes)
 }
 
-fn sent((count, first): &(u64, Vec<Sent>), item: fn(&Sent) -> WithValue<'_>) -> Listed<'_> {
+/// Describes timers, messages or tasks. `rows` has their number, and the first of them.
+fn sent(rows: &(u64, Vec<Sent>), item: fn(&Sent) -> WithValue<'_>) -> Listed<'_> {
+    let (count, first) = rows;
     Listed { fields: json!({ "count": count }), items: first.iter().map(item).collect() }
 }
 
-pub fn of<'a>(Shown { namespace, id, shard, stored, live }: &'a Shown<'_>) -> Document<'a> {
-    let (row, known) = (stored.row.as_ref(), live.as_ref().ok());
+pub fn of<'a>(shown: &'a Shown<'_>) -> Document<'a> {
+    let Shown { namespace, id, shard, stored, live } = shown;
+    let row = stored.row.as_ref();
+    let known = live.as_ref().ok();
+
     let alarm = row.and_then(|row| {
         Some(json!({
             "at_ms": row.summary.alarm?, "failures": row.alarm_failures, "retry_ms": row.alarm_retry_at,
             "evidence": row.alarm_evidence,
         }))
     });
-    let owner = known.and_then(|it| {
-        let owner = it.shard.owner.as_ref()?;
-        Some(json!({ "name": owner.name, "address": owner.address, "epoch": it.shard.epoch, "state": it.shard.state }))
+    let owner = known.and_then(|Live { shard, .. }| {
+        let owner = shard.owner.as_ref()?;
+        Some(json!({ "name": owner.name, "address": owner.address, "epoch": shard.epoch, "state": shard.state }))
     });
     let turn = live.as_ref().and_then(|it| it.turn.as_ref());
     let fields = json!({
@@ -123,14 +132,17 @@ pub fn of<'a>(Shown { namespace, id, shard, stored, live }: &'a Shown<'_>) -> Do
         "owner": owner, "owner_unknown": live.as_ref().err(), "turn": turn.ok(), "turn_unknown": turn.err(),
         "problems": known.map(|it| &it.problems),
     });
+
     let state = row.map(|row| {
-        with_value(
-            row.hex.as_ref().map_or_else(|| json!({}), |hex| json!({ "hex": hex })),
-            row.json.as_deref(),
-            row.summary.bytes,
-        )
+        let fields = row.hex.as_ref().map_or_else(|| json!({}), |hex| json!({ "hex": hex }));
+        with_value(fields, row.json.as_deref(), row.summary.bytes)
     });
-    let entries = stored.collections.iter().map(collection).collect();
-    let (timers, messages) = (sent(&stored.timers, message), sent(&stored.messages, message));
-    Document { fields, state, entries, timers, messages, tasks: sent(&stored.tasks, task) }
+    Document {
+        fields,
+        state,
+        entries: stored.collections.iter().map(collection).collect(),
+        timers: sent(&stored.timers, message),
+        messages: sent(&stored.messages, message),
+        tasks: sent(&stored.tasks, task),
+    }
 }

@@ -1,4 +1,6 @@
-//! All that is known of one object. The database has most of it, so it needs neither a manager nor the owner.
+//! Gathers all that is known about one object.
+//!
+//! Most of it is in the database, so an object can be shown even while the managers and its owner do not answer.
 
 pub mod json;
 mod task;
@@ -14,13 +16,13 @@ use leasehold_objects_storage::{ObjectId, problems};
 use leasehold_persistence::objects::inspect::{Details, Extent};
 use leasehold_rpc::manager::Manager;
 
-/// See the module.
+/// What is known about one object.
 pub struct Shown<'a> {
     pub namespace: &'a str,
     pub id: &'a ObjectId,
     pub shard: u32,
     pub stored: Details,
-    /// Or why no manager has said it.
+    /// What the cluster knows, or why no manager has answered.
     pub live: Result<Live, String>,
 }
 
@@ -28,7 +30,7 @@ pub struct Shown<'a> {
 pub struct Live {
     pub shard: ShardExplanation,
     pub problems: Vec<ProblemStatus>,
-    /// Or why the owner has not said it.
+    /// The turn that runs now, if any, or why the owner has not answered.
     pub turn: Result<Option<RunningTurn>, String>,
 }
 
@@ -58,6 +60,7 @@ impl<'a> Shown<'a> {
 async fn ask_cluster(namespace: &Namespace, id: &ObjectId, https: HttpsArgs) -> Result<Live, Failure> {
     let (ask, status) = namespace.cluster().await?;
     let shard = ask.answer(ask.manager().explain(namespace.shard_of(&id.key))).await?;
+
     let turn = async {
         if shard.owner.is_none() {
             return Ok(None);
@@ -65,7 +68,9 @@ async fn ask_cluster(namespace: &Namespace, id: &ObjectId, https: HttpsArgs) -> 
         let owners = namespace.ask_owners(&status, https).await.map_err(|it| it.message)?;
         owners.running_turn(id.clone(), ask.timeout).await.map_err(|error| error.to_string())
     };
-    let (turn, name) = (turn.await, problems::name(id));
+    let turn = turn.await;
+
+    let name = problems::name(id);
     let problems = status.problems.into_iter().filter(|it| it.problem.object.as_ref() == Some(&name)).collect();
     Ok(Live { shard, problems, turn })
 }

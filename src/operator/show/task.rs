@@ -1,4 +1,4 @@
-//! What the row of a task says.
+//! Works out the state of a task from its row in the database.
 
 use leasehold_persistence::objects::inspect::Sent;
 use leasehold_persistence::objects::tasks::{NEVER, TaskRecord, task_of};
@@ -9,18 +9,22 @@ pub struct Task<'a> {
     /// `waiting`, `running` or `failed`.
     pub state: &'static str,
     pub record: TaskRecord,
-    /// When a waiting one may begin.
+    /// When the task may start, if it is waiting.
     pub next: Option<i64>,
 }
 
 impl<'a> Task<'a> {
     pub fn of(row: &'a Sent) -> Self {
         let record = TaskRecord::read(row.task.as_deref());
-        let (state, next) = match row.retry_at.unwrap_or(row.due) {
-            _ if record.running.is_some() => ("running", None),
-            time if time >= NEVER && row.failures > 0 => ("failed", None),
-            time => ("waiting", Some(time)),
+        let time = row.retry_at.unwrap_or(row.due);
+        let state = if record.running.is_some() {
+            "running"
+        } else if time >= NEVER && row.failures > 0 {
+            "failed"
+        } else {
+            "waiting"
         };
+        let next = (state == "waiting").then_some(time);
         Self { task: task_of(&row.method).unwrap_or(&row.method), state, record, next }
     }
 }

@@ -1,6 +1,7 @@
-//! Who may use the local page (V2).
+//! Decides who may use the local page: only a browser that has the secret from the printed link, and no other web site.
 //!
-//! The secret travels in a header. A browser would send a cookie to every port of the host, and so to other users' servers.
+//! The secret travels in a header and not in a cookie, because a browser would send a cookie to every port of the host,
+//! and so to other users' servers.
 
 use super::{Error, Shared};
 use axum::extract::Request;
@@ -16,7 +17,7 @@ fn forbidden(why: &str) -> Error {
     Error(StatusCode::FORBIDDEN, why.to_owned())
 }
 
-/// Any port will do, because the browser may be at the other end of a port forwarding.
+/// Whether `host` names loopback. Any port will do, because the browser may be at the other end of a port forwarding.
 fn is_loopback(host: &str) -> bool {
     host.parse::<Authority>().is_ok_and(|it| ["127.0.0.1", "localhost", "[::1]"].contains(&it.host()))
 }

@@ -1,4 +1,5 @@
-//! Changes from the local page (V4). Each is what a command does, and is logged.
+//! The routes by which the local page changes objects and drains executors. Each change does what a command would do,
+//! and is logged.
 
 use super::{Error, Local, Parameters, Shared, parameters};
 use crate::cli::manager::Asked;
@@ -58,7 +59,7 @@ impl Arguments {
 
 pub(super) async fn of_objects(local: Shared, query: Parameters<Arguments>) -> Result<Json<Value>, Error> {
     let change = parameters(query)?.change()?;
-    // In a task of its own, so that it ends and is logged even if the browser leaves.
+    // The change runs in a task of its own, so that it finishes and is logged even if the browser disconnects.
     let ended = tokio::spawn(async move { apply(&local, &change).await }).await;
     let Changed { is_done, text, .. } = ended.map_err(|why| Failure::new(Exit::TryAgain, why.to_string()))??;
     if is_done { Ok(Json(json!({ "text": text }))) } else { Err(Error(StatusCode::CONFLICT, text)) }
@@ -68,26 +69,28 @@ async fn apply(local: &Local, change: &Change) -> Result<Changed, Failure> {
     let mut namespace = local.connections.namespace().await?;
     audit(&mut namespace.ask, None);
     let ended = change.apply(&namespace, local.options.https.clone()).await;
+
     let (outcome, detail) = match &ended {
         Ok(Changed { is_done: true, text, .. }) => ("applied", text),
         Err(Failure { exit: Exit::TryAgain, message }) => ("unknown", message),
         Ok(Changed { text: why, .. }) | Err(Failure { message: why, .. }) => ("refused", why),
     };
-    // A warning, because commands log nothing lower by default.
+    // This is logged as a warning, because commands log nothing lower by default.
     tracing::warn!(target: "leasehold::audit", ?change, outcome, detail, user = user(), "change requested on the page");
     ended
 }
 
-/// The leader logs it.
+/// Drains or undrains an executor. The leader logs this change.
 pub(super) async fn drain(local: Shared, query: Parameters<drain::Change>) -> Result<Json<Value>, Error> {
-    let (change, mut ask) = (parameters(query)?, local.connections.managers().await);
+    let change = parameters(query)?;
+    let mut ask = local.connections.managers().await;
     audit(&mut ask, Some(change.reason()?));
     let drain::Change { executor, draining, .. } = change;
     ask.answer(ask.manager().set_draining(executor.clone(), draining, None)).await?;
     Ok(Json(json!({ "executor": executor, "draining": draining })))
 }
 
-/// Has the leader's log say who asks, and why.
+/// Makes the calls of `ask` say who asks and why, for the leader's log.
 fn audit(ask: &mut Asked, reason: Option<&str>) {
     ask.dialer = ask.dialer.clone().audited(Some(&user()), reason);
 }

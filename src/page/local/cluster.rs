@@ -1,4 +1,4 @@
-//! What the local page asks the leader.
+//! The local page's routes about the cluster. Most of them pass the request on to the page at the leader's HTTP port.
 
 use super::{Error, Local, Shared};
 use crate::cli::manager::Asked;
@@ -16,8 +16,10 @@ use serde_json::{Value, json};
 use std::time::Duration;
 use tokio::time::{Instant, timeout};
 
-/// The default ports of a manager, for gRPC and HTTP.
-const DEFAULT_PORTS: (&str, u16) = ("7470", 7471);
+/// A manager's default port for gRPC, as it is written in an address.
+const DEFAULT_GRPC_PORT: &str = "7470";
+/// A manager's default port for HTTP.
+const DEFAULT_HTTP_PORT: u16 = 7471;
 
 /// The first sentence of `status`, and the problems that executors report.
 pub(super) async fn problems(local: Shared) -> Result<Json<Value>, Error> {
@@ -43,11 +45,13 @@ pub(super) async fn events(local: Shared, request: Request) -> Response {
 }
 
 async fn pass_on(local: &Local, request: Request, within: Duration) -> Result<Response, Failure> {
-    let (request, ask) = (request.into_parts().0, local.connections.managers().await);
+    let request = request.into_parts().0;
+    let ask = local.connections.managers().await;
     let address = match &local.options.manager_http {
         Some(address) => address.clone(),
         None => find_page(&ask).await?,
     };
+
     let mut onward = forward::readdressed(&address, &request);
     if let Some(headers) = onward.headers_mut() {
         ask.dialer.security().present_join_token(headers);
@@ -56,16 +60,20 @@ async fn pass_on(local: &Local, request: Request, within: Duration) -> Result<Re
     Ok(answer.map(forward::cut_when_silent))
 }
 
-/// The leader's HTTP address. It is not guessed for an unusual port, because whoever listens there gets the join token.
+/// Finds the leader's HTTP address. Its port is guessed only if the gRPC port is the default one, because whoever
+/// listens there gets the join token.
 async fn find_page(ask: &Asked) -> Result<Address, Failure> {
-    let (managers, values) = (ask.manager(), ask.values());
-    ask.check_cluster(&ask.answer(managers.status(Detail::Brief)).await?)?;
+    let managers = ask.manager();
+    let values = ask.values();
+    let status = ask.answer(managers.status(Detail::Brief)).await?;
+    ask.check_cluster(&status)?;
     let leader = managers.preferred();
     let (host, grpc) = leader.as_str().rsplit_once(':').expect("an address has a port");
+
     let stored = OptionFuture::from(values.as_ref().map(|it| it.http_port(&leader))).await;
     let port = match stored.unwrap_or(Ok(None)) {
         Ok(Some(port)) => port,
-        _ if grpc == DEFAULT_PORTS.0 => DEFAULT_PORTS.1,
+        _ if grpc == DEFAULT_GRPC_PORT => DEFAULT_HTTP_PORT,
         unknown => {
             let cause = unknown.err().map(|error| format!(" ({error})")).unwrap_or_default();
             let why = format!("the HTTP port of the manager {leader} was not found{cause}; give --manager-http");

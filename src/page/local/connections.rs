@@ -1,4 +1,6 @@
-//! The page's way to the database and to the managers. Both are opened by a request, so nothing runs while nobody looks (V3).
+//! The local page's connections to the database and to the managers.
+//!
+//! Only a request opens them, so a page that nobody looks at puts no load on the cluster.
 
 use crate::cli::Failure;
 use crate::cli::config::ConfigOptions;
@@ -15,11 +17,18 @@ const FOUND_FOR: Duration = Duration::from_secs(5);
 /// The database's sessions are closed after so long without a request.
 const IDLE_FOR: Duration = Duration::from_secs(10);
 
+/// The result of the latest search for the managers.
+struct Found {
+    asked: Asked,
+    at: Instant,
+}
+
 pub(super) struct Connections {
-    /// What was found at the start. The database stays the same, so reading it waits for no search.
+    /// What was found at the start. The database never changes, so reading it waits for no new search.
     pub first: Asked,
+    /// How to find the managers again. `None` under `dev`, where they do not change.
     search: Option<(Ask, ConfigOptions)>,
-    latest: Mutex<(Asked, Instant)>,
+    latest: Mutex<Found>,
     name: Option<String>,
     namespace: Mutex<Option<Namespace>>,
     used: Notify,
@@ -27,23 +36,25 @@ pub(super) struct Connections {
 
 impl Connections {
     pub fn new(first: Asked, search: Option<(Ask, ConfigOptions)>, name: Option<String>) -> Self {
-        let latest = Mutex::new((first.clone(), Instant::now()));
+        let latest = Mutex::new(Found { asked: first.clone(), at: Instant::now() });
         Self { first, search, latest, name, namespace: Mutex::default(), used: Notify::new() }
     }
 
-    /// The managers. While the database is away, those that were found last.
+    /// The managers, looked up again after [`FOUND_FOR`]. If that fails, the ones that were found last.
     pub async fn managers(&self) -> Asked {
         let mut latest = self.latest.lock().await;
-        if let Some((ask, config)) = self.search.as_ref().filter(|_| latest.1.elapsed() >= FOUND_FOR) {
-            // It is set first, so that the next request goes on if this one gives up waiting.
-            latest.1 = Instant::now();
+        if let Some((ask, config)) = &self.search
+            && latest.at.elapsed() >= FOUND_FOR
+        {
+            // The time is also set before the search, so that the next request skips it if this one is cancelled.
+            latest.at = Instant::now();
             match ask.clone().find(config).await {
-                Ok(asked) => latest.0 = asked,
+                Ok(asked) => latest.asked = asked,
                 Err(failure) => tracing::warn!(%failure, "the managers were not looked up again"),
             }
-            latest.1 = Instant::now();
+            latest.at = Instant::now();
         }
-        latest.0.clone()
+        latest.asked.clone()
     }
 
     /// The namespace, for reading the database.
@@ -58,14 +69,14 @@ impl Connections {
         Ok(kept.insert(namespace).clone())
     }
 
-    /// The namespace, for asking its cluster too.
+    /// The namespace with the current managers, for requests that also ask the cluster.
     pub async fn namespace(&self) -> Result<Namespace, Failure> {
         let mut namespace = self.database().await?;
         namespace.ask = self.managers().await;
         Ok(namespace)
     }
 
-    /// It does not return.
+    /// Closes the database's sessions whenever they have been unused for [`IDLE_FOR`]. It never returns.
     pub async fn close_when_idle(&self) {
         loop {
             self.used.notified().await;

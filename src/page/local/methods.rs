@@ -1,4 +1,7 @@
-//! The methods' rates and durations. Executors count since their start, so a rate needs two of their answers.
+//! Works out the rates and durations of methods for the local page.
+//!
+//! Executors report only totals since their start. So the page keeps their last answers, and takes the difference to the
+//! next ones. Each difference is an *interval*, and the figures cover the intervals of the last [`WINDOW`].
 
 use super::{Error, Shared};
 use axum::Json;
@@ -15,10 +18,10 @@ use tokio::time::Instant;
 const PAUSE: Duration = Duration::from_millis(1500);
 /// The figures cover at most this time.
 const WINDOW: Duration = Duration::from_secs(60);
-/// A silent executor holds up the others' figures for so long.
+/// How long an executor may take to answer. A silent one delays the figures of all by this long.
 const PATIENCE: Duration = Duration::from_secs(2);
 
-/// By kind and method.
+/// Statistics by kind and method.
 type Methods = BTreeMap<(Arc<str>, Arc<str>), MethodStatistics>;
 
 #[derive(Default)]
@@ -26,15 +29,25 @@ pub(super) struct Samples {
     taken: Option<Instant>,
     /// The last answer of each executor.
     totals: BTreeMap<ExecutorId, Methods>,
-    /// Why the others have given none.
+    /// For each executor that has not answered, the reason.
     unknown: Vec<String>,
-    /// When each began, how long it was, and what ran in it. The oldest is first.
-    intervals: VecDeque<(Instant, Duration, Methods)>,
+    /// The oldest is first.
+    intervals: VecDeque<Interval>,
+}
+
+/// The time between two questions to the executors.
+struct Interval {
+    began: Instant,
+    length: Duration,
+    /// What ran in it, on all executors.
+    runs: Methods,
 }
 
 fn sum<'a>(parts: impl Iterator<Item = &'a Methods>) -> Methods {
     let mut all = Methods::new();
-    parts.flatten().for_each(|(name, part)| all.entry(name.clone()).or_default().add(part));
+    for (name, part) in parts.flatten() {
+        all.entry(name.clone()).or_default().add(part);
+    }
     all
 }
 
@@ -45,27 +58,43 @@ fn since(totals: &Methods, earlier: &Methods) -> Methods {
 
 impl Samples {
     fn note(&mut self, now: Instant, answers: BTreeMap<ExecutorId, Result<Vec<MethodStatistics>, impl ToString>>) {
-        self.unknown = answers.values().filter_map(|it| Some(it.as_ref().err()?.to_string())).collect();
         let named = |it: MethodStatistics| ((it.kind.clone(), it.method.clone()), it);
-        let totals = answers.into_iter().filter_map(|(id, it)| Some((id, it.ok()?.into_iter().map(named).collect())));
-        let earlier = std::mem::replace(&mut self.totals, totals.collect());
+        let earlier = std::mem::take(&mut self.totals);
+        self.unknown.clear();
+        for (id, answer) in answers {
+            match answer {
+                Ok(methods) => {
+                    self.totals.insert(id, methods.into_iter().map(named).collect());
+                }
+                Err(why) => self.unknown.push(why.to_string()),
+            }
+        }
+
+        // Only an executor that has answered both times counts for the interval.
         let runs = Vec::from_iter(self.totals.iter().filter_map(|(id, it)| Some(since(it, earlier.get(id)?))));
-        self.intervals.extend(self.taken.replace(now).map(|began| (began, now - began, sum(runs.iter()))));
-        self.intervals.retain(|(began, ..)| now - *began <= WINDOW);
+        if let Some(began) = self.taken.replace(now) {
+            self.intervals.push_back(Interval { began, length: now - began, runs: sum(runs.iter()) });
+        }
+        self.intervals.retain(|interval| now - interval.began <= WINDOW);
     }
 
     fn report(&self) -> Value {
-        let recent = sum(self.intervals.iter().map(|(.., runs)| runs));
-        let figures = |it: &MethodStatistics| {
-            let [median, p99] = [0.5, 0.99].map(|share| it.quantile(share).map(|time| time.as_secs_f64() * 1000.0));
-            json!({ "count": it.count, "failed": it.failed, "median_ms": median, "p99_ms": p99 })
+        let recent = sum(self.intervals.iter().map(|interval| &interval.runs));
+        let figures = |method: &MethodStatistics| {
+            let quantile_ms = |share| method.quantile(share).map(|time| time.as_secs_f64() * 1000.0);
+            let median = quantile_ms(0.5);
+            let p99 = quantile_ms(0.99);
+            json!({ "count": method.count, "failed": method.failed, "median_ms": median, "p99_ms": p99 })
         };
+
         let methods = Vec::from_iter(sum(self.totals.values()).iter().map(|(name, total)| {
-            let runs = Vec::from_iter(self.intervals.iter().map(|(.., runs)| runs.get(name).map_or(0, |it| it.count)));
-            let (total, recent) = (figures(total), recent.get(name).map(figures));
+            let count = |interval: &Interval| interval.runs.get(name).map_or(0, |it| it.count);
+            let runs = Vec::from_iter(self.intervals.iter().map(count));
+            let total = figures(total);
+            let recent = recent.get(name).map(figures);
             json!({ "kind": name.0, "method": name.1, "total": total, "recent": recent, "runs": runs })
         }));
-        let seconds = Vec::from_iter(self.intervals.iter().map(|(_, length, _)| length.as_secs_f64()));
+        let seconds = Vec::from_iter(self.intervals.iter().map(|interval| interval.length.as_secs_f64()));
         json!({ "methods": methods, "seconds": seconds, "unknown": self.unknown })
     }
 }

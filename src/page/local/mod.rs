@@ -1,4 +1,5 @@
-//! The page as `shard-manager page` and `dev` serve it on loopback (V1). Only this one shows users' values.
+//! The *local page*, which `shard-manager page` and `dev` serve on loopback. Unlike the page at a manager's port, it
+//! shows the contents of objects.
 //!
 //! It reads objects from the database itself, and gets the view of the cluster from the leader's page.
 
@@ -68,25 +69,29 @@ type Shared = State<Arc<Local>>;
 
 /// The page is served until this is dropped.
 pub(crate) struct LocalPage {
-    /// Its address, with the secret that logs in.
+    /// The page's address, with the secret that logs in.
     pub link: String,
     _tasks: JoinSet<()>,
 }
 
 impl LocalPage {
-    /// `search` finds the cluster again, since managers and tokens change while the page is open.
+    /// Starts to serve. `search` says how to find the cluster again, since managers and tokens change over time.
     pub async fn start(options: Options, asked: Asked, search: Option<(Ask, ConfigOptions)>) -> Result<Self, Failure> {
         let listen = |port: u16| bind("--port", (Ipv4Addr::LOCALHOST, port).into());
         let (listener, address) = match listen(options.port.unwrap_or(DEFAULT_PORT)).await {
             Err(_) if options.port.is_none() => listen(0).await?,
             bound => bound?,
         };
-        let (login, view) = (random_token(), if asked.store().is_ok() { "objects&" } else { "" });
+
+        let login = random_token();
+        let view = if asked.store().is_ok() { "objects&" } else { "" };
         let link = format!("http://{address}/#{view}login={login}");
         let connections = Connections::new(asked, search, options.namespace.clone());
         let local = Arc::new(Local { options, login, connections, methods: Mutex::default() });
-        // The cluster's tokens mean nothing here.
-        let (routes, mut tasks) = (Guarded::new(routes(&local), &Access::default()), JoinSet::new());
+
+        // The page checks its own login, so the cluster's access rules do not apply.
+        let routes = Guarded::new(routes(&local), &Access::default());
+        let mut tasks = JoinSet::new();
         tasks.spawn(async {
             let Ok(()) = http::serve(listener, routes, MAX_CONNECTIONS, std::future::pending(), Closing::QUICK).await;
         });
@@ -94,7 +99,7 @@ impl LocalPage {
         Ok(Self { link, _tasks: tasks })
     }
 
-    /// For a `dev` whose application keeps its objects in `store`.
+    /// Starts the page for a `dev` whose application keeps its objects in `store`.
     pub async fn of_dev(manager: &ManagerProcess, store: String) -> Result<Self, Failure> {
         let options = Options { manager_http: Some(Address::new(manager.http.to_string())?), ..Options::default() };
         Self::start(options, Asked::of_dev(Address::new(manager.grpc.to_string())?, store), None).await
@@ -135,7 +140,7 @@ async fn root(local: Shared, request: Request) -> Response {
         .into_response()
 }
 
-/// Each query gets `--timeout`, and all those of one request get three times that.
+/// Limits a request to three times `--timeout`. Each of its queries has `--timeout` by itself.
 async fn in_time(local: Shared, request: Request, next: Next) -> Result<Response, Error> {
     let within = local.connections.first.timeout.saturating_mul(3);
     let late = |_| Error(StatusCode::GATEWAY_TIMEOUT, format!("no answer within {within:?}"));

@@ -1,4 +1,4 @@
-//! Reads objects. Each part of a view has a request of its own, so a slow one leaves the others.
+//! The local page's routes that read objects. Each part of a view has its own request, so a slow one delays no other.
 
 use super::{Error, Local, Parameters, Shared, parameters};
 use crate::operator::namespace::{Namespace, unread};
@@ -18,7 +18,7 @@ use serde_json::{Value, json};
 const ROWS: u32 = 50;
 /// The most items of each list of one object.
 const MAX_ITEMS: u32 = 1000;
-/// What is read of a state until its reader asks for all.
+/// How much of a state is read until the viewer asks for all of it.
 const FOLDED_STATE_CHARS: u32 = 16 << 10;
 
 #[derive(Default, Deserialize)]
@@ -31,8 +31,11 @@ pub(super) struct ListQuery {
 
 impl ListQuery {
     fn selection(&self) -> Result<Selection<'_>, Error> {
-        let mut given = [("prefix", &self.prefix), ("after", &self.after)].into_iter().filter(|(_, it)| !it.is_empty());
-        given.try_for_each(|(field, text)| limits::check_text(field, text, MAX_KEY_BYTES)).map_err(usage)?;
+        for (field, text) in [("prefix", &self.prefix), ("after", &self.after)] {
+            if !text.is_empty() {
+                limits::check_text(field, text, MAX_KEY_BYTES).map_err(usage)?;
+            }
+        }
         Ok(Selection { prefix: &self.prefix, after: &self.after, limit: ROWS })
     }
 }
@@ -71,10 +74,14 @@ pub(super) struct ObjectQuery {
 /// The JSON of `objects show`, with one part filled in.
 pub(super) async fn object(local: Shared, query: Parameters<ObjectQuery>) -> Result<Response, Error> {
     let ObjectQuery { kind, key, part, limit } = parameters(query)?;
-    let (id, limit, mut extent, mut https) = (object_id(&kind, &key)?, limit.unwrap_or(10), Extent::default(), None);
+    let id = object_id(&kind, &key)?;
+    let limit = limit.unwrap_or(10);
     if !(1..=MAX_ITEMS).contains(&limit) {
         return Err(InvalidValue::new("limit", limit, "1 to 1000").into());
     }
+
+    let mut extent = Extent::default();
+    let mut https = None;
     match part {
         Part::State => extent.state_chars = Some(FOLDED_STATE_CHARS),
         Part::WholeState => extent.state_chars = Some(MAX_STATE_CHARS),
@@ -82,6 +89,7 @@ pub(super) async fn object(local: Shared, query: Parameters<ObjectQuery>) -> Res
         Part::Work => extent.sent = Some(limit),
         Part::Owner => https = Some(local.options.https.clone()),
     }
+
     let connections = &local.connections;
     let namespace = if https.is_some() { connections.namespace().await? } else { connections.database().await? };
     let shown = Shown::read(&namespace, &id, extent, https).await?;
@@ -106,7 +114,8 @@ pub(super) struct TasksQuery {
 
 pub(super) async fn tasks(local: Shared, query: Parameters<TasksQuery>) -> Result<Json<Value>, Error> {
     let TasksQuery { kind, task, state } = parameters(query)?;
-    limits::check_name("kind", &kind).and(limits::check_name("task", &task)).map_err(usage)?;
+    limits::check_name("kind", &kind).map_err(usage)?;
+    limits::check_name("task", &task).map_err(usage)?;
     work(&local, WorkSelection::Tasks(&kind, &task, state)).await
 }
 

@@ -1,9 +1,9 @@
-//! A gRPC port that is open while this process leads (`leadership.standby_grpc = closed`).
+//! Keeps a manager's gRPC port open only while the manager leads (`leadership.standby_grpc = closed`).
 //!
-//! A leader that cannot be reached is worse than none: it renews its own lease and nobody else's. So a port that is not to be had
-//! is waited for with bounded patience, and then the process gives its leadership up and ends. It does not merely stand back: the
-//! next election could make it the leader again, for another moment without service. Its supervisor starts it anew, which checks
-//! the port *before* it stands for leadership, so that it disturbs nobody for as long as the port is taken.
+//! A leader that cannot be reached is worse than none: it renews its own lease and nobody else's. So if a new leader
+//! cannot bind its port within [`PORT_PATIENCE`], the process gives up its leadership and ends. Merely standing by would
+//! not do, because the next election could make it the leader again. A restarted process binds the port *before* it
+//! joins the election, so it disturbs nobody while the port is taken.
 
 use super::servers::{log_failure, told};
 use crate::cli::Failure;
@@ -21,34 +21,35 @@ use tokio::time::{Instant, sleep};
 
 /// How long a leader may be without its port.
 const PORT_PATIENCE: Duration = Duration::from_secs(1);
-/// The pause before a port that is not to be had is tried again.
+/// The pause between two attempts to open the port.
 const PORT_PAUSE: Duration = Duration::from_millis(100);
 
-/// The port's keeper.
-pub(super) struct Door {
+/// Opens and closes the gRPC port as this process gains and loses the leadership.
+pub(super) struct LeaderListener {
     pub(super) front: ManagerFront,
-    pub(super) standing: watch::Receiver<LeaderStatus>,
+    pub(super) leader_status: watch::Receiver<LeaderStatus>,
     pub(super) stopping: watch::Receiver<bool>,
     pub(super) limits: Limits,
     pub(super) access: Access,
     /// Set while the port is open.
     pub(super) open: Arc<AtomicBool>,
-    /// Told why the port is not to be had; nothing is opened after that.
+    /// Receives the failure if the port cannot be bound. The port stays closed after that.
     pub(super) unreachable: watch::Sender<Option<Failure>>,
 }
 
-impl Door {
+impl LeaderListener {
     /// Opens `address` for each leadership and closes it after, until the process stops.
     pub(super) async fn keep(mut self, address: SocketAddr) {
-        // Connections of former leaderships, which end within the grace. The next one waits for none of them.
+        // The servers of former leaderships, which finish their calls within the grace. A new one does not wait for them.
         let mut draining: Vec<JoinHandle<()>> = Vec::new();
         loop {
             tokio::select! {
-                led = self.standing.wait_for(|standing| standing.leadership().is_some()) => {
+                led = self.leader_status.wait_for(|status| status.leadership().is_some()) => {
                     if led.is_err() { break }
                 }
                 () = told(self.stopping.clone()) => break,
             }
+
             match self.bind(address).await {
                 Ok(Some(listener)) => {
                     draining.retain(|server| !server.is_finished());
@@ -61,13 +62,14 @@ impl Door {
                 }
             }
         }
+
         for server in draining {
-            // A server that panicked has said so.
+            // A panic has been logged already.
             drop(server.await);
         }
     }
 
-    /// The listener; `None` when there is no leadership to open it for any more.
+    /// Binds `address`, with retries. Returns `None` if the leadership ends meanwhile.
     async fn bind(&self, address: SocketAddr) -> Result<Option<TcpListener>, Failure> {
         let give_up = Instant::now() + PORT_PATIENCE;
         loop {
@@ -83,20 +85,22 @@ impl Door {
         }
     }
 
-    /// Serves until the leadership is over; what is still under way then goes on in the task that is answered.
+    /// Serves until the leadership is over. Returns the server's task if that may still be finishing calls.
     async fn serve(&self, listener: TcpListener) -> Option<JoinHandle<()>> {
         let server = ManagerServer::new(Arc::new(self.front.clone())).limits(self.limits).access(&self.access);
         let mut server = tokio::spawn(server.serve(listener, self.over()).map(|end| drop(log_failure("gRPC", end))));
         self.open.store(true, Ordering::Release);
         tracing::info!("gRPC is open");
+
         let ended = tokio::select! {
             () = self.over() => false,
             _ = &mut server => true,
         };
         self.open.store(false, Ordering::Release);
         tracing::info!("gRPC is closed");
+
         if ended {
-            // By itself, and it has said why: not to be begun again in a loop without a pause.
+            // The server has ended by itself, and has logged why. The pause keeps a restart from becoming a busy loop.
             sleep(PORT_PAUSE).await;
             return None;
         }
@@ -105,11 +109,12 @@ impl Door {
 
     /// Resolves when this process does not lead any more, or is going to end.
     fn over(&self) -> impl Future<Output = ()> + Send + use<> {
-        let (mut standing, stopping) = (self.standing.clone(), self.stopping.clone());
+        let mut leader_status = self.leader_status.clone();
+        let stopping = self.stopping.clone();
         async move {
             tokio::select! {
                 // An error means that the election is gone, and the leadership with it.
-                lost = standing.wait_for(|standing| standing.leadership().is_none()) => drop(lost),
+                lost = leader_status.wait_for(|status| status.leadership().is_none()) => drop(lost),
                 () = told(stopping) => {}
             }
         }
