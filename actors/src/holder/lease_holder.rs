@@ -450,7 +450,7 @@ impl LeaseHolder {
         life
     }
 
-    /// Calls the manager. The lease counts from `attempt.noted`, which the core has read before anything is sent (R2).
+    /// Calls the manager. The lease counts from `attempt.noted`, which the core has read before anything is sent.
     fn call(&mut self, attempt: Attempt, request: Request, within: Duration, ctx: &mut Context<Self>) -> Option<Event> {
         let is_host_gone = !self.host.is_alive();
         let asks_for_lease = !matches!(request, Request::Deregister(_));
@@ -572,8 +572,10 @@ fn count<T>(
 
 // --- Spawning ---
 
-/// Starts a `LeaseHolder` on a thread and a runtime of its own (R45). `connect` is called there, because a client belongs to the
-/// runtime that it was made in. The thread ends with the actor.
+/// Starts a `LeaseHolder` on a thread and a runtime of its own, so that no other work delays its renewals.
+///
+/// `connect` is called there, because a client belongs to the runtime that it was made in. The thread ends with the
+/// actor.
 ///
 /// # Errors
 /// When the thread or its runtime cannot be made.

@@ -55,7 +55,7 @@ impl TunnelLives {
     }
 }
 
-/// A life's tunnel secret (G13). It is as random as the lease key, and reveals neither that key nor the key's hash.
+/// The tunnel secret of one registration. It is as random as the lease key, and reveals neither that key nor the key's hash.
 fn secret(life: &Life) -> Secret {
     LeaseKey(Sha256::new_with_prefix("leasehold tunnel secret").chain_update(life.lease_key.0).finalize().into())
 }
