@@ -1,5 +1,7 @@
-//! An executor's services as traits over plain values. A client implements the trait by calling over the network; a server
-//! is given something that implements it. So an actor's neighbour in a test is a struct with a few methods.
+//! An executor's gRPC service as a trait over the model's values.
+//!
+//! A client implements the trait by calling over the network, and a server is given something that implements it. So a
+//! test can replace an executor by a struct with a few methods.
 
 pub use crate::compat::{InvokeApi, ManagerApi, Pushes, Routings};
 
@@ -11,14 +13,14 @@ use leasehold_model::message::{Inspection, Push, PushAnswer};
 /// An executor, as its manager sees it.
 #[async_trait]
 pub trait ExecutorApi: Send + Sync + 'static {
-    /// `AssignShards`.
+    /// `AssignShards`: pushes the whole set of shards that the executor is to hold.
     ///
     /// # Errors
     /// A refusal with its reason, or an unknown outcome.
     async fn assign(&self, push: Push) -> Result<PushAnswer, CallError>;
 
-    /// `AssignShards` with the hint to renew at once. The default drops the hint. A follower needs no such call: it renews
-    /// after every set on its stream.
+    /// `AssignShards` with the hint to renew at once. The default drops the hint. An executor that gets its shards from
+    /// `FollowShards` needs no such call, because it renews after every set on that stream.
     ///
     /// # Errors
     /// As [`ExecutorApi::assign`].
@@ -35,7 +37,7 @@ pub trait ExecutorApi: Send + Sync + 'static {
     /// `ListAgents`: the agents of a shard that this process holds, page by page.
     ///
     /// # Errors
-    /// A refusal with its reason; unless it is implemented, `UNKNOWN_METHOD`.
+    /// A refusal with its reason. The default refuses with `UNKNOWN_METHOD`.
     async fn list_agents(&self, _: AgentQuery) -> Result<AgentPage, CallError> {
         Err(Refusal::UnknownMethod { what: "listing agents".to_owned() }.into())
     }

@@ -1,5 +1,7 @@
-//! The yardstick of the benchmarks: a bare tonic service with the same messages. Its answers are made once and copied;
-//! nothing is decoded into a model, bounded, tracked or checked.
+//! The baseline of the benchmarks: a bare tonic service with the manager's messages.
+//!
+//! Its answers are made once and copied. Nothing is decoded into the model, bounded, tracked or checked, so a comparison
+//! with it shows what Leasehold adds to the cost of gRPC.
 
 use crate::wire::manager_service_client::ManagerServiceClient;
 use crate::wire::manager_service_server::{ManagerService, ManagerServiceServer};
@@ -21,7 +23,7 @@ pub struct BareServer {
 }
 
 impl BareServer {
-    /// With these answers.
+    /// A server that always answers with `grant` and `table`.
     #[must_use]
     pub fn new(grant: &Grant, table: &RoutingTable) -> Self {
         Self { grant: encode::grant(grant), table: encode::routing_table(table) }
@@ -59,13 +61,13 @@ impl BareClient {
         Self(ManagerServiceClient::new(endpoint.tcp_nodelay(true).connect_lazy()), None)
     }
 
-    /// The same client, whose renewals say that it has this catalog of quotas.
+    /// The same client, whose renewals say that it has this version of the catalog of quotas.
     #[must_use]
     pub fn with_catalog(self, catalog_version: u64) -> Self {
         Self(self.0, Some(wire::QuotaReport { catalog_version, ..Default::default() }))
     }
 
-    /// One renewal; the message is made anew, as a caller must.
+    /// Sends one renewal. It encodes the message each time, as a real caller must.
     ///
     /// # Errors
     /// The status, as text.
@@ -75,7 +77,7 @@ impl BareClient {
         call.map(drop).map_err(|status| status.to_string())
     }
 
-    /// One registration.
+    /// Sends one registration.
     ///
     /// # Errors
     /// The status, as text.
@@ -84,7 +86,7 @@ impl BareClient {
         call.map(drop).map_err(|status| status.to_string())
     }
 
-    /// One routing table.
+    /// Fetches the routing table once.
     ///
     /// # Errors
     /// The status, as text.

@@ -1,8 +1,8 @@
 //! Sends the small invocations that wait for one executor at the same instant as one `InvokeBatch`.
 //!
-//! A gRPC call costs both ends more than a read of an agent does. Nothing waits for company here: a batch holds what became ready
-//! in one turn of the runtime, and each answer is passed on as it arrives. A call goes alone if no other is under way, if it is
-//! large, if the executor did not answer the last one, or if the executor is too old for batches.
+//! A gRPC call costs both ends more than a read of an agent does. No call is delayed to fill a batch: a batch holds the
+//! calls that became ready in one turn of the runtime, and each answer is passed on as it arrives. A call goes alone if no
+//! other is under way, if it is large, if the executor did not answer the last one, or if the executor is too old for batches.
 
 use crate::bounds::MAX_BATCH;
 use crate::channel::Channel;
@@ -30,10 +30,10 @@ const MAX_BATCHED_PAYLOAD: usize = 4096;
 const END_PATIENCE: Duration = Duration::from_secs(1);
 
 type Outcome = Result<InvocationAnswer, CallError>;
-/// `None`: the call was not sent, and its caller sends it alone.
+/// Gives a caller the outcome of its call. `None` means that the call was not sent, so the caller must send it alone.
 type Reply = oneshot::Sender<Option<Outcome>>;
 
-/// An executor's address, for a router. Calls are batched once [`Invoker::only`] has named the executor.
+/// A router's client for the executor at one address. Calls are batched once [`Invoker::only`] has named the executor.
 #[derive(Debug, Clone)]
 pub struct BatchingClient {
     shared: Arc<Shared>,
@@ -49,15 +49,16 @@ struct Shared {
 #[derive(Debug, Default)]
 struct State {
     under_way: usize,
-    /// Who answered the last call that ended. Calls to others go alone, so that each knows whether it was sent.
+    /// The executor that answered the last call that ended. Only calls to that executor are batched. Others go alone, so
+    /// that each can tell whether it was sent.
     answering: Option<ExecutorId>,
-    /// Who does not know `InvokeBatch`.
+    /// The executor that has refused `InvokeBatch` as an unknown method.
     too_old: Option<ExecutorId>,
-    /// The batch that takes calls, and whom it is for.
+    /// The batch that still takes calls, and the executor that it is for.
     open: Option<(ExecutorId, Vec<(wire::BatchedCall, Reply)>)>,
 }
 
-/// Counts a call until it is dropped.
+/// Counts a call as under way until this is dropped.
 struct UnderWay<'a> {
     shared: &'a Shared,
     answered_by: Option<ExecutorId>,
@@ -78,47 +79,59 @@ impl BatchingClient {
         Self { shared: Arc::new(Shared { client: AgentClient::new(channel), state: Mutex::default() }), executor: None }
     }
 
-    /// The same client for one executor life.
+    /// The same client, whose calls only the executor with this id accepts.
     pub(crate) fn of(self, executor: ExecutorId) -> Self {
         Self { executor: Some(executor), ..self }
     }
 
+    /// The client for a call outside a batch.
     fn alone(&self) -> AgentClient {
-        self.executor.into_iter().fold(self.shared.client.clone(), AgentClient::of)
+        let client = self.shared.client.clone();
+        match self.executor {
+            Some(executor) => client.of(executor),
+            None => client,
+        }
     }
 
-    /// Counts the call as under way, and puts it into the open batch if it may go there.
+    /// Counts the call as under way, and puts it into the open batch. Returns `None` if the call must go alone.
     fn begin(&self, invocation: &Invocation, within: Duration) -> Option<oneshot::Receiver<Option<Outcome>>> {
         let mut state = self.shared.state();
         state.under_way += 1;
+
         let executor = self.executor.filter(|id| state.answering == Some(*id) && state.too_old != Some(*id))?;
         if state.under_way == 1 || invocation.payload.len() > MAX_BATCHED_PAYLOAD {
             return None;
         }
-        let (meant, calls) = state.open.get_or_insert_with(|| {
+
+        let (batch_executor, calls) = state.open.get_or_insert_with(|| {
             tokio::spawn(Arc::clone(&self.shared).send_open_batch());
             (executor, Vec::new())
         });
-        (*meant == executor && calls.len() < MAX_BATCH).then(|| {
-            let (reply, outcome) = oneshot::channel();
-            calls.push((encode::batched_call(invocation.clone(), within), reply));
-            outcome
-        })
+        if *batch_executor != executor || calls.len() >= MAX_BATCH {
+            return None;
+        }
+
+        let (reply, outcome) = oneshot::channel();
+        calls.push((encode::batched_call(invocation.clone(), within), reply));
+        Some(outcome)
     }
 }
 
 impl Shared {
-    /// Nothing is left half changed by a panic here.
+    /// Locks the state. A panic under this lock leaves nothing half changed.
     fn state(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap_or_else(abort_or_recover)
     }
 
     async fn send_open_batch(self: Arc<Self>) {
+        // Let the other calls that are ready join the batch.
         tokio::task::yield_now().await;
         let Some((executor, mut calls)) = self.state().open.take() else { return };
         calls.retain(|(_, reply)| !reply.is_closed());
         let (calls, mut replies): (Vec<_>, Vec<_>) = calls.into_iter().map(|(call, reply)| (call, Some(reply))).unzip();
-        let rest = if calls.len() < 2 {
+
+        // The error for the calls that get no answer of their own. With `None`, they are sent alone.
+        let error = if calls.len() < 2 {
             None
         } else {
             match self.client.clone().of(executor).invoke_batch(calls).await {
@@ -130,14 +143,15 @@ impl Shared {
                 Err(error) => Some(error),
             }
         };
+
         for reply in replies.into_iter().flatten() {
             // A caller that has gone needs no answer.
-            drop(reply.send(rest.clone().map(Err)));
+            drop(reply.send(error.clone().map(Err)));
         }
     }
 }
 
-/// Gives each answer to its caller. Returns what the others are told: their calls may have run.
+/// Gives each answer to its caller. Returns the error for the callers that got none, whose calls may have run.
 async fn pass_on(mut answers: Streaming<wire::InvokeBatchResponse>, replies: &mut [Option<Reply>]) -> CallError {
     for _ in 0..replies.len() {
         let all_gone = poll_fn(|cx| {
@@ -150,15 +164,18 @@ async fn pass_on(mut answers: Streaming<wire::InvokeBatchResponse>, replies: &mu
             // Dropping the stream cancels the calls.
             () = all_gone => Ok(None),
         };
+
         let answer = match answer {
             Ok(Some(answer)) => answer,
             Ok(None) => return CallError::Unknown("the batch ended without this answer".to_owned()),
             Err(status) => return CallError::Unknown(status::with_causes(status.message().to_owned(), &status)),
         };
         if let Some(reply) = replies.get_mut(answer.index as usize).and_then(Option::take) {
-            drop(reply.send(Some(decode::batched_outcome(answer).unwrap_or_else(|invalid| Err(unusable(invalid))))));
+            let outcome = decode::batched_outcome(answer).unwrap_or_else(|invalid| Err(unusable(invalid)));
+            drop(reply.send(Some(outcome)));
         }
     }
+
     // Dropped before its end, the stream would be reset, and a server closes a connection with many resets.
     drop(timeout(END_PATIENCE, answers.message()).await);
     CallError::Unknown("the executor answered another call of the batch twice".to_owned())
@@ -176,7 +193,9 @@ impl Invoker for BatchingClient {
 
     async fn invoke(&self, invocation: Invocation, within: Duration) -> Outcome {
         let mut under_way = UnderWay { shared: &self.shared, answered_by: None };
-        let (deadline, batched) = (Instant::now() + within, self.begin(&invocation, within));
+        let deadline = Instant::now() + within;
+        let batched = self.begin(&invocation, within);
+
         let unknown = |why| Some(Err(CallError::Unknown(why)));
         let batched = match batched {
             Some(outcome) => match timeout_at(deadline, outcome).await {
@@ -189,7 +208,10 @@ impl Invoker for BatchingClient {
             Some(outcome) => outcome,
             None => self.alone().invoke(invocation, deadline.saturating_duration_since(Instant::now())).await,
         };
-        under_way.answered_by = self.executor.filter(|_| matches!(outcome, Ok(_) | Err(CallError::Refused(_))));
+
+        if matches!(outcome, Ok(_) | Err(CallError::Refused(_))) {
+            under_way.answered_by = self.executor;
+        }
         outcome
     }
 

@@ -1,4 +1,4 @@
-//! Keeps work that grows with the cluster off the threads that carry renewals.
+//! Keeps work that grows with the cluster, such as making its status, off the threads that carry lease renewals.
 
 use crate::platform::Platform;
 use std::sync::LazyLock;
@@ -15,15 +15,16 @@ static BACKGROUND: LazyLock<Runtime> = LazyLock::new(|| {
     builder.build().expect("a runtime without drivers takes nothing from the system")
 });
 
-/// On a core that renewals keep busy, the thread still gets a tenth of the time.
+/// Lets renewals go first. On a core that they keep busy, this thread still gets a tenth of the time.
 fn lower_priority() {
     if let Err(error) = Platform::current().lower_thread_priority() {
         tracing::debug!(%error, "the status is made with the priority of renewals");
     }
 }
 
-/// Runs `work`, whose cost follows the number of `executors`. If they are many, it runs on a thread of low priority: a busy
-/// worker of the runtime can leave every connection unpolled. Work that has not begun is dropped with this future.
+/// Runs `work`, whose cost grows with the number of `executors`. If they are many, it runs on a thread of low priority,
+/// because one busy thread of the runtime can leave every connection unpolled. Dropping this future cancels work that has
+/// not begun.
 ///
 /// # Panics
 /// If `work` does.

@@ -1,6 +1,7 @@
-//! What a message may carry at most. Each is checked while decoding; the error names the field and the bound.
+//! The size limits of messages. Each is checked while decoding, and the error names the field and the limit.
 
-/// Metadata of calls to agents: which executor is meant, by its id; without it, whoever is at the address.
+/// The metadata in which a call to an agent names the id of the executor that it is meant for. Without it, whichever
+/// executor is at the address takes the call.
 pub(crate) const MEANT: &str = "leasehold-executor";
 
 /// Bytes of one message, on both sides: 4 MiB. A larger one is refused before it is read.

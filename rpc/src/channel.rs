@@ -1,4 +1,7 @@
-//! Dialling. A channel connects when it is first used and again whenever its connection is gone.
+//! Makes the connections to other processes.
+//!
+//! A [`Dialer`] holds what all connections of a process need: time limits, TLS and tokens, and perhaps a proxy. It makes a
+//! [`Channel`] for each address. A channel connects when it is first used, and again whenever its connection is gone.
 
 mod connecting;
 mod network;
@@ -34,7 +37,7 @@ use tower::ServiceExt;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ChannelSettings {
     /// How long making a connection may take: 1 s by default, after the look-up of a name. Keep it below `deadline`, so
-    /// that a peer that does not answer is told from one that does not finish.
+    /// that an unreachable peer can be told from one that is slow to answer.
     pub connect_timeout: Duration,
     /// How often a connection is checked by an HTTP/2 ping, also when it is idle: 2 s by default. Without it a
     /// connection whose packets are dropped looks alive for as long as TCP takes.
@@ -56,7 +59,7 @@ impl Default for ChannelSettings {
     }
 }
 
-/// What a connector yields.
+/// A connection of any kind: TCP, TLS or simulated.
 pub(crate) trait Io: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Io for T {}
 
@@ -66,8 +69,10 @@ pub struct Dialer {
     settings: ChannelSettings,
     network: Network,
     identity: Identity,
+    /// Set if managers are reached through gateways.
     via: Option<Arc<Via>>,
     proxy: Option<Arc<Proxy>>,
+    /// Whether channels have the header limit and the flow-control windows of a tunnel.
     bulk: bool,
     /// The managers that a leader has listed last. Clones share them, so one answer serves all clients of a process.
     pub(crate) listed_managers: Arc<Mutex<Vec<Address>>>,
@@ -128,28 +133,28 @@ impl Dialer {
         self
     }
 
-    /// Its credentials.
+    /// The dialer's TLS settings and tokens.
     #[must_use]
     pub const fn security(&self) -> &Security {
         &self.identity.security
     }
 
-    /// The same dialer for a gateway: calls of agents carry the caller token instead of the join token.
+    /// The same dialer for calling a gateway: calls to agents carry the caller token instead of the join token.
     #[must_use]
     pub const fn via_gateway(mut self) -> Self {
         self.identity.via_gateway = true;
         self
     }
 
-    /// The same dialer for managers that only `gateways` can reach. A gateway leads to the dialled address if that is one
-    /// of its managers, and else to each of them in turn. So dial the gateways' own addresses to find the leader.
+    /// The same dialer for managers that only `gateways` can reach. A gateway connects to the dialled address if that is one
+    /// of its managers, and otherwise to each of its managers in turn. So to find the leader, dial the gateways' own addresses.
     ///
     /// The manager's certificate is checked against the address that the gateway names. That address must be among
     /// `trusted`, unless `trusted` is empty.
     #[must_use]
     pub fn via(mut self, gateways: impl Into<Vec<Address>>, trusted: impl Into<Vec<Address>>) -> Self {
         self.via = Some(Arc::new(Via::new(gateways.into(), trusted.into())));
-        // The steps are the connection to the gateway, the upgrade, and TLS with the manager.
+        // A connection takes three steps: reaching the gateway, the upgrade, and TLS with the manager.
         self.settings.connect_timeout = Timing::default().step_deadline * 3;
         self
     }
@@ -191,12 +196,16 @@ impl Dialer {
             .http2_keep_alive_interval(settings.keepalive_interval)
             .keep_alive_timeout(settings.keepalive_timeout)
             .keep_alive_while_idle(true);
-        let lookups = self.is_direct().then(|| self.network.lookups(address)).flatten();
-        let (dialer, address, attempts) = (self.clone(), address.clone(), connecting::Attempts::default());
+
+        let lookups = if self.is_direct() { self.network.lookups(address) } else { None };
+        let dialer = self.clone();
+        let address = address.clone();
+        let attempts = connecting::Attempts::default();
         let channel = endpoint.connect_with_connector_lazy(tower::service_fn(move |_: Uri| {
             let connect = dialer.clone().connect(address.clone()).map_ok(TokioIo::new).boxed();
             attempts.clone().run(connect).boxed()
         }));
+
         let inner = Tracked::Dialled(channel, Arc::new(self.identity.clone()), lookups);
         Channel { inner, deadline: settings.deadline }
     }
@@ -209,7 +218,7 @@ impl Dialer {
         }
     }
 
-    /// The same for gateways, whose names a proxy may look up instead.
+    /// As [`Self::keep_names`], for gateways. For a gateway behind a proxy, the proxy's name is kept instead.
     pub(crate) fn keep_gateway_names(&self, gateways: &[Address]) -> KeptNames {
         self.network.keep(gateways.iter().map(|gateway| self.proxy_for(gateway).map_or(gateway, Proxy::address)))
     }
@@ -229,8 +238,10 @@ impl Dialer {
         if let Some(via) = &self.via {
             return via.connect(&self, &address, within).await;
         }
+
         let peer = self.look_up(&address).await?;
-        // Waiting for the server's answer must not make a slow connection time out.
+        // The wait to hear whether the server accepts our certificate ends early, so that it cannot make a slow connection
+        // time out.
         let protocol = Protocol::Http2(Instant::now() + within / 5 * 4);
         let connect = || peer.connect(within);
         peer.within(within, async { self.security().secure(&address, protocol, connect().await?, connect()).await })
@@ -262,7 +273,7 @@ impl Dialer {
         peer.within(within, secured).await
     }
 
-    /// The first step of each connection, before its deadline begins.
+    /// Looks up the name in `address`. This is the first step of each connection, and precedes its connect timeout.
     pub(crate) async fn look_up<'a>(&'a self, address: &'a Address) -> io::Result<Peer<'a>> {
         self.network.look_up(address).await
     }
@@ -282,7 +293,7 @@ pub async fn open_http1(dialer: &Dialer, address: &Address) -> Result<http1::Con
     connect.await.map_err(|error| CallError::Unreachable(status::with_causes(error.to_string(), &error)))
 }
 
-/// A way to one peer. Cheap to clone; clones share the connection.
+/// A connection to one peer, which is made again when it breaks. Cheap to clone; clones share the connection.
 #[derive(Debug, Clone)]
 pub struct Channel {
     pub(crate) inner: Tracked,
@@ -290,7 +301,8 @@ pub struct Channel {
 }
 
 impl Channel {
-    /// Its gRPC calls do not count against the tunnel's limit. The caller counts them, because a batch holds many calls.
+    /// A channel down `tunnel`. Its gRPC calls do not count against the tunnel's limit of calls. The caller must count
+    /// them, because one batch holds many.
     pub(crate) fn through(tunnel: Tunnel) -> Self {
         Self { inner: Tracked::Tunnel(tunnel), deadline: ChannelSettings::default().deadline }
     }
@@ -305,6 +317,7 @@ impl Channel {
             Tracked::Tunnel(tunnel) => return tunnel.send(request).await,
         };
         headers::check_request(&request, headers::MAX_RELAYED)?;
+
         channel.oneshot(request).await.map_err(|error| {
             let unsent = status::causes(&error).next().is_some_and(|cause| {
                 cause.is::<tonic::ConnectError>() || cause.downcast_ref().is_some_and(hyper::Error::is_canceled)

@@ -1,5 +1,6 @@
-//! Clients: [`Manager`] and the traits of [`crate::api`] over a [`Channel`]. They retry nothing (R13): each call ends as done, refused,
-//! unreachable (nothing left this process) or unknown.
+//! The gRPC clients, which implement [`Manager`] and the traits of [`crate::api`] over a [`Channel`].
+//!
+//! They retry nothing. Each call ends as done, refused, unreachable (nothing left this process) or unknown.
 
 use crate::api::ExecutorApi;
 use crate::bounds::{MAX_MESSAGE, MAX_TABLE, MEANT};
@@ -53,6 +54,7 @@ where
         let invalid = InvalidValue::new("message", format!("{size} bytes"), format!("at most {MAX_MESSAGE} bytes"));
         return Err(Refusal::InvalidField(invalid).into());
     }
+
     let sent = Sent::default();
     let mut request = Request::new(message);
     request.extensions_mut().insert(sent.clone());
@@ -64,42 +66,45 @@ where
     }
 }
 
-/// A manager without `QuotaService` has refused the call.
-fn no_quotas(status: Status) -> Status {
-    if status.code() == tonic::Code::Unimplemented { status::status(&manager::no_quotas()) } else { status }
-}
-
-/// What was answered cannot be used: the call was handled, how is not known.
+/// The error for an answer that cannot be decoded. The peer has handled the call, but its outcome is unknown.
 pub(crate) fn unusable(invalid: InvalidValue) -> CallError {
     CallError::Unknown(format!("the answer is not usable: {invalid}"))
 }
 
-/// A manager without `MembershipService` has refused the call, and is not to be avoided for that.
+// An older peer answers a call that it does not know with `UNIMPLEMENTED`, which would count as an unknown outcome. The
+// following functions turn that status into a refusal. So the call is not retried, and the peer is not avoided for it.
+
+/// For a manager without `QuotaService`.
+fn no_quotas(status: Status) -> Status {
+    if status.code() == tonic::Code::Unimplemented { status::status(&manager::no_quotas()) } else { status }
+}
+
+/// For a manager without `MembershipService`.
 fn no_membership(status: Status) -> Status {
     if status.code() == tonic::Code::Unimplemented { status::status(&manager::no_membership()) } else { status }
 }
 
-/// A manager without `DrainLife` and `ForgetExecutor` has refused the call, so a stop hook need not retry.
+/// For a manager without `DrainLife` and `ForgetExecutor`.
 fn no_departures(status: Status) -> Status {
     if status.code() == tonic::Code::Unimplemented { status::status(&manager::no_departures()) } else { status }
 }
 
-/// A manager without `SteerPlacement` and `PreviewPlacement` has refused the call.
+/// For a manager without `SteerPlacement` and `PreviewPlacement`.
 fn no_steering(status: Status) -> Status {
     if status.code() == tonic::Code::Unimplemented { status::status(&manager::no_steering()) } else { status }
 }
 
-/// The same for a manager without commands for objects.
+/// For a manager without `RetryObject`.
 fn no_objects(status: Status) -> Status {
     if status.code() == tonic::Code::Unimplemented { status::status(&manager::no_objects()) } else { status }
 }
 
-/// The same for a manager without `ListManagers` and `ListCrashes`.
+/// For a manager without `ListManagers` and `ListCrashes`.
 fn no_lists(status: Status) -> Status {
     if status.code() == tonic::Code::Unimplemented { status::status(&manager::no_lists()) } else { status }
 }
 
-/// An executor without `InvokeBatch` has run none of the calls.
+/// For an executor without `InvokeBatch`, which has run none of the calls.
 fn no_batches(status: Status) -> Status {
     let unknown = || status::refused(&Refusal::UnknownMethod { what: "batches of invocations".to_owned() });
     if status.code() == tonic::Code::Unimplemented { unknown() } else { status }
@@ -146,15 +151,16 @@ impl ManagerClient {
 #[deny(clippy::missing_trait_methods)]
 impl Manager for ManagerClient {
     async fn register(&self, registration: Registration) -> Result<Grant, CallError> {
-        let (mut client, message) = (self.client.clone(), encode::registration(registration));
-        let answer = send(message, self.deadline, move |request| async move { client.register(request).await }).await?;
+        let mut client = self.client.clone();
+        let call = move |request| async move { client.register(request).await };
+        let answer = send(encode::registration(registration), self.deadline, call).await?;
         decode::grant(answer.grant).map_err(unusable)
     }
 
     async fn renew(&self, renewal: Renewal) -> Result<Grant, CallError> {
-        let (mut client, message) = (self.client.clone(), encode::renewal(renewal));
-        let answer =
-            send(message, self.deadline, move |request| async move { client.renew_shard_lease(request).await }).await?;
+        let mut client = self.client.clone();
+        let call = move |request| async move { client.renew_shard_lease(request).await };
+        let answer = send(encode::renewal(renewal), self.deadline, call).await?;
         decode::grant(answer.grant).map_err(unusable)
     }
 
@@ -165,8 +171,8 @@ impl Manager for ManagerClient {
     async fn follow_shards(&self, subscription: Subscription) -> Result<Pushes, CallError> {
         let mut client = self.client.clone();
         let message = encode::subscription(&subscription);
-        let sets =
-            send(message, self.deadline, move |request| async move { client.follow_shards(request).await }).await?;
+        let call = move |request| async move { client.follow_shards(request).await };
+        let sets = send(message, self.deadline, call).await?;
         let decoded = sets.map(|item| match item {
             Ok(answer) => decode::followed(answer).map_err(unusable),
             Err(status) => Err(status::call_error(&status, true)),
@@ -175,8 +181,9 @@ impl Manager for ManagerClient {
     }
 
     async fn deregister(&self, deregistration: Deregistration) -> Result<(), CallError> {
-        let (mut client, message) = (self.client.clone(), encode::deregistration(&deregistration));
-        send(message, self.deadline, move |request| async move { client.deregister(request).await }).await.map(drop)
+        let mut client = self.client.clone();
+        let call = move |request| async move { client.deregister(request).await };
+        send(encode::deregistration(&deregistration), self.deadline, call).await.map(drop)
     }
 
     async fn routing(&self) -> Result<Routing, CallError> {
@@ -201,32 +208,36 @@ impl Manager for ManagerClient {
     }
 
     async fn join_gateway(&self, join: Join) -> Result<Joined, CallError> {
-        let (mut client, message) = ((*self.members).clone(), encode::membership::join(join));
+        let mut client = (*self.members).clone();
+        let message = encode::membership::join(join);
         let call = move |request| async move { client.join_gateway(request).await.map_err(no_membership) };
         decode::membership::joined(send(message, self.deadline, call).await?).map_err(unusable)
     }
 
     async fn beat_gateway(&self, beat: Beat) -> Result<BeatAnswer, CallError> {
-        let (mut client, message) = ((*self.members).clone(), encode::membership::beat(&beat));
+        let mut client = (*self.members).clone();
+        let message = encode::membership::beat(&beat);
         let call = move |request| async move { client.beat_gateway(request).await.map_err(no_membership) };
         decode::membership::beat_answer(send(message, self.deadline, call).await?).map_err(unusable)
     }
 
     async fn leave_gateway(&self, member: Member) -> Result<(), CallError> {
-        let (mut client, message) =
-            ((*self.members).clone(), wire::LeaveGatewayRequest { member: Some(encode::membership::member(&member)) });
+        let mut client = (*self.members).clone();
+        let message = wire::LeaveGatewayRequest { member: Some(encode::membership::member(&member)) };
         let call = move |request| async move { client.leave_gateway(request).await.map_err(no_membership) };
         send(message, self.deadline, call).await.map(drop)
     }
 
     async fn report_reachability(&self, report: Report) -> Result<ReportAnswer, CallError> {
-        let (mut client, message) = ((*self.members).clone(), encode::reachability::report(report));
+        let mut client = (*self.members).clone();
+        let message = encode::reachability::report(report);
         let call = move |request| async move { client.report_reachability(request).await.map_err(no_membership) };
         decode::reachability::answer(send(message, self.deadline, call).await?).map_err(unusable)
     }
 
     async fn presence(&self, name: ExecutorName) -> Result<PresenceReport, CallError> {
-        let (mut client, message) = ((*self.members).clone(), wire::GetPresenceRequest { name: name.into() });
+        let mut client = (*self.members).clone();
+        let message = wire::GetPresenceRequest { name: name.into() };
         let call = move |request| async move { client.get_presence(request).await.map_err(no_membership) };
         decode::membership::presence_answer(send(message, self.deadline, call).await?).map_err(unusable)
     }
@@ -234,32 +245,28 @@ impl Manager for ManagerClient {
     async fn status(&self, detail: Detail) -> Result<ClusterStatus, CallError> {
         let mut client = self.client.clone().max_decoding_message_size(MAX_TABLE);
         let message = wire::GetClusterStatusRequest { details: detail == Detail::Full };
-        let answer =
-            send(message, self.deadline, move |request| async move { client.get_cluster_status(request).await })
-                .await?;
+        let call = move |request| async move { client.get_cluster_status(request).await };
+        let answer = send(message, self.deadline, call).await?;
         decode::status(answer).map_err(unusable)
     }
 
     async fn drain_life(&self, id: ExecutorId, _: Option<String>) -> Result<(), CallError> {
         let mut client = self.client.clone();
         let message = wire::DrainLifeRequest { executor_id: id.as_bytes().to_vec() };
-        send(
-            message,
-            self.deadline,
-            move |request| async move { client.drain_life(request).await.map_err(no_departures) },
-        )
-        .await
-        .map(drop)
+        let call = move |request| async move { client.drain_life(request).await.map_err(no_departures) };
+        send(message, self.deadline, call).await.map(drop)
     }
 
     async fn steer(&self, steer: Steer, _: Option<String>) -> Result<(), CallError> {
-        let (mut client, message) = (self.client.clone(), encode::placement::steer(steer));
+        let mut client = self.client.clone();
+        let message = encode::placement::steer(steer);
         let call = move |request| async move { client.steer_placement(request).await.map_err(no_steering) };
         send(message, self.deadline, call).await.map(drop)
     }
 
     async fn preview(&self, question: Question) -> Result<Preview, CallError> {
-        let (mut client, message) = (self.client.clone(), encode::placement::question(question));
+        let mut client = self.client.clone();
+        let message = encode::placement::question(question);
         let call = move |request| async move { client.preview_placement(request).await.map_err(no_steering) };
         decode::placement::preview(send(message, self.deadline, call).await?).map_err(unusable)
     }
@@ -286,30 +293,27 @@ impl Manager for ManagerClient {
     async fn forget_executor(&self, name: ExecutorName) -> Result<(), CallError> {
         let mut client = self.client.clone();
         let message = wire::ForgetExecutorRequest { name: name.into() };
-        send(message, self.deadline, move |request| async move {
-            client.forget_executor(request).await.map_err(no_departures)
-        })
-        .await
-        .map(drop)
+        let call = move |request| async move { client.forget_executor(request).await.map_err(no_departures) };
+        send(message, self.deadline, call).await.map(drop)
     }
 
     async fn set_oplog_store(&self, mark: StoreMark) -> Result<(), CallError> {
         let mut client = self.client.clone();
         let message = wire::SetOplogStoreRequest { mark: mark.as_bytes().to_vec() };
-        send(message, self.deadline, move |request| async move { client.set_oplog_store(request).await })
-            .await
-            .map(drop)
+        let call = move |request| async move { client.set_oplog_store(request).await };
+        send(message, self.deadline, call).await.map(drop)
     }
 
     async fn history(&self, query: Query) -> Result<Vec<Entry>, CallError> {
-        let (mut client, message) = (self.client.clone(), encode::history_query(query));
-        let answer =
-            send(message, self.deadline, move |request| async move { client.get_history(request).await }).await?;
+        let mut client = self.client.clone();
+        let call = move |request| async move { client.get_history(request).await };
+        let answer = send(encode::history_query(query), self.deadline, call).await?;
         decode::history(answer).map_err(unusable)
     }
 
     async fn quotas(&self, name: Option<ResourceName>) -> Result<Vec<ResourceStatus>, CallError> {
-        let (mut client, message) = ((*self.quotas).clone(), wire::GetQuotasRequest { resource: name.map(Into::into) });
+        let mut client = (*self.quotas).clone();
+        let message = wire::GetQuotasRequest { resource: name.map(Into::into) };
         let call = move |request| async move { client.get_quotas(request).await.map_err(no_quotas) };
         decode::quota::statuses(send(message, self.deadline, call).await?).map_err(unusable)
     }
@@ -330,15 +334,16 @@ impl Manager for ManagerClient {
     async fn explain(&self, shard: ShardId) -> Result<ShardExplanation, CallError> {
         let mut client = self.client.clone();
         let message = encode::shard(shard);
-        let answer =
-            send(message, self.deadline, move |request| async move { client.explain_shard(request).await }).await?;
+        let call = move |request| async move { client.explain_shard(request).await };
+        let answer = send(message, self.deadline, call).await?;
         decode::explanation(answer).map_err(unusable)
     }
 
     async fn set_draining(&self, name: ExecutorName, draining: bool, _: Option<String>) -> Result<(), CallError> {
         let mut client = self.client.clone();
         let message = encode::draining(name, draining);
-        send(message, self.deadline, move |request| async move { client.set_draining(request).await }).await.map(drop)
+        let call = move |request| async move { client.set_draining(request).await };
+        send(message, self.deadline, call).await.map(drop)
     }
 }
 
@@ -358,12 +363,13 @@ impl ExecutorClient {
         Self { client, deadline: channel.deadline, agents: AgentClient::new(channel) }
     }
 
-    /// The same client for one executor life. A gateway needs its id to find the tunnel.
+    /// The same client, whose calls name the executor with this id. A gateway needs the id to find the tunnel.
     #[must_use]
     pub fn of(self, executor: ExecutorId) -> Self {
         Self { agents: self.agents.of(executor), ..self }
     }
 
+    /// Adds the id of the executor that the request is meant for, if it is known.
     fn named<T>(&self, mut request: Request<T>) -> Request<T> {
         if let Some(meant) = &self.agents.meant {
             request.metadata_mut().insert(MEANT, meant.clone());
@@ -381,8 +387,8 @@ impl ExecutorClient {
     async fn push(&self, push: &Push, renew_now: bool) -> Result<PushAnswer, CallError> {
         let mut client = self.client.clone();
         let message = wire::AssignShardsRequest { renew_now, ..encode::push(push) };
-        let answer =
-            send(message, self.deadline, move |request| async move { client.assign_shards(request).await }).await?;
+        let call = move |request| async move { client.assign_shards(request).await };
+        let answer = send(message, self.deadline, call).await?;
         decode::push_answer(&answer).map_err(unusable)
     }
 }
@@ -400,18 +406,16 @@ impl ExecutorApi for ExecutorClient {
     async fn inspect(&self) -> Result<Inspection, CallError> {
         let mut client = self.client.clone();
         let message = wire::InspectRequest {};
-        let answer =
-            send(message, self.deadline, move |request| async move { client.inspect(self.named(request)).await })
-                .await?;
+        let call = move |request| async move { client.inspect(self.named(request)).await };
+        let answer = send(message, self.deadline, call).await?;
         decode::inspection(answer).map_err(unusable)
     }
 
     async fn list_agents(&self, query: AgentQuery) -> Result<AgentPage, CallError> {
         let mut client = self.client.clone();
         let message = encode::agent_query(query);
-        let answer =
-            send(message, self.deadline, move |request| async move { client.list_agents(self.named(request)).await })
-                .await?;
+        let call = move |request| async move { client.list_agents(self.named(request)).await };
+        let answer = send(message, self.deadline, call).await?;
         decode::agent_page(answer).map_err(unusable)
     }
 
@@ -419,9 +423,8 @@ impl ExecutorApi for ExecutorClient {
         let Some(&first) = query.shards.first() else { return Ok(ShardsPage::default()) };
         let mut client = self.client.clone();
         let message = encode::shards_query(first, query);
-        let answer =
-            send(message, self.deadline, move |request| async move { client.list_agents(self.named(request)).await })
-                .await?;
+        let call = move |request| async move { client.list_agents(self.named(request)).await };
+        let answer = send(message, self.deadline, call).await?;
         decode::shards_page(first, answer).map_err(unusable)
     }
 }
@@ -445,11 +448,13 @@ impl Invoker for ExecutorClient {
     }
 }
 
-/// Whatever runs invocations, over the network: an executor or a gateway.
+/// A client for calls to agents. Its peer is an executor or a gateway.
 #[derive(Debug, Clone)]
 pub struct AgentClient {
     client: AgentServiceClient<Tracked>,
+    /// The id of the executor that the calls are meant for.
     meant: Option<AsciiMetadataValue>,
+    /// Set if the peer is the gateway that holds that executor's tunnel.
     relayed: Option<Relayed>,
 }
 
@@ -461,7 +466,7 @@ impl AgentClient {
         Self { client, meant: None, relayed: None }
     }
 
-    /// The same client for one executor life, which each call names.
+    /// The same client, whose calls name the executor with this id. Any other executor refuses them.
     #[must_use]
     pub fn of(self, executor: ExecutorId) -> Self {
         Self { meant: Some(executor.to_string().parse().expect("an id has letters, digits and dashes")), ..self }
@@ -474,14 +479,14 @@ impl AgentClient {
     ) -> Result<Streaming<wire::InvokeBatchResponse>, CallError> {
         let within = Duration::from_millis(calls.iter().map(|call| call.timeout_ms).max().unwrap_or_default());
         let call = |mut request| async move {
-            self.address(&mut request, within);
+            self.add_metadata(&mut request, within);
             self.client.invoke_batch(request).await.map_err(no_batches)
         };
         send(wire::InvokeBatchRequest { calls }, within, call).await
     }
 
-    /// What each call says beside its message. The server stops waiting when the caller does.
-    fn address<T>(&self, request: &mut Request<T>, within: Duration) {
+    /// Adds the timeout, so that the server stops waiting when the caller does, and names the executor that is meant.
+    fn add_metadata<T>(&self, request: &mut Request<T>, within: Duration) {
         request.set_timeout(within);
         if let Some(meant) = &self.meant {
             request.metadata_mut().insert(MEANT, meant.clone());
@@ -506,7 +511,7 @@ impl Invoker for AgentClient {
         let mut client = self.client.clone();
         let message = encode::invocation(invocation);
         let call = |mut request: Request<_>| {
-            self.address(&mut request, within);
+            self.add_metadata(&mut request, within);
             async move { client.invoke(request).await }
         };
         decode::answer(send(message, within, call).await?).map_err(unusable)
@@ -516,7 +521,7 @@ impl Invoker for AgentClient {
         let mut client = self.client.clone();
         let message = encode::deletion(agent);
         let call = |mut request: Request<_>| {
-            self.address(&mut request, within);
+            self.add_metadata(&mut request, within);
             async move { client.delete(request).await }
         };
         decode::deletion_answer(send(message, within, call).await?).map_err(unusable)

@@ -1,4 +1,5 @@
-//! Every message that is decoded, as bytes to bytes: decode to the model, encode again. For tests, and for `fuzz/` (feature `fuzzing`).
+//! Round trips for tests and for `fuzz/` (feature `fuzzing`): each decodes the bytes of one kind of message into the model,
+//! and encodes the result again.
 
 use crate::{decode, encode, wire};
 use leasehold_model::InvalidValue;
@@ -57,10 +58,10 @@ pub fn all() -> Vec<(&'static str, Again)> {
     ]
 }
 
-/// Decodes `bytes` as the message that the first one chooses.
+/// Checks one round trip. The first byte chooses the kind of message, and the rest is the message.
 ///
 /// # Panics
-/// When what was decoded is not decoded to the same again, or is refused without naming a field: that is the fault to be found.
+/// If a second round trip changes the result, or if a refusal names no field. These are the faults that the fuzzer looks for.
 pub fn decode_any(bytes: &[u8]) {
     let Some((first, rest)) = bytes.split_first() else { return };
     let decoders = all();

@@ -1,4 +1,4 @@
-//! `GreetUnit`: one unit of `up` probes the manager of another, whether that leads or not.
+//! The call `GreetUnit`, by which one unit of `up` probes the manager of another, whether that manager leads or not.
 
 use crate::channel::Channel;
 use crate::client::{send, unusable};
@@ -11,7 +11,7 @@ use std::time::Duration;
 
 /// The unit that answers.
 pub trait Greeter: Send + Sync {
-    /// It must wait for nothing.
+    /// Answers another unit's greeting with this unit's own. It must not block.
     fn greet(&self, greeting: Greeting) -> Greeting;
 }
 

@@ -1,5 +1,7 @@
-//! Answers whose error details are not base64: the transport panics over them, and a manager dials whoever registered.
-//! Such details are taken away before it looks; a status without details leaves the outcome unknown.
+//! Protects a client from answers whose gRPC error details are not valid base64.
+//!
+//! tonic panics on such details, and a manager dials any address that has registered. So they are removed before tonic
+//! reads them. The call then ends with a status without details, which means an unknown outcome.
 
 use std::pin::Pin;
 use std::task::{Context, Poll};
@@ -9,7 +11,7 @@ use tonic::codegen::{Bytes, http};
 
 const DETAILS: &str = "grpc-status-details-bin";
 
-/// The same answer, safe to be read.
+/// The same answer, without invalid details in its headers or trailers.
 pub(crate) fn guarded(mut answer: http::Response<Body>) -> http::Response<Body> {
     purge(answer.headers_mut());
     if http_body::Body::is_end_stream(answer.body()) {
@@ -24,7 +26,7 @@ fn purge(headers: &mut http::HeaderMap) {
     }
 }
 
-/// Base64 in the standard alphabet, padded or not, with nothing in the bits that no byte needs.
+/// Whether `text` is base64 in the standard alphabet, padded or not, in which the unused bits of the last digit are zero.
 fn is_base64(text: &[u8]) -> bool {
     let padding = text.iter().rev().take(2).take_while(|byte| **byte == b'=').count();
     let digits = &text[..text.len() - padding];
@@ -36,14 +38,15 @@ fn is_base64(text: &[u8]) -> bool {
         b'/' => Some(63),
         _ => None,
     };
+
     let last = digits.last().copied().and_then(value).unwrap_or(0);
-    let tail = match digits.len() % 4 {
+    let has_valid_end = match digits.len() % 4 {
         0 => padding == 0,
         2 => last & 0b1111 == 0 && (padding == 0 || padding == 2),
         3 => last & 0b11 == 0 && padding <= 1,
         _ => false,
     };
-    tail && digits.iter().all(|byte| value(*byte).is_some())
+    has_valid_end && digits.iter().all(|byte| value(*byte).is_some())
 }
 
 /// An answer's body, whose trailers may carry details too.

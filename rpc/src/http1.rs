@@ -1,4 +1,5 @@
-//! HTTP/1.1 to a service, and the two things of it that must cross HTTP/2 tunnels: upgrades and `100 Continue`.
+//! The HTTP/1.1 client that talks to a service. It also handles the two features that an HTTP/2 tunnel lacks: upgrades
+//! and `100 Continue`.
 //!
 //! Between the first gateway and the service's own connection, a WebSocket is an ordinary request with the header
 //! [`UPGRADE`]. Its body is what the caller sends. An answer with that header stands for 101, and its body is what the service sends.
@@ -31,18 +32,19 @@ pub const MAX_HEADERS: usize = 1024;
 /// How long a service may go on sending after its caller has closed a WebSocket.
 const CLOSE_PATIENCE: Duration = Duration::from_secs(5);
 
-/// In a request's extensions: set when the service has answered `100 Continue`, or on a way that cannot carry that.
+/// A signal in a request's extensions that its body may be sent. It is given when the service answers `100 Continue`, or
+/// when the request takes a way that cannot carry that answer.
 #[derive(Debug, Clone, Default)]
 pub struct Continue(pub Arc<SetOnce<()>>);
 
 impl Continue {
-    /// Lets the body go on.
+    /// Gives the signal.
     pub fn give(&self) {
         self.0.set(()).ok();
     }
 }
 
-/// Removes `Expect`, and the mark of one that a gateway has added. Returns whether there was one.
+/// Removes `Expect`, and the header that marks it as added by a gateway. Returns whether there was an `Expect`.
 pub fn remove_expect(headers: &mut HeaderMap) -> bool {
     headers.remove(middleware::EXPECT);
     headers.remove(header::EXPECT).is_some()
@@ -60,7 +62,7 @@ impl Connection {
     pub async fn start(io: impl AsyncRead + AsyncWrite + Send + Unpin + 'static) -> io::Result<Self> {
         let handshake = http1::Builder::new().max_headers(MAX_HEADERS).handshake(TokioIo::new(ReadFirst(io)));
         let (sender, connection) = handshake.await.map_err(io::Error::other)?;
-        // Its errors reach the request that they concern.
+        // The task's result is not needed, because an error of the connection also fails its request.
         tokio::spawn(connection.with_upgrades());
         Ok(Self(sender))
     }
@@ -81,11 +83,14 @@ impl Connection {
     /// # Errors
     /// `Unreachable` if nothing was sent, and else `Unknown`.
     pub async fn send(&mut self, mut request: Request<Body>) -> Result<Response<Body>, CallError> {
-        let upload = request.headers_mut().remove(UPGRADE).map(|_| {
+        // A WebSocket's handshake has no body. What the caller sends is written after the upgrade.
+        let mut upload = None;
+        if request.headers_mut().remove(UPGRADE).is_some() {
             request.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("upgrade"));
             request.headers_mut().insert(header::UPGRADE, WEBSOCKET);
-            std::mem::take(request.body_mut())
-        });
+            upload = Some(std::mem::take(request.body_mut()));
+        }
+
         if let Some(proceed) = request.extensions_mut().remove::<Continue>() {
             hyper::ext::on_informational(&mut request, move |answer| {
                 if answer.status() == StatusCode::CONTINUE {
@@ -93,7 +98,9 @@ impl Connection {
                 }
             });
         }
+
         let mut response = self.0.try_send_request(request).await.map_err(|mut failed| {
+            // hyper gives the request back only if it has sent none of it.
             let outcome = if failed.take_message().is_some() { CallError::Unreachable } else { CallError::Unknown };
             outcome(crate::status::with_causes(failed.error().to_string(), failed.error()))
         })?;
@@ -101,6 +108,8 @@ impl Connection {
         if response.status() != StatusCode::SWITCHING_PROTOCOLS {
             return Ok(response.map(Body::new));
         }
+
+        // Turn the upgraded connection into an ordinary answer that is marked with `UPGRADE`.
         let upload = upload.ok_or_else(|| CallError::Unknown("the service switched protocols unasked".to_owned()))?;
         let upgraded =
             hyper::upgrade::on(&mut response).await.map_err(|error| CallError::Unknown(error.to_string()))?;
@@ -111,8 +120,10 @@ impl Connection {
     }
 }
 
-/// Discards what is written after the peer has closed. A service may refuse and close before it has the whole body, and the
-/// error of a write would hide that answer. Reading finds the answer, or the error.
+/// A connection that discards what is written after the peer has closed.
+///
+/// A service may refuse a request and close before it has the whole body. The error of a write would hide that answer.
+/// The next read finds the answer, or the error.
 struct ReadFirst<T>(T);
 
 impl<T: AsyncRead + Unpin> AsyncRead for ReadFirst<T> {
@@ -140,7 +151,8 @@ impl<T: AsyncWrite + Unpin> AsyncWrite for ReadFirst<T> {
     }
 }
 
-/// Writes `upload` to `io` for as long as the returned body is kept, which is what `io` reads.
+/// Returns a body of what `io` reads. While that body is kept, `upload` is written to `io`. The body ends at most
+/// [`CLOSE_PATIENCE`] after the upload has.
 fn exchange(io: impl AsyncRead + AsyncWrite + Send + 'static, upload: Body) -> Body {
     let (reader, writer) = tokio::io::split(io);
     let (uploading, uploaded) = async {
@@ -153,7 +165,7 @@ fn exchange(io: impl AsyncRead + AsyncWrite + Send + 'static, upload: Body) -> B
     Body::new(StreamBody::new(ReaderStream::new(reader).take_until(uploaded).map(|read| read.map(Frame::data))))
 }
 
-/// What `reader` reads once it is there. Without one the body is empty.
+/// A body of all that is read from the reader that the future yields. If it yields `None`, the body is empty.
 pub fn read_body<R>(reader: impl Future<Output = Option<R>> + Send + 'static) -> Body
 where
     R: AsyncRead + Send + 'static,
@@ -162,7 +174,7 @@ where
     Body::new(StreamBody::new(chunks.map(|read| read.map(Frame::data))))
 }
 
-/// Writes each chunk of `body` at once, and then ends that direction.
+/// Writes and flushes each chunk of `body` as it comes, and then shuts `writer` down.
 ///
 /// # Errors
 /// The body or the connection broke.

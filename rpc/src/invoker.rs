@@ -15,13 +15,15 @@ use std::time::Duration;
 /// Something that runs invocations: an executor, or a gateway in front of all of them.
 #[async_trait]
 pub trait Invoker: Send + Sync + 'static {
-    /// Whether this is the executor of this life. An address outlives who had it, and the next one there may be of another cluster: so
-    /// whoever means one executor says which. A gateway is none.
+    /// Whether this is the executor with this id. A gateway always says `false`.
+    ///
+    /// Calls name their executor because addresses are reused, even by executors of another cluster.
     fn is(&self, _: ExecutorId) -> bool {
         false
     }
 
-    /// Over a network: the same for the executor of this life alone, which shares the connection. `None`: it is nobody's address.
+    /// For a client: one that shares this connection, and whose calls only the executor with this id accepts. `None` if
+    /// this invoker does not call over a network.
     fn only(&self, _: ExecutorId) -> Option<Arc<dyn Invoker>> {
         None
     }
@@ -38,11 +40,11 @@ pub trait Invoker: Send + Sync + 'static {
     /// A refusal with its reason, or an unknown outcome.
     async fn invoke(&self, invocation: Invocation, within: Duration) -> Result<InvocationAnswer, CallError>;
 
-    /// `Delete`, answered within `within`. An agent that is not there is as good as deleted, so repeating it is harmless
-    /// until somebody calls the agent again, which begins a new one.
+    /// `Delete`, answered within `within`. Deleting an absent agent succeeds. So a repeat is harmless, unless somebody has
+    /// called the agent meanwhile, which creates it anew.
     ///
     /// # Errors
-    /// A refusal with its reason, or an unknown outcome; unless it is implemented, `UNKNOWN_METHOD`.
+    /// A refusal with its reason, or an unknown outcome. The default refuses with `UNKNOWN_METHOD`.
     async fn delete(&self, _: AgentId, _: Duration) -> Result<DeletionAnswer, CallError> {
         Err(Refusal::UnknownMethod { what: "deleting agents".to_owned() }.into())
     }

@@ -1,21 +1,23 @@
-//! `leasehold.v1` on the wire. A generated type never leaves this crate: [`api`] speaks `leasehold_model`.
+//! The clients and servers of Leasehold's gRPC protocol, `leasehold.v1`.
+//!
+//! No generated protobuf type leaves this crate. Its traits take and return the types of `leasehold_model`.
 //!
 //! | module | what it does |
 //! | --- | --- |
 //! | [`manager`], [`api`], [`invoker`] | the services as traits over plain values |
 //! | [`channel`], [`client`] | dial a peer and call it; nothing is retried here |
 //! | [`batching`] | calls to one executor that share a gRPC call |
-//! | [`managers`] | several managers as one, of which at most one leads |
+//! | [`managers`] | one client for several managers, which finds their leader |
 //! | [`middleware`] | the headers that a gateway and a service's middleware exchange |
-//! | [`probe`] | what answers at an address that was meant for something else |
+//! | [`probe`] | finds out what listens at an address that did not answer as expected |
 //! | [`routing`] | routing updates: shared by a server's watchers, and turned into tables by a client |
 //! | [`security`] | TLS, tokens, and who may call each route |
 //! | `server` | serve something that implements the traits, with health and reflection (feature `server`) |
-//! | [`status`] | the only home of refusal to status and back |
+//! | [`status`] | converts refusals to gRPC statuses and back |
 //! | [`tunnel`] | both ends of the connections that executors open to gateways |
 //! | [`bounds`] | what a message may carry at most |
 //!
-//! Decoding is total (R8): every absent, zero, negative or giant value is refused with the path of its field.
+//! Decoding never panics. A value that is absent or out of range is refused with the path of its field.
 #![cfg_attr(not(feature = "server"), allow(dead_code, unused_imports, reason = "a client uses half of each codec"))]
 
 pub mod api;

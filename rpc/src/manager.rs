@@ -20,16 +20,16 @@ use leasehold_model::steering::Steer;
 use leasehold_model::{Address, ExecutorId, ExecutorName, ShardId, StoreMark};
 use std::sync::Arc;
 
-/// The sets that `FollowShards` brings.
+/// The stream of `FollowShards`. Each item is the whole set of shards that the executor is to hold.
 pub type Pushes = BoxStream<'static, Result<Push, CallError>>;
 
 /// The manager, as executors, routers and operators see it: one method for each call of `leasehold.v1`.
 ///
 /// A call ends as applied, refused or unknown. A method that is not implemented refuses with `UNKNOWN_METHOD`, as an older
-/// manager does. Whatever forwards calls denies `clippy::missing_trait_methods`.
+/// manager does. So an implementation that forwards calls should deny `clippy::missing_trait_methods`, to miss none.
 #[async_trait]
 pub trait Manager: Send + Sync + 'static {
-    /// `Register`: committed before it is answered, idempotent by executor id (R34).
+    /// `Register`: committed before it is answered, and safe to repeat with the same executor id.
     async fn register(&self, _registration: Registration) -> Result<Grant, CallError> {
         Err(unknown_method("registering"))
     }
@@ -45,8 +45,8 @@ pub trait Manager: Send + Sync + 'static {
         None
     }
 
-    /// `FollowShards`: a follower's set now, then again after each change (newest wins). Ends with the leadership, with the
-    /// registration, or when the follower opens another stream.
+    /// `FollowShards`: an executor's set of shards now, and again after each change. The newest set wins. The stream ends
+    /// with the leadership, with the registration, or when the executor opens another stream.
     async fn follow_shards(&self, _subscription: Subscription) -> Result<Pushes, CallError> {
         Err(unknown_method("following shards"))
     }
@@ -113,8 +113,9 @@ pub trait Manager: Send + Sync + 'static {
         Err(unknown_method("the history"))
     }
 
-    /// `SetDraining`: asks an executor to leave, or to stay after all. A server passes on who asked, for the history; a
-    /// client sends the user of its dialer instead.
+    /// `SetDraining`: asks an executor to leave, or to stay after all.
+    ///
+    /// `by` names who asked, for the history. A server passes it on. A client ignores it, and sends its dialer's user.
     async fn set_draining(&self, _name: ExecutorName, _draining: bool, _by: Option<String>) -> Result<(), CallError> {
         Err(unknown_method("draining"))
     }
@@ -124,8 +125,8 @@ pub trait Manager: Send + Sync + 'static {
         Err(no_departures())
     }
 
-    /// `ForgetExecutor`: this name left on purpose, so it is no trouble and blocks no restart. Refused for a name that is
-    /// registered or unknown.
+    /// `ForgetExecutor`: says that the executor of this name has left on purpose, so the status no longer reports it as
+    /// missing, and it blocks no restart. Refused for a name that is registered or unknown.
     async fn forget_executor(&self, _name: ExecutorName) -> Result<(), CallError> {
         Err(no_departures())
     }
@@ -160,7 +161,7 @@ pub trait Manager: Send + Sync + 'static {
         Err(unknown_method("setting the oplog store"))
     }
 
-    /// `GetQuotas`: the named quota with its holders, or all quotas without them.
+    /// `GetQuotas`: the named quota with the executors that hold parts of it, or all quotas without those executors.
     async fn quotas(&self, _name: Option<ResourceName>) -> Result<Vec<ResourceStatus>, CallError> {
         Err(no_quotas())
     }

@@ -1,24 +1,28 @@
-//! Several managers as one, of which at most one leads: whom to ask next.
+//! One client for several managers, of which at most one leads. It finds the leader, and remembers whom to ask next.
 //!
-//! A client knows the managers that it was configured with (a list, or one balanced address with many behind it) and at most one
-//! *hint*: the address that a manager which does not lead named. What is remembered is bounded by that: one connection each.
+//! The client knows the *configured* managers: a list, or one load balancer's address. It also knows at most one *hint*:
+//! the address of a leader that a standby has named, if that is not among the configured ones. It keeps one connection
+//! to each of these.
 //!
-//! | a manager | then |
+//! | if a manager | then |
 //! | --- | --- |
-//! | answers, or refuses for any other reason | it is asked again |
-//! | names the leader (`NOT_LEADER`) | the leader is asked within the same call and its deadline, after at most [`MAX_REDIRECTS`] names, and nobody twice |
-//! | does not lead and names nobody useful | its connection is given up, the next one is asked within the same call and its deadline |
-//! | is not reached | the same; and for as long as that took (at least [`AVOIDED_LEAST`]) nobody's hint leads back to it |
-//! | does not answer in time | the same, but the next one is asked by the next call |
-//! | cannot confirm that it leads | the next one is asked by the next call |
+//! | answers, or refuses for a reason not listed here | the next call asks it again |
+//! | names the leader (`NOT_LEADER`) | the same call asks that leader, up to [`MAX_REDIRECTS`] times |
+//! | does not lead, and names no usable leader | its connection is dropped, and the same call asks the next manager |
+//! | is not reached | its connection is dropped, it is *avoided*, and the same call asks the next manager |
+//! | does not answer in time | its connection is dropped, it is avoided, and the next call asks the next manager |
+//! | cannot confirm that it leads | the next call asks the next manager |
 //!
-//! Once [`Manager::list_managers`] has been answered, a call that reaches no configured manager takes the listed ones as hints.
-//! That holds for all clients with clones of one [`Dialer`].
+//! A standby's word that an avoided manager leads is ignored. A manager is avoided for as long as its failure took, and
+//! at least for [`AVOIDED_LEAST`]. Connections are dropped because of load balancers: a connection that was kept would
+//! lead to the same standby for ever.
 //!
-//! A connection that is given up matters where one address stands for many: kept, it would lead to the same standby for ever.
+//! One call asks no manager twice, and has one deadline for all. A call that may have been carried out is not sent to
+//! another manager. The exception is a call that is safe to repeat, such as a read: it asks the next manager after every
+//! failure in the table.
 //!
-//! Nothing is retried that may have been done (R13): another one is asked after a refusal or a connection that did not come about, which prove
-//! that nothing was, and nobody twice in one call. What only reads, or sets what can be set twice, is asked of everybody in turn within one deadline.
+//! Once [`Manager::list_managers`] has been answered, a call that reaches no configured manager tries the listed ones.
+//! All clients with clones of one [`Dialer`] share that list.
 
 use crate::channel::Dialer;
 use crate::client::ManagerClient;
@@ -47,9 +51,9 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use std::time::Duration;
 use tokio::time::{Instant, timeout};
 
-/// How many leaders' names one call follows.
+/// How often one call follows a standby's word on who leads.
 pub const MAX_REDIRECTS: usize = 2;
-/// The least time for which no hint leads to a manager that failed (1 s).
+/// The least time for which a manager that has failed is avoided (1 s).
 pub const AVOIDED_LEAST: Duration = Duration::from_secs(1);
 /// How many failed managers are remembered.
 const MAX_AVOIDED: usize = 8;
@@ -57,9 +61,9 @@ const MAX_AVOIDED: usize = 8;
 /// A way to one manager.
 #[derive(Clone)]
 enum Link {
-    /// Over the network: the client keeps the deadline, and tells a call that never left from one that was not answered.
+    /// A manager over the network. Its client applies the deadline, because it can tell whether a late call was sent.
     Remote(Arc<ManagerClient>),
-    /// Anything else.
+    /// Any other implementation, given to [`Managers::over`].
     Given(Arc<dyn Manager>),
 }
 
@@ -82,16 +86,16 @@ impl Link {
 struct Asked {
     address: Address,
     link: Link,
-    /// Which of this client's connections.
+    /// The number of the connection, which tells it from a later connection to the same address.
     number: u64,
     began: Instant,
 }
 
-/// Whom one call has asked.
+/// The managers that one call has asked so far.
 #[derive(Default)]
 struct Trail {
     asked: Vec<Address>,
-    /// How many names were followed.
+    /// How many redirects the call has followed.
     followed: usize,
     has_reached_configured: bool,
 }
@@ -99,25 +103,30 @@ struct Trail {
 /// What is remembered between calls.
 #[derive(Default)]
 struct State {
-    /// Which of the configured ones is asked when there is no hint.
+    /// The index of the configured manager that is asked when there is no hint.
     at: usize,
-    /// The leader's address, as far as it is not configured.
+    /// The address of the presumed leader, if that is not a configured one.
     hint: Option<Address>,
-    /// Whom a standby named last: said once, not with each call.
+    /// The leader that a standby named last. It is remembered so that it is logged once, and not with each call.
     named: Option<Address>,
+    /// The open connections, each with its number.
     links: BTreeMap<Address, (u64, Link)>,
+    /// How many connections were made. The latest has this number.
     dialled: u64,
+    /// The managers that have failed, and until when each is avoided.
     avoided: BTreeMap<Address, Instant>,
 }
 
-/// See the module. Configured addresses are dialled when they are first needed, on the runtime of the call that needs them.
+/// A [`Manager`] that passes each call to the leader among several managers.
+///
+/// An address is dialled when it is first needed, on the runtime of the call that needs it.
 pub struct Managers {
     configured: Vec<Address>,
     dial: Box<dyn Fn(&Address) -> Link + Send + Sync>,
-    /// `None` unless they are reached over the network.
+    /// `None` unless the managers are reached over the network.
     dialer: Option<Arc<ManagerDialer>>,
     deadline: Duration,
-    /// Whether a call that is dropped says nothing about its manager.
+    /// Whether callers may drop their calls at will. If not, a dropped call counts as a failure of its manager.
     cancellable: bool,
     state: Mutex<State>,
 }
@@ -132,7 +141,7 @@ impl Managers {
     /// The managers at `addresses`, over the network.
     ///
     /// # Panics
-    /// When there are none: configuration refuses that.
+    /// If `addresses` is empty. The configuration refuses that.
     #[must_use]
     pub fn dial(dialer: Dialer, addresses: &[Address]) -> Self {
         let dialer = Arc::new(ManagerDialer::new(dialer, addresses));
@@ -148,7 +157,7 @@ impl Managers {
     /// The managers at `addresses`, each reached in the way that `dial` gives.
     ///
     /// # Panics
-    /// When there are none: configuration refuses that.
+    /// If `addresses` is empty. The configuration refuses that.
     #[must_use]
     pub fn over(addresses: &[Address], dial: impl Fn(&Address) -> Arc<dyn Manager> + Send + Sync + 'static) -> Self {
         Self::new(addresses, Box::new(move |address| Link::Given(dial(address))))
@@ -166,40 +175,42 @@ impl Managers {
         }
     }
 
-    /// The same with another deadline for each call, however many managers it asks: 10 s by default.
+    /// The same client with another deadline for each call, however many managers it asks: 10 s by default.
     #[must_use]
     pub const fn deadline(mut self, deadline: Duration) -> Self {
         self.deadline = deadline;
         self
     }
 
-    /// The same for a caller that times each call itself, as the `LeaseHolder` does. A dropped call counts as not answered.
+    /// The same client for a caller that times each call itself, as the `LeaseHolder` does. A dropped call counts as not
+    /// answered.
     #[must_use]
     pub const fn without_deadline(self) -> Self {
         self.deadline(Duration::MAX)
     }
 
-    /// The same for calls that wait at the manager and whose callers may leave. A dropped call is not held against the manager.
+    /// The same client for calls that wait at the manager, and whose callers may leave. A dropped call does not count as a
+    /// failure of the manager.
     #[must_use]
     pub const fn cancellable(mut self) -> Self {
         self.cancellable = true;
         self
     }
 
-    /// How many are configured.
+    /// How many managers are configured.
     #[must_use]
     pub const fn count(&self) -> usize {
         self.configured.len()
     }
 
-    /// The one that would be asked next. After an answer, that is the leader.
+    /// The manager that the next call asks first. After an answer, that is the leader.
     #[must_use]
     pub fn preferred(&self) -> Address {
         let state = self.state();
         state.hint.clone().unwrap_or_else(|| self.configured[state.at].clone())
     }
 
-    /// The one that would be asked next is not to be trusted: the next call asks another, over another connection.
+    /// Makes the next call ask another manager than [`Self::preferred`], and drops the connection to that one.
     pub fn pass_over(&self) {
         let mut state = self.state();
         let preferred = state.hint.clone().unwrap_or_else(|| self.configured[state.at].clone());
@@ -207,6 +218,7 @@ impl Managers {
         self.move_on(&mut state, &preferred);
     }
 
+    /// Tells the dialer of a grant, which names the witnesses.
     fn note(&self, grant: &Grant) {
         if let Some(dialer) = &self.dialer {
             dialer.note(grant);
@@ -217,7 +229,8 @@ impl Managers {
         self.state.lock().unwrap_or_else(abort_or_recover)
     }
 
-    /// The preferred one, or the next of the list that this call has not asked yet, which is preferred then.
+    /// The manager that a call asks next: the hint, or else the next configured one, leaving out those it has asked. That
+    /// manager becomes the preferred one.
     fn next(&self, trail: &Trail) -> Option<Asked> {
         let mut state = self.state();
         if let Some(hint) = state.hint.clone()
@@ -225,20 +238,28 @@ impl Managers {
         {
             return Some(self.link(&mut state, hint));
         }
+
         let count = self.configured.len();
-        let from_preferred = (state.at..state.at + count).map(|at| at % count);
-        let Some(at) = from_preferred.into_iter().find(|at| !trail.asked.contains(&self.configured[*at])) else {
-            // U16: the executor of a killed unit has lost its only configured manager.
-            let listed = self.dialer.as_ref().filter(|_| !trail.has_reached_configured)?.listed_managers();
-            let untried = listed.iter().filter(|it| !trail.asked.contains(it));
-            let hint = untried.min_by_key(|it| state.avoided.get(it))?.clone();
-            state.hint = Some(hint.clone());
-            return Some(self.link(&mut state, hint));
-        };
-        (state.at, state.hint) = (at, None);
-        Some(self.link(&mut state, self.configured[at].clone()))
+        let mut from_preferred = (state.at..state.at + count).map(|at| at % count);
+        if let Some(at) = from_preferred.find(|at| !trail.asked.contains(&self.configured[*at])) {
+            state.at = at;
+            state.hint = None;
+            return Some(self.link(&mut state, self.configured[at].clone()));
+        }
+
+        // If no configured manager was reached, try those that a leader has listed. An executor needs that when its unit
+        // is killed, because that unit's manager is the only one that it is configured with.
+        if trail.has_reached_configured {
+            return None;
+        }
+        let listed = self.dialer.as_ref()?.listed_managers();
+        let untried = listed.iter().filter(|it| !trail.asked.contains(it));
+        let hint = untried.min_by_key(|it| state.avoided.get(it))?.clone();
+        state.hint = Some(hint.clone());
+        Some(self.link(&mut state, hint))
     }
 
+    /// The connection to `address`, which is made if there is none. Connections to earlier hints are dropped then.
     fn link(&self, state: &mut State, address: Address) -> Asked {
         if !state.links.contains_key(&address) {
             state.dialled += 1;
@@ -250,23 +271,29 @@ impl Managers {
         Asked { address, link, number, began: Instant::now() }
     }
 
-    /// The leader that `refusal` names, if it may be asked in this call; it is preferred from now on.
+    /// The leader that `refusal` names, if this call may ask it. It becomes the preferred manager.
     fn redirected(&self, refusal: &Refusal, trail: &mut Trail) -> Option<Asked> {
         let Refusal::NotLeader { leader: Some(leader) } = refusal else { return None };
         if trail.followed == MAX_REDIRECTS || trail.asked.contains(leader) {
             return None;
         }
+
         let mut state = self.state();
         let now = Instant::now();
         state.avoided.retain(|_, until| *until > now);
         if state.avoided.contains_key(leader) {
             return None;
         }
+
         match self.configured.iter().position(|configured| configured == leader) {
-            Some(at) => (state.at, state.hint) = (at, None),
+            Some(at) => {
+                state.at = at;
+                state.hint = None;
+            }
             None => state.hint = Some(leader.clone()),
         }
         trail.followed += 1;
+
         if state.named.as_ref() != Some(leader) {
             tracing::info!(%leader, "another manager leads");
             state.named = Some(leader.clone());
@@ -274,24 +301,29 @@ impl Managers {
         Some(self.link(&mut state, leader.clone()))
     }
 
-    /// `asked` was of no use: the next call asks another, and this one over another connection.
+    /// Drops the connection to a manager that was of no use, so that the next call asks another. With `avoid`, redirects
+    /// to that manager are also ignored for a while.
     fn gave_up(&self, asked: &Asked, avoid: bool) {
         let mut state = self.state();
         if state.links.get(&asked.address).is_some_and(|(number, _)| *number == asked.number) {
             state.links.remove(&asked.address);
         }
+
         if avoid {
             let until = Instant::now() + asked.began.elapsed().max(AVOIDED_LEAST);
             if state.avoided.len() >= MAX_AVOIDED {
                 let soonest = state.avoided.iter().min_by_key(|(_, until)| **until).map(|(address, _)| address.clone());
-                soonest.map(|soonest| state.avoided.remove(&soonest));
+                if let Some(soonest) = soonest {
+                    state.avoided.remove(&soonest);
+                }
             }
             state.avoided.insert(asked.address.clone(), until);
         }
+
         self.move_on(&mut state, &asked.address);
     }
 
-    /// Prefers the next one, unless another call has moved on already.
+    /// Prefers the manager after `from`, unless another call has moved on already.
     fn move_on(&self, state: &mut State, from: &Address) {
         match &state.hint {
             Some(hint) if hint == from => state.hint = None,
@@ -300,7 +332,7 @@ impl Managers {
         }
     }
 
-    /// Asks `manager`, and whom it names.
+    /// Asks `manager`, and follows its redirects, all within the time `share`.
     async fn follow<T, F>(
         &self,
         mut manager: Asked,
@@ -315,11 +347,13 @@ impl Managers {
         loop {
             trail.asked.push(manager.address.clone());
             let within = share.saturating_sub(began.elapsed());
-            let waiting = Waiting { managers: self, asked: Some(&manager).filter(|_| !self.cancellable) };
+            let waiting = Waiting { managers: self, asked: if self.cancellable { None } else { Some(&manager) } };
             let answer = manager.link.ask(within, call).await;
             waiting.over();
+
             trail.has_reached_configured |=
                 !matches!(answer, Err(CallError::Unreachable(_))) && self.configured.contains(&manager.address);
+
             match &answer {
                 Err(CallError::Refused(refusal @ Refusal::NotLeader { .. })) => {
                     let Some(leader) = self.redirected(refusal, trail) else {
@@ -339,7 +373,8 @@ impl Managers {
         }
     }
 
-    /// Asks one after the other while `goes_on` says so of the failure. The time left is divided into `shares`, of which each one asked has one.
+    /// Asks one manager after the other, for as long as `goes_on` accepts the failure. The remaining time is divided into
+    /// `shares`, and each manager gets one.
     async fn in_turn<T, F>(
         &self,
         mut shares: usize,
@@ -353,10 +388,12 @@ impl Managers {
         let mut trail = Trail::default();
         let mut manager = self.next(&trail).expect("nobody was asked yet");
         let mut certificate_refused = None;
+
         loop {
             let share = self.deadline.saturating_sub(began.elapsed()) / u32::try_from(shares).unwrap_or(u32::MAX);
             let mut answer = self.follow(manager, &mut trail, share, &call).await;
-            // A standby's closed port must not hide why the leader was not reached.
+
+            // Keep a refused certificate as the error. A standby's closed port must not hide why the leader was not reached.
             if let Err(error @ CallError::Unreachable(_)) = &mut answer {
                 if error.is_certificate_refused() {
                     certificate_refused = Some(error.clone());
@@ -364,6 +401,7 @@ impl Managers {
                     error.clone_from(earlier);
                 }
             }
+
             shares = shares.saturating_sub(1).max(1);
             if !answer.as_ref().is_err_and(&goes_on) || began.elapsed() >= self.deadline {
                 return answer;
@@ -373,7 +411,7 @@ impl Managers {
         }
     }
 
-    /// A call that may be made once only: the next one is asked when the last one provably did nothing.
+    /// Makes a call that must run at most once. The next manager is asked only if the last one provably did nothing.
     async fn once<T, F>(&self, call: impl Fn(Arc<dyn Manager>) -> F + Sync) -> Result<T, CallError>
     where
         F: Future<Output = Result<T, CallError>>,
@@ -381,7 +419,7 @@ impl Managers {
         self.in_turn(1, did_nothing, call).await
     }
 
-    /// A call that may be made of everybody in turn; each gets an even share of the time left.
+    /// Makes a call that is safe to repeat. Each manager may be asked in turn, and gets an even share of the remaining time.
     async fn of_all<T, F>(&self, call: impl Fn(Arc<dyn Manager>) -> F + Sync) -> Result<T, CallError>
     where
         F: Future<Output = Result<T, CallError>>,
@@ -391,7 +429,7 @@ impl Managers {
     }
 }
 
-/// Whether nothing came of the call where it was made, and another manager may do it.
+/// Whether `error` proves that the call had no effect, and another manager may carry it out.
 const fn did_nothing(error: &CallError) -> bool {
     match error {
         CallError::Unreachable(_) => true,
@@ -410,7 +448,7 @@ const fn is_for_another(error: &CallError) -> bool {
     }
 }
 
-/// A call that is cancelled was not answered: dropped before it is [`over`](Self::over), it counts as a failure.
+/// Counts a call as a failure of its manager if the call is dropped before [`Self::over`].
 struct Waiting<'a> {
     managers: &'a Managers,
     asked: Option<&'a Asked>,
@@ -435,14 +473,16 @@ impl Drop for Waiting<'_> {
 impl Manager for Managers {
     async fn register(&self, registration: Registration) -> Result<Grant, CallError> {
         let registration = &registration;
-        self.once(|manager| async move { manager.register(registration.clone()).await })
-            .await
-            .inspect(|it| self.note(it))
+        let grant = self.once(|manager| async move { manager.register(registration.clone()).await }).await?;
+        self.note(&grant);
+        Ok(grant)
     }
 
     async fn renew(&self, renewal: Renewal) -> Result<Grant, CallError> {
         let renewal = &renewal;
-        self.once(|manager| async move { manager.renew(renewal.clone()).await }).await.inspect(|it| self.note(it))
+        let grant = self.once(|manager| async move { manager.renew(renewal.clone()).await }).await?;
+        self.note(&grant);
+        Ok(grant)
     }
 
     fn witnesses(&self) -> Option<Arc<dyn Witnesses>> {
@@ -450,7 +490,7 @@ impl Manager for Managers {
     }
 
     async fn follow_shards(&self, subscription: Subscription) -> Result<Pushes, CallError> {
-        // Only the manager that answered last is asked. A failure is not held against it: renewals decide whom to ask.
+        // Only the preferred manager is asked. A failure does not count against it, because renewals decide whom to ask.
         let preferred = self.next(&Trail::default()).expect("nobody was asked yet");
         let subscription = &subscription;
         let open = |manager: Arc<dyn Manager>| async move { manager.follow_shards(subscription.clone()).await };
@@ -466,7 +506,8 @@ impl Manager for Managers {
         self.of_all(|manager| async move { manager.routing().await }).await
     }
 
-    /// Asks all at once, and takes the highest revision. New connections are used, so that whom to ask next stays as it is.
+    /// Asks all configured managers at once, and takes the highest revision. It uses new connections, so that the preferred
+    /// manager stays as it is.
     async fn last_routing(&self) -> Result<LastRouting, CallError> {
         let within = self.deadline / u32::try_from(self.configured.len()).unwrap_or(u32::MAX);
         let ask = &|manager: Arc<dyn Manager>| async move { manager.last_routing().await };
@@ -505,7 +546,8 @@ impl Manager for Managers {
     }
 
     async fn status(&self, detail: Detail) -> Result<ClusterStatus, CallError> {
-        // A manager that cannot use its store does not lead, but another one may. If none does, the store is the cause to name.
+        // A manager that cannot use its store does not lead, but another one may, so the call goes on. If no leader is found,
+        // the store's failure is the error to report.
         let outage = &OnceLock::new();
         let answer = self.of_all(|manager| async move {
             match manager.status(detail).await {
@@ -516,7 +558,10 @@ impl Manager for Managers {
                 answer => answer,
             }
         });
-        answer.await.map_err(|error| outage.get().filter(|_| is_for_another(&error)).cloned().unwrap_or(error))
+        answer.await.map_err(|error| match outage.get() {
+            Some(outage) if is_for_another(&error) => outage.clone(),
+            Some(_) | None => error,
+        })
     }
 
     async fn drain_life(&self, id: ExecutorId, by: Option<String>) -> Result<(), CallError> {
@@ -525,7 +570,8 @@ impl Manager for Managers {
     }
 
     async fn steer(&self, steer: Steer, by: Option<String>) -> Result<(), CallError> {
-        let (steer, by) = (&steer, &by);
+        let steer = &steer;
+        let by = &by;
         self.of_all(|manager| async move { manager.steer(steer.clone(), by.clone()).await }).await
     }
 
@@ -536,7 +582,9 @@ impl Manager for Managers {
 
     async fn list_managers(&self) -> Result<Vec<Address>, CallError> {
         let listed = self.of_all(|manager| async move { manager.list_managers().await }).await?;
-        self.dialer.iter().for_each(|dialer| dialer.listed_managers().clone_from(&listed));
+        if let Some(dialer) = &self.dialer {
+            dialer.listed_managers().clone_from(&listed);
+        }
         Ok(listed)
     }
 
@@ -583,7 +631,8 @@ impl Manager for Managers {
     }
 
     async fn set_draining(&self, name: ExecutorName, draining: bool, by: Option<String>) -> Result<(), CallError> {
-        let (name, by) = (&name, &by);
+        let name = &name;
+        let by = &by;
         self.of_all(|manager| async move { manager.set_draining(name.clone(), draining, by.clone()).await }).await
     }
 }

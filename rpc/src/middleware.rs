@@ -1,8 +1,8 @@
-//! What a gateway and a service's middleware say to each other over HTTP.
+//! The headers and paths by which a gateway and the Leasehold middleware in a service talk to each other over HTTP.
 
 use hyper::header::HeaderName;
 
-/// In a request, the member that it is meant for. In an answer, the member that gave it.
+/// In a request, the id of the executor that it is meant for. In an answer, the id of the executor that gave it.
 pub const MEMBER: HeaderName = HeaderName::from_static("leasehold-member");
 /// With status 421 or 503, the shard that was refused before anything ran.
 pub const SHARD: HeaderName = HeaderName::from_static("leasehold-shard");

@@ -1,4 +1,6 @@
-//! The calls that only Linux has, each with a portable fallback. `LEASEHOLD_PLATFORM=portable` selects the fallbacks on Linux.
+//! The system calls that only Linux has, each with a portable fallback.
+//!
+//! `LEASEHOLD_PLATFORM=portable` selects the fallbacks on Linux too.
 
 mod process;
 
@@ -19,12 +21,13 @@ use tokio::net::TcpListener;
 
 /// The variable that selects the platform.
 const VARIABLE: &str = "LEASEHOLD_PLATFORM";
-/// How often the fallback looks for a process.
+/// How often the fallback checks whether a process has ended.
 const PROCESS_POLL: Duration = Duration::from_millis(20);
-/// The wall clock must gain this much between two readings to count as a sleep. Less is noise, or NTP at work.
+/// If the wall clock gains this much on the steady clock between two readings, the machine is taken to have slept. A
+/// smaller gain is noise, or a correction by NTP.
 const SHORTEST_SLEEP: Duration = Duration::from_millis(50);
 
-/// Which calls are used.
+/// Which system calls are used.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Platform {
     /// Those of Linux.
@@ -63,29 +66,34 @@ impl Platform {
         }
     }
 
-    /// What tells this run of this machine from every other. The fallback does not know.
+    /// An id that differs for each boot of each machine. The fallback returns `None`.
     #[must_use]
     pub fn boot_id(self) -> Option<String> {
         Some(self.read_proc("sys/kernel/random/boot_id")?.trim().to_owned())
     }
 
-    /// The addresses of this machine's interfaces, but for loopback and link-local ones. The fallback does not know.
+    /// The addresses of this machine's interfaces, except loopback and link-local ones. The fallback returns `None`.
     #[must_use]
     pub fn interface_addresses(self) -> Option<BTreeSet<IpAddr>> {
-        let (routes, v6) = (self.read_proc("net/fib_trie")?, self.read_proc("net/if_inet6").unwrap_or_default());
-        // An address stands on the line before its mark.
+        let routes = self.read_proc("net/fib_trie")?;
+        let v6 = self.read_proc("net/if_inet6").unwrap_or_default();
+
+        // In `fib_trie`, each of the machine's own addresses is followed by the line `/32 host LOCAL`.
         let local = routes.lines().zip(routes.lines().skip(1)).filter(|(_, mark)| mark.trim() == "/32 host LOCAL");
         let v4 = local.filter_map(|(line, _)| line.split_whitespace().last()?.parse::<Ipv4Addr>().ok());
-        let v6 = v6.lines().filter_map(|line| u128::from_str_radix(line.split(' ').next()?, 16).ok());
         let v4 = v4.filter(|it| !it.is_link_local()).map(IpAddr::V4);
+
+        // Each line of `if_inet6` begins with an address in hexadecimal.
+        let v6 = v6.lines().filter_map(|line| u128::from_str_radix(line.split(' ').next()?, 16).ok());
         let v6 = v6.map(Ipv6Addr::from).filter(|it| !it.is_unicast_link_local()).map(IpAddr::V6);
+
         Some(v4.chain(v6).filter(|it| !it.is_loopback()).collect())
     }
 
     /// A path by which this program can be started again. On Linux it works also after the file was replaced.
     ///
     /// # Errors
-    /// The system does not say.
+    /// The system cannot tell the path.
     pub fn own_program(self) -> io::Result<PathBuf> {
         match self {
             #[cfg(target_os = "linux")]
@@ -118,15 +126,18 @@ impl Platform {
         }
     }
 
-    /// What tells the PID namespace of this process from the others that exist. The fallback does not know.
+    /// An id of this process's PID namespace, unique among those that exist now. The fallback returns `None`.
     #[must_use]
     pub fn pid_namespace(self) -> Option<String> {
-        let link = (self != Self::Portable).then(|| std::fs::read_link("/proc/self/ns/pid").ok())??;
+        if self == Self::Portable {
+            return None;
+        }
+        let link = std::fs::read_link("/proc/self/ns/pid").ok()?;
         Some(link.display().to_string())
     }
 
     /// Whether `file` is on a file system that is known to be local. Only there does a lock exclude every other process:
-    /// NFS, FUSE and the shared folders of virtual machines may grant it twice. The fallback does not know.
+    /// NFS, FUSE and the shared folders of virtual machines may grant it twice. The fallback returns `None`.
     #[must_use]
     pub fn is_local(self, file: &File) -> Option<bool> {
         match (self, file) {
@@ -136,8 +147,8 @@ impl Platform {
         }
     }
 
-    /// Whether the process was started with SIGHUP ignored, as `nohup` does. The fallback guesses: `nohup` takes the
-    /// terminal away from standard output.
+    /// Whether the process was started with SIGHUP ignored, as by `nohup`. The fallback guesses yes if standard output is
+    /// no terminal, because `nohup` redirects it.
     #[must_use]
     pub fn ignores_hangup(self) -> bool {
         let Some(status) = self.read_proc("self/status") else { return !io::IsTerminal::is_terminal(&io::stdout()) };
@@ -147,7 +158,10 @@ impl Platform {
     }
 
     fn read_proc(self, path: &str) -> Option<String> {
-        (self != Self::Portable).then(|| std::fs::read_to_string(format!("/proc/{path}")).ok())?
+        if self == Self::Portable {
+            return None;
+        }
+        std::fs::read_to_string(format!("/proc/{path}")).ok()
     }
 
     /// Resolves when the process has ended, never before. Unless it is this one's parent, the fallback notices only once
@@ -157,10 +171,12 @@ impl Platform {
         if self == Self::Linux {
             match linux::process_ended(pid).await {
                 Ok(()) => return,
-                // Before Linux 5.3, or under a filter of system calls.
+                // There is no pidfd before Linux 5.3, or where system calls are filtered.
                 Err(error) => tracing::debug!(%error, "no pidfd; the process is polled"),
             }
         }
+
+        // The end of the parent shows at once, because this process then gets another parent.
         let is_parent = getppid() == Some(pid);
         while test_kill_process(pid) != Err(Errno::SRCH) && (!is_parent || getppid() == Some(pid)) {
             tokio::time::sleep(PROCESS_POLL).await;
@@ -179,13 +195,13 @@ impl Platform {
         }
     }
 
-    /// Makes the kernel refuse new connections and keep the backlog.
+    /// Makes the kernel refuse new connections, but keep those that already wait to be accepted.
     ///
     /// # Errors
     /// Only Linux can, from 5.7 on.
     pub fn refuse_new_connections(self, listener: &TcpListener) -> io::Result<()> {
         match (self, socket2::SockRef::from(listener)) {
-            // No packet arrives on an interface that does not exist.
+            // The socket is bound to an interface that does not exist, so no further connection can arrive.
             #[cfg(target_os = "linux")]
             (Self::Linux, socket) => socket.bind_device_by_index_v4(std::num::NonZeroU32::new(i32::MAX.unsigned_abs())),
             (Self::Portable, _) => Err(io::ErrorKind::Unsupported.into()),
@@ -222,7 +238,7 @@ fn read(clock: ClockId) -> Duration {
     Duration::try_from(clock_gettime(clock)).expect("steady clocks start at zero")
 }
 
-/// The time by which the wall clock has jumped ahead of the steady one.
+/// Adds up the times by which the wall clock has jumped ahead of the steady clock.
 struct Sleeps {
     /// The last steady and wall times.
     last: Option<(Duration, Duration)>,
@@ -230,6 +246,7 @@ struct Sleeps {
 }
 
 impl Sleeps {
+    /// Takes a reading of both clocks, and returns the steady time plus all sleeps so far.
     fn add_to(&mut self, steady: Duration, wall: Duration) -> Duration {
         let (last_steady, last_wall) = self.last.replace((steady, wall)).unwrap_or((steady, wall));
         let gained = wall.saturating_sub(last_wall).saturating_sub(steady - last_steady);
@@ -269,7 +286,7 @@ mod linux {
     pub(super) async fn process_ended(pid: Pid) -> std::io::Result<()> {
         let process = match pidfd_open(pid, PidfdFlags::empty()) {
             Err(Errno::SRCH) => return Ok(()),
-            // Only its readiness is used. `AsyncFd` would need unsafe code.
+            // It is no pipe, but only its readiness is used. `AsyncFd` would need unsafe code.
             opened => pipe::Receiver::from_owned_fd_unchecked(opened?)?,
         };
         process.readable().await

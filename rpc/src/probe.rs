@@ -1,4 +1,7 @@
-//! What answers at an address, for whoever was answered there in a way that makes no sense: most likely the port of something else.
+//! Finds out what listens at an address.
+//!
+//! An answer that makes no sense most likely comes from the wrong port. A gRPC health check then tells the user whether
+//! the address has the wanted service, another gRPC service, or something else.
 
 use crate::channel::Channel;
 use tokio::time::timeout;
@@ -6,7 +9,7 @@ use tonic::Code;
 use tonic_health::pb::HealthCheckRequest;
 use tonic_health::pb::health_client::HealthClient;
 
-/// What should be served there.
+/// The service that is expected at the address.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Service {
     /// A manager.
@@ -27,22 +30,22 @@ impl Service {
 /// What was found.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Found {
-    /// What should be there, whether or not it serves at the moment.
+    /// The expected service, whether or not it is ready at the moment.
     Wanted,
     /// A gRPC server that has no such service.
     AnotherService,
-    /// Something that answers, and has no health service of gRPC: an HTTP port, another program.
+    /// Something that answers but has no gRPC health service, such as an HTTP port.
     NoSuchServer,
 }
 
-/// Looks, by a call of `grpc.health.v1`, what is at the other end of `channel`, for at most the channel's deadline. `None`: nothing
-/// that answered.
+/// Asks `grpc.health.v1` what is at the other end of `channel`. Returns `None` if nothing answers within the channel's
+/// deadline.
 pub async fn find(channel: Channel, service: Service) -> Option<Found> {
     let mut client = HealthClient::new(channel.inner);
     let request = HealthCheckRequest { service: service.name().to_owned() };
     match timeout(channel.deadline, client.check(request)).await.ok()? {
         Ok(_) => Some(Found::Wanted),
-        // Only gRPC itself says this; an HTTP 404 is UNIMPLEMENTED, and a body that is no message is INTERNAL.
+        // Only a gRPC health service answers NOT_FOUND. An HTTP 404 arrives as UNIMPLEMENTED, and a non-gRPC body as INTERNAL.
         Err(status) if status.code() == Code::NotFound => Some(Found::AnotherService),
         Err(status) if [Code::Unimplemented, Code::Internal].contains(&status.code()) => Some(Found::NoSuchServer),
         Err(_) => None,

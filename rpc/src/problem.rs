@@ -17,6 +17,7 @@ pub fn response(status: StatusCode, reason: &str, detail: &str, mut fields: Valu
     fields["status"] = json!(status.as_u16());
     fields["detail"] = json!(detail);
     fields["reason"] = json!(reason);
+
     let mut response = Response::new(format!("{fields}\n"));
     *response.status_mut() = status;
     response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("application/problem+json"));
@@ -25,7 +26,8 @@ pub fn response(status: StatusCode, reason: &str, detail: &str, mut fields: Valu
 
 /// The response to a request that was broken off.
 pub fn unknown(why: impl std::fmt::Display) -> Response<String> {
-    let (detail, fields) = (format!("{why}; the request may have run"), json!({ "may_have_run": true }));
+    let detail = format!("{why}; the request may have run");
+    let fields = json!({ "may_have_run": true });
     let mut answer = response(StatusCode::GATEWAY_TIMEOUT, OUTCOME_UNKNOWN, &detail, fields);
     answer.headers_mut().insert(OUTCOME, HeaderValue::from_static(UNKNOWN));
     answer

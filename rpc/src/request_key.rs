@@ -1,5 +1,7 @@
-//! Reads a request's key. Gateways and the library's layer must find the same one.
-//! `tests/key-vectors.json` has the cases.
+//! Reads a request's key from a header, the path, the query or a cookie.
+//!
+//! A gateway and the library's middleware must find the same key in a request, so both use this module.
+//! `tests/key-vectors.json` has the test cases.
 
 use hyper::Uri;
 use hyper::header::{self, HeaderMap, HeaderName, HeaderValue};
@@ -12,12 +14,14 @@ use std::ops::Range;
 /// Holds a key in percent-encoded UTF-8.
 pub const KEY: HeaderName = HeaderName::from_static("leasehold-key");
 
-/// A key as a request has it.
+/// A key as it stands in a request, before decoding.
 #[derive(Debug)]
 pub struct EncodedKey<'a> {
-    /// `None` for [`KEY`].
+    /// Where the key was found. `None` for the header [`KEY`].
     source: Option<&'a KeySource>,
+    /// The first value at that source.
     first: &'a [u8],
+    /// How many values the source has. More than one is an error.
     count: usize,
 }
 
@@ -45,7 +49,7 @@ impl<'a> EncodedKey<'a> {
             KeySource::Cookie(name) => {
                 let pairs =
                     headers.get_all(header::COOKIE).into_iter().flat_map(|it| it.as_bytes().split(|b| *b == b';'));
-                // A browser sends one for each matching path, the most specific first.
+                // A browser sends one cookie of this name for each matching path, the most specific first.
                 Self::among(Some(source), pairs.filter_map(|pair| value_of(name, pair)).take(1).map(unquoted))
             }
             KeySource::Path(_) | KeySource::RestOfPath(_) => {
@@ -56,20 +60,28 @@ impl<'a> EncodedKey<'a> {
         }
     }
 
+    /// The key among all the `values` that a source has. `None` if there are none, or all are empty.
     fn among(source: Option<&'a KeySource>, mut values: impl Iterator<Item = &'a [u8]>) -> Option<Self> {
         let first = values.next()?;
-        // A proxy may add a header that its caller has sent already.
+
+        // A header that is repeated unchanged counts once, because a proxy may add what its caller has sent already.
         let is_header = matches!(source, None | Some(KeySource::Header(_)));
         let others = values.filter(|value| !is_header || *value != first);
-        // An empty value beside another is an error: frameworks differ in which one they take.
-        let (count, bytes) = others.fold((1, first.len()), |(count, bytes), value| (count + 1, bytes + value.len()));
-        (bytes > 0).then_some(Self { source, first, count })
+
+        // An empty value beside another counts too, and so is an error: frameworks differ in which one they take.
+        let mut count = 1;
+        let mut has_content = !first.is_empty();
+        for value in others {
+            count += 1;
+            has_content |= !value.is_empty();
+        }
+        has_content.then_some(Self { source, first, count })
     }
 
     /// Decodes the key as a web framework would decode its place.
     ///
     /// # Errors
-    /// It is not UTF-8, or given more than once. A header may be repeated unchanged.
+    /// The key is not UTF-8, or is given more than once. A header may be repeated unchanged.
     pub fn decode(self) -> Result<String, InvalidValue> {
         let Self { source, first, count } = self;
         let (field, decoded): (&str, Cow<'_, [u8]>) = match source {
@@ -82,6 +94,7 @@ impl<'a> EncodedKey<'a> {
             Some(_) => ("path", percent_decode(first).into()),
             None => ("leasehold-key", percent_decode(first).into()),
         };
+
         if count > 1 {
             return Err(InvalidValue::new(field, format!("{count} values"), "one key"));
         }
@@ -99,7 +112,8 @@ fn unquoted(cookie: &[u8]) -> &[u8] {
     cookie.strip_prefix(b"\"").and_then(|rest| rest.strip_suffix(b"\"")).unwrap_or(cookie)
 }
 
-/// Which bytes of `path` are the key by `source`. `None` if the key is empty, or `source` is no pattern that matches.
+/// The range of bytes in `path` that the pattern `source` takes as the key. `None` if `source` is no path pattern, if it
+/// does not match, or if the key is empty.
 #[must_use]
 pub fn in_path(source: &KeySource, path: &str) -> Option<Range<usize>> {
     let (KeySource::Path(prefix) | KeySource::RestOfPath(prefix)) = source else { return None };

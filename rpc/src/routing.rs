@@ -1,4 +1,7 @@
-//! Routing updates. A server encodes each once for all watchers, and a client turns them into whole tables.
+//! The updates of the routing table that a manager streams to its watchers.
+//!
+//! A stream begins with a whole table, and goes on with differences. The server encodes each update once for all
+//! watchers. A client applies the differences to get whole tables again.
 
 use crate::client::unusable;
 use crate::{encode, wire};
@@ -36,7 +39,7 @@ pub struct SharedUpdate(Arc<Shared>);
 #[derive(Debug)]
 struct Shared {
     update: Update,
-    /// Without members, and with them.
+    /// The encoding without members, and the one with them. Each is made on first use.
     encoded: [OnceLock<wire::WatchRoutingTableResponse>; 2],
 }
 
@@ -47,7 +50,7 @@ impl From<Update> for SharedUpdate {
 }
 
 impl SharedUpdate {
-    /// What it says.
+    /// The update itself.
     #[must_use]
     pub fn update(&self) -> &Update {
         &self.0.update
@@ -58,39 +61,59 @@ impl SharedUpdate {
     }
 }
 
-/// Only the tables and differences.
+/// Leaves out the reports of failed executors, so that only tables and differences remain.
 pub(crate) fn without_failures(updates: Updates) -> Updates {
     updates.try_filter(|it| future::ready(!matches!(it.update(), Update::Failures(_)))).boxed()
 }
 
 /// Applies `updates` and yields whole tables. Updates that arrive together yield one table.
 ///
-/// The stream ends after its first error. A gap between revisions is one: open the watch again to get a fresh table.
+/// The stream ends after its first error. A gap between revisions is an error too. Watch again to get a fresh table.
 #[must_use]
 pub fn tables(updates: Updates) -> Routings {
-    let batches = stream::unfold(Some((without_failures(updates).ready_chunks(MAX_BATCH), None)), |open| async move {
-        let (mut batches, mut current) = open?;
+    let batches = without_failures(updates).ready_chunks(MAX_BATCH);
+    let steps = stream::unfold(Some((batches, None)), |state| async move {
+        // The state is `None` after an error.
+        let (mut batches, mut current) = state?;
+
+        let batch = batches.next().await?;
         let mut received = Vec::new();
-        let lost = batches.next().await?.into_iter().try_for_each(|update| update.map(|it| received.push(it)));
+        let mut stream_error = None;
+        for update in batch {
+            match update {
+                Ok(update) => received.push(update),
+                Err(error) => {
+                    stream_error = Some(error);
+                    break;
+                }
+            }
+        }
+
+        // The updates before an error still yield their table.
         let applied = apply(&mut current, &received).map_err(|invalid| unusable(invalid.within("difference")));
-        let table = current.clone().filter(|_| applied.is_ok() && !received.is_empty());
-        let error = applied.and(lost).err();
-        let open = error.is_none().then_some((batches, current));
-        Some((stream::iter([table.map(Ok), error.map(Err)]), open))
+        let table = if applied.is_ok() && !received.is_empty() { current.clone() } else { None };
+        let error = applied.err().or(stream_error);
+        let state = if error.is_none() { Some((batches, current)) } else { None };
+        Some((stream::iter([table.map(Ok), error.map(Err)]), state))
     });
-    batches.flatten().filter_map(future::ready).boxed()
+    steps.flatten().filter_map(future::ready).boxed()
 }
 
+/// Applies `updates` to `current`. Differences in a row are merged first, so that only one new table is built.
 fn apply(current: &mut Option<Routing>, updates: &[SharedUpdate]) -> Result<(), InvalidValue> {
     let mut sum: Option<Difference> = None;
     for update in updates {
         match (update.update(), &mut sum) {
-            (Update::Table(table), _) => (*current, sum) = (Some(table.clone()), None),
+            (Update::Table(table), _) => {
+                *current = Some(table.clone());
+                sum = None;
+            }
             (Update::Difference(next), Some(sum)) => sum.append(next)?,
             (Update::Difference(first), None) => sum = Some(first.clone()),
             (Update::Failures(_), _) => {}
         }
     }
+
     if let Some(sum) = sum {
         let no_table = || InvalidValue::new("base_revision", sum.base.0, "a table before the first difference");
         *current = Some(sum.apply(current.as_ref().ok_or_else(no_table)?)?);

@@ -1,4 +1,8 @@
-//! One attempt to reach an owner: at its address, down a local tunnel, or through the gateway that holds its tunnel.
+//! Sends one attempt of an HTTP request to an owner.
+//!
+//! There are three ways to an owner: to its address, down its tunnel at this gateway, or through the other gateway that
+//! holds its tunnel. A request that takes the third way is *relayed*. It crosses a gRPC channel, so some of its headers
+//! are renamed for that hop.
 
 use super::services::Services;
 use crate::router::tunnels::Link;
@@ -18,58 +22,65 @@ use leasehold_rpc::tunnel::{Body, Serves, headers};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 
-/// The executor that answered.
+/// In a relayed request, the id of the executor that the request is for.
 pub(crate) const EXECUTOR: HeaderName = HeaderName::from_static("leasehold-executor");
 /// Marks an answer as a gateway's own, and gives its reason. A service cannot set it.
 pub(crate) const FAILURE: HeaderName = HeaderName::from_static("leasehold-gateway-error");
-/// Headers that the channel between gateways would change or act on, and the names under which they cross it.
+/// Headers that the channel between gateways would change or act on, each with the name that it has while relayed.
 const RENAMED: [(&str, &str); 3] = [
     ("host", "leasehold-relayed-host"),
     ("user-agent", "leasehold-relayed-user-agent"),
     ("grpc-timeout", "leasehold-relayed-grpc-timeout"),
 ];
-/// Channels to other gateways that are kept.
+/// The most channels to other gateways that are kept.
 const MAX_PEERS: usize = 256;
 
-/// The host that an attempt is for.
+/// The executor that an attempt is for.
 #[derive(Clone)]
 pub(crate) struct Destination {
     pub(crate) owner: Owner,
     pub(crate) has_tunnel: bool,
     pub(crate) host: Arc<Host>,
-    /// Of the table that named it.
+    /// The revision of the routing table from which the owner was chosen.
     pub(crate) revision: Revision,
 }
 
 impl Destination {
-    /// Whether it has lapsed or crashed since it was chosen.
+    /// Whether the executor has lapsed or crashed since it was chosen.
     pub(crate) fn has_failed(&self) -> bool {
         self.host.has_failed_since(self.revision)
     }
 
+    /// Resolves once the executor has lapsed or crashed.
     pub(crate) fn failed(&self) -> impl Future<Output = ()> {
         self.host.failed_since(self.revision)
     }
 }
 
-/// The size of a request's headers. A gateway before 0.1.3 may end a connection over large ones, so they have their own.
+/// The size of a request's headers. A gateway before 0.1.3 may close a connection that brings large headers, so such
+/// requests use a separate channel.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Head {
     Ordinary,
     Large,
 }
 
-/// How a request gets there.
+/// How a request reaches its executor.
 pub(crate) enum Way<'a> {
+    /// Over this connection to the executor's address.
     Direct(&'a Services, Connection),
+    /// Down the executor's tunnel, at this gateway or at another.
     Tunnel,
 }
 
+/// The connections of one process to services and to other gateways.
 pub(crate) struct Hops {
     router: Router,
     dialer: Dialer,
-    /// What the callers are checked against. A unit's public port asks for less than the rest of its cluster.
+    /// The credentials that callers show here, which are removed before a service gets the request. They can differ
+    /// from the dialer's, because a unit's public port asks for less than the rest of its cluster.
     callers: Security,
+    /// The channels to other gateways.
     peers: Mutex<BTreeMap<(Address, Head), Channel>>,
     /// `None` unless `route.forward` is on.
     services: Option<Services>,
@@ -84,19 +95,20 @@ impl Hops {
         self.dialer.security()
     }
 
+    /// Whether executors without a tunnel are reached too.
     pub(crate) const fn reaches_addresses(&self) -> bool {
         self.services.is_some()
     }
 
-    /// Finds a way, and sends nothing of the request.
+    /// Finds a way to the executor, and sends nothing of the request. With `may_reuse`, an idle connection will do.
     pub(crate) async fn open(&self, to: &Destination, may_reuse: bool) -> Result<Way<'_>, CallError> {
-        match self.services.as_ref().filter(|_| !to.has_tunnel) {
-            Some(services) => Ok(Way::Direct(services, services.connect(to, may_reuse).await?)),
-            None => Ok(Way::Tunnel),
+        match &self.services {
+            Some(services) if !to.has_tunnel => Ok(Way::Direct(services, services.connect(to, may_reuse).await?)),
+            Some(_) | None => Ok(Way::Tunnel),
         }
     }
 
-    /// Sends a caller's request.
+    /// Sends a caller's request by the way that [`Self::open`] has found.
     pub(crate) async fn send(
         &self,
         to: &Destination,
@@ -112,7 +124,8 @@ impl Hops {
         Ok(response)
     }
 
-    /// A local tunnel comes first, whatever the table says.
+    /// Sends a request down the owner's tunnel. If that tunnel is at this gateway it is used, whatever the routing table
+    /// says. Otherwise the request is relayed to the gateway at the owner's address.
     async fn send_to_tunnel(&self, owner: &Owner, mut request: Request<Body>) -> Result<Response<Body>, CallError> {
         if let Some(tunnels) = self.router.tunnels() {
             if let Some(link) = tunnels.get(owner.executor) {
@@ -123,26 +136,45 @@ impl Hops {
             }
             tunnels.credential.present(request.headers_mut());
         }
+
+        self.prepare_for_relay(&mut request, owner.executor);
+        let head = headers::check_request(&request, headers::MAX_ORDINARY).map_or(Head::Large, |()| Head::Ordinary);
+        let response = self.peer(&owner.address, head).forward(request).await?;
+        self.check_relayed_answer(owner, response)
+    }
+
+    /// Gives a request the form in which it crosses the channel to another gateway.
+    fn prepare_for_relay(&self, request: &mut Request<Body>, executor: ExecutorId) {
         *request.version_mut() = Version::HTTP_2;
-        // The channel between gateways does not carry `100 Continue`.
-        request.extensions_mut().remove::<Continue>().inspect(Continue::give);
+
+        // The channel does not carry `100 Continue`, so the body must not wait for it.
+        if let Some(proceed) = request.extensions_mut().remove::<Continue>() {
+            proceed.give();
+        }
         let headers = request.headers_mut();
         remove_expect(headers);
-        // Room for headers is short. The other gateway needs one of these two, and names the member again.
+
+        // The size of headers is limited. Either `KEY` or `MEMBER` makes the other gateway forward the request, and that
+        // gateway sets `MEMBER` again from `EXECUTOR`.
         if headers.contains_key(KEY) {
             headers.remove(MEMBER);
         }
         self.security().present_join_token(headers);
-        headers.insert(EXECUTOR, owner.executor.to_string().try_into().expect("an id is ASCII"));
-        RENAMED.into_iter().for_each(|(name, relayed)| rename(headers, name, relayed));
-        let head = headers::check_request(&request, headers::MAX_ORDINARY).map_or(Head::Large, |()| Head::Ordinary);
-        let response = self.peer(&owner.address, head).forward(request).await?;
+        headers.insert(EXECUTOR, executor.to_string().try_into().expect("an id is ASCII"));
+        for (name, relayed) in RENAMED {
+            rename(headers, name, relayed);
+        }
+    }
+
+    /// Turns the other gateway's report that it could not deliver a request into an error. Other answers pass.
+    fn check_relayed_answer(&self, owner: &Owner, response: Response<Body>) -> Result<Response<Body>, CallError> {
         let Owner { name, address, .. } = owner;
         match response.headers().get(FAILURE).and_then(|reason| reason.to_str().ok()) {
             Some(UNREACHABLE) => Err(CallError::Unreachable(format!("{name} has no tunnel at gateway {address}"))),
             Some(OUTCOME_UNKNOWN) => Err(CallError::Unknown(format!("gateway {address} got no answer from {name}"))),
             Some(reason) if response.status() == StatusCode::UNAUTHORIZED && !self.is_callers_fault(reason) => {
-                // A member tries again, because the other's table may not show its membership yet.
+                // If this gateway is a member, the request is tried again: the other gateway's routing table may not
+                // show that membership yet.
                 let is_member = self.router.tunnels().is_some();
                 Err(if is_member { gateway_refused() } else { Refusal::BadCredential(Credential::JoinToken).into() })
             }
@@ -150,13 +182,14 @@ impl Hops {
         }
     }
 
-    /// Whether another gateway has refused a caller token that only it checks.
+    /// Whether the other gateway has refused the original caller's token. That is possible only if this gateway has
+    /// shown neither a member's credential nor a caller token of its own.
     fn is_callers_fault(&self, reason: &str) -> bool {
-        let vouched = self.router.tunnels().is_some() || self.security().has(TokenKind::Caller);
-        !vouched && reason == Denied::Token(TokenKind::Caller).reason()
+        let has_own_credential = self.router.tunnels().is_some() || self.security().has(TokenKind::Caller);
+        !has_own_credential && reason == Denied::Token(TokenKind::Caller).reason()
     }
 
-    /// Sends a request that another gateway has forwarded.
+    /// Sends a request that another gateway has relayed down the executor's tunnel at this gateway.
     pub(crate) async fn pass_on(
         &self,
         executor: ExecutorId,
@@ -170,16 +203,19 @@ impl Hops {
     }
 
     async fn send_down(&self, link: Arc<Link>, mut request: Request<Body>) -> Result<Response<Body>, CallError> {
-        // An executor checks no token on its tunnel, so a caller must not choose the path there.
+        // An executor checks no token on its tunnel. If the tunnel serves gRPC, a caller could call any method there by
+        // choosing the path.
         if link.tunnel.serves() != Serves::Http {
             return Err(runs_agents());
         }
+
         self.callers.remove_credentials(request.headers_mut());
         let mut response = link.tunnel.send(request).await?;
         response.headers_mut().remove(FAILURE);
         Ok(response)
     }
 
+    /// The channel to the gateway at `address`.
     fn peer(&self, address: &Address, head: Head) -> Channel {
         let key = (address.clone(), head);
         let mut peers = self.peers.lock().unwrap_or_else(PoisonError::into_inner);
@@ -191,16 +227,20 @@ impl Hops {
     }
 }
 
+/// The refusal of an HTTP request whose owner is an agent executor.
 pub(crate) fn runs_agents() -> CallError {
     Refusal::UnknownMethod { what: "the owner runs agents and has no HTTP routes; leave out Leasehold-Key".to_owned() }
         .into()
 }
 
-/// Gives the headers of a request from another gateway their own names again.
+/// Gives the renamed headers of a relayed request their original names again.
 pub(crate) fn restore_names(headers: &mut HeaderMap) {
-    RENAMED.into_iter().for_each(|(name, relayed)| rename(headers, relayed, name));
+    for (name, relayed) in RENAMED {
+        rename(headers, relayed, name);
+    }
 }
 
+/// Moves the header `from` to the name `to`. An earlier header `to` is removed even if there is no `from`.
 fn rename(headers: &mut HeaderMap, from: &'static str, to: &'static str) {
     match headers.remove(from) {
         Some(value) => headers.insert(to, value),

@@ -1,4 +1,7 @@
-//! Reaches the middleware of a key's owner. A gateway forwards by these parts, and [`Direct`] gives them to any other process.
+//! Sends HTTP requests to the Leasehold middleware of a key's owner.
+//!
+//! The submodules choose the owner, connect to it and interpret its answer. A gateway forwards requests with them.
+//! [`Direct`] offers the same to any other process, so that it can reach owners without a gateway.
 
 pub(crate) mod hop;
 pub(crate) mod owners;
@@ -31,15 +34,15 @@ pub struct Direct {
     hops: Hops,
 }
 
-/// Where the attempts of one request have gone.
+/// The routing of one request across its attempts: whom it was last sent to, and whom it must avoid.
 pub struct Course<'a> {
     direct: &'a Direct,
     key: &'a str,
-    /// Whether the executor that is handing the shard over will do.
+    /// Whether an attempt may go to the executor that is handing the shard over.
     takes_leaving: bool,
-    /// Who was chosen last.
+    /// The executor that was chosen for the last attempt.
     owner: Option<ExecutorId>,
-    /// Who has failed under it, and when.
+    /// The last executor that lapsed or crashed during an attempt, and when that was noticed.
     failed: Option<(ExecutorId, Instant)>,
 }
 
@@ -48,7 +51,7 @@ pub struct Course<'a> {
 pub struct Chosen(Destination);
 
 impl Chosen {
-    /// Its id.
+    /// The executor's id.
     #[must_use]
     pub const fn executor(&self) -> ExecutorId {
         self.0.owner.executor
@@ -56,7 +59,8 @@ impl Chosen {
 }
 
 impl Direct {
-    /// `gateways` reaches the gateways that hold tunnels, and `services` every other executor.
+    /// The dialer `gateways` reaches the gateways that hold tunnels. The dialer `services` reaches the executors that
+    /// have no tunnel.
     ///
     /// # Panics
     /// Outside a tokio runtime.
@@ -66,22 +70,28 @@ impl Direct {
         let settings = RouterSettings { cluster: Some(cluster), ..RouterSettings::default() };
         let router = Router::new(managers, Arc::new(no_agents), settings);
         let callers = gateways.security().clone();
-        Self { hops: Hops::new(router.clone(), gateways, callers, Some(Services::new(services, false))), router }
+
+        let hops = Hops::new(router.clone(), gateways, callers, Some(Services::new(services, false)));
+        Self { router, hops }
     }
 
-    /// Finds a connection, and only then makes the request. Returns any answer of the executor's own server. It has no deadline.
+    /// Sends one attempt, and returns the executor's answer whatever its status. It has no deadline.
+    ///
+    /// `request` is called only once there is a way to the executor. With `may_reuse`, an idle connection will do.
     ///
     /// # Errors
-    /// How it ended without an answer.
+    /// The outcome of an attempt that the chosen executor did not answer.
     pub async fn send(
         &self,
         Chosen(to): &Chosen,
         may_reuse: bool,
         request: impl FnOnce() -> Result<Request<Body>, Outcome>,
     ) -> Result<Response<Body>, Outcome> {
-        let (way, mut request) = (self.hops.open(to, may_reuse).await?, request()?);
+        let way = self.hops.open(to, may_reuse).await?;
+        let mut request = request()?;
         request.headers_mut().insert(MEMBER, to.host.member.clone());
         let response = self.hops.send(to, way, request).await?;
+
         if response.headers().contains_key(FAILURE) {
             return Err(Outcome::Unreachable(format!(
                 "the gateway of {} answered {}",
@@ -96,7 +106,7 @@ impl Direct {
         Ok(response)
     }
 
-    /// Begins a request for `key`.
+    /// Begins a request for `key`. With `takes_leaving`, it also goes to an executor that is handing the shard over.
     #[must_use]
     pub const fn course<'a>(&'a self, key: &'a str, takes_leaving: bool) -> Course<'a> {
         Course { direct: self, key, takes_leaving, owner: None, failed: None }
@@ -105,7 +115,8 @@ impl Direct {
 
 impl Course<'_> {
     fn owners(&self) -> Option<Owners> {
-        Owners::new(self.direct.router.routing()?.0, true)
+        let (routing, _) = self.direct.router.routing()?;
+        Owners::new(routing, true)
     }
 
     /// Where the next attempt goes, or why none can be made now.
@@ -115,27 +126,38 @@ impl Course<'_> {
             let why = router.not_ready().unwrap_or("this process has no routing table yet");
             return (Target::default(), Err(Outcome::Unreachable(why.to_owned())));
         };
+
         let shard = owners.shard_of(self.key);
-        let owner = owners.leaving(shard).filter(|_| self.takes_leaving).map_or_else(|| owners.of(shard), Ok);
+        let owner = match owners.leaving(shard) {
+            Some(leaving) if self.takes_leaving => Ok(leaving),
+            Some(_) | None => owners.of(shard),
+        };
         self.owner = owner.as_ref().ok().map(|owner| owner.executor);
         let to = owner.and_then(|owner| owners.destination(router, owner, self.failed));
+
         let owner = to.as_ref().ok().map(|to| to.owner.clone());
         let target = Target { shard: Some(shard), owner, may_burst: owners.routing.table.owners.len() == 1 };
         (target, to.map(Chosen).map_err(Into::into))
     }
 
-    /// Awaits `exchange` until the deadline, or until the executor fails. That must set `is_sent` before it sends, and must not
-    /// send if this has set it first.
+    /// Awaits `exchange` until the deadline passes, the executor fails, or the shard gets another owner before the
+    /// request was sent.
+    ///
+    /// `is_sent` decides the race between sending and giving up. `exchange` must set it to `true` before it sends, and
+    /// must not send if this function has set it to `false` first.
     ///
     /// # Errors
-    /// How it ended without an answer.
+    /// The outcome of an attempt that got no answer.
     pub async fn attempt<T>(
         &mut self,
         (Chosen(to), deadline): (&Chosen, &Deadline),
         is_sent: &OnceLock<bool>,
         exchange: impl Future<Output = Result<T, Outcome>>,
     ) -> Result<T, Outcome> {
-        let (name, was_sent, exchange) = (&to.owner.name, || *is_sent.get_or_init(|| false), pin!(exchange));
+        let name = &to.owner.name;
+        let was_sent = || *is_sent.get_or_init(|| false);
+        let exchange = pin!(exchange);
+
         let ended = tokio::select! {
             biased;
             ended = deadline.limit(exchange) => ended,
@@ -144,15 +166,17 @@ impl Course<'_> {
                 Some(Err(Outcome::Unreachable(format!("{name} lost the shard before it was reached"))))
             }
         };
-        ended.unwrap_or_else(|| {
-            let why = if to.has_failed() {
-                self.failed = Some((to.owner.executor, Instant::now()));
-                format!("{name} lapsed or crashed before it answered")
-            } else {
-                format!("{name} did not answer within {:?}", deadline.within())
-            };
-            Err(if was_sent() { Outcome::Unknown(why) } else { Outcome::Unreachable(why) })
-        })
+        if let Some(ended) = ended {
+            return ended;
+        }
+
+        let why = if to.has_failed() {
+            self.failed = Some((to.owner.executor, Instant::now()));
+            format!("{name} lapsed or crashed before it answered")
+        } else {
+            format!("{name} did not answer within {:?}", deadline.within())
+        };
+        Err(if was_sent() { Outcome::Unknown(why) } else { Outcome::Unreachable(why) })
     }
 
     /// Whether the table names no executor at all.
@@ -172,12 +196,12 @@ impl Course<'_> {
         self.direct.router.refresh();
     }
 
-    /// Resolves when the table names an owner, and another than was chosen last.
+    /// Resolves once the table names an owner of the key other than the one that was chosen last.
     pub async fn rerouted(&self) {
         let mut tables = self.direct.router.subscribe();
-        let is_news =
+        let has_new_owner =
             |owners: Owners| owners.of(owners.shard_of(self.key)).is_ok_and(|it| Some(it.executor) != self.owner);
-        while !self.owners().is_some_and(is_news) {
+        while !self.owners().is_some_and(has_new_owner) {
             tables.changed().await.expect("the sender lives as long as the router");
         }
     }

@@ -1,4 +1,9 @@
-//! Asks who is at an address before a request goes there, because addresses are reused (F7).
+//! Checks who listens at an executor's address before a request goes there (`route.check_hosts`).
+//!
+//! Addresses are reused, so another process, a *stranger*, may listen where the executor did. Each new connection
+//! therefore begins with a probe, which Leasehold's middleware answers with the executor's id. A service without that
+//! middleware gives no id, and neither does a stranger. *Vetting* tells the two apart: it asks the leader whether this
+//! executor has ever given its id to a gateway.
 
 use super::hop::Destination;
 use crate::reachability::{PROBE_TIMEOUT, identify, stranger};
@@ -12,9 +17,10 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::time::timeout;
 
-/// How long the first request to a host that gives no id waits for the leader's word on it.
+/// How long a request waits for the vetting of an executor that gives no id.
 const VETTING: Duration = Duration::from_secs(1);
 
+/// Opens a connection to the executor's address, without a probe.
 pub(super) async fn open(dialer: &Dialer, Owner { name, address, .. }: &Owner) -> Result<Connection, CallError> {
     open_http1(dialer, address).await.map_err(|error| match error {
         CallError::Unreachable(why) => CallError::Unreachable(format!("{name} at {address}: {why}")),
@@ -26,16 +32,19 @@ pub(super) async fn open(dialer: &Dialer, Owner { name, address, .. }: &Owner) -
 pub(super) async fn open_checked(dialer: &Dialer, to: &Destination) -> Result<Connection, CallError> {
     let Destination { owner, host, .. } = to;
     let mut connection = open(dialer, owner).await?;
-    // In this order: `identifies` is set first.
-    let (is_vetted, identifies) = (host.vetted.initialized(), host.identifies.load(Ordering::Relaxed));
+
+    // `vetted` must be read first: the leader's answer sets `identifies` before it sets `vetted`.
+    let is_vetted = host.vetted.initialized();
+    let identifies = host.identifies.load(Ordering::Relaxed);
     if is_vetted && !identifies {
         return Ok(connection);
     }
-    // A host that is known to answer probes has the deadline of the request.
+
+    // If the host is known to answer probes, only the request's own deadline limits the wait.
     let within = if identifies { Duration::MAX } else { PROBE_TIMEOUT };
     match timeout(within, identify(&mut connection, owner, host)).await {
         Ok(Ok(Finding::Identified)) => {
-            // A server without keep-alive has closed it.
+            // A server without keep-alive closes the connection after the probe, so the request needs a new one.
             if connection.idle().await {
                 return Ok(connection);
             }
@@ -51,7 +60,8 @@ pub(super) async fn open_checked(dialer: &Dialer, to: &Destination) -> Result<Co
     open(dialer, owner).await
 }
 
-/// A stranger looks like a host without middleware. The leader knows whether this host has given its id to any gateway.
+/// Waits for the vetting of a host that gave no id. Fails if the host has given its id to any gateway, because then a
+/// stranger has answered here. If the leader does not answer in time, the host passes.
 async fn vet(Destination { owner, host, .. }: &Destination) -> Result<(), CallError> {
     host.is_awaited.store(true, Ordering::Relaxed);
     if timeout(VETTING, host.vetted.wait()).await.is_err() {
@@ -60,7 +70,8 @@ async fn vet(Destination { owner, host, .. }: &Destination) -> Result<(), CallEr
     if host.identifies.load(Ordering::Relaxed) { Err(stranger(owner)) } else { Ok(()) }
 }
 
-/// The host has marked an answer. Warns once if outer middleware answers its probes, with a login page for example.
+/// Notes that the host's middleware has put its id on an ordinary answer. If probes never got that id, something in
+/// front of the middleware answers them, with a login page for example. This warns of that once.
 pub(super) fn note_mark(Destination { owner, host, .. }: &Destination) {
     if !host.identifies.load(Ordering::Relaxed) && !host.hides_probes.swap(true, Ordering::Relaxed) {
         tracing::warn!(

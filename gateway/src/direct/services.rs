@@ -1,4 +1,6 @@
-//! Connections to the services that have no tunnel. Idle ones are kept for a moment.
+//! Connections to the services that have no tunnel.
+//!
+//! An idle connection is kept briefly for the next request. Each lane (see [`crate::cores`]) has its own pool.
 
 use super::hop::Destination;
 use super::probe;
@@ -16,56 +18,69 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
-/// How long an idle connection is used again. Servers close theirs after 2 s or more, and a request that meets the close has
-/// an unknown outcome.
+/// How long an idle connection may be reused. Servers close theirs after 2 s or more, and a request that is sent just
+/// as the server closes has an unknown outcome.
 const IDLE: Duration = Duration::from_millis(1500);
-/// Idle connections to one service, in one lane.
+/// The most idle connections to one service, in one lane.
 const MAX_IDLE: usize = 1024;
 
-/// By member, since addresses are reused; the most recently used last.
+/// The idle connections of each executor, with the time at which each became idle. The most recently used is last.
+/// They are not kept by address, because addresses are reused.
 type Idle = BTreeMap<ExecutorId, Vec<(Connection, Instant)>>;
 
 pub(crate) struct Services {
     dialer: Dialer,
-    /// `route.check_hosts`.
+    /// Whether new connections are probed first (`route.check_hosts`).
     checks_hosts: bool,
     idle: [Arc<Mutex<Idle>>; LANES],
 }
 
 impl Services {
     pub(crate) fn new(dialer: Dialer, checks_hosts: bool) -> Self {
-        let idle: [_; LANES] = Default::default();
-        idle.iter().for_each(|idle| drop(tokio::spawn(close_old(Arc::downgrade(idle)))));
+        let idle: [Arc<Mutex<Idle>>; LANES] = Default::default();
+        for pool in &idle {
+            tokio::spawn(close_old(Arc::downgrade(pool)));
+        }
         Self { dialer, checks_hosts, idle }
     }
 
+    /// A connection to the executor: an idle one if `may_reuse` and there is one, or else a new one.
     pub(crate) async fn connect(&self, to: &Destination, may_reuse: bool) -> Result<Connection, CallError> {
-        match may_reuse.then(|| self.take(to.owner.executor)).flatten() {
-            Some(connection) => Ok(connection),
-            None if self.checks_hosts => Box::pin(probe::open_checked(&self.dialer, to)).await,
-            None => Box::pin(probe::open(&self.dialer, &to.owner)).await,
+        if may_reuse && let Some(connection) = self.take(to.owner.executor) {
+            return Ok(connection);
+        }
+
+        if self.checks_hosts {
+            Box::pin(probe::open_checked(&self.dialer, to)).await
+        } else {
+            Box::pin(probe::open(&self.dialer, &to.owner)).await
         }
     }
 
+    /// Sends a request, and keeps the connection for reuse once the answer has ended.
     pub(crate) async fn send(
         &self,
         to: &Destination,
         mut connection: Connection,
         mut request: Request<Body>,
     ) -> Result<Response<Body>, CallError> {
-        let (member, address) = (to.owner.executor, &to.owner.address);
+        let member = to.owner.executor;
+        let address = &to.owner.address;
         if !request.headers().contains_key(header::HOST) {
             request.headers_mut().insert(header::HOST, address.as_str().try_into().expect("an address is ASCII"));
         }
-        // hyper would drop such a body of a GET.
+
+        // Without `Content-Length` or `Transfer-Encoding`, hyper would drop the body of a GET.
         let has_body = !request.body().is_end_stream() && !request.headers().contains_key(UPGRADE);
         if has_body && !request.headers().contains_key(header::CONTENT_LENGTH) {
             request.headers_mut().insert(header::TRANSFER_ENCODING, HeaderValue::from_static("chunked"));
         }
+
         let response = connection.send(request).await?;
         if self.checks_hosts && response.headers().get(MEMBER) == Some(&to.host.member) {
             probe::note_mark(to);
         }
+
         // After an uncaught exception, servers such as uvicorn close the connection without saying so.
         if response.status() == StatusCode::INTERNAL_SERVER_ERROR {
             return Ok(response);
@@ -74,21 +89,34 @@ impl Services {
             keep(&self.idle[lane()], member, connection);
         } else {
             let idle = Arc::clone(&self.idle[lane()]);
-            tokio::spawn(async move { connection.idle().await.then(|| keep(&idle, member, connection)) });
+            tokio::spawn(async move {
+                if connection.idle().await {
+                    keep(&idle, member, connection);
+                }
+            });
         }
         Ok(response)
     }
 
+    /// Takes the most recently used connection that is still open, unless it has been idle for too long.
     fn take(&self, member: ExecutorId) -> Option<Connection> {
         let mut idle = lock(&self.idle[lane()]);
         let connections = idle.get_mut(&member)?;
-        let recent = std::iter::from_fn(|| connections.pop()).take_while(|(_, since)| since.elapsed() < IDLE);
-        recent.map(|(connection, _)| connection).find(Connection::is_idle)
+        while let Some((connection, idle_since)) = connections.pop() {
+            if idle_since.elapsed() >= IDLE {
+                return None;
+            }
+            if connection.is_idle() {
+                return Some(connection);
+            }
+        }
+        None
     }
 }
 
 fn keep(idle: &Mutex<Idle>, member: ExecutorId, connection: Connection) {
-    let (kept, mut idle) = ((connection, Instant::now()), lock(idle));
+    let kept = (connection, Instant::now());
+    let mut idle = lock(idle);
     match idle.get_mut(&member) {
         Some(connections) if connections.len() < MAX_IDLE => connections.push(kept),
         Some(_) => {}
@@ -96,11 +124,11 @@ fn keep(idle: &Mutex<Idle>, member: ExecutorId, connection: Connection) {
     }
 }
 
+/// Closes the connections that have been idle for too long, until the pool is dropped.
 async fn close_old(idle: Weak<Mutex<Idle>>) {
-    while let Some(idle) = {
+    loop {
         sleep(IDLE).await;
-        idle.upgrade()
-    } {
+        let Some(idle) = idle.upgrade() else { return };
         lock(&idle).retain(|_, connections| {
             connections.retain(|(_, since)| since.elapsed() < IDLE);
             !connections.is_empty()

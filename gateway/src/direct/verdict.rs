@@ -1,4 +1,7 @@
-//! Tells a service's own answers from what its middleware says to the gateway.
+//! Tells the answers of a service from those of its Leasehold middleware.
+//!
+//! The middleware refuses or withholds with the status 421, 503 or 504. A service may use these too, so the middleware
+//! adds headers of its own. Such an answer is meant for the gateway, which may repeat the request.
 
 use super::hop::Destination;
 use crate::router::policy::Outcome;
@@ -12,26 +15,27 @@ use serde::Deserialize;
 use std::time::Duration;
 use tokio::time::timeout;
 
-/// A refusal's body only explains it, so it is read for this long and up to this many bytes.
+/// How long the body of a refusal is awaited. The body only explains the refusal, so it may be missed.
 const BODY_PATIENCE: Duration = Duration::from_millis(100);
+/// The most bytes of a refusal's body that are read.
 const MAX_BODY: usize = 4096;
 
-/// Why an answer is not for the caller.
+/// What an answer of the middleware means.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Verdict {
-    /// Another member has the owner's address, and ran nothing.
+    /// Another executor listens at the owner's address. It ran nothing.
     Stranger,
     /// The request's own shard was refused before anything ran.
     Refused(ShardId),
     /// The host has no shard for a new key, and ran nothing.
     NoShard,
-    /// The handler was running, and may have changed its own key already.
+    /// The handler entered a shard other than the request's, and was refused. It may have changed its own key already.
     RefusedAnotherShard,
-    /// The lease ended while the request ran.
+    /// The lease ended while the request ran, so the middleware held the service's answer back.
     Withheld,
 }
 
-/// `None` for an answer of the service. `shard` is that of the request's key.
+/// The meaning of `response`, or `None` if it is the service's own answer. `shard` is the shard of the request's key.
 pub(crate) fn of(response: &Response<Body>, to: &Destination, shard: Option<ShardId>) -> Option<Verdict> {
     let headers = response.headers();
     match response.status() {
@@ -49,7 +53,7 @@ pub(crate) fn of(response: &Response<Body>, to: &Destination, shard: Option<Shar
 }
 
 impl Verdict {
-    /// The outcome of the attempt, with its cause. A gateway's caller may read that, so it names no executor (F13).
+    /// The outcome of the attempt, with its cause. The text names no executor, because the gateway's caller may read it.
     pub(crate) async fn explain(self, response: Response<Body>, shard: Option<ShardId>) -> Outcome {
         match self {
             Self::Stranger => Outcome::Unreachable("another process answers at the executor's address".to_owned()),
@@ -73,16 +77,18 @@ impl Verdict {
     }
 }
 
-/// The fields of a `NotMine` that name its cause.
+/// The fields of the middleware's refusal (`NotMine`) that name its cause.
 #[derive(Default, Deserialize)]
 struct Cause {
     reason: String,
     why: Option<String>,
 }
 
+/// Reads the cause of a refusal from its body. If the body does not say, a hand-over is assumed.
 async fn refusal(body: Body, shard: ShardId) -> Refusal {
     let body = timeout(BODY_PATIENCE, Limited::new(body, MAX_BODY).collect()).await.ok().and_then(Result::ok);
     let Cause { reason, why } = body.and_then(|it| serde_json::from_slice(&it.to_bytes()).ok()).unwrap_or_default();
+
     let why = why.map_or_else(|| "its owner does not serve it now".to_owned(), |why| format!("its owner says: {why}"));
     match reason.as_str() {
         "SHARDING_NOT_READY" => Refusal::ShardingNotReady { executor: "(not shown)".to_owned() },

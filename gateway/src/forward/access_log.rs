@@ -1,5 +1,7 @@
-//! One log line for each forwarded request. It has no query or key, and of the headers only the caller's address and the
-//! request's id, because the rest may be secrets.
+//! The access log: one line for each forwarded request.
+//!
+//! A line leaves out the query, the key and the headers, because they may be secrets. From the headers it takes only the
+//! caller's address and the request's id.
 
 use super::head;
 use super::key::Sources;
@@ -15,7 +17,7 @@ use tokio::time::Instant;
 /// The status of a request whose connection closed before its answer, as nginx logs it.
 const CLOSED: u16 = 499;
 const REQUEST_ID: HeaderName = HeaderName::from_static("x-request-id");
-/// Bytes that are logged of a request's id.
+/// The most bytes of a request's id that are logged.
 const MAX_ID: usize = 200;
 
 /// What a log line says to identify a request.
@@ -42,9 +44,9 @@ impl Description {
 #[derive(Default)]
 pub(super) struct Visit {
     pub(super) shard: Option<ShardId>,
-    /// Whom the last attempt was for.
+    /// The executor that the last attempt was for.
     pub(super) owner: Option<Owner>,
-    /// Why the last attempt failed, if the caller is told less.
+    /// Why the last attempt failed, in full, if the caller gets a text without names and addresses.
     pub(super) cause: Option<String>,
     /// `None` unless `route.access_log` is on.
     line: Option<Box<Line>>,
@@ -84,7 +86,7 @@ impl Visit {
         self.note(|line| line.bytes += bytes as u64);
     }
 
-    /// The first reason counts.
+    /// Records why the request failed. Only the first reason is kept.
     pub(super) fn failed(&mut self, reason: &'static str) {
         self.note(|line| line.error = line.error.or(Some(reason)));
     }

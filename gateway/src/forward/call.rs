@@ -1,6 +1,6 @@
-//! A forwarded request as the retry policy sees it.
+//! The attempts of one forwarded request. [`Forwarded`] implements [`Call`], so that the retry policy can drive them.
 //!
-//! Its caller reads the text of the last outcome, and must not learn names or addresses of the private network from it.
+//! The caller reads the text of the last outcome, and must not learn names or addresses of the private network from it.
 //! So these texts say only what kind of thing went wrong. The [`Visit`] keeps the whole cause for the operator's log.
 
 use super::access_log::Visit;
@@ -24,9 +24,9 @@ use std::pin::pin;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// How many executors may refuse a long body without a key for lack of a shard, before one must take it anyway.
+/// How often a request without a key may be refused by executors that have no shard, before one must take it anyway.
 const REFUSALS_FOR_NO_SHARD: u32 = 2;
-/// Every text for a refused certificate has this, whichever side has refused. The cause arrives here only as text.
+/// Part of every text about a refused certificate, whichever side has refused. The cause arrives here only as text.
 const ABOUT_A_CERTIFICATE: &str = "'s certificate";
 
 pub(super) struct Forwarded<'a> {
@@ -34,14 +34,15 @@ pub(super) struct Forwarded<'a> {
     port: Port,
     key: Option<&'a str>,
     request: Replay<'a>,
-    /// Limits an attempt once the request has been sent. The retry policy's deadline limits all before that.
+    /// Limits an attempt once the request has been sent. Until then, the retry policy's deadline applies.
     answer_deadline: &'a Deadline,
     visit: &'a mut Visit,
     shard: Option<ShardId>,
-    /// Who was chosen last.
+    /// The executor that was chosen for the last attempt.
     owner: Option<ExecutorId>,
-    /// Who has failed under it, and when.
+    /// The last executor that lapsed or crashed during an attempt, and when that was noticed.
     failed: Option<(ExecutorId, Instant)>,
+    /// Whether an earlier attempt may have run.
     may_have_run: bool,
     refusals_for_no_shard: u32,
 }
@@ -88,8 +89,8 @@ impl<'a> Forwarded<'a> {
         owners.destination(&self.forwarder.router, &owner, self.failed).map_err(|error| self.conceal(error))
     }
 
-    /// A unit's own executor comes first. After it has been `tried` it comes last, since the unit may not know yet that
-    /// it has failed.
+    /// Chooses the executor for a request without a key. In a unit, the first attempt goes to the unit's own executor.
+    /// Later attempts go there only if no other is found, since the unit may not know yet that its executor has failed.
     fn executor_without_key<'o>(
         &self,
         owners: &'o Owners,
@@ -112,7 +113,7 @@ impl<'a> Forwarded<'a> {
     fn conceal(&mut self, error: CallError) -> CallError {
         let (cause, concealed) = match error {
             CallError::Refused(_) => return error,
-            // These two tell an operator what to change, as docs/errors.md promises.
+            // This text and the next tell an operator what to change, as docs/errors.md promises.
             CallError::Unreachable(_) if error == gateway_refused() => return error,
             CallError::Unreachable(cause) if cause.contains(ABOUT_A_CERTIFICATE) => {
                 (cause, CallError::certificate_refused("the gateway's log says which certificate, and why"))
@@ -126,9 +127,10 @@ impl<'a> Forwarded<'a> {
         concealed
     }
 
-    /// Finds a way to `to`, and sends nothing of the request.
+    /// Finds a way to `to`, and sends nothing of the request. Gives up if the shard gets another owner meanwhile.
     async fn open(&self, to: &Destination) -> Result<Way<'a>, CallError> {
-        // The last try must not meet a pooled connection that the service is just closing.
+        // After an unknown outcome only one more is allowed, so the request must not risk an idle connection that the
+        // service is just closing.
         let may_reuse = !self.may_have_run;
         tokio::select! {
             biased;
@@ -139,7 +141,7 @@ impl<'a> Forwarded<'a> {
         }
     }
 
-    /// `None` if the time is up. Sets `sent` before anything of the request can leave.
+    /// Connects and sends the request. Returns `None` if the time is up. Sets `sent` before any of the request can leave.
     async fn send(
         &mut self,
         to: &Destination,
@@ -169,8 +171,10 @@ impl<'a> Forwarded<'a> {
         if sent { Outcome::Unknown(why) } else { Outcome::Unreachable(why) }
     }
 
-    /// Middleware without a shard refuses a request that has `Expect` and no key, so that an executor that can make a new
-    /// key gets it. In an outage none has a shard, and most such requests need none (F11).
+    /// Counts a refusal by an executor that has no shard, and stops provoking such refusals after a few.
+    ///
+    /// Middleware without a shard refuses a request that has `Expect` and no key, so that it reaches an executor that can
+    /// make a new key. But in an outage no executor has a shard, and most such requests need none.
     fn note_refusal_for_no_shard(&mut self) {
         self.refusals_for_no_shard += 1;
         if self.key.is_none() && self.refusals_for_no_shard >= REFUSALS_FOR_NO_SHARD {
@@ -178,8 +182,9 @@ impl<'a> Forwarded<'a> {
         }
     }
 
-    /// Notes what an attempt has shown of its host. `ended` is `None` if it was cut off.
-    fn note(&self, to: &Destination, ended: Option<&Result<Response<Body>, CallError>>, began: Instant) {
+    /// Records whether an attempt has reached its executor, for the reports to the leader. `ended` is `None` if the attempt
+    /// was cut off.
+    fn note_reachability(&self, to: &Destination, ended: Option<&Result<Response<Body>, CallError>>, began: Instant) {
         let calls = &to.host.calls;
         match (ended, self.shard) {
             (Some(Ok(answer)), shard) if verdict::of(answer, to, shard) == Some(Verdict::Stranger) => {
@@ -187,7 +192,7 @@ impl<'a> Forwarded<'a> {
             }
             (Some(Ok(_)), _) => calls.answered(),
             (None, Some(shard)) => calls.timed_out(shard, began.elapsed()),
-            // The leader knows of a tunnel that broke.
+            // A broken tunnel needs no report, because the leader knows of it already.
             _ if to.has_tunnel => {}
             (Some(Err(CallError::Unreachable(why))), _) => calls.not_connected(why),
             (Some(Err(CallError::Unknown(why))), Some(shard)) => calls.broken(shard, why),
@@ -200,10 +205,12 @@ impl Call for Forwarded<'_> {
     type Way = Destination;
     type Answer = (Response<Body>, Destination);
 
-    /// F2: a request that kills its owner must not go on to kill them all.
+    /// At most one repeat, so that a request that crashes its owner does not go on to crash every executor.
     fn repeats_after_unknown(&self) -> u32 {
         let head = self.request.head;
-        u32::from(matches!(head.method, Method::GET | Method::HEAD) || head.headers.contains_key(IDEMPOTENCY_KEY))
+        let is_safe_to_repeat =
+            matches!(head.method, Method::GET | Method::HEAD) || head.headers.contains_key(IDEMPOTENCY_KEY);
+        u32::from(is_safe_to_repeat)
     }
 
     fn locate(&mut self) -> (Target, Result<Destination, Outcome>) {
@@ -211,11 +218,14 @@ impl Call for Forwarded<'_> {
             let why = self.forwarder.router.not_ready().unwrap_or("the gateway has no routing table yet");
             return (Target::default(), Err(Outcome::Unreachable(why.to_owned())));
         };
+
         self.shard = self.key.map(|key| owners.shard_of(key));
         self.visit.shard = self.shard;
         let to = self.destination(&owners);
+
         let owner = to.as_ref().ok().map(|to| to.owner.clone());
-        (Target { shard: self.shard, owner, may_burst: owners.routing.table.owners.len() == 1 }, to.map_err(Into::into))
+        let target = Target { shard: self.shard, owner, may_burst: owners.routing.table.owners.len() == 1 };
+        (target, to.map_err(Into::into))
     }
 
     async fn attempt(&mut self, to: Destination, deadline: &Deadline) -> Result<Self::Answer, Outcome> {
@@ -227,7 +237,7 @@ impl Call for Forwarded<'_> {
             ended = self.send(&to, deadline, &mut sent) => ended,
             () = to.failed() => None,
         };
-        self.note(&to, ended.as_ref(), began);
+        self.note_reachability(&to, ended.as_ref(), began);
 
         let response = match ended {
             Some(Ok(response)) => response,
@@ -254,24 +264,27 @@ impl Call for Forwarded<'_> {
 
     fn repeat(&mut self, outcome: &Outcome, attempts: &Attempts, _: Duration) -> Repeat {
         self.may_have_run = attempts.may_have_run;
-        let passes = |refusal: &Refusal| {
+
+        let is_temporary = |refusal: &Refusal| {
             use Refusal::{HandoffInProgress, ShardUnassigned, ShardingNotReady};
             matches!(refusal, HandoffInProgress { .. } | ShardUnassigned { .. } | ShardingNotReady { .. })
         };
-        if matches!(outcome, Outcome::Refused(refusal) if !passes(refusal)) || !self.request.rewind() {
+        let is_refused_for_good = matches!(outcome, Outcome::Refused(refusal) if !is_temporary(refusal));
+        if is_refused_for_good || !self.request.rewind() {
             return Repeat::Never;
         }
+
         self.forwarder.router.refresh();
         Repeat::After(Duration::ZERO)
     }
 
     async fn rerouted(&self) {
         let mut tables = self.forwarder.router.subscribe();
-        let is_news = |owners: Owners| match self.key {
+        let has_new_owner = |owners: Owners| match self.key {
             Some(key) => owners.of(owners.shard_of(key)).is_ok_and(|owner| Some(owner.executor) != self.owner),
             None => false,
         };
-        while !self.owners().is_some_and(is_news) {
+        while !self.owners().is_some_and(has_new_owner) {
             tables.changed().await.expect("the sender lives as long as the router");
         }
     }

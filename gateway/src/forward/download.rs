@@ -1,4 +1,7 @@
-//! The body of a service's answer on its way to the caller. When it is cut, it fails, and so never looks complete.
+//! The body of a service's answer on its way to the caller.
+//!
+//! The gateway cuts a body whose owner fails, or whose caller stops reading. A cut body ends with an error, so that the
+//! caller never takes it for complete.
 
 use super::access_log::Visit;
 use crate::direct::hop::Destination;
@@ -14,21 +17,21 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 use tokio::sync::mpsc;
 
-/// The least time that a caller may read nothing of an answer.
+/// A caller may always pause its reading of an answer for at least this long.
 pub(super) const MIN_PATIENCE: Duration = Duration::from_secs(60);
-/// Bytes of an answer that fit the buffers of a connection.
+/// An answer of up to this many bytes fits into the buffers of a connection.
 const SHORT_ANSWER: u64 = 16 * 1024;
 /// The most bytes that are passed on in one piece, so that a slow caller's progress shows.
 const PIECE: usize = 32 * 1024;
-/// Pieces that wait for the caller.
+/// The most pieces that wait for the caller.
 const QUEUED: usize = 4;
 
-/// An answer that fails when its owner lapses or crashes (F6). Its request is logged when it ends.
+/// An answer's body that fails when its owner lapses or crashes. The request is logged when this is dropped.
 pub(super) struct Download {
     body: Body,
     /// `None` if another gateway watches the owner.
     from: Option<Destination>,
-    /// Made when the body first has to wait. Most never do.
+    /// Resolves when the owner fails. It is made only when the body first has to wait, which most bodies never do.
     failed: Option<BoxFuture<'static, ()>>,
     has_ended: bool,
     visit: Visit,
@@ -39,9 +42,11 @@ impl Download {
         Self { body, from, failed: None, has_ended: false, visit }
     }
 
+    /// The next frame, or an error once the owner has failed.
     fn poll_body(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
         let frame = Pin::new(&mut self.body).poll_frame(cx).map_err(Into::into);
         let Some(from) = &self.from else { return frame };
+
         if !from.has_failed() {
             if frame.is_ready() {
                 return frame;
@@ -55,14 +60,15 @@ impl Download {
         Poll::Ready(Some(Err(format!("{} has lapsed or crashed", from.owner.name).into())))
     }
 
-    /// The same body, which also fails once its reader has taken nothing for `patience` (F4). That frees its place in the
+    /// The same body, which also fails once its reader has taken nothing for `patience`. That frees its place in the
     /// tunnel, or its connection to the service.
     pub(super) fn cut_when_unread(self, patience: Duration) -> Body {
-        // The server takes a short one at once.
+        // The HTTP server takes a short body at once, whether or not the caller reads.
         if self.is_end_stream() || self.size_hint().upper().is_some_and(|bytes| bytes <= SHORT_ANSWER) {
             return Body::new(self);
         }
-        // A body that nobody polls cannot see the time, so a task feeds it.
+
+        // A body that nobody polls cannot notice that time passes, so a task feeds it through a channel.
         let (sender, mut frames) = mpsc::channel(QUEUED);
         tokio::spawn(self.feed(sender, patience));
         let frames = futures::stream::poll_fn(move |cx| {
@@ -71,8 +77,9 @@ impl Download {
         Body::new(StreamBody::new(futures::StreamExt::fuse(frames)))
     }
 
-    /// Sends `None` at the true end.
+    /// Passes the body to `sender` in pieces. After a complete body it sends `None`, so the receiver can tell a cut one.
     async fn feed(mut self, sender: mpsc::Sender<Option<Result<Frame<Bytes>, BoxError>>>, patience: Duration) {
+        // What is left of a frame that was larger than one piece.
         let mut rest = Bytes::new();
         loop {
             let mut frame = if rest.is_empty() {
@@ -84,10 +91,12 @@ impl Download {
             } else {
                 Some(Ok(Frame::data(std::mem::take(&mut rest))))
             };
+
             let data = frame.as_mut().and_then(|frame| frame.as_mut().ok()?.data_mut());
             if let Some(data) = data.filter(|data| data.len() > PIECE) {
                 rest = data.split_off(PIECE);
             }
+
             let is_last = !matches!(frame, Some(Ok(_)));
             match sender.send_timeout(frame, patience).await {
                 Ok(()) if !is_last => {}

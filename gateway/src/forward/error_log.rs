@@ -1,4 +1,4 @@
-//! Tells the operator what went wrong at the gateway itself, which the service's own log cannot show.
+//! Warns the operator of errors that the gateway answers itself, which the service's own log cannot show.
 
 use super::access_log::{Description, Visit};
 use crate::problem::Problem;
@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::{Mutex, Once, PoisonError};
 use tokio::time::Instant;
 
-/// For each reason by itself, so that a flood of bad requests hides no outage.
+/// The most warnings per minute. Each reason has its own limit, so that a flood of bad requests hides no outage.
 pub(super) const LINES_PER_MINUTE: u32 = 10;
 
 /// The warnings of one gateway.
@@ -21,7 +21,7 @@ impl ErrorLog {
         Self { budgets: Mutex::new(BTreeMap::new()), untrusted_proxy: Once::new() }
     }
 
-    /// Logs an error that the gateway answers itself, with the names and addresses that its caller is not told (F13).
+    /// Logs an error that the gateway answers itself, with the names and addresses that its caller is not told.
     pub(super) fn failed(&self, problem: &Problem, visit: &Visit, describe: impl FnOnce() -> Description) {
         let mut budgets = self.budgets.lock().unwrap_or_else(PoisonError::into_inner);
         let Some(skipped) = budgets.entry(problem.reason()).or_default().take(Instant::now()) else { return };

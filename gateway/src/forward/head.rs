@@ -1,4 +1,7 @@
-//! What a gateway changes in the heads that it passes on (RFC 9110, section 7; RFC 9112, sections 3 and 6).
+//! Checks and rewrites the heads of the requests and answers that a gateway forwards.
+//!
+//! A *head* is all of a message but its body. As an HTTP proxy, the gateway must remove the headers that concern one
+//! connection, and say whom it forwards for (RFC 9110, section 7; RFC 9112, sections 3 and 6).
 
 use axum::http::header::{self, Entry};
 use axum::http::request::Parts;
@@ -13,13 +16,13 @@ use std::net::{IpAddr, SocketAddr};
 const FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
 const FORWARDED_HOST: HeaderName = HeaderName::from_static("x-forwarded-host");
 const FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto");
-/// A request that has passed this many of our gateways goes round in circles.
+/// A request that has passed this many of our gateways is refused as a loop.
 const MAX_GATEWAYS: usize = 8;
 
 /// Whom a request comes from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Sender {
-    /// What it says of earlier hops is dropped.
+    /// An untrusted caller. What its headers say about earlier hops is dropped.
     Caller,
     /// One of `route.trusted_proxies`.
     Proxy,
@@ -27,7 +30,7 @@ pub(super) enum Sender {
     Gateway,
 }
 
-/// Whether a list in the header `name` has `token`.
+/// Whether the comma-separated list in the header `name` contains `token`, in any case.
 pub(super) fn lists(headers: &HeaderMap, name: HeaderName, token: &str) -> bool {
     let mut items = headers.get_all(name).into_iter().flat_map(|list| list.as_bytes().split(|byte| *byte == b','));
     items.any(|item| item.trim_ascii().eq_ignore_ascii_case(token.as_bytes()))
@@ -41,25 +44,33 @@ pub(super) fn is_websocket(head: &Parts) -> bool {
         && lists(&head.headers, header::CONNECTION, "upgrade")
 }
 
-/// Gives every request the same form, whichever HTTP version it came in: a path, and the authority in `Host`.
+/// Makes a request ready to be forwarded. Whichever HTTP version it came in, it leaves as HTTP/1.1, with a path as its
+/// target and the authority in `Host`.
 pub(super) fn prepare(head: &mut Parts, peer: &Peer, sender: Sender) -> Result<(), InvalidValue> {
-    let path = head.uri.path_and_query().filter(|_| head.method != Method::CONNECT).cloned();
-    let path = path.ok_or_else(|| InvalidValue::new("method", &head.method, "any but CONNECT, with a path"))?;
+    let path = match head.uri.path_and_query() {
+        Some(path) if head.method != Method::CONNECT => path.clone(),
+        Some(_) | None => return Err(InvalidValue::new("method", &head.method, "any but CONNECT, with a path")),
+    };
     check(&head.headers)?;
+
     let host = head.uri.authority().and_then(|authority| authority.as_str().rsplit('@').next()?.parse().ok());
     let host = host.or_else(|| head.headers.get(header::HOST).cloned());
     head.uri = path.into();
     head.extensions.clear();
-    let (version, headers) = (std::mem::replace(&mut head.version, Version::HTTP_11), &mut head.headers);
+    let version = std::mem::replace(&mut head.version, Version::HTTP_11);
+
+    let headers = &mut head.headers;
     remove_connection_headers(headers);
     headers.remove(header::PROXY_AUTHORIZATION);
     remove_expect(headers);
     if version == Version::HTTP_2 {
+        // HTTP/2 may split the cookies over several lines, but HTTP/1.1 allows only one.
         join(headers, header::COOKIE, b"; ", None);
     }
     if let Some(host) = &host {
         headers.insert(header::HOST, host.clone());
     }
+
     if sender != Sender::Gateway {
         describe_caller(headers, peer, host);
     }
@@ -72,15 +83,18 @@ pub(super) fn prepare(head: &mut Parts, peer: &Peer, sender: Sender) -> Result<(
     Ok(())
 }
 
+/// Refuses a request with several hosts, an unsupported transfer coding, or a loop of gateways.
 fn check(headers: &HeaderMap) -> Result<(), InvalidValue> {
     if headers.get_all(header::HOST).iter().nth(1).is_some() {
         return Err(InvalidValue::new("host", "several headers", "one header of this name"));
     }
-    // The body is sent on in other chunks, and any other coding would be lost.
+
+    // The gateway frames the body anew, so a transfer coding other than `chunked` would be lost.
     let is_chunked = |coding: &&HeaderValue| coding.as_bytes().eq_ignore_ascii_case(b"chunked");
     if let Some(coding) = headers.get_all(header::TRANSFER_ENCODING).iter().find(|coding| !is_chunked(coding)) {
         return Err(InvalidValue::new("transfer-encoding", String::from_utf8_lossy(coding.as_bytes()), "chunked"));
     }
+
     let hops = headers.get_all(header::VIA).iter().filter_map(|via| via.to_str().ok());
     if hops.map(|via| via.matches(" leasehold").count()).sum::<usize>() >= MAX_GATEWAYS {
         return Err(InvalidValue::new("via", "a loop", "a service whose address is its own, not a gateway's"));
@@ -90,8 +104,12 @@ fn check(headers: &HeaderMap) -> Result<(), InvalidValue> {
 
 /// Counts this hop in the `Max-Forwards` of an OPTIONS or a TRACE. Returns `false` if the request must not go on.
 pub(super) fn count_hop(head: &mut Parts) -> bool {
-    let limit = matches!(head.method, Method::OPTIONS | Method::TRACE).then(|| head.headers.get(header::MAX_FORWARDS));
-    let Some(left) = limit.flatten().and_then(|left| left.to_str().ok()?.parse::<u64>().ok()) else { return true };
+    if !matches!(head.method, Method::OPTIONS | Method::TRACE) {
+        return true;
+    }
+
+    let limit = head.headers.get(header::MAX_FORWARDS);
+    let Some(left) = limit.and_then(|left| left.to_str().ok()?.parse::<u64>().ok()) else { return true };
     head.headers.insert(header::MAX_FORWARDS, left.saturating_sub(1).into());
     left > 0
 }
@@ -105,6 +123,7 @@ pub(super) fn remove_forwarding_headers(headers: &mut HeaderMap) -> bool {
     !claims.is_empty()
 }
 
+/// Appends `peer` to `X-Forwarded-For`, and sets the protocol and the host unless a trusted proxy has set them.
 fn describe_caller(headers: &mut HeaderMap, peer: &Peer, host: Option<HeaderValue>) {
     join(headers, FORWARDED_FOR, b", ", Some(peer.host_header().clone()));
     headers.entry(FORWARDED_PROTO).or_insert(HeaderValue::from_static(if peer.has_tls() { "https" } else { "http" }));
@@ -113,7 +132,7 @@ fn describe_caller(headers: &mut HeaderMap, peer: &Peer, host: Option<HeaderValu
     }
 }
 
-/// Whether a proxy describes its caller in the header of this lower-case name.
+/// Whether `name`, in lower case, is one of the headers in which a proxy describes its caller.
 pub(super) fn is_forwarding_header(name: &str) -> bool {
     name.starts_with("x-forwarded-") || name == "x-real-ip" || name == "forwarded"
 }
@@ -138,14 +157,14 @@ pub(super) fn caller_behind(peer: IpAddr, headers: &HeaderMap, settings: &Settin
     caller
 }
 
-/// Some balancers add the port.
+/// Parses one entry of `X-Forwarded-For`. Some load balancers add the port to the address.
 fn parse_hop(hop: &[u8]) -> Option<IpAddr> {
     let text = str::from_utf8(hop).ok()?.trim();
     let address = text.parse::<IpAddr>().or_else(|_| text.parse::<SocketAddr>().map(|it| it.ip())).ok()?;
     Some(address.to_canonical())
 }
 
-/// Makes one line of the header `name` and of `last`.
+/// Joins all lines of the header `name` into one, and appends `last` to it.
 fn join(headers: &mut HeaderMap, name: HeaderName, separator: &[u8], last: Option<HeaderValue>) {
     match (headers.entry(name), last) {
         (Entry::Occupied(mut lines), last) => {

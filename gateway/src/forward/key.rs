@@ -1,4 +1,7 @@
-//! Where a request has its key.
+//! Finds the key of a request, which decides its owner.
+//!
+//! The key is in the header `Leasehold-Key`, or in one of the *sources* that `route.key` lists: a header, the path, the
+//! query or a cookie. The gateway copies it to `Leasehold-Key`, so that later hops need not search.
 
 use axum::http::{HeaderMap, Uri};
 use leasehold_model::InvalidValue;
@@ -7,13 +10,13 @@ pub(super) use leasehold_rpc::request_key::KEY;
 use leasehold_rpc::request_key::{EncodedKey, in_path};
 use percent_encoding::{AsciiSet, CONTROLS, percent_decode, utf8_percent_encode};
 
-/// What [`KEY`] cannot hold as it is.
+/// The characters that must be percent-encoded in [`KEY`].
 const ENCODED: &AsciiSet = &CONTROLS.add(b'%').add(b' ');
 
-/// The places that count for one request.
+/// The places in which the key of one request is looked for.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Sources<'a> {
-    /// Whether [`KEY`] comes before the listed ones.
+    /// Whether [`KEY`] is read first, before the listed sources.
     trusts_header: bool,
     listed: &'a [KeySource],
 }
@@ -22,22 +25,26 @@ impl<'a> Sources<'a> {
     /// For a request whose key another gateway has found.
     pub(super) const HEADER: Self = Self { trusts_header: true, listed: &[] };
 
-    /// F9: for a caller's request, the operator says where the key is.
+    /// For a caller's request, whose key is where the operator's settings say.
     pub(super) fn of(settings: &'a Settings) -> Self {
         Self { trusts_header: !settings.distrusts_key_header, listed: &settings.keys }
     }
 
     /// The key at the first source that a request has.
     fn find(self, uri: &'a Uri, headers: &'a HeaderMap) -> Option<EncodedKey<'a>> {
-        let trusted = self.trusts_header.then(|| EncodedKey::in_header(headers)).flatten();
-        trusted.or_else(|| self.listed.iter().find_map(|source| EncodedKey::at(source, uri, headers)))
+        if self.trusts_header
+            && let Some(key) = EncodedKey::in_header(headers)
+        {
+            return Some(key);
+        }
+        self.listed.iter().find_map(|source| EncodedKey::at(source, uri, headers))
     }
 
     pub(super) fn is_present(self, uri: &Uri, headers: &HeaderMap) -> bool {
         self.find(uri, headers).is_some()
     }
 
-    /// Whether the request has a [`KEY`] that counts.
+    /// Whether the request has the header [`KEY`], and that header is one of the sources.
     pub(super) fn is_in_header(self, headers: &HeaderMap) -> bool {
         let is_header = |source: &KeySource| matches!(source, KeySource::Header(name) if KEY == name.as_str());
         (self.trusts_header || self.listed.iter().any(is_header)) && EncodedKey::in_header(headers).is_some()
@@ -57,7 +64,7 @@ impl<'a> Sources<'a> {
         }
     }
 
-    /// The path with `{key}` in place of the key. Whoever knows a key that was made at random may have access by it.
+    /// The path for a log, with `{key}` in place of the key. A random key may grant access to whoever knows it.
     pub(super) fn path_without_key(self, uri: &Uri, headers: &HeaderMap) -> String {
         let path = uri.path();
         let by_patterns = Vec::from_iter(self.listed.iter().filter_map(|source| in_path(source, path)));
@@ -86,8 +93,12 @@ impl<'a> Sources<'a> {
 
 /// Makes [`KEY`] hold `key` and nothing else. The service and the next gateway find it there, wherever the caller had it.
 pub(super) fn write(headers: &mut HeaderMap, key: Option<&str>) {
-    let Some(key) = key else { return drop(headers.remove(KEY)) };
-    // A caller's own encoding of the key stays.
+    let Some(key) = key else {
+        headers.remove(KEY);
+        return;
+    };
+
+    // If the caller has sent this key in the header, its own encoding is kept.
     let given = headers.get(KEY).filter(|given| percent_decode(given.as_bytes()).eq(key.bytes())).cloned();
     let encoded = || utf8_percent_encode(key, ENCODED).to_string().try_into().expect("it is visible ASCII");
     headers.insert(KEY, given.unwrap_or_else(encoded));

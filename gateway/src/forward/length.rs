@@ -1,7 +1,8 @@
-//! Gives a length to a body that came without one (F10). Django, for one, reads such a body as empty.
+//! Adds `Content-Length` to a request whose body came without it. Django, for one, reads such a body as empty.
 //!
-//! The body is collected before the request is sent. If it is too slow, its caller may be waiting for an answer before it
-//! sends more. Then what has come goes on, and the rest is streamed.
+//! The body is collected before the request is sent: in memory, or in a file with `route.buffer_uploads`. If the body
+//! comes too slowly, its caller may be waiting for an answer before it sends more. If it does not fit into memory, there
+//! may be no file for it. In both cases the collected part is sent without a length, and the rest is streamed.
 
 use super::replay::KEPT;
 use super::spool::{Spool, SpoolFile};
@@ -21,12 +22,12 @@ use tokio::time::{Instant, timeout_at};
 
 /// How long the whole body may take without `route.buffer_uploads`.
 const PATIENCE: Duration = Duration::from_millis(500);
-/// With it, how long each [`PROGRESS`] may take.
+/// With `route.buffer_uploads`, how long each [`PROGRESS`] bytes may take.
 const SPOOLING_PATIENCE: Duration = Duration::from_secs(5);
-/// Bytes that show that an upload moves.
+/// An upload counts as moving each time that this many more bytes have come.
 const PROGRESS: usize = 16 * 1024;
 
-/// Whether a request has a body without a length. What a WebSocket's caller sends is no such body.
+/// Whether a request has a body without a length. The stream of a WebSocket does not count as a body.
 pub(super) fn is_missing(headers: &HeaderMap, body: &Body) -> bool {
     !body.is_end_stream() && !headers.contains_key(header::CONTENT_LENGTH) && !headers.contains_key(UPGRADE)
 }
@@ -39,9 +40,12 @@ pub(super) async fn add(
     given: Option<&Deadline>,
 ) -> Result<Body, Problem> {
     let patience = if spool.is_some() { SPOOLING_PATIENCE } else { PATIENCE };
-    // The service needs some of the caller's time too.
+    // Wait for at most half of the caller's remaining time, because the service needs some too.
     let next_limit = || Instant::now() + given.map_or(patience, |it| patience.min(it.remaining() / 2));
-    let (mut collected, mut limit, mut progress) = (Collected::default(), next_limit(), 0);
+
+    let mut collected = Collected::default();
+    let mut limit = next_limit();
+    let mut progress = 0;
     while let Ok(frame) = timeout_at(limit, body.frame()).await {
         let broken = |error: BoxError| InvalidValue::new("body", format!("broken off ({error})"), "a whole body");
         let Some(frame) = frame.transpose().map_err(|error| broken(error.into()))? else {
@@ -50,26 +54,29 @@ pub(super) async fn add(
         };
         let data = match frame.into_data() {
             Ok(data) => data,
-            // Only a body without a length can have trailers.
+            // These are trailers. Only a body without a length can carry them, so none is added.
             Err(trailers) => {
                 let rest = stream::iter([Ok(trailers)]).chain(BodyStream::new(body));
                 return Ok(collected.followed_by(Some(Body::new(StreamBody::new(rest)))));
             }
         };
+
         collected.tail.extend_from_slice(&data);
         if collected.tail.len() > KEPT {
             let Some(spool) = spool else { break };
             collected.write_tail(spool).await?;
         }
+
         progress += data.len();
         if spool.is_some() && progress >= PROGRESS {
-            (limit, progress) = (next_limit(), 0);
+            limit = next_limit();
+            progress = 0;
         }
     }
     Ok(collected.followed_by(Some(body)))
 }
 
-/// What has come of a body.
+/// The part of a body that has come so far.
 #[derive(Default)]
 struct Collected {
     file: Option<SpoolFile>,
@@ -87,11 +94,14 @@ impl Collected {
         Ok(())
     }
 
+    /// A body of the collected bytes, and then of `rest`.
     fn followed_by(self, rest: Option<Body>) -> Body {
-        let (file, tail) = (self.file, Bytes::from(self.tail));
+        let file = self.file;
+        let tail = Bytes::from(self.tail);
         if file.is_none() && rest.is_none() {
             return Body::new(Full::new(tail));
         }
+
         let file = stream::iter(file).flat_map(SpoolFile::read).map_err(BoxError::from);
         let collected = file.chain(stream::iter((!tail.is_empty()).then_some(Ok(tail)))).map_ok(Frame::data);
         let rest = BodyStream::new(rest.unwrap_or_default()).err_into();

@@ -3,10 +3,13 @@
 //! | an attempt ends | the request is repeated |
 //! | --- | --- |
 //! | not sent, or with a refusal of its own shard | until its deadline |
-//! | without an answer, or with one that is withheld | once, if it is a GET or a HEAD, or has an `Idempotency-Key` |
+//! | without an answer, or its answer is withheld because the lease ended | once, if it is a GET or a HEAD, or has an `Idempotency-Key` |
 //! | with a refusal of another shard, or any other answer | never |
 //!
-//! A request is not repeated once more than 64 KiB of its body were sent. So a body that may be longer waits for `100 Continue`.
+//! To repeat a request, the gateway keeps the first 64 KiB of its body. Once more was sent, the request is not repeated. So
+//! a body that may be longer is held back until the service answers `100 Continue`.
+//!
+//! A request is *relayed* if another gateway has chosen its owner, and has sent it here because the owner's tunnel is here.
 
 mod access_log;
 mod call;
@@ -74,11 +77,11 @@ type Stop = Shared<BoxFuture<'static, ()>>;
 
 /// What a [`Forwarder`] is made of.
 pub struct Parts {
-    /// Knows the owners.
+    /// Supplies the routing table.
     pub router: Router,
     /// Reaches other gateways, and the executors of agents.
     pub dialer: Dialer,
-    /// Reaches services without a tunnel. `None`: their callers are redirected.
+    /// Reaches services without a tunnel. With `None`, requests for such services are redirected.
     pub services: Option<Dialer>,
     /// Checks the callers.
     pub access: Access,
@@ -101,7 +104,7 @@ pub struct Unit {
     pub health_path: String,
     /// Its own executor, while that is ready. It gets the requests without a key.
     pub executor: Arc<dyn Fn() -> Option<Owner> + Send + Sync>,
-    /// Whether it has stepped aside. It has no callers then, so the leader is not told whom it misses.
+    /// Whether the unit has stepped aside. It has no callers then, so its gateway reports no unreachable executors.
     pub is_aside: Arc<dyn Fn() -> bool + Send + Sync>,
 }
 
@@ -115,15 +118,16 @@ pub struct Forwarder {
     spool: Option<Spool>,
     /// How long a request may take by default until it has been sent.
     deadline: Duration,
-    /// How long until its answer begins, counted from the same moment.
+    /// How long a request may take by default until its answer begins. It counts from the same moment as `deadline`.
     answer_time: Duration,
     errors: ErrorLog,
     retrier: Retrier,
     stop: Stop,
     unit: Option<Unit>,
     outcomes: Family<[(&'static str, &'static str); 1], Counter>,
-    /// The usual outcome's counter.
+    /// The counter of the outcome `answered`, cached because nearly every request needs it.
     answered: OnceLock<Counter>,
+    /// The task that reports unreachable executors. It ends when this is dropped.
     _reporting: RemoteHandle<()>,
 }
 
@@ -131,8 +135,9 @@ pub struct Forwarder {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Port {
     Http,
-    /// It faces other networks, and leads only to tunnels.
+    /// The tunnel port. It faces other networks, so its requests are forwarded only to tunnels.
     Tunnels {
+        /// Whether the request has the credential of another gateway of the cluster.
         from_gateway: bool,
     },
 }
@@ -150,15 +155,16 @@ struct Answer {
     response: Response<Body>,
     /// `None` unless this gateway has chosen the owner.
     from: Option<Destination>,
-    /// How long its caller may read nothing. `None` if the caller is a gateway, which watches its own.
+    /// How long the caller may pause its reading. `None` if the request was relayed, since the first gateway limits that.
     patience: Option<Duration>,
 }
 
-/// Whether `uri` has the path `reserved`, also under a root path, and however it is escaped.
+/// Whether the percent-decoded path of `uri` ends with `reserved`. The service may be mounted under a prefix.
 fn ends_with(uri: &Uri, reserved: &str) -> bool {
     std::borrow::Cow::from(percent_encoding::percent_decode_str(uri.path())).ends_with(reserved.as_bytes())
 }
 
+/// Whether the request calls a method of an object.
 fn is_method_call(head: &Head) -> bool {
     ends_with(&head.uri, CALL_PATH)
 }
@@ -167,16 +173,20 @@ impl Forwarder {
     /// # Panics
     /// Outside a tokio runtime.
     #[must_use]
-    pub fn new(Parts { router, dialer, services, access, settings, deadline, limit, stop, unit }: Parts) -> Arc<Self> {
+    pub fn new(parts: Parts) -> Arc<Self> {
+        let Parts { router, dialer, services, access, settings, deadline, limit, stop, unit } = parts;
+
         let prober = Prober { router: router.clone(), executors: dialer.clone(), services: services.clone() };
         let own_unit = unit.clone();
         let is_aside = move || own_unit.as_ref().is_some_and(|it| (it.is_aside)());
         let _reporting = reachability::start(router.clone(), settings.check_hosts.then_some(prober), is_aside);
+
         let services = services.map(|dialer| Services::new(dialer, settings.check_hosts));
-        let (hops, stop) = (Hops::new(router.clone(), dialer, access.security().clone(), services), stop.shared());
+        let hops = Hops::new(router.clone(), dialer, access.security().clone(), services);
         let retrier = Retrier::new("forwarded requests", &RouterSettings::with_calls(limit as usize));
         let spool = settings.buffer_space_mib.map(Spool::new);
         let answer_time = if unit.is_some() && !settings.is_deadline_set { UNIT_ANSWER_TIME } else { deadline };
+
         Arc::new(Self {
             router,
             access,
@@ -187,7 +197,7 @@ impl Forwarder {
             answer_time,
             errors: ErrorLog::new(),
             retrier,
-            stop,
+            stop: stop.shared(),
             unit,
             outcomes: Family::default(),
             answered: OnceLock::new(),
@@ -195,7 +205,7 @@ impl Forwarder {
         })
     }
 
-    /// Whether probes use the port that forwards.
+    /// Whether the gateway's own health checks are served at the port that forwards.
     #[must_use]
     pub fn shares_port(&self) -> bool {
         self.unit.is_some() || self.settings.keyless == Keyless::Gateway
@@ -219,7 +229,8 @@ impl Forwarder {
         (self.settings.keyless != Keyless::Gateway || has_key()) && !self.is_probe(request) && !is_for_middleware
     }
 
-    /// The same at the tunnel port, whose own requests `route.key` must not catch.
+    /// Whether a request at the tunnel port is one to forward. Only headers decide, because a pattern of `route.key` could
+    /// match that port's own paths.
     pub(crate) fn wants_at_tunnel_port<B>(request: &Request<B>) -> bool {
         request.headers().contains_key(KEY) || request.headers().contains_key(MEMBER)
     }
@@ -268,7 +279,7 @@ impl Forwarder {
         self.answer_at(Port::Http, peer, request)
     }
 
-    /// The same at the tunnel port.
+    /// Answers a request at the gateway's tunnel port: with the owner's answer, or with a problem.
     pub(crate) async fn answer_at_tunnel_port(&self, peer: &Peer, request: Request<Body>) -> Response<Body> {
         let from_gateway = self.router.routing().is_some_and(|(it, _)| is_from_peer(request.headers(), &it.members));
         self.answer_at(Port::Tunnels { from_gateway }, peer, request).await
@@ -277,6 +288,7 @@ impl Forwarder {
     async fn answer_at(&self, port: Port, peer: &Peer, request: Request<Body>) -> Response<Body> {
         let (mut head, body) = request.into_parts();
         let mut visit = Visit::begin(&self.settings, peer, &head);
+
         let (rule, from_gateway) = match port {
             Port::Tunnels { from_gateway } if is_method_call(&head) => (Rule::Member, from_gateway),
             Port::Http => (Rule::Caller, false),
@@ -287,9 +299,14 @@ impl Forwarder {
             visit.answered(StatusCode::UNAUTHORIZED);
             return refuse_credentials(denied);
         }
-        // The first gateway watches the caller's token. A new join token must not cut what it relays.
+
+        // A stream is cut when the token that admitted it is removed. For a relayed request, the first gateway does that
+        // with the caller's token, and a change of the join token must not cut the stream here.
         let held = if from_gateway { HeldTokens::default() } else { self.access.held_tokens(rule, &head.headers) };
-        let (handshake, body) = Handshake::of(&mut head).map_or((None, body), |(it, upload)| (Some(it), upload));
+        let (handshake, body) = match Handshake::of(&mut head) {
+            Some((handshake, upload)) => (Some(handshake), upload),
+            None => (None, body),
+        };
         let body = if body.is_end_stream() { body } else { held.clone().guard(body) };
 
         let origin = Origin { port, peer, is_websocket: handshake.is_some() };
@@ -299,11 +316,18 @@ impl Forwarder {
                 self.answered.get_or_init(|| outcome("answered")).inc();
                 let upgrades = response.headers().contains_key(UPGRADE);
                 visit.answered(if upgrades { StatusCode::SWITCHING_PROTOCOLS } else { response.status() });
-                let response = response.map(|body| match (Download::new(body, from, visit), patience) {
-                    (download, Some(patience)) => held.guard(download.cut_when_unread(patience)),
-                    (download, None) => held.guard(Body::new(download)),
+
+                let response = response.map(|body| {
+                    let download = Download::new(body, from, visit);
+                    match patience {
+                        Some(patience) => held.guard(download.cut_when_unread(patience)),
+                        None => held.guard(Body::new(download)),
+                    }
                 });
-                handshake.into_iter().fold(response, |response, it| it.answer(response, self.stop.clone()))
+                match handshake {
+                    Some(handshake) => handshake.answer(response, self.stop.clone()),
+                    None => response,
+                }
             }
             Err(problem) => {
                 outcome(problem.reason()).inc();
@@ -320,6 +344,7 @@ impl Forwarder {
         ([(FAILURE, HeaderValue::from_static(problem.reason()))], problem).into_response().map(Body::new)
     }
 
+    /// Checks and rewrites a request whose caller was admitted, and sends it to its owner.
     async fn forward(
         &self,
         origin: Origin<'_>,
@@ -328,18 +353,20 @@ impl Forwarder {
         visit: &mut Visit,
     ) -> Result<Answer, Problem> {
         let Origin { port, peer, is_websocket } = origin;
-        // M4: only an executor or a worker sends it, and that names the owner at the port for tunnels.
+
+        // Only executors and workers call methods. They do so at the tunnel port, and name the owner.
         if is_method_call(head) && (port == Port::Http || !head.headers.contains_key(EXECUTOR)) {
             let what = "methods are not public; call a route of the service".to_owned();
             return Err(Problem::refused(&Refusal::UnknownMethod { what }).may_have_run(false));
         }
-        let given = within(&head.headers)?.map(Deadline::after);
+
+        // Read the headers that are meant for the gateway, before any are rewritten.
         let relayed_for = text(&head.headers, &EXECUTOR, "an executor's id", |text| text.parse().ok())?;
-        let waits = head::lists(&head.headers, header::EXPECT, "100-continue");
+        let expects_continue = head::lists(&head.headers, header::EXPECT, "100-continue");
         let sender = self.sender(port, peer, &head.headers, relayed_for.is_some());
         if relayed_for.is_some() {
             hop::restore_names(&mut head.headers);
-            // The authority is this gateway's address.
+            // The authority of a relayed request is this gateway's address, which must not replace the caller's `Host`.
             head.uri = head.uri.path_and_query().cloned().map_or_else(Default::default, Into::into);
         } else {
             head.headers.remove(UPGRADE);
@@ -347,6 +374,7 @@ impl Forwarder {
         let sources = self.key_sources(port, sender);
         let key = sources.read(&head.uri, &head.headers)?;
 
+        // Rewrite the head for the service.
         underscores::screen(&mut head.headers, &self.settings)?;
         if sender == Sender::Caller && head::remove_forwarding_headers(&mut head.headers) {
             self.errors.dropped_forwarding_headers(peer);
@@ -367,6 +395,7 @@ impl Forwarder {
             head.headers.insert(UPGRADE, WEBSOCKET);
             head.headers.remove(header::CONTENT_LENGTH);
         }
+
         if relayed_for.is_none() && length::is_missing(&head.headers, &body) {
             let adding = Box::pin(length::add(&mut head.headers, body, self.spool.as_ref(), given.as_ref()));
             body = adding.await.map_err(|problem| problem.may_have_run(false))?;
@@ -379,7 +408,7 @@ impl Forwarder {
             let request = Request::from_parts(head.clone(), body);
             (Box::pin(self.pass_on(executor, request, &answer_deadline)).await?, None)
         } else {
-            let request = Replay::new(head, body, waits);
+            let request = Replay::new(head, body, expects_continue);
             let order = Order { port, key: key.as_deref(), request, answer_deadline: &answer_deadline };
             let mut call = Forwarded::new(self, order, visit);
             let answer = self.retrier.run(&mut call, &deadline).await;
@@ -390,29 +419,34 @@ impl Forwarder {
             }
             (response, Some(from))
         };
+
         head::clean(&mut response);
         let patience = (sender != Sender::Gateway).then(|| deadline.within().max(download::MIN_PATIENCE));
         Ok(Answer { response, from, patience })
     }
 
-    /// F4: the default deadline starts anew with each part of the upload. One that the caller has `given` does not.
+    /// The request's deadline, and its body. The default deadline restarts with each part of the upload. A deadline that
+    /// the caller has `given` does not.
     fn deadline(&self, given: Option<Deadline>, upload: Body) -> (Deadline, Body) {
         if let Some(given) = given {
             return (given, upload);
         }
+
         let mut deadline = Deadline::after(self.deadline);
         if upload.is_end_stream() {
             return (deadline, upload);
         }
+
         let restart = deadline.restarter();
-        let moving = move |frame| {
+        let note_progress = move |frame| {
             restart();
             frame
         };
-        (deadline, Body::new(upload.map_frame(moving)))
+        (deadline, Body::new(upload.map_frame(note_progress)))
     }
 
-    /// Callers reach the tunnel port too, so an untrusted `Leasehold-Key` counts there only from another gateway.
+    /// Where the key of a request is looked for. Callers reach the tunnel port too, so if the settings distrust
+    /// `Leasehold-Key`, even that port accepts the header only from another gateway.
     fn key_sources(&self, port: Port, sender: Sender) -> Sources<'_> {
         let is_header_enough = sender == Sender::Gateway || (port != Port::Http && !self.settings.distrusts_key_header);
         if is_header_enough { Sources::HEADER } else { Sources::of(&self.settings) }
@@ -431,7 +465,8 @@ impl Forwarder {
         }
     }
 
-    /// G10: what a gateway has forwarded goes down a local tunnel or nowhere. That gateway decides on repeats.
+    /// Sends a relayed request down a tunnel at this gateway. It is never relayed again, and never repeated here: the first
+    /// gateway decides on repeats.
     async fn pass_on(
         &self,
         executor: ExecutorId,
@@ -442,12 +477,14 @@ impl Forwarder {
         let owners = table.as_ref().map_or(&[][..], |table| &table.owners);
         let owner = owners.binary_search_by_key(&executor, |it| it.executor).ok().map(|at| owners[at].clone());
         let place = self.retrier.places.take(&Target { shard: None, owner, may_burst: owners.len() == 1 })?;
+
         let late = || CallError::Unknown(format!("no answer within {:?}", deadline.within()));
         let response = deadline.limit(Box::pin(self.hops.pass_on(executor, request))).await.ok_or_else(late)??;
         place.answered();
         Ok(response)
     }
 
+    /// The error for a request whose attempts are over, with advice if the likely cause is known.
     fn problem(&self, port: Port, ended: &Unanswered) -> Problem {
         let error = ended.error();
         let problem = Problem::failed(&error).may_have_run(ended.attempts.may_have_run);

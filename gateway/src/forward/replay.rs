@@ -1,4 +1,8 @@
-//! A forwarded request with its streamed body, which can be sent again.
+//! Lets a request be sent again, although its body is a stream that can be read only once.
+//!
+//! The bytes that an attempt reads are recorded, up to a limit. The next attempt sends the recording first, and then
+//! reads on. A body that may exceed the limit is held back until the service answers `100 Continue`, so that a refusal
+//! arrives while the request can still be repeated.
 
 use axum::BoxError;
 use axum::body::{Bytes, HttpBody};
@@ -28,7 +32,7 @@ pub(super) struct Replay<'a> {
     recording: Option<Shared>,
     /// `None` unless the body waits for `100 Continue`.
     expects: Option<Expect>,
-    /// Lets the body of the last attempt go on.
+    /// Releases the held-back body of the latest attempt.
     proceed: Option<Continue>,
     repeatable: bool,
 }
@@ -38,7 +42,8 @@ pub(super) struct Replay<'a> {
 enum Expect {
     Caller,
     Gateway,
-    /// Nobody, so the service does not send it. The body still waits a moment, in case the service refuses it unread.
+    /// `Expect` is not sent, so no `100 Continue` comes. The body still waits a moment, in case the service refuses the
+    /// request without reading it.
     Nobody,
 }
 
@@ -49,19 +54,29 @@ struct Recording {
     unread: Body,
     /// Everything that was sent. `None` once something was not kept.
     kept: Option<Vec<u8>>,
-    /// Only the reader of this attempt may read.
+    /// The number of the current attempt. Readers of earlier attempts fail.
     attempt: u32,
 }
 
 impl<'a> Replay<'a> {
-    /// If the caller `waits` for `100 Continue`, it gets that only when the service has sent it.
-    pub(super) fn new(head: &'a Parts, body: Body, waits: bool) -> Self {
+    /// `caller_expects` says that the caller waits for `100 Continue`. It gets that when the service has sent it, or after
+    /// [`CONTINUE_PATIENCE`].
+    pub(super) fn new(head: &'a Parts, body: Body, caller_expects: bool) -> Self {
         if body.is_end_stream() {
             return Self { head, recording: None, expects: None, proceed: None, repeatable: true };
         }
+
         let length = head.headers.get(header::CONTENT_LENGTH).and_then(|it| it.to_str().ok()?.parse::<u64>().ok());
-        let expects = !head.headers.contains_key(UPGRADE) && (waits || length.is_none_or(|it| it > KEPT as u64));
-        let expects = expects.then_some(if waits { Expect::Caller } else { Expect::Gateway });
+        let expects = if head.headers.contains_key(UPGRADE) {
+            None
+        } else if caller_expects {
+            Some(Expect::Caller)
+        } else if length.is_none_or(|it| it > KEPT as u64) {
+            Some(Expect::Gateway)
+        } else {
+            None
+        };
+
         let recording = Recording { unread: body, kept: Some(Vec::new()), attempt: 0 };
         Self {
             head,
@@ -72,21 +87,24 @@ impl<'a> Replay<'a> {
         }
     }
 
-    /// The whole request, at first or after a successful [`Self::rewind`].
+    /// The request for one attempt. Before each attempt but the first, [`Self::rewind`] must have succeeded.
     pub(super) fn request(&mut self) -> Request<Body> {
         let mut request = Request::from_parts(self.head.clone(), Body::empty());
         let Some(shared) = &self.recording else { return request };
-        let proceed = self.expects.map(|expect| {
-            let proceed = self.proceed.insert(Continue::default()).clone();
+
+        let mut proceed = None;
+        if let Some(expect) = self.expects {
+            let signal = self.proceed.insert(Continue::default()).clone();
             if expect != Expect::Nobody {
                 request.headers_mut().insert(header::EXPECT, HeaderValue::from_static("100-continue"));
             }
             if expect == Expect::Gateway {
                 request.headers_mut().insert(middleware::EXPECT, HeaderValue::from_static(middleware::ADDED));
             }
-            request.extensions_mut().insert(proceed.clone());
-            async move { timeout(CONTINUE_PATIENCE, proceed.0.wait()).map(drop).await }.boxed()
-        });
+            request.extensions_mut().insert(signal.clone());
+            proceed = Some(async move { timeout(CONTINUE_PATIENCE, signal.0.wait()).map(drop).await }.boxed());
+        }
+
         let recording = shared.lock();
         let start = recording.kept.clone().filter(|kept| !kept.is_empty()).map(Bytes::from);
         let reader = Reader { shared: shared.clone(), attempt: recording.attempt, start, proceed };
@@ -94,13 +112,12 @@ impl<'a> Replay<'a> {
         request.map(|_| Body::new(reader))
     }
 
-    /// Stops the last reader, and says whether the body can be read again.
+    /// Stops the last attempt from reading the body. Returns whether the request can be sent again.
     pub(super) fn rewind(&self) -> bool {
-        self.recording.as_ref().is_none_or(|shared| {
-            let mut recording = shared.lock();
-            recording.attempt += 1;
-            recording.kept.is_some()
-        }) && self.repeatable
+        let Some(shared) = &self.recording else { return self.repeatable };
+        let mut recording = shared.lock();
+        recording.attempt += 1;
+        recording.kept.is_some() && self.repeatable
     }
 
     /// Makes [`Self::rewind`] fail.
@@ -121,11 +138,15 @@ impl<'a> Replay<'a> {
     }
 }
 
-/// Nothing is sent again from here on, so a long upload keeps nothing. A service that has answered may still read the body.
+/// No attempt follows, so the recording is freed. The body is released, because a service that has answered may still read it.
 impl Drop for Replay<'_> {
     fn drop(&mut self) {
-        self.recording.iter().for_each(|shared| shared.lock().kept = None);
-        self.proceed.iter().for_each(Continue::give);
+        if let Some(shared) = &self.recording {
+            shared.lock().kept = None;
+        }
+        if let Some(proceed) = &self.proceed {
+            proceed.give();
+        }
     }
 }
 
@@ -135,12 +156,13 @@ impl Shared {
     }
 }
 
+/// The body of one attempt.
 struct Reader {
     shared: Shared,
     attempt: u32,
     /// What earlier attempts have sent.
     start: Option<Bytes>,
-    /// Nothing is read before this is ready: reading would tell the caller to continue.
+    /// Resolves when the body may be sent. Nothing is read before, because the first read sends the caller `100 Continue`.
     proceed: Option<BoxFuture<'static, ()>>,
 }
 
@@ -156,6 +178,7 @@ impl HttpBody for Reader {
         if let Some(start) = self.start.take() {
             return Poll::Ready(Some(Ok(Frame::data(start))));
         }
+
         let mut recording = self.shared.lock();
         if recording.attempt != self.attempt {
             return Poll::Ready(Some(Err("the request was sent elsewhere".into())));
@@ -164,10 +187,13 @@ impl HttpBody for Reader {
             recording.unread = Body::empty();
             return Poll::Ready(None);
         };
+
+        // An error, trailers or too many bytes end the recording.
         match (&mut recording.kept, frame.as_ref().ok().and_then(Frame::data_ref)) {
             (Some(kept), Some(data)) if kept.len() + data.len() <= KEPT => kept.extend_from_slice(data),
             (kept, _) => *kept = None,
         }
+
         if let Some(trailers) = frame.as_ref().ok().and_then(Frame::trailers_ref) {
             headers::check(trailers, headers::MAX_ORDINARY)?;
         }

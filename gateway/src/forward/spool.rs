@@ -1,4 +1,6 @@
-//! Temporary files for `route.buffer_uploads`. They have no names, so nothing is left after a crash.
+//! Temporary files that hold uploads until their length is known (`route.buffer_uploads`).
+//!
+//! The files share a limited space. They have no names, so nothing is left after a crash.
 
 use crate::problem::Problem;
 use axum::body::Bytes;
@@ -23,7 +25,7 @@ pub(super) struct Spool {
     free_mib: Arc<Semaphore>,
 }
 
-/// The start of one body. Dropping it frees its space.
+/// A file with the first bytes of one body. Dropping it frees its space.
 pub(super) struct SpoolFile {
     file: File,
     length: u64,
@@ -37,9 +39,11 @@ impl Spool {
 
     /// Appends `bytes` to `file`, or to a new one.
     pub(super) async fn append(&self, file: Option<SpoolFile>, bytes: Vec<u8>) -> Result<SpoolFile, Problem> {
-        let (start, held_mib) = file.as_ref().map_or((0, 0), |it| (it.length, it.space.num_permits() as u32));
+        let start = file.as_ref().map_or(0, SpoolFile::length);
+        let held_mib = file.as_ref().map_or(0, |it| it.space.num_permits() as u32);
         let length = start + bytes.len() as u64;
         let mut space = self.reserve(length, held_mib)?;
+
         let written = blocking(move || {
             let file = match file {
                 Some(earlier) => {
@@ -51,6 +55,7 @@ impl Spool {
             file.write_all_at(&bytes, start)?;
             Ok(SpoolFile { file, length, space })
         });
+
         written.await.map_err(|error| {
             let folder = std::env::temp_dir();
             tracing::warn!(%error, folder = %folder.display(), "an upload cannot be buffered; make room, or set TMPDIR");
@@ -58,15 +63,17 @@ impl Spool {
         })
     }
 
-    /// The space that a file needs beside `held_mib` to grow to `length` bytes.
+    /// Takes the additional space that a file needs to grow to `length` bytes. The file has `held_mib` already.
     fn reserve(&self, length: u64, held_mib: u32) -> Result<OwnedSemaphorePermit, Problem> {
         let limit = self.limit_mib;
         let Some(needed_mib) = u32::try_from(length.div_ceil(MIB)).ok().filter(|needed| *needed <= limit) else {
             let detail = format!("the body is over {limit} MiB; send Content-Length, or raise route.buffer_space_mib");
             return Err(Problem::new(StatusCode::PAYLOAD_TOO_LARGE, "BODY_TOO_LARGE", detail));
         };
+
         Arc::clone(&self.free_mib).try_acquire_many_owned(needed_mib - held_mib).map_err(|_| {
-            let (resource, limit) = ("MiB of buffered uploads".to_owned(), u64::from(limit));
+            let resource = "MiB of buffered uploads".to_owned();
+            let limit = u64::from(limit);
             Problem::refused(&Refusal::Overloaded { resource, used: limit, limit })
         })
     }
@@ -77,7 +84,7 @@ impl SpoolFile {
         self.length
     }
 
-    /// Its content. The file is dropped with the last piece.
+    /// Streams the file's content. The file is dropped when its last piece has been read.
     pub(super) fn read(self) -> impl Stream<Item = io::Result<Bytes>> + Send {
         stream::try_unfold(Some((self, 0)), |rest| async {
             let Some((file, start)) = rest else { return Ok(None) };
@@ -85,7 +92,8 @@ impl SpoolFile {
                 let end = file.length.min(start + PIECE);
                 let mut piece = vec![0; (end - start) as usize];
                 file.file.read_exact_at(&mut piece, start)?;
-                Ok(Some((Bytes::from(piece), (end < file.length).then_some((file, end)))))
+                let rest = if end < file.length { Some((file, end)) } else { None };
+                Ok(Some((Bytes::from(piece), rest)))
             })
             .await
         })

@@ -12,13 +12,13 @@ use std::collections::BTreeMap;
 /// The names of all our own headers begin with this.
 const OWN_PREFIX: &str = "leasehold-";
 
-/// Drops the names with underscores that the service must not get (F12).
+/// Removes the headers with underscores in their names that the service must not get.
 ///
 /// # Errors
 /// Two of the remaining names have the same dashed form and different values. Nobody can tell which is the proxy's.
 pub(super) fn screen(headers: &mut HeaderMap, settings: &Settings) -> Result<(), InvalidValue> {
     let with_underscores = Vec::from_iter(headers.keys().filter(|name| name.as_str().contains('_')).cloned());
-    // The first name that stays, by its dashed form.
+    // For each dashed form, the first name that was kept.
     let mut kept = BTreeMap::<String, HeaderName>::new();
 
     for name in with_underscores {
@@ -40,7 +40,7 @@ fn holds_key(settings: &Settings, name: &HeaderName) -> bool {
     settings.keys.iter().any(|source| matches!(source, KeySource::Header(listed) if name == listed.as_str()))
 }
 
-/// The error leaves the values out, because they may be secrets.
+/// Fails if the header `other` exists and differs from `name`. The error leaves the values out, because they may be secrets.
 fn check_agreement(headers: &HeaderMap, name: &HeaderName, other: &str) -> Result<(), InvalidValue> {
     if !headers.contains_key(other) || headers.get_all(name) == headers.get_all(other) {
         return Ok(());

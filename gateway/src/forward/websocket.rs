@@ -1,4 +1,8 @@
-//! The caller's end of a WebSocket. Beyond it, the two directions are the bodies of a request and its answer.
+//! The caller's end of a WebSocket.
+//!
+//! The rest of the gateway treats a WebSocket as an ordinary request. What the caller sends is the request's body (the
+//! *upload*), and what the service sends is the answer's body (the *download*). This module connects the caller's
+//! upgraded connection to those two bodies.
 
 use super::Stop;
 use axum::http::request::Parts;
@@ -17,19 +21,24 @@ use tokio::time::timeout;
 
 /// A close frame with the code 1012, which tells a client to connect again.
 const SERVICE_RESTART: [u8; 4] = [0x88, 2, 0x03, 0xf4];
-/// How long the caller's reply to it may take to reach the service.
+/// How long the caller's reply to that close frame may take to reach the service.
 const CLOSE_PATIENCE: Duration = Duration::from_secs(1);
 
-/// A caller that waits for 101.
+/// A caller that has asked for a WebSocket, and waits for `101 Switching Protocols`.
 pub(super) struct Handshake {
     upgrade: OnUpgrade,
+    /// Gives the upload its source, once the connection is upgraded.
     reader: oneshot::Sender<ReadHalf<TokioIo<Upgraded>>>,
 }
 
 impl Handshake {
-    /// Also returns the body of what the caller will send. `None` if it asks for no WebSocket.
+    /// The handshake and the upload of a request, or `None` if the request asks for no WebSocket.
     pub(super) fn of(head: &mut Parts) -> Option<(Self, Body)> {
-        let upgrade = super::head::is_websocket(head).then(|| head.extensions.remove())??;
+        if !super::head::is_websocket(head) {
+            return None;
+        }
+
+        let upgrade = head.extensions.remove::<OnUpgrade>()?;
         let (reader, upgraded) = oneshot::channel();
         Some((Self { upgrade, reader }, read_body(async { upgraded.await.ok() })))
     }
@@ -39,9 +48,11 @@ impl Handshake {
         if response.headers_mut().remove(UPGRADE).is_none() {
             return response;
         }
+
         *response.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
         response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("upgrade"));
         response.headers_mut().insert(header::UPGRADE, WEBSOCKET);
+
         let download = std::mem::take(response.body_mut());
         tokio::spawn(async move {
             if let Err(error) = self.carry(download, stop).await {
@@ -52,8 +63,9 @@ impl Handshake {
     }
 
     async fn carry(self, download: Body, stop: Stop) -> io::Result<()> {
-        let (reader, writer) = tokio::io::split(TokioIo::new(self.upgrade.await.map_err(io::Error::other)?));
-        // If the upload has ended already, so has the download.
+        let upgraded = self.upgrade.await.map_err(io::Error::other)?;
+        let (reader, writer) = tokio::io::split(TokioIo::new(upgraded));
+        // This fails only if the upload was dropped. Then the download has ended too.
         drop(self.reader.send(reader));
         pass_on(download, writer, stop).await
     }
@@ -61,7 +73,8 @@ impl Handshake {
 
 /// Writes what the service sends. If the service fails or the gateway stops, it closes the WebSocket between two frames.
 async fn pass_on(mut download: Body, mut caller: impl AsyncWrite + Unpin, mut stop: Stop) -> io::Result<()> {
-    let (mut frames, mut stopping) = (Frames::default(), false);
+    let mut frames = Frames::default();
+    let mut stopping = false;
     while !(stopping && frames.may_close()) {
         let chunk = tokio::select! {
             biased;
@@ -77,6 +90,8 @@ async fn pass_on(mut download: Body, mut caller: impl AsyncWrite + Unpin, mut st
             Some(Err(error)) => return Err(io::Error::other(error)),
             None => return caller.shutdown().await,
         };
+
+        // While stopping, write only up to the end of the current WebSocket frame.
         let mut length = 0;
         while length < chunk.len() && !(stopping && frames.may_close()) {
             length += frames.advance(&chunk[length..]);
@@ -84,9 +99,11 @@ async fn pass_on(mut download: Body, mut caller: impl AsyncWrite + Unpin, mut st
         caller.write_all(&chunk[..length]).await?;
         caller.flush().await?;
     }
+
     caller.write_all(&SERVICE_RESTART).await?;
     caller.flush().await?;
-    // The service ends the download when it has the caller's reply.
+
+    // The service ends the download when it has the caller's reply to the close frame.
     drop(timeout(CLOSE_PATIENCE, async { while let Some(Ok(_)) = download.frame().await {} }).await);
     drop(download);
     caller.shutdown().await

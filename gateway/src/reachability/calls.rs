@@ -1,4 +1,7 @@
-//! What callers' requests have shown of one host since its last answer.
+//! Decides from callers' requests whether a host is unreachable.
+//!
+//! The calls that have failed since the host's last answer form a *streak*. A streak that lasts long enough is reported,
+//! unless one slow shard would explain all of it.
 
 use leasehold_model::ShardId;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -10,12 +13,12 @@ use tokio::time::Instant;
 const PATIENCE: Duration = Duration::from_secs(2);
 /// How long a failure counts if no call follows it.
 const REMEMBERED: Duration = Duration::from_secs(30);
-/// A caller that waits less than this for an answer says nothing about the host.
+/// A time-out after less than this says nothing about the host, and is ignored.
 const SHORTEST_WAIT: Duration = Duration::from_secs(1);
 
 #[derive(Default)]
 pub(crate) struct FailedCalls {
-    /// Whether there is a streak. A call that is answered takes no lock.
+    /// Whether there is a streak. It spares an answered call the lock of `streak`.
     any: AtomicBool,
     streak: Mutex<Option<Streak>>,
     /// Whether a call was answered since [`Self::take_answered`].
@@ -23,10 +26,12 @@ pub(crate) struct FailedCalls {
 }
 
 struct Streak {
+    /// When the first of its calls failed.
     first: Instant,
+    /// When the latest of its calls failed.
     last: Instant,
     why: String,
-    /// The one shard whose slowness would explain all of it.
+    /// The shard, if all these calls were for one shard and were sent. Then that shard may be at fault, and not the host.
     slow_shard: Option<ShardId>,
 }
 
@@ -53,6 +58,7 @@ impl FailedCalls {
         }
     }
 
+    /// Whether a call was answered since this was last asked.
     pub(super) fn take_answered(&self) -> bool {
         self.answered.swap(false, Ordering::Relaxed)
     }
@@ -71,16 +77,27 @@ impl FailedCalls {
 
     /// The last error, if the calls show that the host is unreachable.
     pub(super) fn fault(&self) -> Option<String> {
-        let streak = self.any().then(|| self.lock())?;
+        if !self.any() {
+            return None;
+        }
+
+        let streak = self.lock();
         let Streak { first, last, why, slow_shard } = streak.as_ref()?;
-        (slow_shard.is_none() && *last - *first >= PATIENCE && last.elapsed() < REMEMBERED).then(|| why.clone())
+        let has_lasted = *last - *first >= PATIENCE;
+        let is_recent = last.elapsed() < REMEMBERED;
+        if slow_shard.is_none() && has_lasted && is_recent { Some(why.clone()) } else { None }
     }
 
+    /// Extends the streak by a failed call, or begins one. `shard` is `None` if the call did not even connect.
     fn add(&self, why: &str, shard: Option<ShardId>) {
-        let (now, mut streak) = (Instant::now(), self.lock());
+        let now = Instant::now();
+        let mut streak = self.lock();
+
         let earlier = streak.take().filter(|it| now - it.last < 2 * REMEMBERED);
-        let (first, slow_shard) =
-            earlier.map_or((now, shard), |it| (it.first, shard.filter(|_| it.slow_shard == shard)));
+        let first = earlier.as_ref().map_or(now, |it| it.first);
+        let is_same_shard = earlier.is_none_or(|it| it.slow_shard == shard);
+        let slow_shard = if is_same_shard { shard } else { None };
+
         *streak = Some(Streak { first, last: now, why: why.to_owned(), slow_shard });
         self.any.store(true, Ordering::Relaxed);
     }

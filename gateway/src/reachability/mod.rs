@@ -1,6 +1,10 @@
-//! Tells the leader which hosts this gateway cannot reach (C3).
+//! Tells the leader which hosts this gateway cannot reach.
+//!
+//! A *host* is an executor, seen as the target of requests. It can keep renewing its lease while no caller reaches it,
+//! and only gateways can notice that.
 //!
 //! Failed calls are always reported. With `route.check_hosts` the gateway also probes each host that it connects to.
+//! A *finding* is the result of a probe that did not fail. `docs/run/reachability.md` says what the leader does then.
 
 mod calls;
 mod probes;
@@ -25,12 +29,14 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
-/// The longest time between two looks at the schedule.
+/// The longest wait for an event before the schedule is checked again.
 const TICK: Duration = Duration::from_millis(250);
 /// The most probes under way.
 const MAX_PROBES: usize = 128;
 
-/// Runs until the result is dropped. `prober` is `None` without `route.check_hosts`. Nothing is reported while `is_aside`.
+/// Starts the task that probes and reports. It runs until the returned handle is dropped.
+///
+/// `prober` is `None` without `route.check_hosts`. Nothing is reported while `is_aside` returns `true`.
 pub(crate) fn start(
     router: Router,
     prober: Option<Prober>,
@@ -42,11 +48,16 @@ pub(crate) fn start(
 }
 
 async fn run(router: Router, prober: Option<Arc<Prober>>, is_aside: impl Fn() -> bool) {
-    let (mut schedule, mut reporter) = (Schedule::default(), Reporter::new(prober.is_some()));
-    let (mut tables, mut probes, mut reporting) = (router.subscribe(), JoinSet::new(), Fuse::terminated());
+    let mut schedule = Schedule::default();
+    let mut reporter = Reporter::new(prober.is_some());
+    let mut probes = JoinSet::new();
+    let mut reporting = Fuse::terminated();
+    let mut tables = router.subscribe();
     tables.mark_changed();
+
     loop {
-        let (mut ended, mut has_new_table) = (None, false);
+        let mut ended = None;
+        let mut has_new_table = false;
         tokio::select! {
             biased;
             (report, answer) = &mut reporting => reporter.hear(&mut schedule, &report, answer),
@@ -54,11 +65,14 @@ async fn run(router: Router, prober: Option<Arc<Prober>>, is_aside: impl Fn() ->
             Some(probe) = probes.join_next() => ended = Some(probe),
             () = sleep(TICK) => {}
         }
+
         let Some((routing, _)) = router.routing() else { continue };
         if has_new_table {
             let way = |owner| prober.as_ref()?.way(&routing, owner);
             schedule.follow(routing.table.owners.iter().map(|owner| (owner, way(owner))), |id| router.host(id));
         }
+
+        // Record every probe that has ended, and start those that are due.
         for probe in ended.into_iter().chain(std::iter::from_fn(|| probes.try_join_next())) {
             // A probe is cancelled only when the runtime stops.
             let Ok((probe, outcome)) = probe else { return };
@@ -73,15 +87,18 @@ async fn run(router: Router, prober: Option<Arc<Prober>>, is_aside: impl Fn() ->
                 });
             }
         }
+
+        // At most one report is under way. If no answer of the leader is to be expected, requests must not wait for one.
         if reporting.is_terminated() {
             let report = schedule.report(routing.table.cluster.clone(), reporter.id);
             let is_aside = is_aside();
-            if !is_aside && reporter.sends(&report) {
+            if !is_aside && reporter.decide_to_send(&report) {
                 reporting = send(&router, report).boxed().fuse();
             } else if is_aside || reporter.has_failed {
                 schedule.end_waiting(&report);
             }
         }
+
         sleep(if prober.is_some() { schedule.rest() } else { TICK }).await;
     }
 }
@@ -94,10 +111,12 @@ async fn send(router: &Router, report: Report) -> (Report, Result<ReportAnswer, 
 /// Decides when a report is sent.
 struct Reporter {
     id: GatewayId,
+    /// Whether this gateway probes hosts. Then it reports regularly, even if it reaches them all.
     probes: bool,
     due: Instant,
     /// Whether the last report named an unreachable host, which the next may have to take back.
     has_complained: bool,
+    /// Whether the last report got no answer from a leader.
     has_failed: bool,
 }
 
@@ -112,17 +131,20 @@ impl Reporter {
         }
     }
 
-    /// Findings go at once, because a newcomer waits for them.
-    fn sends(&mut self, report: &Report) -> bool {
+    /// Returns whether `report` is to be sent now, and if so, schedules the next one. New findings go at once, because an
+    /// executor that has just joined gets no shards from others until a probe has reached it.
+    fn decide_to_send(&mut self, report: &Report) -> bool {
         let complains = !report.unreachable.is_empty();
         let is_due = self.due <= Instant::now() && (self.probes || complains || self.has_complained);
         let sends = is_due || (!report.findings.is_empty() && !self.has_failed);
         if sends {
-            (self.due, self.has_complained) = (Instant::now() + REPORT_INTERVAL, complains);
+            self.due = Instant::now() + REPORT_INTERVAL;
+            self.has_complained = complains;
         }
         sends
     }
 
+    /// Handles the leader's answer to `report`. Of several errors in a row, only the first is logged.
     fn hear(&mut self, schedule: &mut Schedule, report: &Report, answer: Result<ReportAnswer, CallError>) {
         let had_failed = std::mem::replace(&mut self.has_failed, answer.is_err());
         match answer {

@@ -1,4 +1,7 @@
-//! One probe of one host, on the way that its calls take. It enters no shard, so a slow shard cannot fail it.
+//! Probes one host, by the same way that its calls take: HTTP, gRPC or its tunnel.
+//!
+//! A probe enters no shard, so a slow shard cannot make it fail. A *stranger* is another process that answers at the
+//! host's address.
 
 use crate::router::{Host, Router};
 use http::{Request, StatusCode, header};
@@ -36,7 +39,7 @@ pub(super) struct Probe {
     pub(super) owner: Owner,
     pub(super) way: Way,
     pub(super) host: Arc<Host>,
-    /// How many probes of any host were passed before this one began.
+    /// How many probes, of all hosts together, had succeeded when this one began.
     pub(super) passes: u64,
 }
 
@@ -49,13 +52,14 @@ pub(crate) struct Prober {
 }
 
 impl Prober {
-    /// `None` while the host lacks its tunnel. The leader knows that, and gives it time to reconnect.
+    /// How the host is probed. `None` while its tunnel is down: the leader knows that, and gives it time to reconnect.
     pub(super) fn way(&self, routing: &Routing, owner: &Owner) -> Option<Way> {
         if let Some(record) = routing.members.tunnels.get(&owner.executor) {
             let is_here = self.router.tunnels().is_some_and(|tunnels| tunnels.address == owner.address);
             return record.holder().map(|_| if is_here { Way::Tunnel } else { Way::Indirect });
         }
-        // The library makes up such an address for a host without callers.
+
+        // The library makes up such an address for a service that has no port for callers.
         let has_callers = !owner.address.as_str().ends_with(".invalid:1");
         Some(match kind_of(owner.executor) {
             ExecutorKind::Dialled => Way::Grpc,
@@ -64,14 +68,17 @@ impl Prober {
         })
     }
 
+    /// Probes a host. The error says why it is unreachable.
     pub(super) async fn run(&self, probe: &Probe) -> Result<Finding, String> {
         let host = &probe.host;
+        // Reset the flag, so that only calls that are answered during this probe count below.
         host.calls.take_answered();
         let alive = || if host.identifies.load(Ordering::Relaxed) { Finding::Identified } else { Finding::Answered };
+
         match timeout(PROBE_TIMEOUT, self.ask(probe)).await {
             Ok(Ok(finding)) => Ok(finding),
             Ok(Err(CallError::Unreachable(why) | CallError::Unknown(why))) => Err(why),
-            // A full tunnel, and a host that answers callers first, are busy and not unreachable.
+            // The host is busy and not unreachable if its tunnel is full, or if it has answered a caller meanwhile.
             Ok(Err(CallError::Refused(_))) => Ok(alive()),
             Err(_) if host.calls.take_answered() => Ok(alive()),
             Err(_) => Err(format!("no answer to a probe within {PROBE_TIMEOUT:?}")),
@@ -85,7 +92,7 @@ impl Prober {
                 let found = ExecutorClient::new(self.executors.dial(&owner.address)).inspect().await?;
                 if found.executor == owner.executor { Ok(Finding::Identified) } else { Err(stranger(owner)) }
             }
-            // The tunnel has proven whose it is, so any answer will do.
+            // The executor proved its identity when it opened the tunnel, so any answer will do.
             (Way::Tunnel, _, Some(tunnels)) => {
                 let link = tunnels.get(owner.executor).ok_or_else(|| tunnels.not_here())?;
                 link.tunnel.send(request(owner, host)).await.map(|_| Finding::Answered)
@@ -98,27 +105,30 @@ impl Prober {
 /// Probes the executor of a service once, at its address.
 ///
 /// # Errors
-/// Why it is not reached there.
+/// Why the executor was not reached.
 pub async fn probe_service(dialer: &Dialer, owner: &Owner) -> Result<(), CallError> {
-    let ask =
-        async { identify(&mut open_http1(dialer, &owner.address).await?, owner, &Host::new(owner.executor)).await };
+    let ask = async {
+        let mut connection = open_http1(dialer, &owner.address).await?;
+        identify(&mut connection, owner, &Host::new(owner.executor)).await
+    };
     let silent = |_| CallError::Unknown(format!("no answer to a probe within {PROBE_TIMEOUT:?}"));
     timeout(PROBE_TIMEOUT, ask).await.map_err(silent)?.map(drop)
 }
 
-/// F7: asks who is at the other end. A host that has once answered with its id must always do so.
+/// Asks who is at the other end of `connection`. A host that has once answered with its id must always do so.
 ///
 /// # Errors
 /// `Unreachable` if a stranger answers, and `Unknown` if nobody does.
 pub(crate) async fn identify(connection: &mut Connection, owner: &Owner, host: &Host) -> Result<Finding, CallError> {
     let closed = |_| CallError::Unknown(format!("{} closed the connection during a probe", owner.address));
     let answer = connection.send(request(owner, host)).await.map_err(closed)?;
-    let is_meant = answer.headers().get(MEMBER).map(|member| *member == host.member);
-    // A server that echoes the headers of a request must not pass.
-    if answer.status() == StatusCode::NO_CONTENT && is_meant == Some(true) {
+
+    // `None` if the answer has no id. The status is checked too, so that a server that echoes headers does not pass.
+    let has_right_id = answer.headers().get(MEMBER).map(|member| *member == host.member);
+    if answer.status() == StatusCode::NO_CONTENT && has_right_id == Some(true) {
         host.identifies.store(true, Ordering::Relaxed);
         Ok(Finding::Identified)
-    } else if is_meant == Some(false) || host.identifies.load(Ordering::Relaxed) {
+    } else if has_right_id == Some(false) || host.identifies.load(Ordering::Relaxed) {
         Err(stranger(owner))
     } else {
         Ok(Finding::Answered)

@@ -1,7 +1,8 @@
 //! Which host is probed when, and what the results add up to. Nothing here does I/O.
 //!
-//! A failed probe counts against a host only if another host has passed one since its last failure. So a gateway that is
-//! cut off blames nobody, not even while its network comes back.
+//! A probe may fail because the gateway itself is cut off. So a failed probe counts against its host, as a *strike*, only
+//! if a probe of another host has succeeded since this host's previous failure. A gateway that is cut off thus blames
+//! nobody, not even while its network comes back.
 
 use super::probes::{Probe, Way};
 use crate::router::Host;
@@ -17,18 +18,18 @@ use tokio::time::Instant;
 
 /// The time between two probes of a healthy host.
 const INTERVAL: Duration = Duration::from_secs(10);
-/// In a large cluster it is this much for each host, which makes 50 probes a second.
+/// In a large cluster, the interval is this much for each host instead, which makes 50 probes a second.
 const INTERVAL_PER_HOST: Duration = Duration::from_millis(20);
-/// The time between two probes of a host that is in doubt.
+/// The time between two probes of a host whose probes or calls fail, or that the leader asks about.
 const RETRY: Duration = Duration::from_secs(1);
-/// A host is unreachable once its probes have failed for this long, and [`STRIKES`] of them count.
+/// A host is unreachable once its probes have failed for this long, and it has [`STRIKES`] strikes.
 const PATIENCE: Duration = Duration::from_secs(5);
 const STRIKES: u32 = 2;
 
 #[derive(Default)]
 pub(super) struct Schedule {
     entries: BTreeMap<ExecutorId, Entry>,
-    /// How many probes were passed.
+    /// How many probes have succeeded, of all hosts together.
     passes: u64,
     /// When a healthy host was last probed for comparison.
     compared_at: Option<Instant>,
@@ -36,15 +37,16 @@ pub(super) struct Schedule {
 
 struct Entry {
     owner: Owner,
-    /// `None`: it is not probed.
+    /// `None` while the host cannot be probed.
     way: Option<Way>,
     host: Arc<Host>,
-    /// When its last probe ended, and how.
+    /// When the host's last probe ended, and how.
     last: Option<(Instant, Result<Finding, Failures>)>,
+    /// Whether a probe of the host is under way.
     is_running: bool,
-    /// The leader has asked for a probe.
+    /// Whether a probe is wanted soon: by the leader, or for comparison with a failing host.
     is_wanted: bool,
-    /// The leader has heard the last finding.
+    /// Whether the leader has received the last finding.
     is_told: bool,
 }
 
@@ -53,8 +55,17 @@ struct Failures {
     since: Instant,
     why: String,
     strikes: u32,
-    /// [`Schedule::passes`] when the last of them began.
+    /// The value of [`Schedule::passes`] at the latest of these probes. The next failure is a strike if it has risen.
     passes: u64,
+}
+
+/// The place of a due probe in the queue. Smaller values go first.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Priority {
+    /// `false` if the leader or a caller waits for the result.
+    can_wait: bool,
+    /// `None`, which sorts first, if the host was never probed.
+    last_probed: Option<Instant>,
 }
 
 impl Entry {
@@ -64,32 +75,41 @@ impl Entry {
     }
 
     fn finding(&self) -> Option<Finding> {
-        self.last.as_ref()?.1.as_ref().ok().copied()
+        let (_, outcome) = self.last.as_ref()?;
+        outcome.as_ref().ok().copied()
     }
 
     fn failures(&self) -> Option<&Failures> {
-        self.last.as_ref()?.1.as_ref().err()
+        let (_, outcome) = self.last.as_ref()?;
+        outcome.as_ref().err()
     }
 
     fn is_reached(&self) -> bool {
         self.finding().is_some_and(|finding| finding != Finding::Skipped)
     }
 
-    /// Its place in line if a probe is due: first those for which somebody waits, then the longest unprobed.
-    fn turn(&self, now: Instant, interval: Duration) -> Option<(bool, Option<Instant>)> {
-        self.way.filter(|way| *way != Way::Indirect && !self.is_running)?;
+    /// The priority of the host's next probe, or `None` if none is due. `interval` applies to a healthy host.
+    fn priority(&self, now: Instant, interval: Duration) -> Option<Priority> {
+        if self.is_running || matches!(self.way, None | Some(Way::Indirect)) {
+            return None;
+        }
+
         let Some((at, outcome)) = &self.last else {
-            return Some((!self.is_wanted && !self.host.is_awaited.load(Ordering::Relaxed), None));
+            let is_urgent = self.is_wanted || self.host.is_awaited.load(Ordering::Relaxed);
+            return Some(Priority { can_wait: !is_urgent, last_probed: None });
         };
+
         let (is_urgent, pause) = match outcome {
             // Many servers open their ports just after they have joined, so the first pauses are short.
             Err(failures) => (false, (*at - failures.since).clamp(RETRY / 10, RETRY)),
             Ok(_) if self.is_wanted || self.host.calls.any() => (true, RETRY),
             Ok(_) => (false, interval),
         };
-        (*at + pause <= now).then_some((!is_urgent, Some(*at)))
+        let is_due = *at + pause <= now;
+        is_due.then_some(Priority { can_wait: !is_urgent, last_probed: Some(*at) })
     }
 
+    /// What to report about the host, if its probes or its calls have failed for long enough.
     fn fault(&self) -> Option<Fault> {
         let calls = self.host.calls.fault();
         match &self.last {
@@ -102,20 +122,21 @@ impl Entry {
 }
 
 impl Schedule {
-    /// Takes in the hosts of a new routing table.
+    /// Replaces the hosts by those of a new routing table. A host keeps its record unless its way has changed.
     pub(super) fn follow<'a>(
         &mut self,
         owners: impl Iterator<Item = (&'a Owner, Option<Way>)>,
         host: impl Fn(ExecutorId) -> Arc<Host>,
     ) {
         let mut before = std::mem::take(&mut self.entries);
-        self.entries.extend(owners.map(|(owner, way)| {
+        for (owner, way) in owners {
             let known = before.remove(&owner.executor).filter(|entry| entry.way == way);
-            (owner.executor, known.unwrap_or_else(|| Entry::new(owner.clone(), way, host(owner.executor))))
-        }));
+            let entry = known.unwrap_or_else(|| Entry::new(owner.clone(), way, host(owner.executor)));
+            self.entries.insert(owner.executor, entry);
+        }
     }
 
-    /// The pause after each look at the schedule, whose cost grows with the hosts.
+    /// The pause after each pass over the schedule. It grows with the number of hosts, as the cost of a pass does.
     pub(super) fn rest(&self) -> Duration {
         Duration::from_millis(5) + self.per_host(Duration::from_micros(20))
     }
@@ -124,55 +145,76 @@ impl Schedule {
         each * u32::try_from(self.entries.len()).unwrap_or(u32::MAX)
     }
 
-    /// The probes to begin now, `most` at most.
+    /// Returns up to `most` probes that are due, the most urgent first, and marks them as running.
     pub(super) fn begin(&mut self, most: usize) -> Vec<Probe> {
-        let (now, interval) = (Instant::now(), self.per_host(INTERVAL_PER_HOST).max(INTERVAL));
+        let now = Instant::now();
+        let interval = self.per_host(INTERVAL_PER_HOST).max(INTERVAL);
         self.want_comparison(now);
-        let mut due = Vec::from_iter(self.entries.values_mut().filter_map(|it| Some((it.turn(now, interval)?, it))));
-        due.sort_by_key(|(turn, _)| *turn);
-        let begin = |(_, entry): (_, &mut Entry)| {
+
+        let mut due = Vec::new();
+        for entry in self.entries.values_mut() {
+            if let Some(priority) = entry.priority(now, interval) {
+                due.push((priority, entry));
+            }
+        }
+        due.sort_by_key(|(priority, _)| *priority);
+
+        let mut probes = Vec::new();
+        for (_, entry) in due.into_iter().take(most) {
+            let Some(way) = entry.way else { continue };
             entry.is_running = true;
-            Some(Probe {
-                owner: entry.owner.clone(),
-                way: entry.way?,
-                host: Arc::clone(&entry.host),
-                passes: self.passes,
-            })
-        };
-        due.into_iter().take(most).filter_map(begin).collect()
+            probes.push(Probe { owner: entry.owner.clone(), way, host: Arc::clone(&entry.host), passes: self.passes });
+        }
+        probes
     }
 
-    /// While a host fails, a healthy one is probed each second, to see whether the fault is this gateway's.
+    /// While a failing host has too few strikes, asks for a probe of a healthy host each second. That shows whether the
+    /// fault is this gateway's own.
     fn want_comparison(&mut self, now: Instant) {
         let is_undecided = |entry: &Entry| entry.failures().is_some_and(|it| it.strikes < STRIKES);
         if self.compared_at.is_some_and(|at| now < at + RETRY) || !self.entries.values().any(is_undecided) {
             return;
         }
+
         let healthy = self.entries.values_mut().filter(|it| it.is_reached() && !it.is_running);
         if let Some(entry) = healthy.min_by_key(|it| it.last.as_ref().map(|(at, _)| *at)) {
-            (entry.is_wanted, self.compared_at) = (true, Some(now));
+            entry.is_wanted = true;
+            self.compared_at = Some(now);
         }
     }
 
-    /// Takes in how a probe has ended.
+    /// Records how a probe has ended.
     pub(super) fn note(&mut self, probe: &Probe, outcome: Result<Finding, String>) {
         let Some(entry) = self.entries.get_mut(&probe.owner.executor).filter(|it| it.way == Some(probe.way)) else {
             return;
         };
         let now = Instant::now();
-        let outcome = outcome.map_err(|why| {
-            let go_on = |it: &Failures| (it.since, it.strikes.saturating_add(u32::from(probe.passes > it.passes)));
-            let (since, strikes) = entry.failures().map_or((now, 0), go_on);
-            Failures { since, why, strikes, passes: entry.failures().map_or(self.passes, |_| probe.passes) }
+
+        let outcome = outcome.map_err(|why| match entry.failures() {
+            None => Failures { since: now, why, strikes: 0, passes: self.passes },
+            Some(earlier) => {
+                let is_strike = probe.passes > earlier.passes;
+                let strikes = earlier.strikes.saturating_add(u32::from(is_strike));
+                Failures { since: earlier.since, why, strikes, passes: probe.passes }
+            }
         });
         if outcome.is_ok() {
             self.passes += 1;
             entry.host.calls.clear();
         }
-        entry.is_told &= !entry.is_wanted && entry.finding().as_ref() == outcome.as_ref().ok();
-        (entry.last, entry.is_running, entry.is_wanted) = (Some((now, outcome)), false, false);
+
+        // The leader gets a finding again if it has changed, or if the probe was asked for.
+        let has_changed = entry.finding().as_ref() != outcome.as_ref().ok();
+        if has_changed || entry.is_wanted {
+            entry.is_told = false;
+        }
+
+        entry.last = Some((now, outcome));
+        entry.is_running = false;
+        entry.is_wanted = false;
     }
 
+    /// A report of the unreachable hosts, and of the findings that the leader has not received yet.
     pub(super) fn report(&self, cluster: ClusterName, gateway: GatewayId) -> Report {
         let faults = self.entries.iter().filter_map(|(id, entry)| Some((*id, entry.fault()?)));
         let untold = self.entries.iter().filter(|(_, entry)| !entry.is_told);
@@ -186,24 +228,31 @@ impl Schedule {
         }
     }
 
-    /// Takes in the leader's answer to `report`.
+    /// Records the leader's answer to `report`.
     pub(super) fn hear(&mut self, report: &Report, answer: &ReportAnswer) {
+        // A leader that did not know this gateway needs all its earlier findings again.
         for (id, entry) in &mut self.entries {
             let was_sent = report.findings.get(id).is_some_and(|sent| entry.finding() == Some(*sent));
             entry.is_told = was_sent || (entry.is_told && !answer.is_first);
         }
+
         for id in answer.wanted.iter().chain(&answer.mistaken) {
             if let Some(entry) = self.entries.get_mut(id) {
                 entry.is_wanted = true;
-                entry.is_told &= entry.way != Some(Way::Indirect);
+                // No probe of such a host will run, so its old finding is sent again.
+                if entry.way == Some(Way::Indirect) {
+                    entry.is_told = false;
+                }
             }
         }
+
+        // These hosts have given their ids to other gateways, so an answer without an id comes from a stranger.
         for entry in answer.mistaken.iter().filter_map(|id| self.entries.get(id)) {
             entry.host.identifies.store(true, Ordering::Relaxed);
         }
     }
 
-    /// Lets the requests go on that wait for the leader's word on the hosts in `report`.
+    /// Ends the vetting of the hosts that `report` has findings for, which releases the requests that wait for it.
     pub(super) fn end_waiting(&self, report: &Report) {
         for entry in report.findings.keys().filter_map(|id| self.entries.get(id)) {
             entry.host.vetted.set(()).ok();

@@ -13,9 +13,9 @@ use leasehold_rpc::managers::Managers;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// How long the leader may take for a request, beside the time that it waits in line.
+/// How long the leader may take for a request, beyond the time that the request waits for its quota.
 const ANSWER_WITHIN: Duration = Duration::from_secs(2);
-/// A wait ends this long before the caller's deadline, so that its outcome is known.
+/// A wait for a quota ends this long before the caller's deadline, so that the caller still learns its outcome.
 const TIME_TO_ANSWER: Duration = Duration::from_millis(100);
 
 /// One connection to the leader, and a bound on the requests under way.
@@ -24,25 +24,26 @@ struct Lane {
     retrier: Retrier,
 }
 
-/// A gateway's way to the reservations that the leader keeps.
+/// A gateway's client for the reservations that the leader keeps.
 pub struct ReservationClient {
+    /// Carries the requests that open a reservation. They may wait long for their quota.
     opening: Lane,
-    /// Requests that wait for a slot must not hold up those that free one.
+    /// Carries the requests that extend or close one. Requests that wait for a slot must not hold up those that free one.
     closing: Lane,
     stop: Shared<BoxFuture<'static, ()>>,
 }
 
 /// Why a request has no answer.
 pub(super) struct Failure {
-    /// Of the last attempt.
+    /// The error of the last attempt.
     pub error: CallError,
-    /// An attempt may have been carried out.
+    /// Whether any attempt may have been carried out.
     pub may_have_run: bool,
 }
 
 impl ReservationClient {
-    /// Each call of `dial` must give new connections. At most `limit` requests wait for a reservation at once, and none
-    /// asks again after `stop`.
+    /// Each call of `dial` must give new connections. At most `limit` requests wait for a reservation at once. No request
+    /// is repeated once `stop` has resolved.
     #[must_use]
     pub fn new(dial: impl Fn() -> Managers, limit: u32, stop: impl Future<Output = ()> + Send + 'static) -> Self {
         let bounds = RouterSettings { waiting_most: limit as usize, ..RouterSettings::with_calls(limit as usize) };
@@ -60,8 +61,13 @@ impl ReservationClient {
     ) -> Result<ReservationState, Failure> {
         let lane = if matches!(request.action, ReservationAction::Open { .. }) { &self.opening } else { &self.closing };
         let deadline = Deadline::after(deadline.saturating_duration_since(Instant::now()));
-        let mut call =
-            LeaderCall { managers: &lane.managers, request, stop: &self.stop, is_repeat: false, can_wait_on: false };
+        let mut call = LeaderCall {
+            managers: &lane.managers,
+            request,
+            stop: &self.stop,
+            is_repeat: false,
+            can_wait_longer: false,
+        };
         let answer = lane.retrier.run(&mut call, &deadline).await;
         answer.map_err(|ended| Failure { error: ended.error(), may_have_run: ended.attempts.may_have_run })
     }
@@ -74,7 +80,7 @@ struct LeaderCall<'a> {
     stop: &'a Shared<BoxFuture<'static, ()>>,
     is_repeat: bool,
     /// Whether the caller has more time than the last attempt could wait.
-    can_wait_on: bool,
+    can_wait_longer: bool,
 }
 
 impl LeaderCall<'_> {
@@ -87,7 +93,7 @@ impl Call for LeaderCall<'_> {
     type Way = ();
     type Answer = ReservationState;
 
-    /// The leader knows a reservation by its key or its id.
+    /// A repeat is always safe, because the leader recognizes a reservation by its key or its id.
     fn repeats_after_unknown(&self) -> u32 {
         u32::MAX
     }
@@ -98,17 +104,21 @@ impl Call for LeaderCall<'_> {
     }
 
     async fn attempt(&mut self, (): (), deadline: &Deadline) -> Result<ReservationState, Outcome> {
-        let (within, remaining) = (deadline.within(), deadline.remaining());
+        let within = deadline.within();
+        let remaining = deadline.remaining();
         let left = remaining.saturating_sub(TIME_TO_ANSWER.min(within / 2));
-        self.can_wait_on = left > MAX_PATIENCE;
+        self.can_wait_longer = left > MAX_PATIENCE;
         if let ReservationAction::Open { waited, patience, .. } = &mut self.request.action {
-            (*waited, *patience) = (within - remaining, left.min(MAX_PATIENCE));
+            *waited = within - remaining;
+            *patience = left.min(MAX_PATIENCE);
         }
+
         let late = || Outcome::Unknown("the manager did not answer within the deadline".to_owned());
         Ok(deadline.limit(self.managers.reserve(self.request.clone())).await.ok_or_else(late)??)
     }
 
-    /// The leader has looked for the key, so no earlier attempt has reserved anything.
+    /// The leader looks for a reservation with this key before it says that the quota is exhausted. So that refusal
+    /// proves that no earlier attempt has reserved anything.
     fn is_settled_by(&self, outcome: &Outcome) -> bool {
         matches!(outcome, Outcome::Refused(Refusal::QuotaExhausted(_)))
     }
@@ -118,12 +128,13 @@ impl Call for LeaderCall<'_> {
             return if self.is_stopped() { Repeat::Never } else { Repeat::After(Duration::ZERO) };
         };
         match (refusal, refusal.class()) {
-            (Refusal::QuotaExhausted(exhausted), _) if exhausted.waited && self.can_wait_on => Repeat::AtOnce,
+            (Refusal::QuotaExhausted(exhausted), _) if exhausted.waited && self.can_wait_longer => Repeat::AtOnce,
             (Refusal::QuotaExhausted(_), _) | (_, Class::Rejected | Class::Fatal) => Repeat::Never,
             (_, Class::Retry) => Repeat::After(Duration::ZERO),
         }
     }
 
+    /// A stop ends the pause between attempts early, so that the caller is sent to another gateway at once.
     async fn rerouted(&self) {
         self.stop.clone().await;
     }

@@ -1,4 +1,4 @@
-//! The JSON bodies of requests about reservations.
+//! Reads and checks the JSON bodies of requests about reservations.
 
 use crate::http::read_body;
 use crate::problem::Problem;
@@ -35,11 +35,13 @@ impl Fields {
         if let Some(field) = uri.query().and_then(|query| query.split('&').find(|it| is_field(it))) {
             return Err(InvalidValue::new("query", field, format!("{names} in a JSON body, not in the query")).into());
         }
+
         let body = read_body(headers, body)?;
         let body = body.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&body).trim_ascii();
         if body.is_empty() {
             return Ok(Self(Map::new()));
         }
+
         let fields: Map<String, Value> = serde_json::from_slice(body).map_err(|error| {
             InvalidValue::new("body", String::from_utf8_lossy(body), format!("a JSON object ({error})"))
         })?;

@@ -1,5 +1,7 @@
-//! Quota reservations over HTTP, for programs that hold no shard. The leader stores them and the gateway keeps nothing:
-//! any replica can close what another one opened. docs/quotas.md is the contract.
+//! Quota reservations over HTTP, for programs that hold no shard. `docs/quotas.md` is the contract.
+//!
+//! The leader stores the reservations and the gateway keeps nothing, so any gateway can close what another one opened.
+//! Version 0.1.0 kept reservations at an executor instead. `compat` serves those during an upgrade.
 
 mod client;
 mod compat;
@@ -37,7 +39,7 @@ pub(crate) fn routes() -> axum::Router<Gateway> {
         .route("/v1/quotas/{name}/reservations/{id}", post(close).delete(close).patch(extend))
 }
 
-/// A reservation after a request, whoever keeps it.
+/// The state of a reservation after a request, whether the leader or an executor keeps it.
 enum Outcome {
     Open { id: String, amount: u64, ttl: Duration },
     Closed { used: u64 },
@@ -61,14 +63,18 @@ impl Call {
     }
 
     async fn ask_leader(&self, action: ReservationAction) -> Result<Outcome, Problem> {
-        let (began, request) = (Instant::now(), ReservationRequest { resource: self.name.clone(), action });
+        let began = Instant::now();
+        let request = ReservationRequest { resource: self.name.clone(), action };
         let answer = self.gateway.reservations.send(request, self.deadline).await;
-        if let (ReservationAction::Open { wanted: NewReservation { amount, ttl, .. }, .. }, Err(failure)) =
-            (action, &answer)
+
+        // While the managers cannot store reservations, an executor opens them.
+        if let ReservationAction::Open { wanted: NewReservation { amount, ttl, .. }, .. } = action
+            && let Err(failure) = &answer
             && matches!(failure.error, CallError::Refused(Refusal::UnknownMethod { .. }))
         {
             return self.ask_executor(at_executor::ReservationRequest::Open { amount, ttl }).await;
         }
+
         self.gateway.router.metrics().ended(ended_as(&answer), began.elapsed().as_secs_f64());
         Ok(match answer.map_err(|failure| self.problem(failure))? {
             ReservationState::Open { id, amount, ttl } => Outcome::Open { id: id.to_string(), amount, ttl },
@@ -82,6 +88,7 @@ impl Call {
         compat::send(&self.gateway, &self.name, request, (&self.key, within)).await
     }
 
+    /// The error for the caller. If the request may have run, it names the idempotency key that makes a repeat safe.
     fn problem(&self, Failure { error, may_have_run }: Failure) -> Problem {
         if !may_have_run {
             return Problem::failed(&error).may_have_run(false);
@@ -96,7 +103,7 @@ impl Call {
     }
 }
 
-/// The label that the router's metric has for such an end.
+/// The label under which the router's metric counts a call that ended with `answer`.
 fn ended_as(answer: &Result<ReservationState, Failure>) -> &'static str {
     match answer.as_ref().map_err(|failure| &failure.error) {
         Ok(_) => "answered",
@@ -110,12 +117,15 @@ fn ended_as(answer: &Result<ReservationState, Failure>) -> &'static str {
 async fn open(
     State(gateway): State<Gateway>,
     path: Result<Path<String>, PathRejection>,
-    (uri, headers): (Uri, HeaderMap),
+    uri: Uri,
+    headers: HeaderMap,
     body: Result<Bytes, BytesRejection>,
 ) -> Result<Response, Problem> {
     let Path(name) = path.map_err(|rejection| unreadable(&uri, &rejection))?;
     let fields = Fields::read(&uri, &headers, body, &["amount", "ttl"])?;
-    let (amount, ttl) = (fields.number("amount", 1)?.unwrap_or(1), fields.ttl()?.unwrap_or(DEFAULT_TTL));
+    let amount = fields.number("amount", 1)?.unwrap_or(1);
+    let ttl = fields.ttl()?.unwrap_or(DEFAULT_TTL);
+
     let call = Call::new(gateway, &name, &headers)?;
     let wanted = NewReservation { key: ReservationKey::of(&call.key), amount, ttl };
     match call.ask_leader(ReservationAction::Open { wanted, waited: Duration::ZERO, patience: Duration::ZERO }).await? {
@@ -132,7 +142,8 @@ async fn open(
 async fn extend(
     State(gateway): State<Gateway>,
     path: Result<Path<(String, String)>, PathRejection>,
-    (uri, headers): (Uri, HeaderMap),
+    uri: Uri,
+    headers: HeaderMap,
     body: Result<Bytes, BytesRejection>,
 ) -> Result<Response, Problem> {
     let Path((name, id)) = path.map_err(|rejection| unreadable(&uri, &rejection))?;
@@ -142,6 +153,7 @@ async fn extend(
         let accepted = "a reservation that was opened after every manager and this gateway had left version 0.1.0";
         return Err(InvalidValue::new("id", id, accepted).into());
     }
+
     let call = Call::new(gateway, &name, &headers)?;
     match call.ask_leader(ReservationAction::Extend(id.parse()?, ttl)).await? {
         Outcome::Open { id, amount, ttl } => Ok(call.describe(&id, amount, ttl).into_response()),
@@ -153,20 +165,26 @@ async fn extend(
 async fn close(
     State(gateway): State<Gateway>,
     path: Result<Path<(String, String)>, PathRejection>,
-    (method, uri, headers): (Method, Uri, HeaderMap),
+    method: Method,
+    uri: Uri,
+    headers: HeaderMap,
     body: Result<Bytes, BytesRejection>,
 ) -> Result<StatusCode, Problem> {
     let Path((name, id)) = path.map_err(|rejection| unreadable(&uri, &rejection))?;
-    let used = match (method == Method::DELETE, Fields::read(&uri, &headers, body, &["used"])?.number("used", 0)?) {
+    let given = Fields::read(&uri, &headers, body, &["used"])?.number("used", 0)?;
+    let used = match (method == Method::DELETE, given) {
         (true, None) => 0,
         (true, Some(used)) => return Err(InvalidValue::new("used", used, "only with POST; DELETE returns all").into()),
         (false, used) => used.ok_or_else(|| InvalidValue::new("used", "absent", "a whole number"))?,
     };
+
+    // The form of the id says whether an executor or the leader keeps the reservation.
     let call = Call::new(gateway, &name, &headers)?;
     let outcome = match id.parse() {
         Ok(id) => call.ask_executor(at_executor::ReservationRequest::Close { id, used }).await?,
         Err(_) => call.ask_leader(ReservationAction::Close(id.parse()?, used)).await?,
     };
+
     match outcome {
         Outcome::Closed { used: reported } if reported == used => Ok(StatusCode::NO_CONTENT),
         Outcome::Closed { used } => {

@@ -11,19 +11,21 @@ use leasehold_rpc::tunnel::Body;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
-/// In the tunnel port's answer to an unknown path: the gateway's id.
+/// The header in which the tunnel port gives its gateway's id, when it answers a request for an unknown path.
 pub(super) const GATEWAY: &str = "leasehold-gateway";
 const DEADLINE: Duration = Duration::from_secs(3);
 /// The pause between checks. A load balancer leads to another gateway only some of the time.
 const PAUSE: Duration = Duration::from_secs(1);
 
-/// Resolves when the address leads to another member that has the same one and is not leaving.
+/// Resolves, with the other gateway's id, when this gateway's address leads to another one that has joined with the
+/// same address and is not leaving.
 pub(super) async fn taken(shared: &Shared, dialer: &Dialer) -> GatewayId {
     let others = || -> Vec<GatewayId> {
         let members = shared.members();
         let same = members.gateways.iter().filter(|(_, it)| it.address == shared.registry.address && !it.leaving);
         same.map(|(id, _)| *id).filter(|id| *id != shared.gateway).collect()
     };
+
     let mut tables = shared.router.subscribe();
     loop {
         while others().is_empty() {
@@ -36,7 +38,8 @@ pub(super) async fn taken(shared: &Shared, dialer: &Dialer) -> GatewayId {
     }
 }
 
-/// No answer proves nothing: some networks do not let a host dial its own address.
+/// The gateway that answers at this gateway's address. `None` proves nothing: some networks do not let a machine dial
+/// its own address.
 async fn who_answers(shared: &Shared, dialer: &Dialer) -> Option<GatewayId> {
     let channel = dialer.dial(&shared.registry.address);
     let answer = timeout(DEADLINE, channel.send(Request::new(Body::empty()))).await.ok()?.ok()?;

@@ -1,4 +1,5 @@
-//! Runs [`Membership`]: feeds it events, makes its calls and publishes its status.
+//! Runs the state machine [`Membership`], which does no I/O itself: feeds it events, makes the calls to the manager that
+//! it asks for, and publishes its status.
 
 use super::member::{Effect, Event, Membership, Status, is_outdated};
 use super::{Shared, Stage};
@@ -33,29 +34,33 @@ const fn finds_no_leader(error: &CallError) -> bool {
 impl Driver {
     /// Keeps the membership until [`Stage::Deregistering`], then ends it.
     pub(super) async fn run(self, mut notices: mpsc::Receiver<Notice>) {
-        let (mut membership, origin) = (Membership::new(), Instant::now());
+        let mut membership = Membership::new();
+        let origin = Instant::now();
         let mut tables = self.shared.router.subscribe();
         tables.mark_changed();
         let mut leaving = pin!(self.shared.reached(Stage::Leaving).fuse());
         let mut call = Fuse::<BoxFuture<'_, Event>>::terminated();
+
         loop {
             let due = membership.due().map(|due| origin + due.since(Tick::ZERO));
             let event = tokio::select! {
                 biased;
                 event = &mut call => event,
-                // A join under way may begin a membership, which must be ended too.
+                // Wait for a join that is under way: it may begin a membership, which must then be ended too.
                 () = self.shared.reached(Stage::Deregistering), if membership.current.is_some() || call.is_terminated() => break,
                 () = &mut leaving => Event::Leaving,
                 () = sleep_until(due.unwrap_or(origin)), if due.is_some() => Event::Due,
-                // Before the notices: a notice must meet the table that admitted its tunnel.
+                // Tables come before notices, so that a notice is judged by the table that admitted its tunnel.
                 Ok(()) = tables.changed() => self.table_changed(),
                 Some(notice) = notices.recv() => Event::Tunnel(notice),
             };
+
             if let Some(effect) = membership.step(Tick::ZERO.plus(origin.elapsed()), event) {
                 call = self.perform(effect).boxed().fuse();
             }
             self.publish(&membership.status);
         }
+
         let Some(current) = membership.current else { return };
         match self.managers.leave_gateway(self.member(current)).await {
             Ok(()) => info!("the gateway left the cluster"),
@@ -63,6 +68,7 @@ impl Driver {
         }
     }
 
+    /// Unregisters the tunnels that the new table shows as outdated, and returns the event for that table.
     fn table_changed(&self) -> Event {
         let members = self.shared.members();
         self.shared.registry.retain(|executor, number| !is_outdated(&members, executor, number));
@@ -92,7 +98,7 @@ impl Driver {
     }
 
     fn failed(&self, error: &CallError) {
-        // That manager may be of another cluster, or an older standby.
+        // The manager that answered may belong to another cluster, or be an older standby. So try another one next.
         if let CallError::Refused(
             Refusal::Mismatch { .. } | Refusal::BadCredential(_) | Refusal::UnknownMethod { .. },
         ) = error
@@ -101,14 +107,18 @@ impl Driver {
         }
     }
 
+    /// Shares `status` with the gateway's other tasks, and logs a change.
     fn publish(&self, status: &Status) {
         if *self.shared.status.borrow() == *status {
             return;
         }
         let before = self.shared.status.send_replace(status.clone());
+
+        // Log only a new kind of status, or the first failure to join.
         if discriminant(&before) == discriminant(status) && before != Status::Joining(None) {
             return;
         }
+
         self.shared.metrics.member.set((*status == Status::Member).into());
         let Join { gateway, address, .. } = &self.join;
         match status {

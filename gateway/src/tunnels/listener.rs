@@ -1,4 +1,7 @@
-//! The port behind `tunnels.address`. Executors upgrade HTTP/1.1 connections there, and routers send gRPC calls.
+//! Serves the tunnel port, the one behind `tunnels.address`.
+//!
+//! Executors upgrade HTTP/1.1 connections there, to a tunnel or to a connection to a manager. Other gateways send the
+//! gRPC calls and HTTP requests that are meant for a tunnel here.
 
 use super::{Shared, Stage, address, session};
 use crate::early_answer;
@@ -31,7 +34,7 @@ use tracing::debug;
 
 /// How long a client may take to send a request or to answer a ping.
 const SILENCE: Duration = Duration::from_secs(10);
-/// Calls under way on one router's connection.
+/// The most calls under way on one connection.
 const STREAMS: u32 = 4096;
 
 /// Accepts connections. Beyond the limit they wait in the backlog.
@@ -49,8 +52,9 @@ where
             shared.spawn(serve(Arc::clone(&shared), shared.access.accept(io, from), slot));
         }
     };
+
     tokio::select! {
-        // The backlog comes first: closing the port resets the connections in it.
+        // Accept the waiting connections first, because closing the port resets them.
         biased;
         () = accepting => {}
         () = shared.reached(Stage::Leaving) => {}
@@ -78,36 +82,45 @@ async fn serve(shared: Arc<Shared>, io: Accepted, _slot: OwnedSemaphorePermit) {
         .initial_stream_window_size(STREAM_WINDOW)
         .initial_connection_window_size(CONNECTION_WINDOW)
         .auto_date_header(false);
+
     let (peer, had_request) = (io.peer(), AtomicBool::new(false));
     let service = service_fn(|request: Request<Incoming>| {
         had_request.store(true, Ordering::Relaxed);
-        let (shared, peer) = (Arc::clone(&shared), peer.clone());
+        let shared = Arc::clone(&shared);
+        let peer = peer.clone();
         early_answer::guard(request, move |request| answer(shared, peer, request.map(Body::new)))
     });
+
     let mut connection = pin!(server.serve_connection_with_upgrades(TokioIo::new(io), service));
-    let silent = async {
+    let had_request_in_time = async {
         sleep(SILENCE).await;
         had_request.load(Ordering::Relaxed)
     };
     tokio::select! {
         biased;
         _ = &mut connection => return,
-        false = silent => return,
+        false = had_request_in_time => return,
         () = shared.reached(Stage::Draining) => {}
     }
+
     connection.as_mut().graceful_shutdown();
     drop(connection.await);
 }
 
+/// Routes one request at the tunnel port.
 async fn answer(shared: Arc<Shared>, peer: Peer, request: Request<Body>) -> Result<Response<Body>, Infallible> {
-    if let Some(forwarder) = shared.forwarder.get().filter(|_| Forwarder::wants_at_tunnel_port(&request)) {
+    if let Some(forwarder) = shared.forwarder.get()
+        && Forwarder::wants_at_tunnel_port(&request)
+    {
         return Ok(Box::pin(forwarder.answer_at_tunnel_port(&peer, request)).await);
     }
+
     let check = |route, headers: &HeaderMap| {
         shared.access.check(route, Rule::Member, &peer, headers).map_err(Rejection::Denied)
     };
     let content_type = request.headers().get(header::CONTENT_TYPE);
     let is_grpc = content_type.is_some_and(|value| value.as_bytes().starts_with(b"application/grpc"));
+
     let answer = match request.uri().path() {
         TUNNEL_PATH => {
             let opened = match check(TUNNEL_PATH, request.headers()) {
@@ -128,6 +141,7 @@ async fn answer(shared: Arc<Shared>, peer: Peer, request: Request<Body>) -> Resu
             Ok(([(address::GATEWAY, shared.gateway.to_string())], problem).into_response().map(Body::new))
         }
     };
+
     Ok(answer.unwrap_or_else(|rejection| {
         debug!(%peer, %rejection, "an executor's request was rejected");
         rejection.into_response()
@@ -149,7 +163,8 @@ async fn carry(shared: &Shared, request: Request<Body>) -> Result<Response<Body>
     Ok(response)
 }
 
-/// G10: a call that arrives here goes down a local tunnel or nowhere, so no call is relayed twice.
+/// Sends another gateway's gRPC call down a tunnel at this gateway. If the tunnel is not here the call fails, so no call
+/// is relayed twice.
 async fn relay(shared: &Shared, peer: &Peer, request: Request<Body>) -> Response<Body> {
     let from_gateway = is_from_peer(request.headers(), &shared.members());
     let call = match RelayedCall::admit(request, &shared.access, peer, from_gateway) {
@@ -159,6 +174,7 @@ async fn relay(shared: &Shared, peer: &Peer, request: Request<Body>) -> Response
             return status.into_http();
         }
     };
+
     let pass = async {
         let link = shared.registry.get(call.executor).ok_or_else(|| shared.registry.not_here())?;
         call.pass(link.grpc()?).await

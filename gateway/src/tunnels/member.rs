@@ -1,4 +1,7 @@
-//! What a gateway tells the manager, and when. Nothing here does I/O, reads a clock or logs.
+//! Decides what a gateway tells the manager, and when. Nothing here does I/O, reads a clock or logs.
+//!
+//! A gateway *joins* the cluster, and then stays a member by regular *beats*. A beat carries *notices*, each of which says
+//! that a tunnel has opened or ended. An executor numbers its tunnels, so a higher number means a newer tunnel.
 //!
 //! At most one call is under way. A notice is sent at once, and again with each beat until one is answered.
 
@@ -12,20 +15,20 @@ use std::time::Duration;
 /// The time to the next beat after a failed call, unless the heartbeat is shorter.
 const RETRY: Duration = Duration::from_secs(1);
 
-/// How a gateway stands with the manager.
+/// The state of a gateway's membership, as far as the gateway knows.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Status {
-    /// It has never been a member. Holds the error of the last attempt.
+    /// The gateway has never been a member. The value is the error of its last attempt to join.
     Joining(Option<CallError>),
-    /// It has never been a member, and serves by a stale table until a leader lets it join.
+    /// The gateway has never been a member, and serves by a stale table until a leader lets it join.
     AwaitingLeader,
-    /// Its last call was answered.
+    /// The gateway's last call was answered.
     Member,
-    /// It has served, and its last call failed.
+    /// The gateway serves, but its last call failed.
     Unconfirmed(CallError),
-    /// The manager removed it, and it is joining again.
+    /// The manager has removed the gateway, which is joining again.
     Reaped,
-    /// The manager knows no tunnels, so the gateway only routes.
+    /// The manager is too old for tunnels, so the gateway only routes.
     Unsupported,
 }
 
@@ -56,29 +59,30 @@ pub(super) enum Effect {
 #[derive(Debug)]
 pub(super) struct Membership {
     pub(super) status: Status,
-    /// The membership that beats name.
+    /// The revision that identifies this membership in each beat. `None` while the gateway must join.
     pub(super) current: Option<Revision>,
     heartbeat: Duration,
     next_beat: Tick,
-    /// A call is wanted as soon as none is under way.
+    /// Whether a call is to be made as soon as none is under way.
     urgent: bool,
     leaving: bool,
-    /// The notices of the call under way.
+    /// The notices of the call under way. `None` if no call is under way.
     sent: Option<Vec<Notice>>,
-    /// The opening of each executor's newest open tunnel.
+    /// For each executor, the notice that its newest open tunnel has opened.
     open: BTreeMap<ExecutorId, Notice>,
-    /// Each executor's strongest notice that was not heeded yet.
+    /// For each executor, the newest notice that the manager has not acknowledged yet.
     pending: BTreeMap<ExecutorId, Notice>,
     members: Arc<Members>,
 }
 
-/// Whether the table knows a newer tunnel than `number`, or has purged the executor. An older manager's table says neither.
+/// Whether the table knows a newer tunnel than `number`, or has purged the executor. The table of a manager that is too
+/// old for tunnels has no members at all, and outdates nothing.
 pub(super) fn is_outdated(members: &Members, executor: ExecutorId, number: TunnelNumber) -> bool {
     members.tunnels.get(&executor).map_or(!members.is_empty(), |record| record.number > number)
 }
 
-/// G11: the higher number wins, and a clean-up wins over the opening of its number.
-fn keep_stronger(notices: &mut BTreeMap<ExecutorId, Notice>, notice: Notice) {
+/// Stores `notice` unless a newer one is there. The higher number is newer, and a tunnel's end is newer than its opening.
+fn keep_newer(notices: &mut BTreeMap<ExecutorId, Notice>, notice: Notice) {
     if notices.get(&notice.executor).is_none_or(|kept| (kept.number, kept.ended) < (notice.number, notice.ended)) {
         notices.insert(notice.executor, notice);
     }
@@ -105,10 +109,12 @@ impl Membership {
         self.sent.is_none().then_some(self.next_beat)
     }
 
+    /// Applies an event, and returns the call to make now, if any.
     pub(super) fn step(&mut self, now: Tick, event: Event) -> Option<Effect> {
         match event {
             Event::Due => {
-                (self.urgent, self.next_beat) = (true, now.plus(self.heartbeat));
+                self.urgent = true;
+                self.next_beat = now.plus(self.heartbeat);
                 self.report_unrecorded();
             }
             Event::Tunnel(notice) => self.note(notice),
@@ -116,14 +122,22 @@ impl Membership {
                 self.pending.retain(|executor, notice| !is_outdated(&members, *executor, notice.number));
                 self.members = members;
             }
-            Event::Leaving => (self.leaving, self.urgent) = (true, true),
+            Event::Leaving => {
+                self.leaving = true;
+                self.urgent = true;
+            }
             Event::JoinEnded(Ok(joined)) => self.joined(now, joined),
             Event::JoinPostponed => {
-                (self.status, self.sent, self.next_beat) = (Status::AwaitingLeader, None, now.plus(RETRY));
+                self.status = Status::AwaitingLeader;
+                self.sent = None;
+                self.next_beat = now.plus(RETRY);
             }
             Event::BeatEnded(Ok(answer)) => self.heeded(now, &answer),
             Event::BeatEnded(Err(CallError::Refused(Refusal::UnknownExecutor))) => {
-                (self.status, self.current, self.sent, self.urgent) = (Status::Reaped, None, None, true);
+                self.status = Status::Reaped;
+                self.current = None;
+                self.sent = None;
+                self.urgent = true;
             }
             Event::JoinEnded(Err(error)) | Event::BeatEnded(Err(error)) => self.failed(now, error),
         }
@@ -132,7 +146,7 @@ impl Membership {
 
     fn note(&mut self, notice: Notice) {
         if !notice.ended {
-            keep_stronger(&mut self.open, notice.clone());
+            keep_newer(&mut self.open, notice.clone());
         } else if self.open.get(&notice.executor).is_some_and(|open| open.number == notice.number) {
             self.open.remove(&notice.executor);
         }
@@ -141,7 +155,7 @@ impl Membership {
 
     fn queue(&mut self, notice: Notice) {
         if !is_outdated(&self.members, notice.executor, notice.number) {
-            keep_stronger(&mut self.pending, notice);
+            keep_newer(&mut self.pending, notice);
             self.urgent |= self.current.is_some();
         }
     }
@@ -151,33 +165,43 @@ impl Membership {
         for opening in self.open.values() {
             if self.members.tunnels.get(&opening.executor).is_some_and(|record| record.accepts_opening(opening.number))
             {
-                keep_stronger(&mut self.pending, opening.clone());
+                keep_newer(&mut self.pending, opening.clone());
             }
         }
     }
 
-    /// G2: openings follow the join, and leave out tunnels that have a successor.
+    /// Begins a membership, and queues a notice for each tunnel that is still open and has not been replaced.
     fn joined(&mut self, now: Tick, Joined { membership, heartbeat }: Joined) {
-        (self.status, self.current, self.sent) = (Status::Member, Some(membership), None);
-        (self.heartbeat, self.next_beat) = (heartbeat, now.plus(heartbeat));
-        self.open.clone().into_values().for_each(|opening| self.queue(opening));
+        self.status = Status::Member;
+        self.current = Some(membership);
+        self.sent = None;
+        self.heartbeat = heartbeat;
+        self.next_beat = now.plus(heartbeat);
+
+        for opening in self.open.clone().into_values() {
+            self.queue(opening);
+        }
         self.urgent |= !self.pending.is_empty();
     }
 
+    /// Handles the answer to a beat, which acknowledges the notices that the beat carried.
     fn heeded(&mut self, now: Tick, answer: &BeatAnswer) {
-        // An executor that the manager does not know was purged, so its notice is dropped too.
+        // This includes notices about executors that the manager does not know. Those were purged, so a repeat is useless.
         for notice in self.sent.take().unwrap_or_default() {
             if self.pending.get(&notice.executor) == Some(&notice) {
                 self.pending.remove(&notice.executor);
             }
         }
-        (self.status, self.heartbeat) = (Status::Member, answer.heartbeat);
+
+        self.status = Status::Member;
+        self.heartbeat = answer.heartbeat;
         self.next_beat = self.next_beat.min(now.plus(self.heartbeat));
         self.urgent |= !self.pending.is_empty();
     }
 
     fn failed(&mut self, now: Tick, error: CallError) {
-        (self.sent, self.next_beat) = (None, now.plus(self.heartbeat.min(RETRY)));
+        self.sent = None;
+        self.next_beat = now.plus(self.heartbeat.min(RETRY));
         self.status = match (&self.status, error) {
             (Status::Unsupported, _) | (_, CallError::Refused(Refusal::UnknownMethod { .. })) => Status::Unsupported,
             (Status::Joining(_), error) => Status::Joining(Some(error)),
@@ -188,14 +212,20 @@ impl Membership {
     }
 
     fn next_call(&mut self) -> Option<Effect> {
-        if self.sent.is_some() || !std::mem::take(&mut self.urgent) {
+        if self.sent.is_some() || !self.urgent {
             return None;
         }
+        self.urgent = false;
+
         let Some(membership) = self.current else {
             // A gateway that is stopping does not join.
-            self.sent = (!self.leaving).then(Vec::new);
-            return (!self.leaving).then_some(Effect::Join);
+            if self.leaving {
+                return None;
+            }
+            self.sent = Some(Vec::new());
+            return Some(Effect::Join);
         };
+
         let notices: Vec<_> = self.pending.values().take(MAX_NOTICES).cloned().collect();
         self.sent = Some(notices.clone());
         Some(Effect::Beat { membership, leaving: self.leaving, notices })

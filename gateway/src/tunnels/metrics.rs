@@ -1,4 +1,4 @@
-//! What a gateway counts of its tunnels.
+//! The Prometheus metrics of a gateway's tunnels and membership.
 
 use crate::router::tunnels::Registry;
 use prometheus_client::collector::Collector;
@@ -50,7 +50,8 @@ impl fmt::Debug for Open {
 
 impl Collector for Open {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
-        let [tunnels, calls] = [self.0.count(), self.0.open_calls()].map(|it| i64::try_from(it).unwrap_or(i64::MAX));
+        let tunnels = i64::try_from(self.0.count()).unwrap_or(i64::MAX);
+        let calls = i64::try_from(self.0.open_calls()).unwrap_or(i64::MAX);
         encoder.encode_descriptor("open", "Tunnels in use", None, MetricType::Gauge)?.encode_gauge(&tunnels)?;
         encoder
             .encode_descriptor("open_calls", "Calls under way in them", None, MetricType::Gauge)?

@@ -1,8 +1,11 @@
 //! A gateway that holds tunnels for executors that nobody can dial. `docs/tunnels.md` describes it for operators.
 //!
+//! Such an executor connects to the gateway's tunnel port, and calls then travel the other way over that connection. The
+//! gateway joins the cluster and reports its tunnels to the leader, so that other gateways relay their calls here.
+//!
 //! ```text
 //! executor ─▶ listener ─▶ session ─▶ registry ◀── this gateway's router, and other routers through the listener
-//!                            └─ opening, clean-up ─▶ driver (member) ─▶ manager
+//!                            └─ "opened", "ended" ─▶ driver (member) ─▶ manager
 //! ```
 //!
 //! The network and the random identity are arguments, and the only clock is tokio's, so a simulation can run all of it.
@@ -44,9 +47,9 @@ use tracing::warn;
 /// The bounds of a gateway's tunnels.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Settings {
-    /// Tunnels at once: 10,000 by default.
+    /// The most tunnels at once: 10,000 by default.
     pub tunnels: u32,
-    /// Connections at once that were not upgraded: 4,096 by default.
+    /// The most connections at once that were not upgraded: 4,096 by default.
     pub connections: u32,
     /// How long the first join may take: 30 s by default.
     pub join_deadline: Duration,
@@ -71,16 +74,16 @@ impl Default for Settings {
     }
 }
 
-/// Who one gateway process is.
+/// The identity of one gateway process.
 #[derive(Debug, Clone)]
 pub struct Identity {
-    /// Where routers dial its listener.
+    /// The address at which other gateways reach its tunnel port.
     pub address: Address,
     /// Its id.
     pub gateway: GatewayId,
-    /// What it shows to managers.
+    /// The secret by which managers recognize it.
     pub key: Secret,
-    /// What it shows to other gateways.
+    /// The credential by which other gateways recognize it.
     pub credential: PeerCredential,
 }
 
@@ -88,20 +91,21 @@ impl Identity {
     /// A new process at `address`.
     #[must_use]
     pub fn random(address: Address) -> Self {
-        let (key, credential) = (LeaseKey(rand::random()), PeerCredential::new(&LeaseKey(rand::random())));
+        let key = LeaseKey(rand::random());
+        let credential = PeerCredential::new(&LeaseKey(rand::random()));
         Self { address, gateway: GatewayId(uuid::Uuid::new_v4()), key, credential }
     }
 }
 
 /// What [`Tunnels`] is made of.
 pub struct Parts {
-    /// Who it is.
+    /// The gateway's identity.
     pub identity: Identity,
-    /// Its bounds.
+    /// The bounds of its tunnels.
     pub settings: Settings,
     /// The gateway's router. It supplies the table, and calls through these tunnels from now on.
     pub router: Router,
-    /// For joining and beating, with a deadline well below the membership's liveness.
+    /// The client for joins and heartbeats. Its deadline must be well below `membership.liveness`.
     pub managers: Managers,
     /// Carries executors' connections to the managers.
     pub carrier: Carrier,
@@ -117,6 +121,7 @@ enum Stage {
     Leaving,
     /// No call is accepted. Each tunnel closes after its last call.
     Draining,
+    /// The gateway ends its membership.
     Deregistering,
     /// Every task ends.
     Stopped,
@@ -129,8 +134,9 @@ struct Shared {
     registry: Arc<Registry>,
     carrier: Carrier,
     access: Access,
-    /// One permit for each session.
+    /// One permit for each tunnel that may be open.
     slots: Arc<Semaphore>,
+    /// One permit for each connection that may be open without an upgrade.
     connections: Arc<Semaphore>,
     notices: mpsc::Sender<Notice>,
     status: watch::Sender<Status>,
@@ -153,6 +159,7 @@ impl Shared {
         if *self.stage.borrow() == Stage::Serving { Ok(()) } else { Err(Rejection::Leaving) }
     }
 
+    /// Resolves once the gateway is at `stage` or past it.
     fn reached(&self, stage: Stage) -> impl Future<Output = ()> + Send + use<> {
         let mut stages = self.stage.subscribe();
         // An error means that the gateway is gone, which is past every stage.
@@ -161,7 +168,8 @@ impl Shared {
 
     /// Runs `task` until the gateway has stopped.
     fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) -> JoinHandle<()> {
-        let (task, stopped) = (Box::pin(task), self.reached(Stage::Stopped));
+        let task = Box::pin(task);
+        let stopped = self.reached(Stage::Stopped);
         tokio::spawn(async move {
             tokio::select! {
                 biased;
@@ -176,7 +184,7 @@ impl Shared {
 pub struct Tunnels {
     shared: Arc<Shared>,
     started: Instant,
-    /// Taken by the first stop.
+    /// The task that keeps the membership. `None` once a stop has begun.
     driver: Option<JoinHandle<()>>,
 }
 
@@ -193,8 +201,10 @@ impl Tunnels {
         let Parts { identity, settings, router, managers, carrier, access } = parts;
         let Identity { address, gateway, key, credential } = identity;
         let join = Join { cluster: None, gateway, address: address.clone(), key, peer_hash: credential.hash() };
+
         let registry = Arc::new(Registry::new(address, credential));
         router.use_tunnels(Arc::clone(&registry));
+
         let (notices, noticed) = mpsc::channel(MAX_NOTICES);
         let shared = Arc::new(Shared {
             gateway,
@@ -211,25 +221,28 @@ impl Tunnels {
             metrics: Metrics::default(),
             forwarder: OnceLock::new(),
         });
+
         let driver = shared.spawn(Driver { shared: Arc::clone(&shared), managers, join }.run(noticed));
         shared.spawn(listener::accept(Arc::clone(&shared), incoming));
         Self { shared, started: Instant::now(), driver: Some(driver) }
     }
 
-    /// Lets the tunnel port take requests with `Leasehold-Key`, from callers and other gateways. The first call counts.
+    /// Lets the tunnel port forward requests with `Leasehold-Key`, from callers and other gateways. Later calls do nothing.
     pub fn set_forwarder(&self, forwarder: Arc<Forwarder>) {
         self.shared.forwarder.get_or_init(|| forwarder);
     }
 
-    /// G1: waits for the first join. Also succeeds under a manager that knows no tunnels; the gateway then only routes.
-    /// With a stale table it succeeds too, and the gateway joins when there is a leader.
+    /// Waits until the gateway has first joined the cluster.
+    ///
+    /// It also succeeds if the manager is too old for tunnels; the gateway then only routes. And it succeeds if there is
+    /// no leader but a stale table; the gateway then joins when there is a leader.
     ///
     /// # Errors
     /// The last attempt's error, once [`Settings::join_deadline`] has passed.
     pub async fn joined(&self) -> Result<(), CallError> {
         let mut status = self.shared.status.subscribe();
         let joined = status.wait_for(|status| !matches!(status, Status::Joining(_)));
-        // The status says how it ended.
+        // The status is read again below, whether or not the wait timed out.
         drop(timeout_at(self.started + self.shared.settings.join_deadline, joined).await);
         let Status::Joining(error) = status.borrow().clone() else { return Ok(()) };
         Err(error.unwrap_or_else(|| CallError::Unreachable("no manager has answered".to_owned())))
@@ -237,7 +250,8 @@ impl Tunnels {
 
     /// Resolves, with the reason, if the gateway's address leads `dialer` to another gateway. This one must then stop.
     pub async fn address_taken(&self, dialer: &Dialer) -> String {
-        let (other, address) = (address::taken(&self.shared, dialer).await, &self.shared.registry.address);
+        let other = address::taken(&self.shared, dialer).await;
+        let address = &self.shared.registry.address;
         format!(
             "tunnels.address: {address} leads to another gateway ({other}); give each its own address, not a load balancer's"
         )
@@ -254,18 +268,18 @@ impl Tunnels {
         self.shared.metrics.register(registry, Arc::clone(&self.shared.registry));
     }
 
-    /// G4: moves the executors to other gateways, lets running calls end, and deregisters. A second stop does nothing.
+    /// Moves the executors to other gateways, lets running calls end, and deregisters. A second stop only awaits `callers`.
     ///
-    /// `callers` closes the gateway's other ports and must bound itself. The tunnels serve until it resolves.
+    /// The future `callers` closes the gateway's other ports, and must limit its own time. The tunnels serve until it resolves.
     pub async fn stop(&mut self, callers: impl Future<Output = ()>) {
         let Some(driver) = self.driver.take() else { return callers.await };
-        let (shared, Settings { tunnels, connections, stop_deadline, grace, .. }) =
-            (&self.shared, self.shared.settings);
+        let shared = &self.shared;
+        let Settings { tunnels, connections, stop_deadline, grace, .. } = shared.settings;
         let last_step = stop_deadline / 5;
         let moved_by = Instant::now() + (stop_deadline - last_step);
 
         shared.stage.send_replace(Stage::Leaving);
-        // A tunnel leaves the registry when the table shows its successor.
+        // A tunnel leaves the registry when the routing table shows a newer tunnel of its executor.
         let moved = async {
             if shared.has_peer() && timeout_at(moved_by, shared.registry.emptied()).await.is_err() {
                 warn!(executors = shared.registry.count(), "some executors found no other gateway in time");
@@ -274,6 +288,7 @@ impl Tunnels {
         tokio::join!(moved, callers);
 
         shared.stage.send_replace(Stage::Draining);
+        // All permits are free once every tunnel has closed.
         if timeout_at(moved_by + grace, shared.slots.acquire_many(tunnels)).await.is_err() {
             warn!(?grace, "calls outlasted tunnels.grace; their tunnels are cut");
         }
@@ -281,7 +296,8 @@ impl Tunnels {
         shared.stage.send_replace(Stage::Deregistering);
         // The last answers may still be on their way to other routers.
         let flushed = timeout(last_step, shared.connections.acquire_many(connections));
-        if tokio::join!(timeout(last_step, driver), flushed).0.is_err() {
+        let (deregistered, _) = tokio::join!(timeout(last_step, driver), flushed);
+        if deregistered.is_err() {
             warn!("the gateway could not deregister in time; the manager will reap it");
         }
         shared.stage.send_replace(Stage::Stopped);

@@ -1,4 +1,5 @@
-//! One tunnel, from the executor's request to its clean-up.
+//! The life of one tunnel at the gateway: admits the executor's request, registers the tunnel for calls, and tells the
+//! manager when it opens and ends.
 
 use super::member::Status;
 use super::{Shared, Stage};
@@ -19,25 +20,29 @@ use tracing::{debug, info};
 
 /// How long a request waits for the routing table to show its executor's registration.
 const TABLE_LAG: Duration = Duration::from_secs(2);
-/// How long a tunnel whose join token was removed takes calls while its executor opens another.
+/// How long a tunnel whose join token was removed still takes calls, while its executor opens another.
 const REPLACE_WITHIN: Duration = Duration::from_secs(5);
 
-/// Decides on a member's request for a tunnel, and starts its session.
+/// Admits or rejects an executor's request for a tunnel. If it is admitted, its session starts.
 pub(super) async fn open(shared: &Arc<Shared>, request: Request<Body>) -> Result<Response<Body>, Rejection> {
     let hello = Hello::parse(request.headers())?;
     if matches!(*shared.status.borrow(), Status::Joining(_) | Status::Unsupported) {
         return Err(Rejection::NoManager);
     }
+
     let record = timeout(TABLE_LAG, record_of(shared, &hello)).await.ok().flatten().ok_or(Rejection::NotAccepted)?;
     if hello.number <= record.number {
         let accepted = format!("a number above {}", record.number);
         return Err(Rejection::Invalid(InvalidValue::new("tunnel_number", hello.number, accepted)));
     }
+
     shared.check_serving()?;
-    // Without a manager nobody would learn of the tunnel, unless the table points here already.
+    // Out of touch with the manager, this gateway cannot announce the tunnel. So it accepts one only if the routing table
+    // points here already.
     if *shared.status.borrow() != Status::Member && record.address.as_ref() != Some(&shared.registry.address) {
         return Err(Rejection::NoManager);
     }
+
     let _slot = Arc::clone(&shared.slots).try_acquire_owned().map_err(|_| Rejection::Full)?;
     let tokens = shared.access.held_tokens(Rule::Member, request.headers());
     let session = Session { tokens, shared: Arc::clone(shared), hello, name: record.name, _slot };
@@ -45,7 +50,8 @@ pub(super) async fn open(shared: &Arc<Shared>, request: Request<Body>) -> Result
     Ok(tunnel::accepted())
 }
 
-/// G13: waits for a record with the secret of `hello`. A wrong secret waits just as an unknown executor does.
+/// Waits until the routing table has the executor's record, with the secret of `hello`. A wrong secret waits just as an
+/// unknown executor does, so the answer does not reveal which executors exist.
 async fn record_of(shared: &Shared, hello: &Hello) -> Option<TunnelRecord> {
     let shown = peer::hash(&hello.secret.0);
     let mut tables = shared.router.subscribe();
@@ -67,7 +73,7 @@ struct Session {
     _slot: OwnedSemaphorePermit,
 }
 
-/// Closes a tunnel whose session is cut off while calls still hold it.
+/// Closes the tunnel when its session ends or is cancelled, even if calls still hold a clone of it.
 struct CloseOnDrop(Tunnel);
 
 impl Drop for CloseOnDrop {
@@ -78,16 +84,20 @@ impl Drop for CloseOnDrop {
 
 impl Session {
     async fn run(self, upgrade: OnUpgrade) {
-        let (Hello { executor, number, .. }, name) = (&self.hello, &self.name);
+        let Hello { executor, number, .. } = &self.hello;
+        let name = &self.name;
+
         // Boxed, so that an idle tunnel does not keep the handshake's memory.
         let guard = match Box::pin(self.start(upgrade)).await {
             Ok(tunnel) => CloseOnDrop(tunnel),
             Err(error) => return info!(%name, %executor, %number, %error, "a tunnel failed to open"),
         };
         let tunnel = &guard.0;
+
         let unused = self.shared.registry.insert(*executor, *number, tunnel.clone());
         info!(%name, %executor, %number, "tunnel opened");
         self.notify(false).await;
+
         let retired = async {
             tokio::select! {
                 biased;
@@ -102,6 +112,7 @@ impl Session {
             () = retired => "it was replaced, or the gateway is stopping".to_owned(),
             () = self.outlived_token(tunnel) => "its join token was removed".to_owned(),
         };
+
         self.shared.registry.remove(*executor, *number);
         info!(%name, %executor, %number, why, "tunnel ended");
         self.notify(true).await;
@@ -109,30 +120,32 @@ impl Session {
 
     async fn start(&self, upgrade: OnUpgrade) -> io::Result<Tunnel> {
         let start = async {
-            Tunnel::start(
-                TokioIo::new(upgrade.await.map_err(io::Error::other)?),
-                self.hello.serves,
-                self.shared.settings.timing,
-            )
-            .await
+            let upgraded = upgrade.await.map_err(io::Error::other)?;
+            Tunnel::start(TokioIo::new(upgraded), self.hello.serves, self.shared.settings.timing).await
         };
         timeout(self.shared.settings.timing.step_deadline, start).await?
     }
 
-    /// When its join token is removed, asks the executor for a new tunnel. Resolves if the executor opens none.
+    /// Once the tunnel's join token is removed, asks the executor for a new tunnel. Resolves if the executor opens none.
     async fn outlived_token(&self, tunnel: &Tunnel) {
         self.tokens.removed().await;
-        let Hello { executor, number, .. } = self.hello;
-        let ask = async { tokio::join!(timeout(REPLACE_WITHIN, tunnel.ask_to_move()), sleep(REPLACE_WITHIN)).0 };
+
+        // The executor gets the whole time, even if it answers early.
+        let ask = async {
+            let (answer, ()) = tokio::join!(timeout(REPLACE_WITHIN, tunnel.ask_to_move()), sleep(REPLACE_WITHIN));
+            answer
+        };
         let answer = Box::pin(ask).await;
         debug!(name = %self.name, ?answer, "an executor was asked to replace a tunnel whose token was removed");
+
+        let Hello { executor, number, .. } = self.hello;
         if self.shared.members().tunnels.get(&executor).is_some_and(|record| record.number > number) {
-            // It has shown a valid token, so the calls under way may finish.
+            // The executor has shown a valid token for its new tunnel, so the calls under way in this one may finish.
             std::future::pending().await
         }
     }
 
-    /// Does this tunnel's part when the gateway stops. Never resolves.
+    /// When the gateway stops, asks the executor to move, and later takes the tunnel out of use. Never resolves.
     async fn leave(&self, tunnel: &Tunnel) {
         self.shared.reached(Stage::Leaving).await;
         let ask = async {
@@ -149,6 +162,7 @@ impl Session {
         tokio::join!(ask, unregister, std::future::pending::<()>());
     }
 
+    /// Queues the notice for the manager that this tunnel has opened, or has `ended`.
     async fn notify(&self, ended: bool) {
         let Hello { executor, number, secret, .. } = &self.hello;
         let notice = Notice { executor: *executor, number: *number, secret: secret.clone(), ended };

@@ -1,7 +1,8 @@
 //! One failed connection attempt fails every call that waited for it.
 //!
 //! A channel queues its calls, and would make one attempt for each in turn. At a host that drops packets, the hundredth
-//! call would wait for a hundred timeouts. So a failure is repeated for a moment, which empties the queue.
+//! call would wait for a hundred timeouts. So for a moment after a failure, further attempts get the same error at once,
+//! which empties the queue.
 
 use leasehold_model::poison::abort_or_recover;
 use std::error::Error;
@@ -20,19 +21,25 @@ pub(super) struct Attempts(Arc<Mutex<Option<(Failure, Instant)>>>);
 impl Attempts {
     /// Runs `connect`, which has its own deadline, unless an attempt has just failed.
     pub(super) async fn run<T>(self, connect: impl Future<Output = io::Result<T>>) -> Result<T, Failure> {
-        let (began, last) = (Instant::now(), || self.0.lock().unwrap_or_else(abort_or_recover));
-        if let Some((failure, _)) = last().clone().filter(|(_, until)| began < *until) {
+        let began = Instant::now();
+        let last_failure = self.0.lock().unwrap_or_else(abort_or_recover).clone();
+        if let Some((failure, until)) = last_failure
+            && began < until
+        {
             return Err(failure);
         }
-        connect.await.map_err(|error| {
-            let failure = Failure(Arc::new(error));
-            *last() = Some((failure.clone(), Instant::now() + (began.elapsed() / 10).min(MAX_REPEAT)));
-            failure
-        })
+
+        let failure = match connect.await {
+            Ok(connection) => return Ok(connection),
+            Err(error) => Failure(Arc::new(error)),
+        };
+        let until = Instant::now() + (began.elapsed() / 10).min(MAX_REPEAT);
+        *self.0.lock().unwrap_or_else(abort_or_recover) = Some((failure.clone(), until));
+        Err(failure)
     }
 }
 
-/// A shared error. Its source is the original, whose type tells refused credentials from other failures.
+/// An I/O error that several calls share. Its source is the original error, whose type shows if a certificate was refused.
 #[derive(Debug, Clone)]
 pub(super) struct Failure(Arc<io::Error>);
 

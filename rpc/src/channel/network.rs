@@ -1,4 +1,4 @@
-//! Plain connections: over TCP, or by a connector that stands in for the network and its names.
+//! Makes connections without TLS: over TCP, or by a custom connector that replaces both the network and DNS.
 
 use super::Io;
 use super::resolver::{KeptNames, Name, Resolver};
@@ -18,7 +18,7 @@ pub(super) type Connector = Arc<dyn Fn(Address) -> BoxFuture<'static, io::Result
 #[derive(Clone)]
 pub(super) enum Network {
     Tcp(Resolver),
-    /// It uses no resolver, thread or real clock, so a simulation stays deterministic.
+    /// A connector of the caller's. No resolver, thread or real clock is used with it, so a simulation stays deterministic.
     Custom(Connector),
 }
 
@@ -84,21 +84,24 @@ impl Peer<'_> {
     }
 }
 
-/// An idle connection over a broken link ends after 25 s. A stream of HTTP/1 has no other way to notice one.
+/// With these three settings, TCP ends an idle connection over a broken link after 25 s. HTTP/1 has no pings, so a
+/// stream has no other way to notice such a link.
 const KEEPALIVE_AFTER: Duration = Duration::from_secs(10);
 const KEEPALIVE_EVERY: Duration = Duration::from_secs(3);
 const KEEPALIVE_TRIES: u32 = 5;
 
-/// `found` is used if `address` has a name.
+/// Connects over TCP. If `address` has a host name, `found` holds the IP addresses of that name.
 async fn tcp(address: &Address, found: Arc<[SocketAddr]>, within: Duration) -> io::Result<Box<dyn Io>> {
     let uri: Uri = format!("http://{address}").parse().map_err(io::Error::other)?;
     let found = move |_: dns::Name| future::ready(io::Result::Ok(Vec::from(&*found).into_iter()));
+
     let mut tcp = HttpConnector::new_with_resolver(tower::service_fn(found));
     tcp.set_nodelay(true);
     tcp.set_keepalive(Some(KEEPALIVE_AFTER));
     tcp.set_keepalive_interval(Some(KEEPALIVE_EVERY));
     tcp.set_keepalive_retries(Some(KEEPALIVE_TRIES));
     tcp.set_connect_timeout(Some(within));
+
     Ok(Box::new(tcp.oneshot(uri).await.map_err(io::Error::other)?.into_inner()))
 }
 

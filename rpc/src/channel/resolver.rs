@@ -1,7 +1,9 @@
-//! W12: the addresses of host names. A process remembers them, so that slow or failing DNS does not cut it off from its peers.
+//! Looks up host names, and remembers their addresses, so that slow or failing DNS does not cut a process off from its peers.
 //!
 //! Each new connection begins a look-up, and uses its answer if that comes quickly. Otherwise it uses the last addresses.
 //! Look-ups run on threads of their own, so one that outlasts its caller still serves the next.
+//!
+//! A *kept* name, such as a manager's, is also looked up in the background at intervals. See [`KeptNames`].
 
 mod name;
 #[cfg(test)]
@@ -43,7 +45,7 @@ impl Refresh {
     const DEFAULT: Self = Self { after_answer: Duration::from_secs(30), after_failure: Duration::from_secs(5) };
 }
 
-/// See the module. Clones share their memory.
+/// The remembered names, and the threads that look them up. Clones share both.
 #[derive(Clone)]
 pub(crate) struct Resolver(Arc<Shared>);
 
@@ -55,13 +57,15 @@ struct Shared {
 
 #[derive(Default)]
 struct State {
-    /// Each with the time of its last use.
+    /// The names by host, each with the time of its last use.
     names: BTreeMap<String, (Arc<Name>, Instant)>,
-    /// Look-ups that wait for a thread, each with the time when it was asked for. A name bounds its own.
+    /// Look-ups that wait for a thread, each with the time when it was asked for. Only a few per name can be here.
     queue: VecDeque<(Arc<Name>, Instant)>,
+    /// How many threads run look-ups.
     threads: usize,
     /// Whether the thread that refreshes the kept names runs.
     is_refreshing: bool,
+    /// When the last warning was logged.
     warned: Option<Instant>,
 }
 
@@ -79,7 +83,7 @@ impl Drop for KeptNames {
 }
 
 impl Resolver {
-    /// The one that asks the operating system.
+    /// The resolver that asks the operating system.
     pub(super) fn system() -> Self {
         SYSTEM.clone()
     }
@@ -98,23 +102,27 @@ impl Resolver {
 
     /// Why `host` has no addresses, if it has none.
     pub(super) fn unresolved(&self, host: &str) -> Option<String> {
-        self.state().names.get(host)?.0.unresolved()
+        let state = self.state();
+        let (name, _) = state.names.get(host)?;
+        name.unresolved()
     }
 
     pub(super) fn keep<'a>(&self, hosts: impl Iterator<Item = &'a str>) -> KeptNames {
         let mut kept = KeptNames::default();
         for host in hosts {
-            // Without room, the first connection reports it.
+            // If no more names fit, this one is skipped. The first connection to it reports the error.
             let Ok(name) = self.state().name(host) else { continue };
             name.keepers.fetch_add(1, Ordering::Relaxed);
             self.begin_if_due(&name);
             kept.0.push(name);
         }
+
         let mut state = self.state();
         if !kept.0.is_empty() && !state.is_refreshing {
-            let spawned = self.spawn("leasehold-names", Self::refresh_kept);
-            state.is_refreshing =
-                spawned.inspect_err(|error| tracing::warn!(%error, "DNS names cannot be refreshed")).is_ok();
+            match self.spawn("leasehold-names", Self::refresh_kept) {
+                Ok(()) => state.is_refreshing = true,
+                Err(error) => tracing::warn!(%error, "DNS names cannot be refreshed"),
+            }
         }
         kept
     }
@@ -128,18 +136,22 @@ impl Resolver {
         thread::Builder::new().name(thread.to_owned()).spawn(move || run(&resolver)).map(drop)
     }
 
-    /// Runs until no name is kept.
+    /// Looks up each kept name whenever it is due, until no name is kept.
     fn refresh_kept(&self) {
         loop {
             thread::sleep(self.0.refresh.after_failure);
             let mut state = self.state();
-            let kept: Vec<_> = state.names.values().filter(|it| it.0.is_kept()).map(|it| Arc::clone(&it.0)).collect();
+            let names = state.names.values().map(|(name, _)| name);
+            let kept: Vec<Arc<Name>> = names.filter(|name| name.is_kept()).cloned().collect();
             if kept.is_empty() {
                 state.is_refreshing = false;
                 return;
             }
             drop(state);
-            kept.iter().for_each(|name| self.begin_if_due(name));
+
+            for name in &kept {
+                self.begin_if_due(name);
+            }
         }
     }
 
@@ -149,24 +161,27 @@ impl Resolver {
         }
     }
 
+    /// Queues a look-up of `name`, unless enough are under way, and starts a thread for it if there is room.
     fn begin(&self, name: &Arc<Name>) {
         if let Some(waited) = name.waited().filter(|waited| *waited >= SLOW) {
             self.warn_of_slowness(name, waited);
         }
+
         let Some(asked) = name.ask() else { return };
         let mut state = self.state();
-        // While DNS hangs, the refreshes of many hosts must not hold up a manager's name or a caller who has nothing.
+        // While DNS hangs the queue grows. Kept names, and names without any address, must not wait behind the others.
         if name.is_kept() || name.addresses().is_empty() {
             state.queue.push_front((Arc::clone(name), asked));
         } else {
             state.queue.push_back((Arc::clone(name), asked));
         }
+
         if state.threads == MAX_RUNNING {
             return;
         }
         match self.spawn("leasehold-dns", Self::work) {
             Ok(()) => state.threads += 1,
-            // A thread that runs takes the look-up later.
+            // One of the running threads will take the look-up.
             Err(_) if state.threads > 0 => {}
             Err(error) => {
                 for (name, asked) in state.queue.drain(..) {
@@ -185,12 +200,14 @@ impl Resolver {
                 return;
             };
             drop(state);
+
             let answer: Answer = match (self.0.look_up)(&name.host) {
                 Ok(addresses) if addresses.is_empty() => Err("it has no address".to_owned()),
                 answer => answer.map_err(|error| error.to_string()),
             };
+
             match &answer {
-                // Whoever dials a name without addresses gets the failure as an error.
+                // The first failure of a name without addresses needs no warning, because its caller gets it as an error.
                 Err(_) if name.addresses().is_empty() && !name.has_failed() => {}
                 Err(error) if self.may_warn() => {
                     let remembered = name.addresses().len();
@@ -231,18 +248,22 @@ impl Resolver {
 }
 
 impl State {
+    /// The record of `host`. If it is new and there is no room, the least recently used idle name is forgotten.
     fn name(&mut self, host: &str) -> io::Result<Arc<Name>> {
         if let Some((name, used)) = self.names.get_mut(host) {
             *used = Instant::now();
             return Ok(Arc::clone(name));
         }
+
         if self.names.len() >= MAX_NAMES {
-            // Whatever keeps, dials or looks up a name holds it.
+            // A name that is kept, dialled or looked up has further references, and must stay.
             let unused = self.names.iter().filter(|(_, (name, _))| Arc::strong_count(name) == 1);
             let full = || io::Error::other(format!("no DNS look-up of {host}: {MAX_NAMES} other names are in use"));
-            let oldest = unused.min_by_key(|(_, (_, used))| *used).ok_or_else(full)?.0.clone();
+            let (oldest, _) = unused.min_by_key(|(_, (_, used))| *used).ok_or_else(full)?;
+            let oldest = oldest.clone();
             self.names.remove(&oldest);
         }
+
         let name = Arc::new(Name::new(host));
         self.names.insert(host.to_owned(), (Arc::clone(&name), Instant::now()));
         Ok(name)

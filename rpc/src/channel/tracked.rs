@@ -1,4 +1,7 @@
-//! Tracks whether a request reached the other end, which tells "not reached" from "unknown".
+//! Tracks whether a request may have left this process.
+//!
+//! A failed call that was never sent is `Unreachable`, and safe to repeat. One that may have been sent is `Unknown`.
+//! tonic's errors do not say which, so the request's body notes when the transport first reads it.
 
 use super::network::Lookups;
 use crate::guard::guarded;
@@ -18,9 +21,9 @@ use tonic::codegen::{Bytes, http};
 use tonic::transport::channel::ResponseFuture;
 use tower::Service;
 
-/// Whether any of a request's message can have left this process, or it was answered. Travels in the request's extensions.
+/// A flag in a request's extensions. It is set once the transport has read the request's message, or an answer has come.
 ///
-/// A server runs nothing before it has the message, so a message that nobody asked for was not acted upon.
+/// A server runs nothing before it has the message. So while the flag is clear, the call has had no effect.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Sent(Arc<Progress>);
 
@@ -46,7 +49,7 @@ impl Sent {
     }
 }
 
-/// A channel that presents tokens, notes in [`Sent`] when the transport takes the message, and guards against answers that break it.
+/// A channel that adds tokens to requests, sets their [`Sent`] flags, and removes invalid error details from answers.
 #[derive(Debug, Clone)]
 pub(crate) enum Tracked {
     Dialled(tonic::transport::Channel, Arc<Identity>, Option<Arc<Lookups>>),
@@ -76,13 +79,15 @@ impl Service<http::Request<Body>> for Tracked {
             }
             None => request,
         };
+
         let response = match self {
             Self::Dialled(channel, identity, _) => {
                 identity.present(&mut request);
                 Either::Left(channel.call(request))
             }
             Self::Tunnel(tunnel) => {
-                let (tunnel, failed) = (tunnel.clone(), |error| status::status(&error).into_http());
+                let tunnel = tunnel.clone();
+                let failed = |error| status::status(&error).into_http();
                 Either::Right(async move { Ok(tunnel.open(request, None).await.unwrap_or_else(failed)) }.boxed())
             }
         };
@@ -112,7 +117,7 @@ impl Future for Answer {
     }
 }
 
-/// A request's body that notes when it is asked for.
+/// A request's body that sets [`Sent`] when it is first read.
 struct Message {
     inner: Body,
     sent: Sent,

@@ -1,4 +1,4 @@
-//! Invocations, and what an executor says of itself.
+//! Decodes the calls to agents, their answers, and an executor's answers to `ListAgents` and `Inspect`.
 
 use super::{Decoded, Path, any_shard, at_most, condition, executor_id, holdings, millis, text};
 use crate::bounds::{MAX_IDEMPOTENCY_KEY, MAX_METHOD, MAX_PAYLOAD};
@@ -19,6 +19,7 @@ pub(crate) fn invocation(wire: wire::InvokeRequest) -> Decoded<Invocation> {
         let found = format!("{} bytes", wire.payload.len());
         return Err(InvalidValue::new("payload", found, format!("at most {MAX_PAYLOAD} bytes")));
     }
+
     let key = wire.idempotency_key.map(|key| text("idempotency_key", key, MAX_IDEMPOTENCY_KEY)).transpose()?;
     let agent = AgentId::new(wire.agent)?;
     Ok(Invocation { agent, method: method(wire.method)?, payload: wire.payload, idempotency_key: key })
@@ -92,21 +93,22 @@ pub(crate) fn agent_query(wire: wire::ListAgentsRequest) -> Decoded<AgentQuery> 
 /// The answer to `ListAgents`.
 pub(crate) fn agent_page(wire: wire::ListAgentsResponse) -> Decoded<AgentPage> {
     at_most("agents", wire.agents.len(), MAX_PAGE as usize)?;
-    let listed = |(at, wire): (usize, wire::ListedAgent)| {
-        let within = format!("agents[{at}]");
-        let standing = match wire::AgentStanding::try_from(wire.standing) {
-            Ok(wire::AgentStanding::Working) => AgentStanding::Working,
-            Ok(wire::AgentStanding::Idle) => AgentStanding::Idle,
-            Ok(wire::AgentStanding::Unloaded) => AgentStanding::Unloaded,
-            Ok(wire::AgentStanding::Suspended) => AgentStanding::Suspended,
-            Ok(wire::AgentStanding::Unspecified) | Err(_) => {
-                return Err(InvalidValue::new("standing", wire.standing, "1 to 4")).within(&within);
-            }
-        };
-        Ok(ListedAgent { agent: AgentId::new(wire.agent).within(&within)?, standing })
-    };
-    let agents = wire.agents.into_iter().enumerate().map(listed).collect::<Decoded<_>>()?;
+    let listed = wire.agents.into_iter().enumerate();
+    let agents = listed.map(|(at, it)| listed_agent(it).within(&format!("agents[{at}]"))).collect::<Decoded<_>>()?;
     Ok(AgentPage { agents, more: wire.more })
+}
+
+fn listed_agent(wire: wire::ListedAgent) -> Decoded<ListedAgent> {
+    let standing = match wire::AgentStanding::try_from(wire.standing) {
+        Ok(wire::AgentStanding::Working) => AgentStanding::Working,
+        Ok(wire::AgentStanding::Idle) => AgentStanding::Idle,
+        Ok(wire::AgentStanding::Unloaded) => AgentStanding::Unloaded,
+        Ok(wire::AgentStanding::Suspended) => AgentStanding::Suspended,
+        Ok(wire::AgentStanding::Unspecified) | Err(_) => {
+            return Err(InvalidValue::new("standing", wire.standing, "1 to 4"));
+        }
+    };
+    Ok(ListedAgent { agent: AgentId::new(wire.agent)?, standing })
 }
 
 /// `ListAgents` for several shards.
@@ -119,7 +121,7 @@ pub(crate) fn shards_query(wire: wire::ListAgentsRequest) -> Decoded<ShardsQuery
     Ok(ShardsQuery { shards, ..agent_query(wire)?.into() })
 }
 
-/// The answer to `ListAgents` for several shards, of which `first` is the first.
+/// The answer to `ListAgents` for several shards. An older executor ignores the list, and answers for `first` alone.
 pub(crate) fn shards_page(first: ShardId, wire: wire::ListAgentsResponse) -> Decoded<ShardsPage> {
     let Some(finished) = wire.finished_shards else { return Ok(ShardsPage::of_first(first, agent_page(wire)?)) };
     if wire.agent_shards.len() != wire.agents.len() {

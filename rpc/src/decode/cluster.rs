@@ -1,4 +1,4 @@
-//! What routers and operators ask a manager.
+//! Decodes the routing table, and the operator's calls `ExplainShard` and `SetDraining`.
 
 use super::{Decoded, Path, any_shard, at_most, millis, owner, required};
 use crate::bounds::MAX_LIST;
@@ -6,7 +6,7 @@ use crate::wire;
 use leasehold_model::message::{Route, RoutingTable, ShardExplanation};
 use leasehold_model::{ClusterName, ExecutorName, InvalidValue, ManagerId, Revision, ShardCount, ShardEpoch, ShardId};
 
-/// The answer to `GetRoutingTable`, and each one of `WatchRoutingTable`.
+/// The table in the answer to `GetRoutingTable`, or in an item of `WatchRoutingTable`.
 pub(crate) fn routing_table(wire: Option<wire::RoutingTable>) -> Decoded<RoutingTable> {
     table(required("table", wire)?).within("table")
 }
@@ -15,17 +15,21 @@ fn table(wire: wire::RoutingTable) -> Decoded<RoutingTable> {
     let cluster = ClusterName::new(wire.cluster)?;
     let manager = ManagerId::from_slice("manager_id", &wire.manager_id)?;
     let revision = Revision::new(wire.revision)?;
+
     at_most("owners", wire.owners.len(), MAX_LIST)?;
     let shards = u32::try_from(wire.routes.len()).unwrap_or(u32::MAX);
     ShardCount::new(shards).called("routes")?;
     if wire.epochs.len() != wire.routes.len() {
-        let (found, expected) = (wire.epochs.len(), wire.routes.len());
+        let found = wire.epochs.len();
+        let expected = wire.routes.len();
         return Err(InvalidValue::new("epochs", format!("{found} entries"), format!("{expected}, one per route")));
     }
+
     let known = wire.owners.len();
     let listed = wire.owners.into_iter().enumerate();
     let owners = listed.map(|(at, wire)| owner(wire).map_err(|invalid| invalid.within(&format!("owners[{at}]"))));
     let owners = owners.collect::<Decoded<_>>()?;
+
     let listed = wire.routes.iter().zip(&wire.epochs).enumerate();
     let routes = listed
         .map(|(at, (wire, epoch))| {
@@ -35,7 +39,8 @@ fn table(wire: wire::RoutingTable) -> Decoded<RoutingTable> {
     Ok(RoutingTable { cluster, manager, revision, owners, routes })
 }
 
-/// `0` is nobody, `2i+1` owned by `owners[i]`, `2i+2` being handed off by it.
+/// Decodes one entry of `routes`. `0` means unassigned, `2i+1` owned by `owners[i]`, and `2i+2` being handed off by
+/// `owners[i]`. The parameter `owners` is the length of that list.
 pub(super) fn route(wire: u32, epoch: u64, owners: usize) -> Decoded<Route> {
     let Some(place) = wire.checked_sub(1) else { return Ok(Route::Unassigned) };
     let at = place / 2;

@@ -1,4 +1,4 @@
-//! The reports of hosts, and `FollowShards`.
+//! Decodes an executor's report of whether it can serve, and the messages of `FollowShards`.
 
 use super::{Decoded, Path, any_shard, at_most, executor_id, text};
 use crate::bounds::MAX_LIST;
@@ -9,10 +9,11 @@ use leasehold_model::message::{LeaseKey, Push};
 use leasehold_model::{InvalidValue, ShardEpoch, ShardId};
 use std::collections::BTreeMap;
 
-/// An absent report is that of a fit host that refuses nothing.
+/// An absent report means that the executor is fit and refuses no shard.
 pub(crate) fn host_report(wire: Option<wire::HostReport>) -> Decoded<HostReport> {
     let wire = wire.unwrap_or_default();
     let unfit = wire.unfit.map(|reason| text("report.unfit", reason, MAX_REASON)).transpose()?;
+
     at_most("report.refusals", wire.refusals.len(), MAX_LIST)?;
     let mut refusals = BTreeMap::new();
     for (at, wire) in wire.refusals.into_iter().enumerate() {

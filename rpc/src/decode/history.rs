@@ -1,4 +1,4 @@
-//! `GetHistory`.
+//! Decodes the messages of `GetHistory`.
 
 use super::status::list;
 use super::{Decoded, Path, any_shard, committed};
@@ -33,6 +33,7 @@ pub(crate) fn history(wire: wire::GetHistoryResponse) -> Decoded<Vec<Entry>> {
 fn transfer(wire: wire::Transfer) -> Decoded<Transfer> {
     let wire::Transfer { count, shards, last_owner, new_owner, cause, asked_by, since_ms, not_served_ms } = wire;
     let shards = list("shards", shards, |run| Ok(Run(any_shard(run.first)?.0, any_shard(run.last)?.0, run.epoch)))?;
-    let (from, to) = (name("last_owner", last_owner)?, name("new_owner", new_owner)?);
+    let from = name("last_owner", last_owner)?;
+    let to = name("new_owner", new_owner)?;
     Ok(Transfer { count, shards, from, to, cause, asked_by, since_ms, not_served_ms })
 }

@@ -1,4 +1,4 @@
-//! What executors and managers say to each other about leases.
+//! Decodes the messages about leases: registrations, renewals, grants, pushes and deregistrations.
 
 use super::{
     Decoded, Path, bytes32, committed, condition, executor_id, holdings, host_report, membership, pairs, placement,
@@ -31,7 +31,7 @@ fn claim(wire: &wire::Claim) -> Decoded<Claim> {
     Ok(Claim { manager, applied, shards: holdings(&wire.shards, &wire.epochs, ShardCount::MAX)? })
 }
 
-/// R8: zero, negative and above 24 h are errors.
+/// The length of a lease. Zero, a negative value and more than 24 h are errors.
 fn ttl(ms: i64) -> Decoded<Ttl> {
     match u64::try_from(ms) {
         Ok(ms) => Ttl::from_ms(ms),
@@ -48,24 +48,26 @@ fn seq(seq: u64) -> Decoded<GrantSeq> {
 
 /// The answer to a registration or a renewal.
 pub(crate) fn grant(wire: Option<wire::Grant>) -> Decoded<Grant> {
-    let wire = required("grant", wire)?;
-    let decoded = || {
-        let set = set(&required("set", wire.set)?).within("set")?;
-        let quotas = wire.quotas.map(quota::grant).transpose().within("quotas")?;
-        let advice = wire.advice.map(placement::advice).transpose().within("advice")?;
-        let ttl = ttl(wire.ttl_ms)?;
-        let witnessing = witness::witnessing(wire.witnessing, ttl).within("witnessing")?;
-        let (keep_only, timeline) = (wire.keep_only, witness::optional_timeline(wire.timeline)?);
-        let retries = wire.retries;
-        Ok(Grant { set, ttl, seq: seq(wire.seq)?, quotas, advice, retries, witnessing, keep_only, timeline })
-    };
-    decoded().within("grant")
+    grant_fields(required("grant", wire)?).within("grant")
+}
+
+fn grant_fields(wire: wire::Grant) -> Decoded<Grant> {
+    let set = set(&required("set", wire.set)?).within("set")?;
+    let quotas = wire.quotas.map(quota::grant).transpose().within("quotas")?;
+    let advice = wire.advice.map(placement::advice).transpose().within("advice")?;
+    let ttl = ttl(wire.ttl_ms)?;
+    let witnessing = witness::witnessing(wire.witnessing, ttl).within("witnessing")?;
+    let timeline = witness::optional_timeline(wire.timeline)?;
+    let seq = seq(wire.seq)?;
+
+    Ok(Grant { set, ttl, seq, quotas, advice, retries: wire.retries, witnessing, keep_only: wire.keep_only, timeline })
 }
 
 /// `Register`.
 pub(crate) fn registration(wire: wire::RegisterRequest) -> Decoded<Registration> {
     let executor = executor_id(&wire.executor_id)?;
     let previous = wire.previous_executor_id.as_deref();
+
     Ok(Registration {
         cluster: ClusterName::new(wire.cluster)?,
         shard_count: wire.shard_count.map(ShardCount::new).transpose()?,
@@ -88,7 +90,7 @@ pub(crate) fn registration(wire: wire::RegisterRequest) -> Decoded<Registration>
     })
 }
 
-/// What a host runs.
+/// The service and version that an executor runs.
 pub(super) fn program(wire: Option<wire::Program>) -> Decoded<Program> {
     let wire::Program { service, version, partitions } = wire.unwrap_or_default();
     let service = service.map(ServiceName::new).transpose().within("program")?;
@@ -110,6 +112,7 @@ pub(crate) fn renewal(wire: wire::RenewShardLeaseRequest) -> Decoded<Renewal> {
     let epoch_floors = pairs(&wire.floor_shards, &wire.floor_epochs, ShardCount::MAX).within("epoch_floors")?;
     let progress =
         wire.progress.map(|it| placement::progress(it, claim.shards.len())).transpose().within("progress")?;
+
     Ok(Renewal {
         progress,
         executor,

@@ -1,4 +1,4 @@
-//! Gateways, tunnel records and presence.
+//! Decodes the messages about gateways and tunnels, and the greetings between units.
 
 use super::status::list;
 use super::{Decoded, Path, at_most, bytes32, committed, executor_id, millis, required, text};
@@ -53,6 +53,7 @@ pub(crate) fn member(wire: Option<wire::GatewayMember>) -> Decoded<Member> {
 
 pub(crate) fn beat(wire: wire::BeatGatewayRequest) -> Decoded<Beat> {
     at_most("notices", wire.notices.len(), MAX_NOTICES)?;
+
     let notices = list("notices", wire.notices, |wire| {
         Ok(Notice {
             executor: executor_id(&wire.executor_id)?,
@@ -88,7 +89,8 @@ pub(crate) fn greeting(wire: Option<wire::UnitGreeting>) -> Decoded<Greeting> {
 }
 
 pub(crate) fn presence(wire: wire::Presence) -> Decoded<PresenceReport> {
-    let (since_ms, for_ms) = (wire.since_ms, millis("for_ms", wire.for_ms)?);
+    let since_ms = wire.since_ms;
+    let for_ms = millis("for_ms", wire.for_ms)?;
     let presence = match wire.state() {
         PresenceState::Present => {
             Presence::Present { gateway: gateway_id(&wire.gateway_id)?, by: Address::new(wire.by).called("by")? }
@@ -101,18 +103,21 @@ pub(crate) fn presence(wire: wire::Presence) -> Decoded<PresenceReport> {
     Ok(PresenceReport { name: ExecutorName::new(wire.name)?, executor, presence })
 }
 
-/// A table with its members.
+/// A routing table with its gateways, its tunnel records and its parked shards.
+
 pub(crate) fn routing(mut table: Option<wire::RoutingTable>) -> Decoded<Routing> {
     let wire = table.as_mut().and_then(|table| table.members.take()).unwrap_or_default();
     let mut members = Members::default();
     for (id, row) in list("table.members.gateways", wire.gateways, gateway)? {
         members.gateways.insert(id, row);
     }
-    // With departed lives there may be more records than executors. The size of the message bounds them.
+
+    // Executors that have left keep their records for a while, so `MAX_LIST` does not apply. The message's size bounds them.
     for (at, wire) in wire.tunnels.into_iter().enumerate() {
         let (id, record) = record(wire).map_err(|invalid| invalid.within(&format!("table.members.tunnels[{at}]")))?;
         members.tunnels.insert(id, record);
     }
+
     let parked = table.as_mut().map(|table| std::mem::take(&mut table.parked)).unwrap_or_default();
     Ok(Routing {
         parked: Arc::new(super::placement::shards("table.parked", parked)?),

@@ -1,5 +1,7 @@
-//! Wire to model. Total: whatever bytes arrived, the outcome is a value or an [`InvalidValue`] that names the field as
-//! the sender knows it (`claim.shards[3].epoch`); never a panic, and nothing is taken for granted (R8).
+//! Converts protobuf messages to the model's values, and checks them.
+//!
+//! Whatever bytes arrive, decoding never panics. The result is a value, or an [`InvalidValue`] that names the field as the
+//! sender knows it, such as `claim.shards[3].epoch`.
 
 mod agent;
 mod cluster;
@@ -34,7 +36,7 @@ use leasehold_model::{Address, ExecutorId, ExecutorName, InvalidValue, Revision,
 /// A decoded value, or which field was wrong.
 pub(crate) type Decoded<T> = Result<T, InvalidValue>;
 
-/// Puts what lies around a field before its name.
+/// Corrects the name of the field in an error, so that it is the field's whole path in the message.
 trait Path<T> {
     /// The error's field becomes `prefix.field`.
     fn within(self, prefix: &str) -> Decoded<T>;
@@ -56,7 +58,7 @@ fn required<T>(field: &str, value: Option<T>) -> Decoded<T> {
     value.ok_or_else(|| InvalidValue::new(field, "absent", "a value"))
 }
 
-/// `1..=max` bytes of text. It may come into logs, and into stores that have no room for a NUL.
+/// A text of `1..=max` bytes. Control characters are refused, because it may be logged, or stored where NUL is not allowed.
 fn text(field: &str, value: String, max: usize) -> Decoded<String> {
     if (1..=max).contains(&value.len()) && !value.contains(char::is_control) {
         Ok(value)
@@ -69,7 +71,7 @@ fn at_most(field: &str, len: usize, max: usize) -> Decoded<()> {
     if len <= max { Ok(()) } else { Err(InvalidValue::new(field, format!("{len} entries"), format!("at most {max}"))) }
 }
 
-/// Milliseconds that are only shown or compared, never a lease: `0..=2^63-1`.
+/// A time in milliseconds, `0..=2^63-1`. It is for times that are only shown or compared, never for a lease's length.
 fn millis(field: &str, ms: u64) -> Decoded<u64> {
     if i64::try_from(ms).is_ok() { Ok(ms) } else { Err(InvalidValue::new(field, ms, "0 to 9223372036854775807 ms")) }
 }
@@ -82,7 +84,7 @@ fn bytes32(field: &str, bytes: &[u8]) -> Decoded<[u8; 32]> {
     bytes.try_into().map_err(|_| InvalidValue::new(field, format!("{} bytes", bytes.len()), "32 bytes"))
 }
 
-/// A revision of something committed: `1..=2^63-1` (S4).
+/// The revision of a committed state, which is never 0: `1..=2^63-1`.
 fn committed(revision: u64) -> Decoded<Revision> {
     match Revision::new(revision)? {
         Revision(0) => Err(InvalidValue::new("revision", 0, "1 to 9223372036854775807")),
@@ -90,7 +92,7 @@ fn committed(revision: u64) -> Decoded<Revision> {
     }
 }
 
-/// Shards and their epochs in two equally long lists; each shard below `count` and once, each epoch `1..=2^63-1`.
+/// Pairs up two equally long lists of shards and epochs. Each shard must be below `count`, and each epoch `1..=2^63-1`.
 fn pairs(shards: &[u32], epochs: &[u64], count: u32) -> Decoded<Vec<(ShardId, ShardEpoch)>> {
     at_most("shards", shards.len(), MAX_LIST)?;
     if shards.len() != epochs.len() {
@@ -100,6 +102,7 @@ fn pairs(shards: &[u32], epochs: &[u64], count: u32) -> Decoded<Vec<(ShardId, Sh
             format!("{}, one per shard", shards.len()),
         ));
     }
+
     let mut list = Vec::with_capacity(shards.len());
     for (at, (shard, epoch)) in shards.iter().zip(epochs).enumerate() {
         if *shard >= count {
@@ -131,8 +134,14 @@ fn condition(wire: Option<wire::Condition>) -> Decoded<Condition> {
     if wire.oplog_store >= 1 << 48 {
         return Err(InvalidValue::new("condition.oplog_store", wire.oplog_store, "below 2^48"));
     }
-    let (agents, running, oplog_store) = (wire.agents, wire.running, wire.oplog_store);
-    Ok(Condition { agents, running, oldest_running_ms, oplog_failing_ms, oplog_store })
+
+    Ok(Condition {
+        agents: wire.agents,
+        running: wire.running,
+        oldest_running_ms,
+        oplog_failing_ms,
+        oplog_store: wire.oplog_store,
+    })
 }
 
 fn owner(wire: wire::Owner) -> Decoded<Owner> {

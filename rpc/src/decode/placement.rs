@@ -1,4 +1,4 @@
-//! Progress, advice, and the operator's calls about placement.
+//! Decodes an executor's progress, the leader's advice to it, and the operator's calls about placement.
 
 use super::status::list;
 use super::{Decoded, Path, any_shard, millis, required, text};
@@ -16,6 +16,7 @@ fn name(field: &str, name: String) -> Decoded<ExecutorName> {
     ExecutorName::new(name).called(field)
 }
 
+/// Checks that the list `field` has `wanted` entries, one for each `what`.
 fn as_many(field: &str, len: usize, wanted: usize, what: &str) -> Decoded<()> {
     if len == wanted {
         Ok(())
@@ -28,17 +29,19 @@ pub(super) fn shards(field: &str, wire: Vec<u32>) -> Decoded<BTreeSet<ShardId>> 
     Ok(list(field, wire, any_shard)?.into_iter().collect())
 }
 
-/// The progress that comes with a claim of so many shards.
+/// An executor's progress. `claimed` is the number of shards in the claim that it comes with.
 pub(super) fn progress(wire: wire::Progress, claimed: usize) -> Decoded<Progress> {
     as_many("loading_ms", wire.loading_ms.len(), wire.loading_shards.len(), "loading shard")?;
     if !wire.totals.is_empty() {
         as_many("totals", wire.totals.len(), claimed, "claimed shard")?;
     }
+
     let preparation = |wire: wire::Preparation| {
         let failure = wire.failure.map(|why| text("failure", why, MAX_REASON)).transpose()?;
         let otherwise = if wire.done { Preparation::Done } else { Preparation::Running };
         Ok((any_shard(wire.shard)?, failure.map_or(otherwise, Preparation::Failed)))
     };
+
     Ok(Progress {
         number: wire.number,
         loading: list("loading_shards", wire.loading_shards, any_shard)?.into_iter().zip(wire.loading_ms).collect(),
@@ -90,10 +93,12 @@ pub(crate) fn preview(wire: wire::PreviewPlacementResponse) -> Decoded<Preview> 
         let wire::Evenness { fewest_shards, most_shards, busiest_to_mean } = required(field, wire)?;
         Ok(Evenness { fewest_shards, most_shards, busiest_to_mean })
     };
-    let moves = |it: wire::PlannedMoves| {
-        let (from, to) = (it.owner.map(|it| name("owner", it)).transpose()?, name("target", it.target)?);
-        Ok(PlannedMoves { from, to, why: it.why, shards: list("shards", it.shards, any_shard)? })
+    let moves = |wire: wire::PlannedMoves| {
+        let from = wire.owner.map(|it| name("owner", it)).transpose()?;
+        let to = name("target", wire.target)?;
+        Ok(PlannedMoves { from, to, why: wire.why, shards: list("shards", wire.shards, any_shard)? })
     };
+
     Ok(Preview {
         by: wire.by.parse()?,
         has_load: wire.has_load,
@@ -107,10 +112,11 @@ pub(crate) fn preview(wire: wire::PreviewPlacementResponse) -> Decoded<Preview> 
 pub(super) fn status(wire: wire::PlacementStatus) -> Decoded<PlacementStatus> {
     let pin =
         |it: wire::ShardPin| Ok(PinStatus { shard: any_shard(it.shard)?, to: name("to", it.to)?, left_ms: it.for_ms });
-    let hot = |it: wire::HotShard| {
-        let owner = it.owner.map(|it| name("owner", it)).transpose()?;
-        Ok(HotShard { shard: any_shard(it.shard)?, owner, load_per_min: it.load_per_min })
+    let hot = |wire: wire::HotShard| {
+        let owner = wire.owner.map(|it| name("owner", it)).transpose()?;
+        Ok(HotShard { shard: any_shard(wire.shard)?, owner, load_per_min: wire.load_per_min })
     };
+
     Ok(PlacementStatus {
         by: wire.by.parse()?,
         paused: wire.paused,

@@ -1,4 +1,4 @@
-//! The problems that hosts report, and an operator's retry.
+//! Decodes the problems that executors report, and the name of an object that an operator retries.
 
 use super::status::list;
 use super::{Decoded, Path, at_most, required, text};
@@ -18,7 +18,7 @@ pub(crate) fn object(wire: Option<wire::ObjectName>) -> Decoded<ObjectName> {
 }
 
 fn problem(wire: wire::Problem) -> Decoded<(u64, Problem)> {
-    let named = wire.object.is_some().then(|| object(wire.object)).transpose().within("object")?;
+    let named = if wire.object.is_some() { Some(object(wire.object).within("object")?) } else { None };
     Ok((wire.number, Problem::new(&wire.what, named, &wire.advice, wire.can_retry)))
 }
 

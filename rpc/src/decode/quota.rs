@@ -1,4 +1,4 @@
-//! Quotas.
+//! Decodes the messages about quotas: executors' reports, the leader's grants, operators' changes, and reservations.
 
 use super::{Decoded, Path, at_most, executor_id, required};
 use crate::bounds::MAX_LIST;
@@ -22,8 +22,11 @@ fn amount(field: &str, value: u64) -> Decoded<u64> {
 }
 
 fn at_least_one(field: &str, value: u64) -> Decoded<u64> {
-    let invalid = || InvalidValue::new(field, value, format!("1 to {MAX_AMOUNT}"));
-    Some(value).filter(|value| (1..=MAX_AMOUNT).contains(value)).ok_or_else(invalid)
+    if (1..=MAX_AMOUNT).contains(&value) {
+        Ok(value)
+    } else {
+        Err(InvalidValue::new(field, value, format!("1 to {MAX_AMOUNT}")))
+    }
 }
 
 fn span(field: &str, ms: u64) -> Decoded<Duration> {
@@ -36,6 +39,7 @@ fn list<W, T>(field: &str, entries: Vec<W>, most: usize, decode: impl Fn(W) -> D
     entries.into_iter().enumerate().map(decode).collect()
 }
 
+/// Decodes a list into a map by resource, and refuses a resource that appears twice.
 fn by_name<W, T>(
     field: &str,
     entries: Vec<W>,
@@ -116,6 +120,7 @@ fn allotment(wire: wire::QuotaAllotment) -> Decoded<(ResourceName, Allotment)> {
             retry_after: it.retry_after_ms.map(|ms| span("exhausted.retry_after_ms", ms)).transpose()?,
         },
     };
+
     let allotment = Allotment {
         number: amount("number", wire.number)?,
         granted: amount("granted", wire.granted)?,
@@ -159,28 +164,31 @@ pub(crate) fn change(wire: wire::ChangeQuotaRequest) -> Decoded<QuotaChange> {
 
 fn holder(wire: wire::QuotaHolder) -> Decoded<HolderStatus> {
     let wire::QuotaHolder { held, in_use, spent, rate_nanos, waiting, waited_ms, lingers_ms, .. } = wire;
-    let (executor, name) = (executor_id(&wire.executor_id)?, ExecutorName::new(wire.name)?);
+    let executor = executor_id(&wire.executor_id)?;
+    let name = ExecutorName::new(wire.name)?;
     Ok(HolderStatus { executor, name, held, in_use, spent, rate_nanos, waiting, waited_ms, lingers_ms })
 }
 
 pub(crate) fn statuses(wire: wire::GetQuotasResponse) -> Decoded<Vec<ResourceStatus>> {
-    list("resources", wire.resources, MAX_RESOURCES, |it| {
-        Ok(ResourceStatus {
-            name: ResourceName::new(it.resource)?,
-            definition: definition(required("definition", it.definition)?).within("definition")?,
-            removed: it.removed,
-            free: it.free,
-            held: it.held,
-            in_use: it.in_use,
-            reserved: it.reserved,
-            spent: it.spent,
-            written_off: it.written_off,
-            deficit: it.deficit,
-            waiting: it.waiting,
-            renews_in_ms: it.renews_in_ms,
-            holders: list("holders", it.holders, MAX_LIST, holder)?,
-            reservations: list("reservations", it.reservations, MAX_LISTED_RESERVATIONS, reservation)?,
-        })
+    list("resources", wire.resources, MAX_RESOURCES, resource_status)
+}
+
+fn resource_status(wire: wire::QuotaStatus) -> Decoded<ResourceStatus> {
+    Ok(ResourceStatus {
+        name: ResourceName::new(wire.resource)?,
+        definition: definition(required("definition", wire.definition)?).within("definition")?,
+        removed: wire.removed,
+        free: wire.free,
+        held: wire.held,
+        in_use: wire.in_use,
+        reserved: wire.reserved,
+        spent: wire.spent,
+        written_off: wire.written_off,
+        deficit: wire.deficit,
+        waiting: wire.waiting,
+        renews_in_ms: wire.renews_in_ms,
+        holders: list("holders", wire.holders, MAX_LIST, holder)?,
+        reservations: list("reservations", wire.reservations, MAX_LISTED_RESERVATIONS, reservation)?,
     })
 }
 

@@ -1,4 +1,4 @@
-//! What gateways report of hosts.
+//! Decodes a gateway's report of which executors it reaches, and the leader's answer.
 
 use super::membership::gateway_id;
 use super::status::list;
@@ -22,6 +22,7 @@ fn fault(wire: wire::UnreachableHost) -> Decoded<(ExecutorId, Fault)> {
 
 pub(crate) fn report(wire: wire::ReportReachabilityRequest, from: Option<IpAddr>) -> Decoded<Report> {
     at_most("unreachable", wire.unreachable.len(), MAX_HOSTS)?;
+
     let mut findings = BTreeMap::new();
     for (field, hosts, finding) in [
         ("identified", wire.identified, Finding::Identified),
@@ -30,6 +31,7 @@ pub(crate) fn report(wire: wire::ReportReachabilityRequest, from: Option<IpAddr>
     ] {
         findings.extend(ids(field, hosts)?.into_iter().map(|id| (id, finding)));
     }
+
     Ok(Report {
         cluster: ClusterName::new(wire.cluster)?,
         gateway: gateway_id(&wire.gateway_id)?,
@@ -41,7 +43,8 @@ pub(crate) fn report(wire: wire::ReportReachabilityRequest, from: Option<IpAddr>
 }
 
 pub(crate) fn answer(wire: wire::ReportReachabilityResponse) -> Decoded<ReportAnswer> {
-    let (wanted, mistaken) = (ids("wanted", wire.wanted)?, ids("mistaken", wire.mistaken)?);
+    let wanted = ids("wanted", wire.wanted)?;
+    let mistaken = ids("mistaken", wire.mistaken)?;
     Ok(ReportAnswer { is_first: wire.is_first, wanted, mistaken })
 }
 

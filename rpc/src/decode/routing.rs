@@ -1,4 +1,4 @@
-//! The messages of `WatchRoutingTable`.
+//! Decodes the messages of `WatchRoutingTable`.
 
 use super::membership::{gateway, gateway_id, record, routing};
 use super::status::list;
@@ -12,7 +12,7 @@ use prost::Message;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// A table, a difference or failures.
+/// One item of the stream: a whole table, a difference from the last one, or a list of failed executors.
 pub(crate) fn update(wire: wire::WatchRoutingTableResponse) -> Decoded<Update> {
     match (wire.table.is_empty(), wire.difference.is_empty()) {
         (false, true) => routing(Some(embedded("table", &wire.table)?)).map(Update::Table),
@@ -29,33 +29,43 @@ fn failure(wire: wire::ExecutorFailure) -> Decoded<Failure> {
     Ok(Failure { executor: executor_id(&wire.executor_id)?, revision: Revision::new(wire.revision)? })
 }
 
+/// Decodes a message that is nested as bytes.
 fn embedded<M: Message + Default>(field: &str, bytes: &[u8]) -> Decoded<M> {
     M::decode(bytes).map_err(|error| InvalidValue::new(field, error, "a protobuf message"))
 }
 
 pub(crate) fn difference(mut wire: wire::RoutingDifference) -> Decoded<Difference> {
-    let (base, revision) = (Revision::new(wire.base_revision).called("base_revision")?, Revision::new(wire.revision)?);
+    let base = Revision::new(wire.base_revision).called("base_revision")?;
+    let revision = Revision::new(wire.revision)?;
     if revision <= base {
         return Err(InvalidValue::new("revision", revision.0, format!("more than base_revision, {}", base.0)));
     }
+
+    // A route names its executor by an index into `holders`.
     let holders = list("holders", std::mem::take(&mut wire.holders), |id| executor_id(&id))?;
     let routes = routes(&wire, &holders)?;
     let members = wire.members.unwrap_or_default();
+
     let keyed_owner = |wire| owner(wire).map(|owner| (owner.executor, owner));
+    let mut owners = removals("removed_owners", &wire.removed_owners, executor_id)?;
+    add_entries(&mut owners, "owners", wire.owners, keyed_owner)?;
+
+    let parked = wire.parked.map(|it| super::placement::shards("parked", it.shards)).transpose()?;
+
+    let mut gateways = removals("removed_gateways", &wire.removed_gateways, gateway_id)?;
+    add_entries(&mut gateways, "members.gateways", members.gateways, gateway)?;
+
+    let mut tunnels = removals("removed_tunnels", &wire.removed_tunnels, executor_id)?;
+    add_entries(&mut tunnels, "members.tunnels", members.tunnels, record)?;
+
     Ok(Difference {
         base,
         revision,
-        owners: changes(("owners", wire.owners, keyed_owner), ("removed_owners", &wire.removed_owners, executor_id))?,
+        owners,
         routes,
-        parked: wire.parked.map(|it| super::placement::shards("parked", it.shards)).transpose()?.map(Into::into),
-        gateways: changes(
-            ("members.gateways", members.gateways, gateway),
-            ("removed_gateways", &wire.removed_gateways, gateway_id),
-        )?,
-        tunnels: changes(
-            ("members.tunnels", members.tunnels, record),
-            ("removed_tunnels", &wire.removed_tunnels, executor_id),
-        )?,
+        parked: parked.map(Into::into),
+        gateways,
+        tunnels,
         reconnect_grace: Duration::from_millis(members.reconnect_grace_ms),
         sent_at_ms: members.sent_at_ms,
     })
@@ -69,8 +79,9 @@ fn routes(wire: &wire::RoutingDifference, holders: &[ExecutorId]) -> Decoded<BTr
             return Err(InvalidValue::new(field, format!("{found} entries"), format!("{count}, one per shard")));
         }
     }
+
     let entry = |at: usize| {
-        // `cluster::route` checks the index.
+        // `cluster::route` checks that the index is within `holders`.
         let route = match cluster::route(wire.routes[at], wire.epochs[at], holders.len())? {
             Route::Unassigned => ShardRoute::Unassigned,
             Route::Owned(holder, epoch) => ShardRoute::Owned(holders[holder as usize], epoch),
@@ -81,19 +92,30 @@ fn routes(wire: &wire::RoutingDifference, holders: &[ExecutorId]) -> Decoded<BTr
     (0..count).map(|at| entry(at).map_err(|invalid| invalid.within(&format!("routes[{at}]")))).collect()
 }
 
-/// Joins the entries that are put and the keys that are removed. Each comes with its field's name and its decoder. The size
-/// of the message bounds both.
-fn changes<W, K: Ord, V>(
-    (put_field, put, entry): (&str, Vec<W>, impl Fn(W) -> Decoded<(K, V)>),
-    (removed_field, removed, key): (&str, &[Vec<u8>], impl Fn(&[u8]) -> Decoded<K>),
+/// Decodes the keys that a difference removes from a map, each as a change to `None`. The message's size bounds their number.
+fn removals<K: Ord, V>(
+    field: &str,
+    keys: &[Vec<u8>],
+    decode: impl Fn(&[u8]) -> Decoded<K>,
 ) -> Decoded<BTreeMap<K, Option<V>>> {
     let mut changes = BTreeMap::new();
-    for (at, wire) in removed.iter().enumerate() {
-        changes.insert(key(wire).map_err(|invalid| invalid.within(&format!("{removed_field}[{at}]")))?, None);
-    }
-    for (at, wire) in put.into_iter().enumerate() {
-        let (key, value) = entry(wire).map_err(|invalid| invalid.within(&format!("{put_field}[{at}]")))?;
-        changes.insert(key, Some(value));
+    for (at, wire) in keys.iter().enumerate() {
+        let key = decode(wire).map_err(|invalid| invalid.within(&format!("{field}[{at}]")))?;
+        changes.insert(key, None);
     }
     Ok(changes)
+}
+
+/// Decodes the entries that a difference adds or replaces, and puts them into `changes`.
+fn add_entries<W, K: Ord, V>(
+    changes: &mut BTreeMap<K, Option<V>>,
+    field: &str,
+    entries: Vec<W>,
+    decode: impl Fn(W) -> Decoded<(K, V)>,
+) -> Decoded<()> {
+    for (at, wire) in entries.into_iter().enumerate() {
+        let (key, value) = decode(wire).map_err(|invalid| invalid.within(&format!("{field}[{at}]")))?;
+        changes.insert(key, Some(value));
+    }
+    Ok(())
 }

@@ -1,4 +1,4 @@
-//! The answer to `GetClusterStatus`.
+//! Decodes the answer to `GetClusterStatus`.
 
 use super::lease::{oplog_store, program};
 use super::{Decoded, Path, at_most, condition, executor_id, membership, millis, zone};
@@ -68,6 +68,7 @@ fn program_status(wire: wire::ProgramStatus) -> Decoded<ProgramStatus> {
     Ok(ProgramStatus::new(program(wire.program)?, list("executors", wire.executors, ExecutorName::new)?))
 }
 
+/// Decodes each entry of a list of at most [`MAX_LIST`]. An error names the entry's index.
 pub(super) fn list<W, T>(field: &str, list: Vec<W>, decode: fn(W) -> Decoded<T>) -> Decoded<Vec<T>> {
     at_most(field, list.len(), MAX_LIST)?;
     list.into_iter().enumerate().map(|(at, wire)| decode(wire).within(&format!("{field}[{at}]"))).collect()

@@ -1,4 +1,4 @@
-//! What is said to witnesses, and about them.
+//! Decodes the calls to witnesses, their answers, and the settings of witnessing that a grant carries.
 
 use super::{Decoded, Path, any_shard, at_most, bytes32};
 use crate::wire;
@@ -11,12 +11,13 @@ use leasehold_model::{Address, LeaseKeyHash, ShardCount, ShardEpoch, ShardId, Tt
 use std::sync::Arc;
 use std::time::Duration;
 
-/// An extension is as long as the grant: `lease`.
+/// The settings of witnessing in a grant. `lease` is the grant's length, which is also the length of each extension.
 pub(super) fn witnessing(wire: Option<wire::Witnessing>, lease: Ttl) -> Decoded<Witnessing> {
     let Some(wire) = wire else { return Ok(Witnessing::Unsupported) };
     if wire.managers.is_empty() {
         return Ok(Witnessing::Off);
     }
+
     let addresses = wire.managers.into_iter().map(Address::new).collect::<Decoded<Vec<_>>>().called("managers")?;
     let ride_through = Ttl::from_ms(wire.ride_through_ms).called("ride_through_ms")?;
     Ok(Witnessing::On(Terms { managers: List::try_from(addresses)?, lease, ride_through }))

@@ -1,4 +1,4 @@
-//! Invocations, and what an executor says of itself.
+//! Encodes the calls to agents, their answers, and an executor's answers to `ListAgents` and `Inspect`.
 
 use super::{condition, holdings};
 use crate::wire::invoke_batch_response::Outcome;
@@ -44,7 +44,8 @@ pub(crate) fn batched_outcome(index: u32, outcome: Result<InvocationAnswer, Call
         Ok(answered) => Outcome::Answer(answer(answered)),
         Err(error) => {
             let status = status::status(&error);
-            let (message, details) = (status.message().to_owned(), status.details().to_vec());
+            let message = status.message().to_owned();
+            let details = status.details().to_vec();
             Outcome::Failure(wire::CallFailure { code: status.code() as u32, message, details })
         }
     };

@@ -1,11 +1,11 @@
-//! What routers and operators ask a manager.
+//! Encodes the routing table, and the operator's calls `ExplainShard` and `SetDraining`.
 
 use super::owner;
 use crate::wire;
 use leasehold_model::message::{Route, RoutingTable, ShardExplanation};
 use leasehold_model::{ExecutorName, ShardId};
 
-/// The answer to `GetRoutingTable`, and each one of `WatchRoutingTable`.
+/// The table in the answer to `GetRoutingTable`, or in an item of `WatchRoutingTable`.
 pub(crate) fn routing_table(table: &RoutingTable) -> Option<wire::RoutingTable> {
     let (routes, epochs) = table.routes.iter().map(route).unzip();
     Some(wire::RoutingTable {
@@ -20,7 +20,8 @@ pub(crate) fn routing_table(table: &RoutingTable) -> Option<wire::RoutingTable> 
     })
 }
 
-/// A route's entries in `routes` and `epochs`.
+/// A route's entries in the lists `routes` and `epochs`. In `routes`, `0` means unassigned, `2i+1` owned by `owners[i]`,
+/// and `2i+2` being handed off by `owners[i]`.
 pub(super) const fn route(route: &Route) -> (u32, u64) {
     match route {
         Route::Unassigned => (0, 0),

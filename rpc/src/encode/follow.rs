@@ -1,11 +1,11 @@
-//! The reports of hosts, and `FollowShards`.
+//! Encodes an executor's report of whether it can serve, and the messages of `FollowShards`.
 
 use crate::wire;
 use leasehold_model::follow::Subscription;
 use leasehold_model::host_report::HostReport;
 use leasehold_model::message::Push;
 
-/// A host that never had anything to report sends nothing.
+/// `None` for an executor that has never had anything to report.
 pub(crate) fn host_report(report: HostReport) -> Option<wire::HostReport> {
     if report == HostReport::default() {
         return None;

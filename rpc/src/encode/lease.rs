@@ -1,4 +1,4 @@
-//! What executors and managers say to each other about leases.
+//! Encodes the messages about leases: registrations, renewals, grants, pushes and deregistrations.
 
 use super::{condition, holdings, host_report, pairs, placement, quota, witness};
 use crate::wire;
@@ -65,9 +65,12 @@ pub(crate) fn registration(registration: Registration) -> wire::RegisterRequest 
     }
 }
 
-/// Absent if nothing is known.
+/// The service and version that an executor runs. `None` if nothing is known of them.
 pub(super) fn program(program: Program) -> Option<wire::Program> {
-    (program != Program::default()).then(|| wire::Program {
+    if program == Program::default() {
+        return None;
+    }
+    Some(wire::Program {
         service: program.service.map(Into::into),
         version: program.version.map(Into::into),
         partitions: program.partitions.map_or(0, Into::into),

@@ -1,4 +1,4 @@
-//! Gateways, tunnel records and presence.
+//! Encodes the messages about gateways and tunnels, and the greetings between units.
 
 use crate::wire::{self, PresenceState, tunnel_record::State};
 use leasehold_model::ExecutorId;
@@ -47,8 +47,7 @@ pub(crate) fn beat_answer(answer: BeatAnswer) -> wire::BeatGatewayResponse {
 }
 
 pub(crate) fn greeting(Greeting { from, to, open_copies, database_used_ms, problem }: Greeting) -> wire::UnitGreeting {
-    let (sender, receiver) = (from.to_string(), to.to_string());
-    wire::UnitGreeting { sender, receiver, open_copies, database_used_ms, problem }
+    wire::UnitGreeting { sender: from.to_string(), receiver: to.to_string(), open_copies, database_used_ms, problem }
 }
 
 pub(crate) fn presence(report: PresenceReport) -> wire::Presence {
@@ -69,11 +68,11 @@ pub(crate) fn presence(report: PresenceReport) -> wire::Presence {
     }
 }
 
-/// A table with its members. Without any, it is the same as a plain table.
+/// A routing table with its gateways, its tunnel records and its parked shards. Without any, it equals a plain table.
 pub(crate) fn routing(routing: &Routing) -> Option<wire::RoutingTable> {
     let members = (!routing.members.is_empty()).then(|| wire::Members {
-        gateways: routing.members.gateways.iter().map(gateway).collect(),
-        tunnels: routing.members.tunnels.iter().map(record).collect(),
+        gateways: routing.members.gateways.iter().map(|(id, it)| gateway(id, it)).collect(),
+        tunnels: routing.members.tunnels.iter().map(|(id, it)| record(id, it)).collect(),
         reconnect_grace_ms: millis(routing.reconnect_grace),
         sent_at_ms: routing.sent_at_ms,
     });
@@ -84,7 +83,7 @@ pub(crate) fn routing(routing: &Routing) -> Option<wire::RoutingTable> {
     })
 }
 
-pub(super) fn gateway((id, row): (&GatewayId, &Gateway)) -> wire::Gateway {
+pub(super) fn gateway(id: &GatewayId, row: &Gateway) -> wire::Gateway {
     wire::Gateway {
         gateway_id: id.as_bytes().to_vec(),
         address: row.address.to_string(),
@@ -96,7 +95,7 @@ pub(super) fn gateway((id, row): (&GatewayId, &Gateway)) -> wire::Gateway {
     }
 }
 
-pub(super) fn record((id, record): (&ExecutorId, &TunnelRecord)) -> wire::TunnelRecord {
+pub(super) fn record(id: &ExecutorId, record: &TunnelRecord) -> wire::TunnelRecord {
     wire::TunnelRecord {
         executor_id: id.as_bytes().to_vec(),
         name: record.name.as_str().to_owned(),

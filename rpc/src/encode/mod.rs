@@ -1,5 +1,6 @@
-//! Model to wire. Nothing is checked: the model's types cannot hold what the wire would refuse, texts aside, and those
-//! the receiver checks.
+//! Converts the model's values to protobuf messages.
+//!
+//! Nothing is checked here. Apart from texts, the model's types cannot hold an invalid value, and the receiver checks the texts.
 
 mod agent;
 mod cluster;
@@ -30,8 +31,10 @@ use leasehold_model::message::{Condition, Owner};
 use leasehold_model::set::Holdings;
 use leasehold_model::{ShardEpoch, ShardId};
 
+/// Splits shards with their epochs into the two parallel lists that messages have.
 fn pairs(pairs: impl ExactSizeIterator<Item = (ShardId, ShardEpoch)>) -> (Vec<u32>, Vec<u64>) {
-    let (mut shards, mut epochs) = (Vec::with_capacity(pairs.len()), Vec::with_capacity(pairs.len()));
+    let mut shards = Vec::with_capacity(pairs.len());
+    let mut epochs = Vec::with_capacity(pairs.len());
     for (shard, epoch) in pairs {
         shards.push(shard.0);
         epochs.push(epoch.get());
@@ -43,7 +46,7 @@ fn holdings(holdings: &Holdings) -> (Vec<u32>, Vec<u64>) {
     pairs(holdings.iter())
 }
 
-/// Idle and well is absent on the wire.
+/// The default condition, that of an idle and healthy executor, is left out of the message.
 fn condition(condition: Condition) -> Option<wire::Condition> {
     let Condition { agents, running, oldest_running_ms, oplog_failing_ms, oplog_store } = condition;
     (condition != Condition::default()).then_some(wire::Condition {

@@ -1,4 +1,4 @@
-//! Progress, advice, and the operator's calls about placement.
+//! Encodes an executor's progress, the leader's advice to it, and the operator's calls about placement.
 
 use crate::wire::{self, steer_placement_request::Action};
 use leasehold_model::ShardId;
@@ -19,6 +19,7 @@ pub(super) fn progress(progress: Progress) -> wire::Progress {
         done: preparation == Preparation::Done,
         failure: if let Preparation::Failed(why) = preparation { Some(why) } else { None },
     });
+
     wire::Progress {
         number: progress.number,
         loading_shards,
@@ -75,8 +76,15 @@ pub(crate) fn preview(
         why,
         shards: shards.into_iter().map(|shard| shard.0).collect(),
     });
-    let (by, moves) = (by.as_str().to_owned(), moves.collect());
-    wire::PreviewPlacementResponse { by, has_load, moves, before: evenness(before), after: evenness(after), objections }
+
+    wire::PreviewPlacementResponse {
+        by: by.as_str().to_owned(),
+        has_load,
+        moves: moves.collect(),
+        before: evenness(before),
+        after: evenness(after),
+        objections,
+    }
 }
 
 pub(super) fn status(
@@ -88,6 +96,12 @@ pub(super) fn status(
         owner: owner.map(Into::into),
         load_per_min,
     };
-    let (pins, hottest) = (pins.into_iter().map(pin).collect(), hottest.into_iter().map(hot).collect());
-    wire::PlacementStatus { by: by.as_str().to_owned(), paused, planned_moves, pins, hottest }
+
+    wire::PlacementStatus {
+        by: by.as_str().to_owned(),
+        paused,
+        planned_moves,
+        pins: pins.into_iter().map(pin).collect(),
+        hottest: hottest.into_iter().map(hot).collect(),
+    }
 }

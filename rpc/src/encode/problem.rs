@@ -1,4 +1,4 @@
-//! The problems that hosts report, and an operator's retry.
+//! Encodes the problems that executors report, and the name of an object that an operator retries.
 
 use crate::wire;
 use leasehold_model::problem::{ObjectName, Problem, ProblemStatus, Problems};
@@ -7,16 +7,23 @@ pub(crate) fn object(ObjectName { kind, key }: ObjectName) -> wire::ObjectName {
     wire::ObjectName { kind, key }
 }
 
-fn problem((number, Problem { what, object: named, advice, can_retry, .. }): (u64, Problem)) -> wire::Problem {
+fn problem(number: u64, Problem { what, object: named, advice, can_retry, .. }: Problem) -> wire::Problem {
     wire::Problem { number, what, object: named.map(object), advice, can_retry }
 }
 
-/// Absent if there are none.
-pub(super) fn problems(it: Problems) -> Option<wire::Problems> {
-    (it != Problems::default())
-        .then(|| wire::Problems { listed: it.listed.into_iter().map(problem).collect(), unlisted: it.unlisted })
+/// `None` if there are no problems.
+pub(super) fn problems(problems: Problems) -> Option<wire::Problems> {
+    if problems == Problems::default() {
+        return None;
+    }
+    let listed = problems.listed.into_iter().map(|(number, it)| problem(number, it)).collect();
+    Some(wire::Problems { listed, unlisted: problems.unlisted })
 }
 
-pub(super) fn status(it: ProblemStatus) -> wire::ProblemStatus {
-    wire::ProblemStatus { executor: it.executor.into(), problem: Some(problem((0, it.problem))), retrying: it.retrying }
+pub(super) fn status(status: ProblemStatus) -> wire::ProblemStatus {
+    wire::ProblemStatus {
+        executor: status.executor.into(),
+        problem: Some(problem(0, status.problem)),
+        retrying: status.retrying,
+    }
 }

@@ -1,4 +1,4 @@
-//! Quotas.
+//! Encodes the messages about quotas: executors' reports, the leader's grants, operators' changes, and reservations.
 
 use crate::wire::{self, change_quota_request::Change, quota_allotment, reserve_request, reserve_response};
 use leasehold_model::quota::{
@@ -26,7 +26,7 @@ fn definition(definition: Definition) -> wire::QuotaDefinition {
     }
 }
 
-fn usage((name, usage): (&ResourceName, &Usage)) -> wire::QuotaUsage {
+fn usage(name: &ResourceName, usage: &Usage) -> wire::QuotaUsage {
     let Usage { number, granted, returned, spent, in_use, refused, debt, demand } = *usage;
     let Demand { total, first, smallest, waited_ms, tokens } = demand;
     let demand =
@@ -35,7 +35,7 @@ fn usage((name, usage): (&ResourceName, &Usage)) -> wire::QuotaUsage {
 }
 
 pub(crate) fn report(report: &QuotaReport) -> wire::QuotaReport {
-    let usage = report.usage.iter().map(usage).collect();
+    let usage = report.usage.iter().map(|(name, it)| usage(name, it)).collect();
     wire::QuotaReport { number: report.number, catalog_version: report.catalog_version, usage }
 }
 
@@ -46,8 +46,8 @@ fn catalog(catalog: &Catalog) -> wire::QuotaCatalog {
     wire::QuotaCatalog { resources: resources.collect() }
 }
 
-fn allotment((name, it): (&ResourceName, &Allotment)) -> wire::QuotaAllotment {
-    let supply = match it.supply {
+fn allotment(name: &ResourceName, allotment: &Allotment) -> wire::QuotaAllotment {
+    let supply = match allotment.supply {
         Supply::Open => None,
         Supply::Pending { ask_again } => Some(quota_allotment::Supply::PendingMs(millis(ask_again))),
         Supply::Exhausted { available, retry_after } => {
@@ -55,20 +55,21 @@ fn allotment((name, it): (&ResourceName, &Allotment)) -> wire::QuotaAllotment {
             Some(quota_allotment::Supply::Exhausted(exhausted))
         }
     };
+
     wire::QuotaAllotment {
         resource: name.to_string(),
-        number: it.number,
-        granted: it.granted,
-        keep: it.keep,
-        return_idle: it.return_idle,
-        period_left_ms: it.period_left.map(millis),
-        rate_nanos: it.share.rate,
-        burst: it.share.burst,
-        tokens: it.tokens,
-        confirm: it.confirm,
+        number: allotment.number,
+        granted: allotment.granted,
+        keep: allotment.keep,
+        return_idle: allotment.return_idle,
+        period_left_ms: allotment.period_left.map(millis),
+        rate_nanos: allotment.share.rate,
+        burst: allotment.share.burst,
+        tokens: allotment.tokens,
+        confirm: allotment.confirm,
         supply,
-        used: it.used,
-        returnable: it.returnable,
+        used: allotment.used,
+        returnable: allotment.returnable,
     }
 }
 
@@ -76,7 +77,7 @@ pub(crate) fn grant(grant: &QuotaGrant) -> wire::QuotaGrant {
     wire::QuotaGrant {
         catalog_version: grant.catalog_version,
         catalog: grant.catalog.as_deref().map(catalog),
-        allotments: grant.allotments.iter().map(allotment).collect(),
+        allotments: grant.allotments.iter().map(|(name, it)| allotment(name, it)).collect(),
     }
 }
 
@@ -96,28 +97,32 @@ pub(crate) fn change(change: QuotaChange) -> wire::ChangeQuotaRequest {
 
 fn holder(holder: HolderStatus) -> wire::QuotaHolder {
     let HolderStatus { executor, name, held, in_use, spent, rate_nanos, waiting, waited_ms, lingers_ms } = holder;
-    let (executor_id, name) = (executor.as_bytes().to_vec(), name.into());
+    let executor_id = executor.as_bytes().to_vec();
+    let name = name.into();
     wire::QuotaHolder { executor_id, name, held, in_use, spent, rate_nanos, waiting, waited_ms, lingers_ms }
 }
 
 pub(crate) fn statuses(resources: Vec<ResourceStatus>) -> wire::GetQuotasResponse {
-    let status = |it: ResourceStatus| wire::QuotaStatus {
-        resource: it.name.into(),
-        definition: Some(definition(it.definition)),
-        removed: it.removed,
-        free: it.free,
-        held: it.held,
-        in_use: it.in_use,
-        reserved: it.reserved,
-        spent: it.spent,
-        written_off: it.written_off,
-        deficit: it.deficit,
-        waiting: it.waiting,
-        renews_in_ms: it.renews_in_ms,
-        holders: it.holders.into_iter().map(holder).collect(),
-        reservations: it.reservations.into_iter().map(reservation).collect(),
-    };
-    wire::GetQuotasResponse { resources: resources.into_iter().map(status).collect() }
+    wire::GetQuotasResponse { resources: resources.into_iter().map(resource_status).collect() }
+}
+
+fn resource_status(status: ResourceStatus) -> wire::QuotaStatus {
+    wire::QuotaStatus {
+        resource: status.name.into(),
+        definition: Some(definition(status.definition)),
+        removed: status.removed,
+        free: status.free,
+        held: status.held,
+        in_use: status.in_use,
+        reserved: status.reserved,
+        spent: status.spent,
+        written_off: status.written_off,
+        deficit: status.deficit,
+        waiting: status.waiting,
+        renews_in_ms: status.renews_in_ms,
+        holders: status.holders.into_iter().map(holder).collect(),
+        reservations: status.reservations.into_iter().map(reservation).collect(),
+    }
 }
 
 fn reservation(ReservationStatus { id, amount, ttl_ms }: ReservationStatus) -> wire::OpenReservation {

@@ -1,4 +1,4 @@
-//! What gateways report of hosts.
+//! Encodes a gateway's report of which executors it reaches, and the leader's answer.
 
 use crate::wire;
 use leasehold_model::ExecutorId;
@@ -13,6 +13,7 @@ pub(crate) fn report(report: Report) -> wire::ReportReachabilityRequest {
     let unreachable = report.unreachable.into_iter().map(|(id, Fault { why, fails_calls, fails_probes })| {
         wire::UnreachableHost { executor_id: id.as_bytes().to_vec(), why, fails_calls, fails_probes }
     });
+
     wire::ReportReachabilityRequest {
         cluster: report.cluster.into(),
         gateway_id: report.gateway.as_bytes().to_vec(),

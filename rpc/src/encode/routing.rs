@@ -1,4 +1,4 @@
-//! The messages of `WatchRoutingTable`.
+//! Encodes the messages of `WatchRoutingTable`.
 
 use super::membership::{gateway, millis, record, routing};
 use super::{cluster, owner};
@@ -9,7 +9,7 @@ use leasehold_model::routing::{Difference, Failure, ShardRoute, Update};
 use prost::Message;
 use std::collections::BTreeMap;
 
-/// An update, with or without its `members`.
+/// Encodes an update. `members` says whether it includes the gateways, the tunnels and the parked shards.
 pub(crate) fn update(update: &Update, members: bool) -> wire::WatchRoutingTableResponse {
     let mut message = wire::WatchRoutingTableResponse::default();
     match update {
@@ -28,7 +28,9 @@ fn failure(failure: &Failure) -> wire::ExecutorFailure {
 }
 
 pub(crate) fn difference(difference: &Difference, members: bool) -> wire::RoutingDifference {
-    let (mut holders, mut indexes) = (Vec::new(), BTreeMap::new());
+    // A route names its executor by an index into `holders`, which lists each id once.
+    let mut holders = Vec::new();
+    let mut indexes = BTreeMap::new();
     let mut index = |id: ExecutorId| {
         *indexes.entry(id).or_insert_with(|| {
             holders.push(id.as_bytes().to_vec());
@@ -41,6 +43,7 @@ pub(crate) fn difference(difference: &Difference, members: bool) -> wire::Routin
         ShardRoute::Releasing(id) => Route::Releasing(index(id)),
     });
     let (routes, epochs) = indexed.map(|route| cluster::route(&route)).unzip();
+
     let mut message = wire::RoutingDifference {
         base_revision: difference.base.0,
         revision: difference.revision.0,
@@ -52,11 +55,12 @@ pub(crate) fn difference(difference: &Difference, members: bool) -> wire::Routin
         epochs,
         ..Default::default()
     };
+
     if members {
         message.parked = difference.parked.as_deref().map(super::placement::shards);
         message.members = Some(wire::Members {
-            gateways: present(&difference.gateways).map(gateway).collect(),
-            tunnels: present(&difference.tunnels).map(record).collect(),
+            gateways: present(&difference.gateways).map(|(id, it)| gateway(id, it)).collect(),
+            tunnels: present(&difference.tunnels).map(|(id, it)| record(id, it)).collect(),
             reconnect_grace_ms: millis(difference.reconnect_grace),
             sent_at_ms: difference.sent_at_ms,
         });

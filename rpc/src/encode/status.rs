@@ -1,4 +1,4 @@
-//! The answer to `GetClusterStatus`.
+//! Encodes the answer to `GetClusterStatus`.
 
 use super::condition;
 use super::lease::{oplog_store, program};

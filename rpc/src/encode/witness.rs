@@ -1,4 +1,4 @@
-//! What is said to witnesses, and about them.
+//! Encodes the calls to witnesses, their answers, and the settings of witnessing that a grant carries.
 
 use crate::wire;
 use leasehold_model::LeaseKeyHash;

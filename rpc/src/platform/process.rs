@@ -109,7 +109,7 @@ mod linux {
 
         // This /proc belongs to an outer PID namespace, in which the process has another number.
         let handle = match pidfd_open(pid, PidfdFlags::empty()) {
-            // The number is that of a thread now.
+            // The PID now belongs to a thread of another process.
             Err(Errno::INVAL | Errno::NOENT) => return Some(State::Ended),
             opened => opened.ok()?,
         };

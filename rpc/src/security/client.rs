@@ -1,4 +1,4 @@
-//! The client's side: the TLS handshake, and the headers that say who calls.
+//! The client's side of security: the TLS handshake, and the headers that say who calls.
 
 use super::peer::PeerCredential;
 use super::preface::await_acceptance;
@@ -15,16 +15,17 @@ use tokio_rustls::TlsConnector;
 use tonic::codegen::http::{HeaderMap, Request};
 use tonic::metadata::{BinaryMetadataValue, MetadataMap};
 
-/// Metadata of a change: the user who asks, as the client states it.
+/// The metadata in which an operator's change names its user, as the client states it.
 pub(crate) const USER: &str = "leasehold-user-bin";
-/// Metadata of a change: why it is made.
+/// The metadata in which an operator's change gives its reason.
 pub(crate) const REASON: &str = "leasehold-reason-bin";
 
-/// In a request's extensions: the call goes to a gateway's tunnel port, from another gateway if there is a credential.
+/// Marks a request, in its extensions, as going to a gateway's tunnel port. If the sender is a gateway that is a member
+/// of the cluster, this holds its credential.
 #[derive(Debug, Clone)]
 pub(crate) struct Relayed(pub(crate) Option<PeerCredential>);
 
-/// What a client presents.
+/// The credentials that a client shows, and the user and reason that it gives for an operator's changes.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Identity {
     pub(crate) security: Security,
@@ -48,16 +49,20 @@ impl Identity {
     pub(crate) fn present<B>(&self, request: &mut Request<B>) {
         let role = if self.via_gateway { Role::Gateway } else { Role::Executor };
         let Some(rule) = Rule::of(role, request.uri().path()) else { return };
+
         let relayed = request.extensions_mut().remove::<Relayed>();
         if let Some(Relayed(Some(credential))) = &relayed {
             credential.present(request.headers_mut());
         }
-        // A gateway sends its caller token too: its credential does not count while it is reaped.
-        for kind in rule.tokens().iter().chain(relayed.map(|_| &TokenKind::Caller)) {
+
+        // A relayed call carries the caller token too, because a gateway's credential does not count while it is reaped.
+        let caller_token = if relayed.is_some() { Some(&TokenKind::Caller) } else { None };
+        for kind in rule.tokens().iter().chain(caller_token) {
             if let Some(value) = self.security.presented(*kind) {
                 request.headers_mut().insert(kind.header(), value);
             }
         }
+
         if rule == Rule::Admin {
             request.headers_mut().extend(self.audit.clone());
         }
@@ -70,7 +75,7 @@ impl Identity {
 pub(crate) struct CertificateRefused(String);
 
 impl CertificateRefused {
-    /// The refusal as an I/O error, if one caused `error`.
+    /// If a refused certificate has caused `error`, returns that refusal as an I/O error.
     pub(crate) fn behind(error: &(dyn std::error::Error + 'static)) -> Option<io::Error> {
         explain_refusal(error, CA_FILE).map(|why| io::Error::other(Self(why)))
     }
@@ -80,7 +85,7 @@ impl CertificateRefused {
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Protocol {
     Http1,
-    /// A client with a certificate waits until this time to hear whether it is accepted.
+    /// HTTP/2. A client with a certificate waits until this time to hear whether the server accepts it.
     Http2(Instant),
 }
 
@@ -90,8 +95,8 @@ pub(super) fn host(address: &Address) -> &str {
 }
 
 impl Security {
-    /// Wraps a connection to `peer` in TLS for `protocol`, if `tls.ca_file` is set. During a transition, a peer without
-    /// TLS is reached by `reconnect`.
+    /// Wraps a connection to `peer` in TLS for `protocol`, if `tls.ca_file` is set. With `security.transition`, a peer that
+    /// does not speak TLS is reached without it, over the new connection that `reconnect` makes.
     pub(crate) async fn secure(
         &self,
         peer: &Address,
@@ -103,6 +108,7 @@ impl Security {
         let name = self.settings().server_name.as_deref().unwrap_or_else(|| host(peer));
         let name = ServerName::try_from(name.to_owned())
             .map_err(|_| io::Error::other(format!("a certificate cannot name {name}; set tls.server_name")))?;
+
         let handshake = async {
             let alpn = if let Protocol::Http1 = protocol { "http/1.1" } else { "h2" };
             let stream = TlsConnector::from(config).with_alpn(vec![alpn.into()]).connect(name, io).await?;
@@ -111,10 +117,12 @@ impl Security {
                 Protocol::Http1 | Protocol::Http2(_) => Ok(Box::new(stream) as Box<dyn Io>),
             }
         };
+
         let error = match handshake.await {
             Ok(stream) => return Ok(stream),
             Err(error) => error,
         };
+
         if let Some(refused) = CertificateRefused::behind(&error) {
             return Err(refused);
         }

@@ -46,7 +46,7 @@ impl From<Denied> for CallError {
         match denied {
             Denied::Tls => Self::Unreachable(denied.to_string()),
             Denied::Token(TokenKind::Admin) => Refusal::BadCredential(Credential::AdminToken).into(),
-            // Programs match `Credential` exhaustively, so these share a variant.
+            // These share a variant, because a new one would break programs that match `Credential` exhaustively.
             Denied::Certificate | Denied::Token(TokenKind::Join | TokenKind::Caller) => {
                 Refusal::BadCredential(Credential::JoinToken).into()
             }

@@ -1,4 +1,4 @@
-//! Values that are made from files, and made again when the files change.
+//! Reloads credentials from their files while the process runs. If a changed file is invalid, the last valid value stays.
 
 use super::Error;
 use leasehold_credentials::{Content, File};
@@ -7,12 +7,13 @@ use std::sync::{Arc, Mutex, RwLock};
 
 type Parse<T> = Box<dyn Fn(&[Content]) -> Result<T, Error> + Send + Sync>;
 
-/// The last valid value of some files.
+/// A value that is parsed from some files, in its last valid version.
 pub(super) struct Watched<T> {
     files: Vec<File>,
     parse: Parse<T>,
-    /// Contents are compared, not times: a swapped symbolic link or a restored file may keep its time. Refused contents
-    /// are tried again, because a certificate can become valid.
+    /// The contents that were last accepted, or why the last ones were refused. Changes are found by comparing contents,
+    /// because a swapped symbolic link or a restored file may keep its time. Refused contents are tried again at each
+    /// reload, because a certificate can become valid.
     last_read: Mutex<Result<Vec<Content>, Error>>,
     current: RwLock<Arc<T>>,
 }
@@ -32,19 +33,22 @@ impl<T> Watched<T> {
         Arc::clone(&self.current.read().unwrap_or_else(abort_or_recover))
     }
 
-    /// Takes a changed value that passes `check`, and says whether it did. Logs one line for each change.
+    /// Reads the files, and uses their value if it has changed and passes `check`. Returns whether the value was replaced.
+    /// Logs one line for each change.
     pub(super) fn reload(&self, check: impl FnOnce(&T) -> Result<(), Error>) -> bool {
         let mut last_read = self.last_read.lock().unwrap_or_else(abort_or_recover);
         let read = read(&self.files);
         if read == *last_read {
             return false;
         }
+
         let taken = read.and_then(|contents| {
             let value = (self.parse)(&contents)?;
             check(&value)?;
             *self.current.write().unwrap_or_else(abort_or_recover) = Arc::new(value);
             Ok(contents)
         });
+
         match &taken {
             Ok(_) => {
                 let keys: Vec<_> = self.files.iter().map(|file| file.key).collect();

@@ -1,4 +1,7 @@
-//! The token of a stream or a tunnel, which can outlast its line in the file.
+//! Ends a stream or a tunnel when the token that admitted it is removed from its file.
+//!
+//! A token is checked when a request begins. A stream can last much longer, so it keeps its tokens, and checks them again
+//! after each reload of the token files.
 
 use super::{Security, TokenKind};
 use futures::FutureExt;
@@ -17,7 +20,7 @@ type LastFrame = fn() -> Result<Frame<Bytes>, Status>;
 #[derive(Clone, Default)]
 pub struct HeldTokens {
     security: Security,
-    /// Empty: the request needed none.
+    /// The tokens with their kinds. It is empty if the request needed none.
     tokens: Vec<(TokenKind, Box<[u8]>)>,
 }
 
@@ -27,7 +30,7 @@ impl HeldTokens {
         Self { security: security.clone(), tokens }
     }
 
-    /// Resolves when they are all removed. Never, if the request needed none.
+    /// Resolves once none of the tokens is valid any more. It never resolves if the request needed none.
     pub async fn removed(&self) {
         if self.tokens.is_empty() {
             return std::future::pending().await;
@@ -41,13 +44,14 @@ impl HeldTokens {
         }
     }
 
-    /// Makes an HTTP body fail when they are removed, so that nobody takes it for complete.
+    /// Makes an HTTP body fail when the tokens are removed, so that nobody takes it for complete.
     #[must_use]
     pub fn guard(self, body: Body) -> Body {
         self.until_removed(body, || Err(Status::unauthenticated("the token was removed")))
     }
 
-    /// Makes a gRPC stream end when they are removed. There is no error, so a client with a newer token opens it again.
+    /// Makes a gRPC stream end when the tokens are removed. It ends without an error, so a client with a newer token opens
+    /// it again.
     pub(crate) fn guard_grpc(self, body: Body) -> Body {
         self.until_removed(body, || {
             Ok(Frame::trailers(HeaderMap::from_iter([(Status::GRPC_STATUS, HeaderValue::from_static("0"))])))
@@ -64,8 +68,9 @@ impl HeldTokens {
 
 struct Guarded {
     body: Body,
-    /// Fused: it is ready once.
+    /// Resolves when the tokens are removed. It is fused, so later polls are pending.
     removed: BoxFuture<'static, ()>,
+    /// Makes the frame that ends the body then.
     last: LastFrame,
 }
 

@@ -9,35 +9,35 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
-/// A look-up that is this quick is waited for, although addresses are remembered.
+/// How long a connection waits for a look-up although addresses are remembered.
 const QUICK: Duration = Duration::from_millis(100);
-/// From here on a look-up is slow. A quicker one is waited for if the remembered addresses fail.
+/// A look-up that takes this long is slow. If the remembered addresses fail, a connection waits this long for new ones.
 pub(super) const SLOW: Duration = Duration::from_millis(500);
 /// How long a connection waits for the first answer.
 const FIRST_ANSWER: Duration = Duration::from_secs(5);
-/// After this time another look-up may run beside the last. The system repeats a lost query only after seconds.
+/// After this time, another look-up may run beside the last. The system itself repeats a lost query only after seconds.
 const ASK_AGAIN: Duration = Duration::from_secs(1);
 /// The most look-ups of one name that wait or run.
 pub(super) const MAX_UNDER_WAY: usize = 3;
 
-/// The addresses, whose ports mean nothing, or why there are none.
+/// The result of a look-up: the addresses, whose ports mean nothing, or why there are none.
 pub(super) type Answer = Result<Vec<SocketAddr>, String>;
 
 #[derive(Debug)]
 pub(crate) struct Name {
     pub(super) host: String,
-    /// How many `KeptNames` have it.
+    /// How many `KeptNames` contain this name.
     pub(super) keepers: AtomicUsize,
     known: watch::Sender<Known>,
 }
 
 #[derive(Debug, Default)]
 struct Known {
-    /// From the newest look-up that succeeded.
+    /// The result of the newest look-up that succeeded.
     addresses: Arc<[SocketAddr]>,
     /// The newest look-up that has ended.
     last: Option<Ended>,
-    /// When the newest look-up was asked for, until it ends.
+    /// When the newest look-up was asked for. `None` once it has ended.
     asked: Option<Instant>,
     under_way: usize,
 }
@@ -70,33 +70,45 @@ impl Name {
         self.known.borrow().last.as_ref().is_some_and(|last| last.failure.is_none() && last.asked.elapsed() < time)
     }
 
-    /// The age of the newest look-up, until it ends.
+    /// How long the newest look-up has been under way. `None` if it has ended.
     pub(super) fn waited(&self) -> Option<Duration> {
         self.known.borrow().asked.map(|asked| asked.elapsed())
     }
 
-    /// Notes a new look-up, which must be [answered](Self::answer). `None` if those under way must do.
+    /// Records a new look-up and returns its start, which must be passed to [`Self::answer`]. Returns `None` if enough
+    /// look-ups are under way already.
     pub(super) fn ask(&self) -> Option<Instant> {
         let now = Instant::now();
         let is_new = self.known.send_if_modified(|known| {
             let is_new = known.under_way < MAX_UNDER_WAY && known.asked.is_none_or(|asked| now - asked >= ASK_AGAIN);
             if is_new {
-                (known.asked, known.under_way) = (Some(now), known.under_way + 1);
+                known.asked = Some(now);
+                known.under_way += 1;
             }
             is_new
         });
         is_new.then_some(now)
     }
 
+    /// Records the result of the look-up that began at `asked`.
     pub(super) fn answer(&self, asked: Instant, answer: Answer) {
         self.known.send_modify(|known| {
             known.under_way -= 1;
             known.asked.take_if(|newest| *newest == asked);
+
+            // If a newer look-up has ended already, this answer counts only if it brings the first addresses.
             let is_outdated = known.last.as_ref().is_some_and(|last| last.asked > asked);
             if is_outdated && (answer.is_err() || !known.addresses.is_empty()) {
                 return;
             }
-            let failure = answer.map(|addresses| known.addresses = addresses.into()).err();
+
+            let failure = match answer {
+                Ok(addresses) => {
+                    known.addresses = addresses.into();
+                    None
+                }
+                Err(why) => Some(why),
+            };
             known.last = Some(Ended { asked, took: asked.elapsed(), failure });
         });
     }
@@ -104,7 +116,7 @@ impl Name {
     /// Returns once there are addresses to try: new ones if DNS is quick, and else the remembered ones.
     pub(super) async fn resolved(&self) -> io::Result<()> {
         if self.addresses().is_empty() {
-            // A name that keeps failing must not use up the deadline of each call that could go to another.
+            // Wait less for a name that has failed before, so that its callers have time left to try another peer.
             let patience = if self.has_failed() { SLOW } else { FIRST_ANSWER };
             self.wait(patience, |known| known.asked.is_none() || !known.addresses.is_empty()).await;
         } else {
@@ -115,17 +127,19 @@ impl Name {
 
     /// Why there are no addresses, if there are none.
     pub(super) fn unresolved(&self) -> Option<String> {
-        self.addresses().is_empty().then(|| self.trouble()).flatten()
+        if self.addresses().is_empty() { self.trouble() } else { None }
     }
 
-    /// Connects by `attempt` to the present addresses. If the look-up under way finds others, it turns to those.
+    /// Connects to the known addresses by `attempt`. If the look-up under way finds new ones, it tries those instead.
     pub(crate) async fn connect<T, F>(&self, attempt: impl Fn(Arc<[SocketAddr]>) -> F) -> io::Result<T>
     where
         F: Future<Output = io::Result<T>>,
     {
-        let (tried, mut known) = (self.addresses(), self.known.subscribe());
+        let tried = self.addresses();
+        let mut known = self.known.subscribe();
         let has_moved = |known: &Known| known.addresses.iter().any(|address| !tried.contains(address));
         let moved = async { known.wait_for(has_moved).await.is_ok() };
+
         let failed = tokio::select! {
             biased;
             connected = attempt(Arc::clone(&tried)) => match connected {
@@ -134,6 +148,7 @@ impl Name {
             },
             true = moved => None,
         };
+
         if let Some(error) = failed {
             self.wait_if_quicker_than(SLOW).await;
             if !has_moved(&self.known.borrow()) {
@@ -162,13 +177,13 @@ impl Name {
     /// Waits for the look-up under way until it is `limit` old. If the last one took longer, this one is not waited for.
     async fn wait_if_quicker_than(&self, limit: Duration) {
         let was_quick = self.known.borrow().last.as_ref().is_none_or(|last| last.took <= limit);
-        if let Some(left) = self.waited().filter(|_| was_quick).and_then(|waited| limit.checked_sub(waited)) {
+        if was_quick && let Some(left) = self.waited().and_then(|waited| limit.checked_sub(waited)) {
             self.wait(left, |known| known.asked.is_none()).await;
         }
     }
 
     async fn wait(&self, patience: Duration, until: impl FnMut(&Known) -> bool) {
-        // The caller goes by what is known afterwards.
+        // The result is not needed, because the caller reads the state again either way.
         drop(timeout(patience, self.known.subscribe().wait_for(until)).await);
     }
 }
