@@ -1,8 +1,10 @@
-//! Finds the alarms that are due (K7).
+//! Finds the alarms that are due.
 //!
 //! Only the owner writes a shard, so it knows when the shard's next alarm is due. Memory holds that one time for each shard
 //! and kind, and the store's index is read when it comes. The oldest alarms run first. During a backlog, every other read
 //! takes the latest instead, so that an alarm which falls due now does not wait for all the others.
+//!
+//! A running alarm takes a *slot*. Each kind has `max_alarms` of them.
 
 use super::due::{self, Due};
 use super::marks::Marks;
@@ -22,13 +24,13 @@ use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, sleep, timeout};
 
 const MAX_RUNNING: u32 = 4096;
-/// The most alarms that one read begins in a shard.
+/// The most alarms of one shard that begin after one read.
 const MAX_SHARE: usize = 32;
 /// The least time between two reads, so that alarms that are due together share one.
 const READ_PAUSE: Duration = Duration::from_millis(5);
 /// The wall clock may jump, so it is read at least this often.
 const LONGEST_SLEEP_MS: i64 = 1000;
-/// Every shard is read at least this often, for rows that somebody has repaired.
+/// Every shard is read at least this often, to find rows that somebody has repaired by hand.
 const REREAD_MS: i64 = 60_000;
 /// Alarms that have waited this long are a backlog.
 const BACKLOG_MS: i64 = 1000;
@@ -53,12 +55,12 @@ struct Times {
 /// One shard in a read of the index.
 struct Reading {
     marks: Marks,
-    /// What ran before the read. Such a row may be outdated when the answer comes.
+    /// The keys whose alarms were running before the read. Their rows may be outdated when the answer comes.
     running: BTreeSet<Arc<str>>,
 }
 
 impl Reading {
-    /// Its shard, and how many rows to read so that `wanted` of them may run.
+    /// The shard's number, and how many rows to read so that `wanted` alarms are left beside the running and marked ones.
     fn limit(&self, wanted: usize) -> (u32, u32) {
         let rows = self.running.len() + self.marks.count_marked() + wanted;
         (self.marks.lease().shard(), u32::try_from(rows).unwrap_or(u32::MAX))
@@ -66,13 +68,14 @@ impl Reading {
 
     /// Takes this shard's rows from the front of an answer. Returns those that were not running.
     fn waiting<'a>(&'a self, rest: &mut &'a [Alarm]) -> impl Iterator<Item = &'a Alarm> + use<'a> {
-        let own;
-        (own, *rest) = rest.split_at(rest.partition_point(|alarm| alarm.shard == self.marks.lease().shard()));
+        let shard = self.marks.lease().shard();
+        let (own, others) = rest.split_at(rest.partition_point(|alarm| alarm.shard == shard));
+        *rest = others;
         own.iter().filter(|alarm| !self.running.contains(&alarm.key))
     }
 }
 
-/// One of `max_alarms`. When it is dropped, its alarm comes again unless it was cleared.
+/// The slot of a running alarm. Dropping it has the shard read again, so the alarm runs again unless it was cleared.
 pub(super) struct Slot {
     storage: Arc<Storage>,
     schedule: Arc<Schedule>,
@@ -83,7 +86,7 @@ pub(super) struct Slot {
 }
 
 impl Slot {
-    /// Lets another alarm begin. This one does not come again yet.
+    /// Lets another alarm take the slot. This alarm still counts as running, so it does not begin a second time.
     pub fn make_room(&mut self) {
         self.permit = None;
         self.schedule.changed.notify_one();
@@ -93,8 +96,11 @@ impl Slot {
 impl Drop for Slot {
     fn drop(&mut self) {
         let mut times = lock(&self.schedule.times);
-        if times.running.get_mut(&self.place).is_some_and(|keys| keys.remove(&self.key) && keys.is_empty()) {
-            times.running.remove(&self.place);
+        if let Some(keys) = times.running.get_mut(&self.place) {
+            keys.remove(&self.key);
+            if keys.is_empty() {
+                times.running.remove(&self.place);
+            }
         }
         times.reads.note(self.place.0, self.storage.now_ms());
         self.permit = None;
@@ -103,15 +109,19 @@ impl Drop for Slot {
 }
 
 impl Schedule {
+    /// Has `shard` read at the time `at`, or earlier.
     fn note(&self, shard: u32, at: i64) {
         if lock(&self.times).reads.note(shard, at) {
             self.changed.notify_one();
         }
     }
 
+    /// Keeps giving due alarms to `begin`. It does not return.
     async fn run(self: Arc<Self>, storage: Arc<Storage>, mut begin: impl FnMut(Due)) {
         let backlog = storage.metrics.add_alarms(&self.kind);
-        let (mut failures, mut latest_next, mut latest_from) = (0_u32, false, Instant::now());
+        let mut failures = 0_u32;
+        let mut is_turn_of_latest = false;
+        let mut latest_not_before = Instant::now();
         loop {
             let wait_ms = lock(&self.times).reads.first().saturating_sub(storage.now_ms());
             backlog.set(-(wait_ms.min(0) / 1000));
@@ -120,17 +130,24 @@ impl Schedule {
                 drop(timeout(Duration::from_millis(wait_ms.cast_unsigned()), self.changed.notified()).await);
                 continue;
             }
+
             let began = Instant::now();
-            let takes_latest = latest_next && wait_ms <= -BACKLOG_MS && began >= latest_from;
+            let has_backlog = wait_ms <= -BACKLOG_MS;
+            let takes_latest = is_turn_of_latest && has_backlog && began >= latest_not_before;
             lock(&self.times).is_reading = true;
             let read = if takes_latest { self.read_latest(&storage).await } else { self.read_oldest(&storage).await };
             lock(&self.times).is_reading = false;
-            latest_next = !takes_latest;
+            is_turn_of_latest = !takes_latest;
             if takes_latest {
-                // It reads every shard that is behind, so it gets half of the time at most.
-                latest_from = Instant::now() + began.elapsed();
+                // A read of the latest alarms covers every shard that is behind, so it gets half of the time at most.
+                latest_not_before = Instant::now() + began.elapsed();
             }
-            match async { due::start(read?, &mut begin).await }.await {
+
+            let started = match read {
+                Ok(alarms) => due::start(alarms, &mut begin).await,
+                Err(error) => Err(error),
+            };
+            match started {
                 Ok(()) => {
                     failures = 0;
                     sleep(READ_PAUSE).await;
@@ -146,14 +163,21 @@ impl Schedule {
         }
     }
 
-    /// Takes up to `most` shards whose time has come, each with that time. One that is not served is noted again when it is.
+    /// Takes up to `most` shards whose time to be read has come, and returns their leases and those times.
+    ///
+    /// A shard that is not served now is dropped. It is noted again once it is served.
     fn take_due_shards(&self, storage: &Storage, most: usize) -> (Vec<Lease>, Vec<i64>) {
-        let (mut times, mut taken, now) = (lock(&self.times), Vec::new(), storage.now_ms());
+        let mut times = lock(&self.times);
+        let mut taken = Vec::new();
+        let now = storage.now_ms();
         while taken.len() < most
             && let Some((since, shard)) = times.reads.take_due(now)
         {
-            taken.extend(storage.served(shard).map(|lease| (lease, since)));
+            if let Some(lease) = storage.served(shard) {
+                taken.push((lease, since));
+            }
         }
+
         taken.sort_by_key(|(lease, _)| storage.partition_of(lease.shard()));
         taken.into_iter().unzip()
     }
@@ -165,34 +189,46 @@ impl Schedule {
         Ok(marks.into_iter().map(|marks| Reading { running: running(marks.lease()), marks }).collect())
     }
 
-    /// Reads the shards whose time came first. They share the free slots.
+    /// Admits the oldest alarms of the shards that have waited longest. Those shards share the free slots equally.
     async fn read_oldest(self: &Arc<Self>, storage: &Arc<Storage>) -> Result<Vec<Due>, StoreError> {
         let free = self.slots.available_permits();
         let (leases, since) = self.take_due_shards(storage, free);
-        let Some(share) = free.checked_div(leases.len()).map(|it| it.min(MAX_SHARE)) else { return Ok(Vec::new()) };
+        if leases.is_empty() {
+            return Ok(Vec::new());
+        }
+        let share = (free / leases.len()).min(MAX_SHARE);
+
+        // If a read fails, the shards return to the timetable with their old times.
         let put_back = |_: &_| leases.iter().zip(&since).for_each(|(lease, since)| self.note(lease.shard(), *since));
         let readings = self.readings(storage, &leases).await.inspect_err(put_back)?;
-        // One more row says when to read the shard next.
+        // The row after a shard's share says when to read the shard next.
         let limits = Vec::from_iter(readings.iter().map(|it| it.limit(share + 1)));
         let alarms = storage.read_partitions(&limits, |it| it.0, |store, name, it| store.alarms(name, &self.kind, it));
         let alarms = alarms.await.inspect_err(put_back)?;
         self.note_failing(storage, &leases, &alarms);
-        let (mut rest, mut due, now) = (&alarms[..], Vec::new(), storage.now_ms());
+
+        let mut rest = &alarms[..];
+        let mut due = Vec::new();
+        let now = storage.now_ms();
         for reading in &readings {
-            let (mut next, full) = (now.saturating_add(REREAD_MS), due.len() + share);
+            let mut next_read = now.saturating_add(REREAD_MS);
+            let end_of_share = due.len() + share;
             for alarm in reading.waiting(&mut rest) {
-                if alarm.due > now || due.len() == full {
-                    next = next.min(alarm.due);
+                if alarm.due > now || due.len() == end_of_share {
+                    next_read = next_read.min(alarm.due);
                     break;
                 }
-                self.admit(storage, &reading.marks, alarm).map_or_else(|at| next = next.min(at), |it| due.push(it));
+                match self.admit(storage, &reading.marks, alarm) {
+                    Ok(admitted) => due.push(admitted),
+                    Err(allowed_at) => next_read = next_read.min(allowed_at),
+                }
             }
-            self.note(reading.marks.lease().shard(), next);
+            self.note(reading.marks.lease().shard(), next_read);
         }
         Ok(due)
     }
 
-    /// So a new owner shows a failing alarm before its pause ends.
+    /// Reports the alarms that have failed before, so that a new owner shows them without waiting for their next failure.
     fn note_failing(&self, storage: &Storage, leases: &[Lease], alarms: &[Alarm]) {
         for alarm in alarms.iter().filter(|alarm| alarm.failures > 0) {
             if let Some(lease) = leases.iter().find(|lease| lease.shard() == alarm.shard) {
@@ -202,31 +238,48 @@ impl Schedule {
         }
     }
 
-    /// Gives the free slots to the alarms that fell due last, in any shard. The shards keep their times.
+    /// Gives the free slots to the alarms that fell due last, in any shard. The timetable is left unchanged.
     async fn read_latest(self: &Arc<Self>, storage: &Arc<Storage>) -> Result<Vec<Due>, StoreError> {
-        let (free, now) = (self.slots.available_permits(), storage.now_ms());
+        let free = self.slots.available_permits();
+        let now = storage.now_ms();
         let mut behind = Vec::from_iter(lock(&self.times).reads.due(now));
         behind.sort_by_key(|shard| storage.partition_of(*shard));
         let leases = Vec::from_iter(behind.into_iter().filter_map(|shard| storage.served(shard)));
-        let Some(share) = free.checked_div(leases.len()).map(|it| it.clamp(1, MAX_SHARE)) else {
+        if leases.is_empty() {
             return Ok(Vec::new());
-        };
+        }
+        let share = (free / leases.len()).clamp(1, MAX_SHARE);
+
         let readings = self.readings(storage, &leases).await?;
         let limits = Vec::from_iter(readings.iter().map(|it| it.limit(share)));
         let alarms = storage
             .read_partitions(&limits, |it| it.0, |store, name, it| store.latest_alarms(name, &self.kind, it, now))
             .await?;
-        let (mut rest, mut waiting) = (&alarms[..], Vec::new());
+
+        let mut rest = &alarms[..];
+        let mut waiting = Vec::new();
         for reading in &readings {
             waiting.extend(reading.waiting(&mut rest).map(|alarm| (&reading.marks, alarm)));
         }
         waiting.sort_by_key(|(_, alarm)| Reverse(alarm.due));
-        Ok(waiting.into_iter().filter_map(|(marks, alarm)| self.admit(storage, marks, alarm).ok()).take(free).collect())
+
+        let mut due = Vec::new();
+        for (marks, alarm) in waiting {
+            if due.len() == free {
+                break;
+            }
+            if let Ok(admitted) = self.admit(storage, marks, alarm) {
+                due.push(admitted);
+            }
+        }
+        Ok(due)
     }
 
     /// Gives `alarm` a slot, or says when its marks may let it run.
     fn admit(self: &Arc<Self>, storage: &Arc<Storage>, marks: &Marks, alarm: &Alarm) -> Result<Due, i64> {
-        let (run, place) = (marks.admit(&alarm.key)?, (marks.lease().shard(), marks.lease().epoch()));
+        let run = marks.admit(&alarm.key)?;
+
+        let place = (marks.lease().shard(), marks.lease().epoch());
         lock(&self.times).running.entry(place).or_default().insert(alarm.key.clone());
         let permit =
             Some(Arc::clone(&self.slots).try_acquire_owned().expect("a read begins no more than the free slots"));
@@ -251,11 +304,15 @@ impl Storage {
         if !(1..=MAX_RUNNING).contains(&max) {
             return Err(Error::InvalidField(format!("max_alarms: {max}; expected 1 to {MAX_RUNNING}")));
         }
+
         let slots = Arc::new(Semaphore::new(max as usize));
         let schedule = Arc::new(Schedule { kind: kind.into(), slots, times: Mutex::default(), changed: Notify::new() });
         lock(&self.schedules).push(Arc::downgrade(&schedule));
-        self.held().into_iter().for_each(|shard| schedule.note(shard, self.now_ms()));
-        // It needs no bound of its own: each alarm has a slot.
+        for shard in self.held() {
+            schedule.note(shard, self.now_ms());
+        }
+
+        // The channel needs no bound, because each alarm in it has a slot.
         let (found, waiting) = futures::channel::mpsc::unbounded();
         let find = schedule.run(Arc::clone(self), move |due| drop(found.unbounded_send(due)));
         let admitted = waiting.map(Due::admitted).buffer_unordered(max as usize).filter_map(ready);
@@ -267,21 +324,32 @@ impl Storage {
         if self.partition(shard).is_away() {
             return None;
         }
+
         let shards = lock(&self.shards);
         let (_, shard) = shards.range((shard, 0)..=(shard, u64::MAX)).next_back()?;
         let is_ending = tokio::task::unconstrained(shard.lease.ending()).now_or_never().is_some();
-        (shard.is_loaded.load(Ordering::Acquire) && shard.fence().is_some() && !is_ending).then(|| shard.lease.clone())
+        let is_served = shard.is_loaded.load(Ordering::Acquire) && shard.fence().is_some() && !is_ending;
+        is_served.then(|| shard.lease.clone())
     }
 
     /// Has the alarms, messages and timers of `shard` read now.
     pub fn look_for_work(&self, shard: u32) {
         self.inbox.sweep_soon(shard);
-        self.observer.get().inspect(|observer| observer(shard));
-        self.schedules().iter().for_each(|schedule| schedule.note(shard, self.now_ms()));
+        if let Some(observer) = self.observer.get() {
+            observer(shard);
+        }
+        for schedule in self.schedules() {
+            schedule.note(shard, self.now_ms());
+        }
     }
 
+    /// Notes that an alarm of `kind` in `shard` was set to the time `at`.
     pub(super) fn note_alarm(&self, kind: &str, shard: u32, at: i64) {
-        self.schedules().iter().filter(|it| *it.kind == *kind).for_each(|it| it.note(shard, at.max(self.now_ms())));
+        for schedule in self.schedules() {
+            if *schedule.kind == *kind {
+                schedule.note(shard, at.max(self.now_ms()));
+            }
+        }
     }
 
     /// Whether an alarm runs, or may be due.

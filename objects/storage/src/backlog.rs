@@ -1,13 +1,13 @@
-//! A queue of due work in which what falls due now takes turns with a backlog.
+//! A queue of due work in which work that falls due now does not wait for a whole backlog.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Work that has waited this long is a backlog.
+/// A queue that has not been empty for this long has a backlog.
 const PATIENCE: Duration = Duration::from_secs(1);
 
-/// Gives out the oldest work first. During a backlog, every other turn goes to the latest.
+/// Gives out the oldest work first. During a backlog, it alternates between the oldest and the latest.
 pub struct Backlog<T> {
     /// By due time and order of arrival.
     waiting: BTreeMap<(i64, u64), T>,
@@ -32,13 +32,14 @@ impl<T> Backlog<T> {
         self.waiting.insert((due, self.arrivals), work);
     }
 
-    /// Takes the work whose turn it is.
+    /// Takes the work that should run next.
     pub fn pop(&mut self) -> Option<T> {
         self.took_latest = !self.took_latest && self.was_empty_at.elapsed() >= PATIENCE;
-        if self.took_latest { self.waiting.pop_last() } else { self.waiting.pop_first() }.map(|(_, work)| work)
+        let next = if self.took_latest { self.waiting.pop_last() } else { self.waiting.pop_first() };
+        next.map(|(_, work)| work)
     }
 
-    /// All of it, the oldest first.
+    /// All waiting work, the oldest first.
     pub fn iter(&self) -> impl ExactSizeIterator<Item = &T> {
         self.waiting.values()
     }

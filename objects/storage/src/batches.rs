@@ -1,4 +1,7 @@
-//! Gathers calls of one sort into batches, and gives them to each partition one after the other.
+//! Sends many calls to the database in one statement, because most of a small call's cost is the statement's.
+//!
+//! Each sort of call has one task for each partition. The task sends one batch at a time, and the calls that arrive
+//! meanwhile form the next batch.
 
 use crate::partitions;
 use futures::future::BoxFuture;
@@ -12,14 +15,14 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, timeout_at};
 
 const BATCH: BatchLimits = BatchLimits { calls: 512, bytes: 4 << 20, idle_yields: 2 };
-/// With so many callers at work, commits wait for each other. Most of a small batch's cost is the statement's.
+/// With a number of callers in this range, a batch of commits *lingers*: it waits a little for more of them.
 const BUSY_CALLERS: RangeInclusive<usize> = 4..=32;
-/// They wait as long as the last batch took, within these bounds. So a busy database gets larger batches.
+/// A batch lingers as long as the last one took, within these bounds. So a busy database gets larger batches.
 const MIN_LINGER: Duration = Duration::from_millis(2);
 const MAX_LINGER: Duration = Duration::from_millis(8);
 /// The pause after a batch that failed, so that a database that is away is not dialled for every call.
 const PAUSE: Duration = Duration::from_millis(50);
-/// The most time that is kept free for a slow refusal, such as a lock timeout.
+/// The most time that a refusal by the database, such as a lock timeout, is expected to take.
 const MAX_REFUSAL_TIME: Duration = Duration::from_secs(3);
 
 pub(super) type Answers<'a, T> = BoxFuture<'a, Result<Vec<T>, Error>>;
@@ -79,17 +82,19 @@ impl Call for Read {
 }
 
 impl Call for Write {
-    /// With whether the shard's record has counted it.
+    /// The answer, and whether the shard's record has counted this write.
     type Answer = (Written, bool);
 
     const LINGERS: bool = true;
 
     fn key(&self) -> KeyHash {
-        queue::hash(&self.1.id.kind) ^ queue::hash(&self.1.id.key)
+        let (_, commit) = self;
+        queue::hash(&commit.id.kind) ^ queue::hash(&commit.id.key)
     }
 
     fn bytes(&self) -> usize {
-        self.1.bytes()
+        let (_, commit) = self;
+        commit.bytes()
     }
 
     fn send<'a>(store: &'a dyn ObjectStore, namespace: &'a str, calls: &'a [&Self]) -> Answers<'a, Self::Answer> {
@@ -100,7 +105,8 @@ impl Call for Write {
         })
     }
 
-    fn failed_with_batch((written, _): &Self::Answer) -> bool {
+    fn failed_with_batch(answer: &Self::Answer) -> bool {
+        let (written, _) = answer;
         *written == Written::BatchLocked
     }
 }
@@ -109,7 +115,8 @@ struct Job<C: Call> {
     call: C,
     lease: Option<Lease>,
     deadline: Instant,
-    /// Whether it goes to the store. The batch and the caller's deadline race to set this.
+    /// Whether the call goes to the database. The batch sets it before sending, unless the caller has timed out and set
+    /// it to `false` first. So the caller knows for certain whether its call may have had an effect.
     is_sent: Arc<OnceLock<bool>>,
     reply: oneshot::Sender<Result<C::Answer, Error>>,
 }
@@ -124,7 +131,7 @@ impl<C: Call> Queued for Job<C> {
     }
 }
 
-/// The callers' side. Dropping it ends the tasks.
+/// The queues for one sort of call, one for each partition. Dropping it ends their tasks.
 pub(super) struct Batches<C: Call>(Vec<Submitter<Job<C>>>);
 
 impl<C: Call> Batches<C> {
@@ -137,7 +144,7 @@ impl<C: Call> Batches<C> {
         Self(partitions::stores(store).iter().map(start).collect())
     }
 
-    /// The call goes to the partition of `shard`. It is not sent after its deadline, or after the end of `lease`.
+    /// Sends `call` to the partition of `shard`, and awaits its answer. It is not sent after the deadline or the lease's end.
     pub async fn call(
         &self,
         shard: u32,
@@ -145,8 +152,10 @@ impl<C: Call> Batches<C> {
         lease: Option<&Lease>,
         deadline: Instant,
     ) -> Result<C::Answer, Error> {
-        let (is_sent, (reply, answer)) = (Arc::new(OnceLock::new()), oneshot::channel());
+        let is_sent = Arc::new(OnceLock::new());
+        let (reply, answer) = oneshot::channel();
         let job = Job { call, lease: lease.cloned(), deadline, is_sent: Arc::clone(&is_sent), reply };
+
         let jobs = partitions::of_shard(&self.0, shard);
         let answer = async { if jobs.send(job).await { answer.await.ok() } else { None } };
         match timeout_at(deadline, answer).await {
@@ -165,7 +174,9 @@ struct Failure {
 }
 
 impl Failure {
-    /// Refuses the calls that would run into their deadline. Once they are sent, their outcome would be unknown.
+    /// Fails the calls of `batch` that would probably fail like the last batch, without sending them.
+    ///
+    /// A call that is sent and then runs into its deadline would have an unknown outcome.
     async fn hold_back<C: Call>(&self, store: &dyn ObjectStore, batch: &mut Vec<Job<C>>) {
         if matches!(self.error, Error::Unavailable(_)) {
             fail(batch.extract_if(.., |job| job.deadline < self.next_by), &self.error);
@@ -178,9 +189,13 @@ impl Failure {
 }
 
 fn fail<C: Call>(jobs: impl IntoIterator<Item = Job<C>>, error: &Error) {
-    jobs.into_iter().for_each(|job| drop(job.reply.send(Err(error.clone()))));
+    for job in jobs {
+        // A caller that has left needs no answer.
+        drop(job.reply.send(Err(error.clone())));
+    }
 }
 
+/// Sends the batches of one queue, one after the other.
 async fn run<C: Call>(store: Arc<dyn ObjectStore>, namespace: Arc<str>, mut queue: Queue<Job<C>>) {
     let mut failure: Option<Failure> = None;
     while let Some(mut batch) = queue.next_batch().await {
@@ -190,7 +205,10 @@ async fn run<C: Call>(store: Arc<dyn ObjectStore>, namespace: Arc<str>, mut queu
         let is_wanted =
             |job: &Job<C>| !job.reply.is_closed() && job.lease.as_ref().is_none_or(|it| !it.valid_for().is_zero());
         batch.retain(|job| *job.is_sent.get_or_init(|| is_wanted(job)));
-        let (began, answered, mut parts) = (Instant::now(), batch.len(), vec![batch]);
+
+        let began = Instant::now();
+        let answered = batch.len();
+        let mut parts = vec![batch];
         while let Some(mut part) = parts.pop().filter(|part| !part.is_empty()) {
             let calls = Vec::from_iter(part.iter().map(|job| &job.call));
             let answers = C::send(&*store, &namespace, &calls).await;
@@ -198,13 +216,19 @@ async fn run<C: Call>(store: Arc<dyn ObjectStore>, namespace: Arc<str>, mut queu
                 Ok(answers) => answers.first().is_some_and(C::failed_with_batch),
                 Err(error) => matches!(error, Error::Invalid(_)),
             };
-            // A caller that has left needs no answer.
+
             match answers {
-                // K2: halving finds the call whose value the database refuses, or that waits for a lock.
-                _ if may_be_one_call && part.len() > 1 => parts.extend([part.split_off(part.len() / 2), part]),
+                // One call may have failed them all, by a value that the database refuses or by a lock. Halving finds it.
+                _ if may_be_one_call && part.len() > 1 => {
+                    let second_half = part.split_off(part.len() / 2);
+                    parts.push(second_half);
+                    parts.push(part);
+                }
                 Ok(answers) => {
                     failure = None;
-                    part.into_iter().zip(answers).for_each(|(job, answer)| drop(job.reply.send(Ok(answer))));
+                    for (job, answer) in part.into_iter().zip(answers) {
+                        drop(job.reply.send(Ok(answer)));
+                    }
                 }
                 Err(error) => {
                     fail(part, &error);
@@ -219,6 +243,7 @@ async fn run<C: Call>(store: Arc<dyn ObjectStore>, namespace: Arc<str>, mut queu
                 }
             }
         }
+
         if C::LINGERS {
             queue.linger(answered, BUSY_CALLERS, began.elapsed().clamp(MIN_LINGER, MAX_LINGER)).await;
         }

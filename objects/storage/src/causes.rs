@@ -1,4 +1,4 @@
-//! Has `status` name why the database refuses this executor, and a clock that is far from the database's (U17).
+//! Shows two problems in `status`: why the database refuses this executor, and a clock that is far from the database's.
 
 use crate::unix_ms;
 use leasehold_actors::extension::Reporter;
@@ -13,15 +13,19 @@ const REPORT_EVERY: Duration = Duration::from_secs(2);
 const COMPARE_EVERY: Duration = Duration::from_secs(20);
 const MAX_SKEW_MS: u64 = 30_000;
 
-/// The database has read its clock at some moment of `own`. So a slow answer is not taken for a wrong clock.
+/// The problem to show, if this machine's clock is far from the database's.
+///
+/// `own` is this machine's time from the question to the answer. The database has read its clock at some moment of it, so
+/// only the distance from that range counts. A slow answer is then not taken for a wrong clock.
 fn wrong_clock(own: RangeInclusive<i64>, database_ms: i64) -> Option<Problem> {
     let ahead_ms = database_ms.max(*own.start()).min(*own.end()) - database_ms;
-    let (skew_ms, way) = (ahead_ms.unsigned_abs(), if ahead_ms > 0 { "ahead of" } else { "behind" });
+    let skew_ms = ahead_ms.unsigned_abs();
+    let way = if ahead_ms > 0 { "ahead of" } else { "behind" };
     let advice = format!("its clock is {} s {way} the database's; synchronise both by NTP", skew_ms.div_ceil(1000));
     (skew_ms > MAX_SKEW_MS).then(|| Problem::new("clock skew", None, &advice, false))
 }
 
-/// It does not return.
+/// Keeps comparing the clocks, and shows a problem while they differ. It does not return.
 pub(super) async fn report_clock(store: &dyn ObjectStore, report: &Reporter) {
     let mut shown = None;
     loop {
@@ -41,7 +45,7 @@ pub(super) async fn report_clock(store: &dyn ObjectStore, report: &Reporter) {
     }
 }
 
-/// It does not return.
+/// Keeps showing the causes for which the database refuses this executor. It does not return.
 pub(super) async fn report_refusals(store: &dyn ObjectStore, report: &Reporter) {
     let mut shown = BTreeMap::new();
     loop {

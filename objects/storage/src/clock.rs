@@ -10,7 +10,9 @@ use tokio::time::{Instant, timeout};
 
 pub(super) struct Clock {
     started: Instant,
+    /// When a test has stopped the clock.
     stopped: OnceLock<(SystemTime, Instant)>,
+    /// How far a test has advanced the clock.
     offset_ms: AtomicI64,
     moved: Notify,
 }
@@ -24,7 +26,8 @@ impl Clock {
 impl Uptime for Clock {
     fn uptime(&self) -> Duration {
         let offset = Duration::from_millis(self.offset_ms.load(Ordering::Acquire).max(0).cast_unsigned());
-        self.stopped.get().map_or_else(Instant::now, |(_, instant)| *instant) - self.started + offset
+        let now = self.stopped.get().map_or_else(Instant::now, |(_, instant)| *instant);
+        now - self.started + offset
     }
 
     fn is_stopped(&self) -> bool {
@@ -44,7 +47,7 @@ impl Storage {
         self.clock.uptime()
     }
 
-    /// The source of that time.
+    /// The clock that [`uptime`](Self::uptime) reads.
     pub fn clock(&self) -> Arc<dyn Uptime> {
         self.clock.clone()
     }
@@ -52,7 +55,8 @@ impl Storage {
     /// Waits until [`uptime`](Self::uptime) is `until`.
     pub async fn sleep_until(&self, until: Duration) {
         loop {
-            let (moved, left) = (self.clock.moved.notified(), until.saturating_sub(self.uptime()));
+            let moved = self.clock.moved.notified();
+            let left = until.saturating_sub(self.uptime());
             if left.is_zero() {
                 return;
             }

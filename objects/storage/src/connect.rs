@@ -1,4 +1,4 @@
-//! Reaching the database. That comes before joining, so that a process without it takes no shard.
+//! Connects to the database. A process does so before it joins the cluster, so that it takes no shard which it cannot serve.
 
 use crate::{AnyShards, Error, Storage, limits};
 use futures::FutureExt;
@@ -18,13 +18,14 @@ const LONGEST_TIMEOUT: Duration = Duration::from_secs(3600);
 #[derive(Clone)]
 pub struct Settings {
     store: String,
-    /// `None`: the cluster's name.
+    /// The namespace of the objects. `None` stands for the cluster's name.
     pub namespace: Option<String>,
     /// How long to try while the database is away. More than an hour counts as one.
     pub connect_timeout: Duration,
     /// How long a load or a commit may take.
     pub store_timeout: Duration,
-    /// Whether the secret of calls is made at the start, with its tables, and not at the first call. `objects show` needs it.
+    /// Whether the secret of calls and its tables are created at the start, and not at the first call. The command
+    /// `objects show` needs the secret.
     pub makes_secret: bool,
 }
 
@@ -32,8 +33,13 @@ impl Settings {
     /// The defaults, for the database at `postgres://USER@HOST/DATABASE` or `sqlite:FILE`.
     #[must_use]
     pub const fn new(store: String) -> Self {
-        let (connect_timeout, store_timeout) = (Duration::from_secs(60), objects::DEFAULT_STORE_TIMEOUT);
-        Self { store, namespace: None, connect_timeout, store_timeout, makes_secret: false }
+        Self {
+            store,
+            namespace: None,
+            connect_timeout: Duration::from_secs(60),
+            store_timeout: objects::DEFAULT_STORE_TIMEOUT,
+            makes_secret: false,
+        }
     }
 
     /// Connects, and creates the tables if there are none.
@@ -41,24 +47,32 @@ impl Settings {
     /// # Errors
     /// [`Error::InvalidField`] for a wrong setting or login, and else [`Error::StoreUnavailable`].
     pub async fn connect(self) -> Result<Database, Error> {
-        self.namespace.as_deref().map_or(Ok(()), |name| limits::check_name("namespace", name))?;
+        if let Some(name) = &self.namespace {
+            limits::check_name("namespace", name)?;
+        }
         if !(Duration::from_millis(100)..=LONGEST_TIMEOUT).contains(&self.store_timeout) {
             return Err(Error::InvalidField(format!(
                 "store_timeout: {:?}; expected 100 ms to 1 h",
                 self.store_timeout
             )));
         }
+
         let store = self.retry(|| objects::open_with_timeout(&self.store, self.store_timeout)).await?;
         Ok(Database { store, settings: self, looks_for_restores: true })
     }
 
+    /// Repeats `call` while the database is unavailable, for up to `connect_timeout`.
     async fn retry<T, F>(&self, call: impl Fn() -> F) -> Result<T, Error>
     where
         F: Future<Output = Result<T, StoreError>>,
     {
         let within = self.connect_timeout.min(LONGEST_TIMEOUT);
-        let (deadline, mut why) = (Instant::now() + within, "no answer".to_owned());
-        for failures in (0..).take_while(|_| Instant::now() < deadline) {
+        let deadline = Instant::now() + within;
+        let mut why = "no answer".to_owned();
+        for failures in 0.. {
+            if Instant::now() >= deadline {
+                break;
+            }
             match timeout_at(deadline, call()).await {
                 Ok(Ok(answer)) => return Ok(answer),
                 Ok(Err(StoreError::Invalid(why))) => return Err(Error::InvalidField(format!("store: {why}"))),
@@ -80,7 +94,7 @@ pub struct Database {
 }
 
 impl Database {
-    /// For a test. It does not look for restores, because those reads and writes would take the faults that a test plans.
+    /// A database for a test. It is not checked for restores, because those checks would use up the faults that a test plans.
     #[must_use]
     pub fn for_test(store: Arc<dyn ObjectStore>) -> Self {
         Self { store, settings: Settings::new(String::new()), looks_for_restores: false }
@@ -103,9 +117,11 @@ impl Database {
     /// # Errors
     /// The namespace has data of another shard count, or the database has gone away.
     pub async fn start(self, shards: &AnyShards) -> Result<Arc<Storage>, Error> {
-        let (Self { store, settings, looks_for_restores }, count) = (self, shards.shard_count());
+        let Self { store, settings, looks_for_restores } = self;
+        let count = shards.shard_count();
         let namespace = settings.namespace.as_deref().unwrap_or(shards.cluster());
         store.follow(shards.timeline());
+
         let recorded = settings.retry(|| store.register(namespace, count)).await?;
         if recorded != count {
             return Err(Error::InvalidField(format!(
@@ -113,6 +129,7 @@ impl Database {
                  {count}; join that cluster, or choose another namespace"
             )));
         }
+
         let storage = Storage::start(store, namespace.into(), &settings, shards);
         if looks_for_restores {
             tokio::spawn(select(Arc::clone(&storage).look_for_restores().boxed(), shards.left()));
@@ -121,7 +138,7 @@ impl Database {
     }
 }
 
-/// The URL may hold a password.
+/// Leaves out the URL, which may hold a password.
 impl fmt::Debug for Settings {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Options").field("namespace", &self.namespace).finish_non_exhaustive()

@@ -1,4 +1,4 @@
-//! What turns have done beside changing their state, until it is committed.
+//! Collects what turns do beside changing their state, and checks it before it is committed.
 
 use crate::limits::{self, MAX_BACKLOG, MAX_DRAFT_BYTES, MAX_ENTRY_CHANGES, MAX_SENDS, MAX_SPARE_BACKLOG};
 use crate::{Error, ObjectId};
@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use std::collections::HashSet;
 use std::sync::Arc;
 
-/// The id of a task. It travels as text, because JavaScript's numbers are too short.
+/// The id of a task. It is serialized as text, because a JavaScript number cannot hold 64 bits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct TaskId(pub i64);
@@ -45,11 +45,18 @@ pub struct NewOutput {
 }
 
 impl NewOutput {
+    /// Adds the writes that create the output: its status, and its first entry.
     fn add_to(&self, effects: &mut Effects) -> Result<(), Error> {
         limits::check_keep_output(self.keep_ms)?;
-        self.task.iter().try_for_each(|name| limits::check_name("task", name))?;
-        self.name.iter().try_for_each(|name| limits::check_text("name", name, limits::MAX_TIMER_NAME_BYTES))?;
-        let (TaskId(task), status) = (self.id, OutputStatus::open(self.name.clone(), self.keep_ms));
+        if let Some(task) = &self.task {
+            limits::check_name("task", task)?;
+        }
+        if let Some(name) = &self.name {
+            limits::check_text("name", name, limits::MAX_TIMER_NAME_BYTES)?;
+        }
+
+        let TaskId(task) = self.id;
+        let status = OutputStatus::open(self.name.clone(), self.keep_ms);
         let expiry = Expiry::After(status.first_check_ms());
         effects.outcomes.push(CallOutcome { id: outputs::status_id(task), outcome: status.text(), expiry });
         effects.entries.push(Offset { attempt: 1, number: 0 }.append(task, self.task.as_deref(), &[]));
@@ -74,13 +81,13 @@ pub struct Outgoing {
     pub name: Option<Arc<str>>,
     /// A W3C `traceparent`.
     pub trace: Option<Arc<str>>,
-    /// Whether a message or a timer began the turn, so that the pair's backlog may be longer.
+    /// Whether a message or a timer began the turn. More messages to the same receiver may then wait.
     #[serde(default)]
     pub spare: bool,
-    /// Whether `method` names a task of the sender. That is a timer, also without a time.
+    /// Whether `method` names a task of the sender. A task is stored as a timer, also if it has no time.
     #[serde(default)]
     pub task: bool,
-    /// The id of a task, if its turn has drawn one.
+    /// The id of a task, if its turn has already chosen one.
     pub id: Option<TaskId>,
 }
 
@@ -101,24 +108,26 @@ impl Outgoing {
     }
 
     fn stored(self, now_ms: i64) -> NewMessage {
-        let (to, Self { method, args, at, name, trace, spare, task, id, .. }) = (self.receiver(), self);
+        let to = self.receiver();
+        let Self { method, args, at, name, trace, spare, task, id, .. } = self;
         let method = if task { format!("{METHOD_PREFIX}{method}").into() } else { method };
-        let (due, max_backlog) = (at.unwrap_or(now_ms), if spare { MAX_SPARE_BACKLOG } else { MAX_BACKLOG });
+        let due = at.unwrap_or(now_ms);
+        let max_backlog = if spare { MAX_SPARE_BACKLOG } else { MAX_BACKLOG };
         let id = id.map_or_else(random_id, |it| it.0);
         NewMessage { id, to, method, args, due, is_timer: task || at.is_some(), name, trace, max_backlog }
     }
 }
 
-/// See the module.
+/// The entries, messages, timers and tasks of the turns that share one commit.
 #[derive(Debug, Clone, Default)]
 pub struct Draft {
-    /// One for each log or map.
+    /// The changed entries, with one element for each log or map.
     pub entries: Vec<EntryChanges>,
-    /// In order.
+    /// The messages, timers and tasks, in the order of sending.
     pub sends: Vec<Outgoing>,
-    /// The names of timers.
+    /// The names of the timers that are cancelled.
     pub cancels: Vec<Arc<str>>,
-    /// In order. They include those of tasks that a later turn of this commit has cancelled.
+    /// The outputs of new tasks, in order. That includes tasks which a later turn of this commit has cancelled.
     pub outputs: Vec<NewOutput>,
 }
 
@@ -129,20 +138,23 @@ impl Draft {
         self.entries.is_empty() && self.sends.is_empty() && self.cancels.is_empty() && self.outputs.is_empty()
     }
 
-    /// Checks it, and gives it its ids.
+    /// Checks the draft, and turns it into the effects of a commit. Its messages get their ids here.
     ///
     /// # Errors
-    /// What is wrong, or too much.
+    /// A field is wrong, or a limit is exceeded.
     pub fn into_effects(self, now_ms: i64) -> Result<Effects, Error> {
         self.check_names()?;
         self.check_amounts().map_err(Error::InvalidState)?;
+
         let sends = self.sends.into_iter().map(|send| send.stored(now_ms)).collect();
         let mut effects =
             Effects { receipt: random_id(), entries: self.entries, sends, cancels: self.cancels, ..Effects::default() };
-        self.outputs.iter().try_for_each(|it| it.add_to(&mut effects))?;
-        effects
-            .entries
-            .extend(outputs::naming(self.outputs.iter().filter_map(|it| Some((it.name.as_deref()?, it.id.0)))));
+
+        for output in &self.outputs {
+            output.add_to(&mut effects)?;
+        }
+        let named_tasks = self.outputs.iter().filter_map(|it| Some((it.name.as_deref()?, it.id.0)));
+        effects.entries.extend(outputs::naming(named_tasks));
         Ok(effects)
     }
 
@@ -150,19 +162,29 @@ impl Draft {
         let twice = |field: &str, name: &str| Err(Error::InvalidField(format!("{field}: {name:?} is there twice")));
         self.sends.iter().try_for_each(Outgoing::check)?;
         self.cancels.iter().try_for_each(|name| limits::check_text("name", name, limits::MAX_TIMER_NAME_BYTES))?;
-        let (mut collections, mut timers) = (HashSet::new(), HashSet::new());
-        if let Some(again) = self.entries.iter().find(|it| !collections.insert(&it.of)) {
-            return twice("entries", &again.of.name);
+
+        let mut collections = HashSet::new();
+        for changes in &self.entries {
+            if !collections.insert(&changes.of) {
+                return twice("entries", &changes.of.name);
+            }
         }
-        let mut names = self.only_cancelled().chain(self.names());
-        names.find(|name| !timers.insert(*name)).map_or(Ok(()), |name| twice("name", name))
+
+        let mut timers = HashSet::new();
+        for name in self.only_cancelled().chain(self.names()) {
+            if !timers.insert(name) {
+                return twice("name", name);
+            }
+        }
+        Ok(())
     }
 
+    /// The names of the timers that are set.
     fn names(&self) -> impl Iterator<Item = &Arc<str>> {
         self.sends.iter().filter_map(|it| it.name.as_ref())
     }
 
-    /// A name may be cancelled and then set again. That counts once.
+    /// The names of the timers that are cancelled and not set again.
     fn only_cancelled(&self) -> impl Iterator<Item = &Arc<str>> {
         let mut set_again: HashSet<_> = self.names().collect();
         self.cancels.iter().filter(move |name| !set_again.remove(name))
@@ -177,13 +199,14 @@ impl Draft {
         if sends > MAX_SENDS {
             return Err(format!("sends: a turn has {sends} sends and cancels; the limit is {MAX_SENDS}"));
         }
+
         let args: usize = self.sends.iter().map(|it| it.args.len()).sum();
         let bytes = args + self.entries.iter().map(EntryChanges::bytes).sum::<usize>();
         limits::check_size("the entries and arguments of a turn", bytes, MAX_DRAFT_BYTES)
     }
 }
 
-/// From 1 to `i64::MAX`.
+/// A random number from 1 to `i64::MAX`.
 #[must_use]
 pub fn random_id() -> i64 {
     rand::random_range(1..=i64::MAX)

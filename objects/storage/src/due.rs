@@ -1,4 +1,4 @@
-//! One due alarm, from its crash mark until its end is stored.
+//! One due alarm, from the moment that it gets a slot until its end is stored.
 
 use super::Storage;
 use super::alarms::Slot;
@@ -17,12 +17,12 @@ use tokio::time::sleep;
 
 const FIRST_RETRY: Duration = Duration::from_secs(1);
 const LONGEST_RETRY: Duration = Duration::from_secs(300);
-/// A held alarm asks again at least this often, since the hold may end early.
+/// An alarm that its breaker holds is postponed by this much at most, since the hold may end early.
 const HELD_FOR_MS: i64 = 10_000;
 /// How long an alarm that may not run keeps its slot, which bounds the reads and writes for such alarms.
 const REFUSED_PAUSE: Duration = Duration::from_millis(250);
 
-/// An alarm that runs. Dropping it without [`end`](Self::end) says that its process may have crashed.
+/// An alarm that runs. Dropping it without [`end`](Self::end) counts as a crash.
 pub struct Due {
     /// The lease of its shard.
     pub lease: Lease,
@@ -30,8 +30,9 @@ pub struct Due {
     pub id: ObjectId,
     /// The time that it is set to, in Unix milliseconds.
     pub at: i64,
-    /// That time, or the end of its pause.
+    /// When it fell due: at `at`, or at the end of its pause after a failure.
     due: i64,
+    /// How often in a row its callback has failed.
     failures: u32,
     storage: Arc<Storage>,
     stopwatch: Option<Stopwatch>,
@@ -54,19 +55,29 @@ impl Due {
         }
     }
 
-    /// Returns it once its breaker has admitted it and its crash mark is stored. Otherwise it comes again.
+    /// Returns the alarm once its breaker has admitted it and its crash mark is stored.
+    ///
+    /// `None` if it may not run now. A later read finds it again.
     pub(super) async fn admitted(mut self) -> Option<Self> {
-        let Err(refusal) = self.run.mark(self.at).await else {
-            let storage = &self.storage;
-            storage.metrics.alarm_lateness.observe(storage.now_ms().saturating_sub(self.due) as f64 / 1000.0);
-            self.stopwatch = Some(Stopwatch::start(storage, &self.id));
-            return if self.run.crashes() == 0 { Some(self) } else { self.with_crash_evidence().await };
-        };
-        // A task of its own, since a write must run to its end.
+        if let Err(refusal) = self.run.mark(self.at).await {
+            self.give_back(refusal);
+            return None;
+        }
+
+        let storage = &self.storage;
+        storage.metrics.alarm_lateness.observe(storage.now_ms().saturating_sub(self.due) as f64 / 1000.0);
+        self.stopwatch = Some(Stopwatch::start(storage, &self.id));
+        if self.run.crashes() == 0 { Some(self) } else { self.with_crash_evidence().await }
+    }
+
+    /// Ends a run that was refused before its callback began, and frees its slot after a pause.
+    fn give_back(mut self, refusal: Refusal) {
+        // This runs in a task of its own, because a write must not be cancelled.
         tokio::spawn(async move {
             match refusal {
                 Refusal::HeldUntil(until) => {
-                    _ = self.postpone(until.min(self.storage.now_ms() + HELD_FOR_MS), self.failures, None).await
+                    let until = until.min(self.storage.now_ms() + HELD_FOR_MS);
+                    self.postpone(until, self.failures, None).await;
                 }
                 Refusal::Store(error) => tracing::debug!(%error, "an alarm cannot be marked; trying again"),
                 Refusal::Busy => {}
@@ -75,13 +86,12 @@ impl Due {
             sleep(REFUSED_PAUSE).await;
             drop(self.slot);
         });
-        None
     }
 
-    /// A process that ends can store nothing. So after a crash, each attempt stores its evidence before it begins.
+    /// Stores the error "Crashed" before the attempt begins, because a process that crashes again could not store it.
     async fn with_crash_evidence(self) -> Option<Self> {
         let report = ErrorReport::plain("Crashed: this attempt began after a crash, and has not finished");
-        // A task of its own, since a write must run to its end.
+        // This runs in a task of its own, because a write must not be cancelled.
         let write = tokio::spawn(async move {
             self.postpone(self.storage.now_ms(), self.failures, Some(report)).await;
             self
@@ -89,26 +99,33 @@ impl Due {
         write.await.ok()
     }
 
-    /// Stores how it has ended, and frees its slot. It comes again unless it was cleared: with an `error`, after a pause.
+    /// Stores how the alarm has ended, and frees its slot.
+    ///
+    /// The alarm runs again unless it was cleared. With an `error`, it pauses first.
     pub async fn end(mut self, ending: Ending, error: Option<ErrorReport>) {
         self.stopwatch = None;
         if error.is_some() {
-            let (storage, pause) = (&self.storage, doubled(FIRST_RETRY, self.failures, LONGEST_RETRY));
+            let storage = &self.storage;
             storage.metrics.alarm_failures.get_or_create(&[("kind", self.id.kind.clone())]).inc();
+
+            let pause = doubled(FIRST_RETRY, self.failures, LONGEST_RETRY);
+            let until = storage.now_ms().saturating_add_unsigned(pause.as_secs() * 1000);
             let failures = (self.failures + 1).min(i32::MAX.cast_unsigned());
-            if self.postpone(storage.now_ms().saturating_add_unsigned(pause.as_secs() * 1000), failures, error).await {
+            if self.postpone(until, failures, error).await {
                 storage.failing_alarms.note(&self.lease, || self.id.clone(), failures);
             }
         }
         self.run.end(ending, || self.slot.make_room()).await;
     }
 
-    /// The pause is stored in the row, so any number of pausing alarms cost no memory and no slot. Returns whether it is.
+    /// Stores a pause in the object's row, where it costs no memory and no slot. Returns whether that has succeeded.
     async fn postpone(&self, until: i64, failures: u32, error: Option<ErrorReport>) -> bool {
-        let (at_ms, process) = (self.storage.now_ms(), Some(self.storage.process.clone()));
+        let at_ms = self.storage.now_ms();
+        let process = Some(self.storage.process.clone());
         let attempt = self.failures.saturating_add(self.run.crashes()).saturating_add(1);
         let error = error.map(|report| Arc::new(Evidence { at_ms, process, attempt, report }));
         let commit = Commit::new(self.id.clone(), 0, Change::Postpone { until, failures, error });
+
         match self.storage.write(&self.lease, &commit, self.storage.deadline()).await {
             Ok(_) => return true,
             Err(Error::TurnCancelled(_)) => {}
@@ -121,18 +138,25 @@ impl Due {
     }
 }
 
-/// Gives `alarms` to `begin` once their shards are ready for crash marks. If that fails, none begins, and all come again.
+/// Gives `alarms` to `begin` once their shards are ready for crash marks.
+///
+/// If that fails, none begins, and a later read finds them again.
 pub(super) async fn start(alarms: Vec<Due>, begin: &mut impl FnMut(Due)) -> Result<(), StoreError> {
     let opened = open(&alarms).await;
     for alarm in alarms {
-        if opened.is_ok() { begin(alarm) } else { drop(tokio::spawn(alarm.end(Ending::Unfinished, None))) }
+        if opened.is_ok() {
+            begin(alarm);
+        } else {
+            tokio::spawn(alarm.end(Ending::Unfinished, None));
+        }
     }
     opened
 }
 
+/// Stores what crash marks need in each shard before its first alarm runs.
 async fn open(alarms: &[Due]) -> Result<(), StoreError> {
     let shards = BTreeMap::from_iter(alarms.iter().map(|it| (it.lease.shard(), it.run.marks())));
-    // One after the other, so that commits keep their connections.
+    // The shards are watched one after the other, which leaves the other database connections to commits.
     for marks in shards.values() {
         marks.watch_after_crash().await?;
     }

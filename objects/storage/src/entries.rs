@@ -1,4 +1,4 @@
-//! Reads of logs and maps (M6), which also see what the reader's turn has changed.
+//! Reads the entries of logs and maps. A turn's uncommitted changes are laid over what the database returns.
 
 use crate::batches::{Answers, Call};
 use crate::limits::{self, MAX_ENTRY_CHANGES, MAX_KEY_BYTES, MAX_PAGE_ENTRIES};
@@ -23,7 +23,7 @@ pub type Listing = Vec<(Position, Option<Arc<str>>)>;
 impl Call for PageRead {
     type Answer = Option<Page>;
 
-    /// Reads need not take turns.
+    /// The key is random, so that any two reads can share a batch.
     fn key(&self) -> KeyHash {
         rand::random()
     }
@@ -37,7 +37,7 @@ impl Call for PageRead {
     }
 }
 
-/// Names an entry, as users do.
+/// An entry's number or key, in the form that users give it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(untagged, expecting = "the number of an entry in a log, or its key in a map")]
 pub enum Position {
@@ -51,7 +51,7 @@ impl Position {
     /// Its place in `of`.
     ///
     /// # Errors
-    /// It cannot be there. The text names `field`.
+    /// The position does not fit this log or map. The text names `field`.
     pub fn place(&self, field: &str, of: &Collection) -> Result<Place, Error> {
         match self {
             Self::Number(number) if of.is_log && i64::try_from(*number).is_ok() => Ok(Place::number(*number)),
@@ -86,13 +86,13 @@ pub fn collection(log: Option<Arc<str>>, map: Option<Arc<str>>) -> Result<Collec
 pub struct Range {
     /// The name of the log, if it is one.
     pub log: Option<Arc<str>>,
-    /// Or else the name of the map.
+    /// The name of the map, if it is one.
     pub map: Option<Arc<str>>,
-    /// One entry. The other bounds do not count then.
+    /// Asks for this entry alone. The other bounds are then ignored.
     pub only: Option<Position>,
-    /// An exclusive bound.
+    /// The lower bound, which is excluded.
     pub after: Option<Position>,
-    /// The same at the other end.
+    /// The upper bound, which is excluded.
     pub before: Option<Position>,
     /// Whether the last comes first.
     pub reverse: bool,
@@ -107,7 +107,7 @@ pub struct Range {
 pub struct Span {
     /// The log or map.
     pub of: Collection,
-    /// The places.
+    /// The stored positions that it covers.
     pub places: std::ops::Range<Place>,
     /// Whether the last comes first.
     pub reverse: bool,
@@ -124,29 +124,40 @@ impl Range {
             let place = only.place(if of.is_log { "number" } else { "key" }, &of)?;
             return Ok(Span { of, places: place.clone()..place.next(), reverse: false, limit: 1 });
         }
+
         let most = if self.keys_only { MAX_ENTRY_CHANGES as u32 } else { MAX_PAGE_ENTRIES };
         if !(1..=most).contains(&self.limit) {
             return Err(Error::InvalidField(format!("limit: {}; expected 1 to {most}", self.limit)));
         }
+
         let all = of.all();
-        let start = self.after.as_ref().map_or(Ok(all.start), |it| it.place("after", &of).map(|place| place.next()))?;
-        let end = self.before.as_ref().map_or(Ok(all.end), |it| it.place("before", &of))?;
+        let start = match &self.after {
+            Some(after) => after.place("after", &of)?.next(),
+            None => all.start,
+        };
+        let end = match &self.before {
+            Some(before) => before.place("before", &of)?,
+            None => all.end,
+        };
         Ok(Span { of, places: start.clone()..end.max(start), reverse: self.reverse, limit: self.limit })
     }
 }
 
 impl Span {
-    /// Splits off the places up to `last`, in the order of reading.
+    /// Removes the places up to and including `last`, in the order of reading, and returns them.
     fn take_through(&mut self, last: &Place) -> std::ops::Range<Place> {
-        match self.reverse {
-            false => std::mem::replace(&mut self.places.start, last.next())..last.next(),
-            true => last.clone()..std::mem::replace(&mut self.places.end, last.clone()),
+        if self.reverse {
+            let end = std::mem::replace(&mut self.places.end, last.clone());
+            last.clone()..end
+        } else {
+            let start = std::mem::replace(&mut self.places.start, last.next());
+            start..last.next()
         }
     }
 }
 
 impl Storage {
-    /// The committed entries of `span`, with their values or without. It may be short, and is empty only at the end.
+    /// A page of the committed entries of `span`. It may have fewer than the limit, but is empty only if none are left.
     pub async fn page(
         self: &Arc<Self>,
         lease: &Lease,
@@ -158,29 +169,35 @@ impl Storage {
         Ok(Request::new(self, lease, id, 0, self.deadline())?.page(span, values).await?.0)
     }
 
-    /// The entries of `range`, as they are after `changes`. It may be short, and is empty only at the end.
+    /// A page of the entries of `range`, as they are after `changes`. It may have fewer than the limit, but is empty only if
+    /// none are left.
     pub async fn entries(
         self: &Arc<Self>,
-        (lease, id): (&Lease, &ObjectId),
+        object: (&Lease, &ObjectId),
         range: &Range,
         changes: &Changes,
         deadline: Instant,
     ) -> Result<Listing, Error> {
+        let (lease, id) = object;
         limits::check_keys(id, None)?;
         let _pause = Stopwatch::current().map(|it| it.pause());
-        let (mut span, mut request) = (range.checked()?, Request::new(self, lease, id, 0, deadline)?);
+        let mut span = range.checked()?;
+        let mut request = Request::new(self, lease, id, 0, deadline)?;
         crate::lock(&self.shard(lease).kinds_with_entries).insert(id.kind.clone());
+
         let wanted = span.limit as usize;
         // Entries that the turn has deleted must not shorten the page.
         let deleted = changes.range(span.places.clone()).filter(|(_, value)| value.is_none());
         span.limit += deleted.take(MAX_PAGE_ENTRIES as usize).count() as u32;
-        // Each further round has passed an entry that the turn has deleted.
+
+        // Another round is needed only if the turn has deleted every entry of the page.
         loop {
             let (page, has_more) = request.page(&span, !range.keys_only).await?;
-            let covered = match page.entries.last().filter(|_| has_more) {
-                Some(last) => span.take_through(&last.place),
-                None => span.places.clone(),
+            let covered = match page.entries.last() {
+                Some(last) if has_more => span.take_through(&last.place),
+                Some(_) | None => span.places.clone(),
             };
+
             let mut found = Changes::from_iter(page.entries.into_iter().map(|it| (it.place, it.value)));
             for (place, value) in changes.range(covered) {
                 match value {
@@ -188,6 +205,7 @@ impl Storage {
                     None => found.remove(place),
                 };
             }
+
             if !found.is_empty() || !has_more {
                 let next = || if span.reverse { found.pop_last() } else { found.pop_first() };
                 let listed = std::iter::from_fn(next).take(wanted);

@@ -174,7 +174,7 @@ pub fn storable(why: &str) -> String {
     why[..why.floor_char_boundary(MAX_BYTES)].replace('\0', " ")
 }
 
-/// A caller is not told the database's address. The log has that.
+/// The response omits texts that may have the database's address. Only the log has those.
 impl<B: From<String>> From<Error> for Response<B> {
     fn from(error: Error) -> Self {
         let problem = |detail: &str| problem_response(error.status(), error.code(), detail, serde_json::json!({}));
@@ -202,6 +202,7 @@ impl<B: From<String>> From<Error> for Response<B> {
                 problem(&error.to_string())
             }
         };
+
         if matches!(
             error,
             Error::Overloaded(_) | Error::StoreUnavailable(_) | Error::BacklogFull(_) | Error::Unreachable(_)

@@ -1,7 +1,7 @@
-//! Has `status` show the alarms that keep failing, and carries out an operator's retry (U9).
+//! Shows the alarms that keep failing in `status`, and carries out an operator's retry.
 //!
-//! No index has them. An owner hears of one when it fails, or when a read of the next alarms meets it. From then on it reads
-//! that row regularly, so the problem ends with the alarm, whoever clears that.
+//! The database has no index of failing alarms. An owner learns of one when it fails, or when a read of due alarms returns
+//! it. From then on the owner reads that row regularly, so the problem disappears with the alarm, whoever clears that.
 
 use crate::problems::{self, Shown};
 use crate::{Change, Commit, Error, Evidence, ObjectId, Storage, lock};
@@ -15,9 +15,9 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::sleep;
 
-/// So many failures in a row take 15 s. Fewer may be a hiccup.
+/// An alarm is shown after this many failures in a row, which take 15 s. Fewer may be transient.
 const MIN_FAILURES: u32 = 5;
-/// How many one process reports.
+/// The most failing alarms that one process reports.
 const MAX_REPORTED: usize = 256;
 const READ_PAUSE: Duration = Duration::from_millis(500);
 
@@ -25,9 +25,9 @@ struct Failing {
     lease: Lease,
     /// The count of failures at the last read.
     failures: u32,
-    /// The count at an operator's retry. It is shown again after the next failure.
+    /// The count of failures at an operator's retry. Once the count is higher, the problem is shown again.
     retried_at: Option<u32>,
-    /// With its advice.
+    /// The advice that `status` shows, and the task that shows it.
     shown: Option<(String, Shown)>,
 }
 
@@ -38,13 +38,16 @@ pub(super) struct FailingAlarms {
 }
 
 impl FailingAlarms {
-    /// The row of `id` has this count of failures.
+    /// Notes how often the alarm of an object has failed in a row. From [`MIN_FAILURES`] on, its row is read regularly.
     pub fn note(&self, lease: &Lease, id: impl FnOnce() -> ObjectId, failures: u32) {
         if failures < MIN_FAILURES {
             return;
         }
+
         let mut known = lock(&self.known);
+        // Forget the alarms that were noted under an earlier lease of this shard.
         known.retain(|_, it| it.lease.shard() != lease.shard() || it.lease.epoch() >= lease.epoch());
+
         let id = id();
         if known.len() < MAX_REPORTED || known.contains_key(&id) {
             let new = || Failing { lease: lease.clone(), failures, retried_at: None, shown: None };
@@ -55,7 +58,7 @@ impl FailingAlarms {
 }
 
 impl Storage {
-    /// It does not return.
+    /// Keeps reading the rows of the failing alarms, and updates what `status` shows. It does not return.
     pub(super) async fn report_failing_alarms(self: &Arc<Self>) {
         let FailingAlarms { known, added } = &self.failing_alarms;
         loop {
@@ -64,6 +67,7 @@ impl Storage {
                 added.notified().await;
                 continue;
             }
+
             ids.retain(|(shard, _)| !self.partition(*shard).is_away());
             ids.sort_by_key(|(shard, _)| self.partition_of(*shard));
             let read = self.read_partitions(
@@ -75,25 +79,34 @@ impl Storage {
                 },
             );
             match read.await {
-                Ok(alarms) => ids.iter().zip(alarms).for_each(|((_, id), it)| self.update(id, it)),
+                Ok(alarms) => {
+                    for ((_, id), alarm) in ids.iter().zip(alarms) {
+                        self.update_failing_alarm(id, alarm);
+                    }
+                }
                 Err(error) => tracing::debug!(%error, "failing alarms cannot be read; trying again"),
             }
             sleep(READ_PAUSE).await;
         }
     }
 
-    fn update(self: &Arc<Self>, id: &ObjectId, alarm: Option<AlarmStatus>) {
+    fn update_failing_alarm(self: &Arc<Self>, id: &ObjectId, alarm: Option<AlarmStatus>) {
         let (failures, evidence) = alarm.map_or((0, None), |(alarm, evidence)| (alarm.failures, evidence));
         let mut known = lock(&self.failing_alarms.known);
-        let is_held = |it: &&mut Failing| self.held_under(&it.lease);
-        let Some(failing) = known.get_mut(id).filter(is_held).filter(|_| failures >= MIN_FAILURES) else {
+        let Some(failing) = known.get_mut(id) else { return };
+        if !self.held_under(&failing.lease) || failures < MIN_FAILURES {
             known.remove(id);
             return;
-        };
+        }
+
         failing.failures = failures;
         let advice = self.alarm_advice(evidence.as_ref());
         let is_outdated = failing.shown.as_ref().is_none_or(|(shown, _)| *shown != advice);
-        if failing.retried_at.take_if(|retried_at| failures > *retried_at).is_some() || is_outdated {
+        let has_failed_after_retry = failing.retried_at.is_some_and(|retried_at| failures > retried_at);
+        if has_failed_after_retry {
+            failing.retried_at = None;
+        }
+        if has_failed_after_retry || is_outdated {
             let shown = self.show_failing_alarm(failing.lease.clone(), id.clone(), &advice);
             failing.shown = Some((advice, shown));
         }
@@ -130,15 +143,21 @@ impl Storage {
         })
     }
 
+    /// Makes a failing alarm due now.
     async fn end_pause(self: &Arc<Self>, lease: &Lease, id: &ObjectId) -> Result<(), Error> {
         let known = &self.failing_alarms.known;
         let Some(failures) = lock(known).get(id).map(|it| it.failures) else { return Ok(()) };
         let commit = Commit::new(id.clone(), 0, Change::Postpone { until: self.now_ms(), failures, error: None });
-        // A task of its own, since a write must run to its end.
-        let (own, under) = (Arc::clone(self), lease.clone());
-        let write = tokio::spawn(async move { own.write(&under, &commit, own.deadline()).await });
+
+        // This runs in a task of its own, because a write must not be cancelled.
+        let own = Arc::clone(self);
+        let own_lease = lease.clone();
+        let write = tokio::spawn(async move { own.write(&own_lease, &commit, own.deadline()).await });
         write.await.map_err(|why| Error::OutcomeUnknown(why.to_string()))??;
-        lock(known).entry(id.clone()).and_modify(|it| it.retried_at = Some(failures));
+
+        if let Some(failing) = lock(known).get_mut(id) {
+            failing.retried_at = Some(failures);
+        }
         self.note_alarm(&id.kind, lease.shard(), self.now_ms());
         Ok(())
     }

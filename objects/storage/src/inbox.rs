@@ -1,13 +1,19 @@
-//! Has a message take effect once when its row is in another partition than its receiver.
+//! Makes a message take effect once when its row is in another partition than its receiver.
 //!
-//! | Step | After a crash or a move |
+//! Within one partition, the receiver's commit deletes the message's row. Across partitions, no transaction can do that. So
+//! the commit stores the message's id in the receiver's *inbox* instead, and the row is deleted afterwards.
+//!
+//! | Step | If the process crashes or the shard moves after it |
 //! | --- | --- |
 //! | The receiver's commit stores the id in its inbox. | The sender delivers it again. The id is found, and the method does not run. |
 //! | The receiver's owner deletes the sender's row. | The next owner's sweep finds the id. |
 //! | A sweep sees that the row is gone, and forgets the id. | Nothing is left. |
 //!
-//! An id must outlast each delivery that has read the row. One of this process pins the id before that read, until its commit
-//! has ended. One of an earlier owner is fenced. A later owner acquires the shard before it reads, which fences the sweep.
+//! The sweep must not forget an id while a delivery that has read the row can still commit:
+//!
+//! - A delivery in this process *pins* the id from before that read until its commit has ended.
+//! - A delivery of an earlier owner is fenced.
+//! - A later owner acquires the shard before it reads the row, which fences this owner's sweep.
 
 use crate::batches::{Answers, Batches, Call};
 use crate::messages::unavailable;
@@ -28,7 +34,7 @@ use tokio::time::{Instant, sleep};
 
 const SWEEP_EVERY: Duration = Duration::from_secs(1);
 const SWEPT_AT_ONCE: u32 = 2048;
-/// A sweep waits no longer for the partition of a sender.
+/// How long a sweep waits for a sender's partition to confirm that rows are gone.
 const CONFIRM_WITHIN: Duration = Duration::from_secs(2);
 
 impl Call for Received {
@@ -47,6 +53,7 @@ impl Call for Received {
     }
 }
 
+/// Asks the sender's partition whether the row of a message is deleted.
 struct IsGone(MessageId);
 
 impl Call for IsGone {
@@ -71,7 +78,7 @@ impl Call for IsGone {
 pub enum Incoming {
     /// Its row is in the receiver's partition.
     Local(MessageId),
-    /// Its id is pinned for as long as this lasts.
+    /// Its row is in another partition. Its id is pinned for as long as this value lives.
     Foreign(Arc<Received>),
 }
 
@@ -85,7 +92,7 @@ impl Incoming {
         }
     }
 
-    /// Has a commit consume it.
+    /// Adds the message to those that a commit consumes.
     pub fn add_to(&self, effects: &mut Effects) {
         match self {
             Self::Local(id) => effects.consumes.push(*id),
@@ -93,7 +100,7 @@ impl Incoming {
         }
     }
 
-    /// Whether a commit consumes it.
+    /// Whether the commit with these `effects` consumes the message.
     #[must_use]
     pub fn is_in(&self, effects: &Effects) -> bool {
         match self {
@@ -107,14 +114,18 @@ pub(super) struct Inbox {
     lookups: Batches<Received>,
     confirmations: Batches<IsGone>,
     pins: Mutex<BTreeMap<Received, Weak<Received>>>,
-    /// The shards that may have ids, beside those with pins.
+    /// The shards whose inboxes may have ids. A shard with pins is added when they are dropped.
     unswept: Mutex<BTreeSet<u32>>,
 }
 
 impl Inbox {
     pub fn start(store: &Arc<dyn ObjectStore>, namespace: &Arc<str>) -> Self {
-        let (lookups, confirmations) = (Batches::start(store, namespace), Batches::start(store, namespace));
-        Self { lookups, confirmations, pins: Mutex::default(), unswept: Mutex::default() }
+        Self {
+            lookups: Batches::start(store, namespace),
+            confirmations: Batches::start(store, namespace),
+            pins: Mutex::default(),
+            unswept: Mutex::default(),
+        }
     }
 
     pub fn sweep_soon(&self, shard: u32) {
@@ -132,32 +143,42 @@ impl Inbox {
         lock(&self.pins).get(message).is_some_and(|pin| pin.strong_count() > 0)
     }
 
-    fn take_unswept(&self, is_meant: impl Fn(u32) -> bool) -> Vec<u32> {
+    /// Takes the shards that need a sweep, among those that `is_wanted` selects.
+    fn take_unswept(&self, is_wanted: impl Fn(u32) -> bool) -> Vec<u32> {
         let mut unswept = lock(&self.unswept);
-        unswept.extend(lock(&self.pins).extract_if(.., |_, pin| pin.strong_count() == 0).map(|(it, _)| it.shard));
-        unswept.extract_if(.., |shard| is_meant(*shard)).collect()
+        for (message, _) in lock(&self.pins).extract_if(.., |_, pin| pin.strong_count() == 0) {
+            unswept.insert(message.shard);
+        }
+        unswept.extract_if(.., |shard| is_wanted(*shard)).collect()
     }
 }
 
 impl Storage {
-    /// Reads the message `id` to `object`, and up to so many `successors` of it. Empty if it has taken effect, or is cancelled.
+    /// Reads a message to `receiver`, and up to `successors` messages that follow it from the same sender.
+    ///
+    /// `message` is the sender's shard and the message's id. The result is empty if it has taken effect, or is cancelled.
     ///
     /// # Errors
-    /// Here and below, the sender must try again.
+    /// The sender must deliver the message again. That also holds for [`acknowledge`](Self::acknowledge).
     pub async fn receive(
         self: &Arc<Self>,
-        (lease, object): (&Lease, &ObjectId),
-        (sender_shard, id): (u32, MessageId),
+        receiver: (&Lease, &ObjectId),
+        message: (u32, MessageId),
         successors: u32,
     ) -> Result<Vec<(Incoming, Message)>, Error> {
+        let (lease, object) = receiver;
+        let (sender_shard, id) = message;
         let is_foreign = self.partition_of(sender_shard) != self.partition_of(lease.shard());
         if is_foreign {
+            // Acquiring the shard first fences the sweep of an earlier owner.
             Request::new(self, lease, object, 0, self.deadline())?.fence().await?;
         }
+
         let received = |id| Received { shard: lease.shard(), id, sender_shard };
         let incoming =
             |id| if is_foreign { Incoming::Foreign(self.inbox.pin(received(id))) } else { Incoming::Local(id) };
         let first = incoming(id);
+
         let is_in_inbox = async {
             let look_up = || self.inbox.lookups.call(lease.shard(), received(id), Some(lease), self.deadline());
             Ok(is_foreign && look_up().await.map_err(unavailable)?)
@@ -165,10 +186,11 @@ impl Storage {
         let next = async {
             match successors {
                 0 => Ok(Vec::new()),
-                most => Box::pin(self.successors((sender_shard, id), most, incoming)).await,
+                most => Box::pin(self.successors(sender_shard, id, most, incoming)).await,
             }
         };
         let (message, next, is_in_inbox) = tokio::try_join!(self.message(sender_shard, id), next, is_in_inbox)?;
+
         match message.filter(|it| it.pair.to == *object) {
             Some(_) if is_in_inbox => self.acknowledge(&[first]).await.map(|()| Vec::new()),
             Some(message) => Ok([(first, message)].into_iter().chain(next).collect()),
@@ -176,7 +198,7 @@ impl Storage {
         }
     }
 
-    /// Deletes the rows that the commit of these messages could not.
+    /// Deletes the rows of those `messages` that are in other partitions, once the commit that consumes them is stored.
     pub async fn acknowledge(&self, messages: &[Incoming]) -> Result<(), Error> {
         let mut deletions = Vec::new();
         for message in messages {
@@ -184,31 +206,42 @@ impl Storage {
                 deletions.push(self.note(it.sender_shard, it.id, Note::Discard));
             }
         }
-        match try_join_all(deletions).await?.contains(&false) {
-            true => Err(Error::Overloaded("it has taken effect, and its row is locked or gone".to_owned())),
-            false => Ok(()),
+
+        if try_join_all(deletions).await?.contains(&false) {
+            return Err(Error::Overloaded("it has taken effect, and its row is locked or gone".to_owned()));
         }
+        Ok(())
     }
 
-    /// It does not return.
+    /// Keeps forgetting the ids in the inboxes of `partition` whose rows are gone. It does not return.
     pub(super) async fn sweep_inbox(self: &Arc<Self>, partition: &Partition) {
         loop {
             sleep(SWEEP_EVERY).await;
             let mut shards = self.inbox.take_unswept(|shard| self.partition_of(shard) == partition.number);
             // A shard that is not served is looked at again when it is.
             shards.retain(|shard| self.served(*shard).is_some());
-            let (mut next, mut silent) = ((!shards.is_empty()).then(Received::default), BTreeSet::new());
+            if shards.is_empty() {
+                continue;
+            }
+
+            let mut next = Some(Received::default());
+            let mut silent = BTreeSet::new();
             while let Some(after) = next {
-                next = self.sweep_page(partition, &shards, after, &mut silent).await.unwrap_or_else(|error| {
-                    tracing::debug!(partition = partition.number, %error, "the inbox cannot be swept; trying again");
-                    lock(&self.inbox.unswept).extend(&shards);
-                    None
-                });
+                match self.sweep_page(partition, &shards, after, &mut silent).await {
+                    Ok(last) => next = last,
+                    Err(error) => {
+                        tracing::debug!(partition = partition.number, %error, "the inbox cannot be swept; trying again");
+                        lock(&self.inbox.unswept).extend(&shards);
+                        break;
+                    }
+                }
             }
         }
     }
 
-    /// Returns the last id of a full page. Each sweep waits only once for a partition that is `silent`.
+    /// Sweeps one page of ids. Returns its last id if the page is full, so that more may follow.
+    ///
+    /// `silent` collects the senders' partitions that have not answered. The rest of the sweep does not wait for them again.
     async fn sweep_page(
         self: &Arc<Self>,
         partition: &Partition,
@@ -220,13 +253,19 @@ impl Storage {
         let mut page = inbox.list(&self.namespace, shards, after, SWEPT_AT_ONCE).await?;
         let last = page.get(SWEPT_AT_ONCE as usize - 1).copied();
         lock(&self.inbox.unswept).extend(page.iter().map(|it| it.shard));
+
         page.retain(|it| !silent.contains(&self.partition_of(it.sender_shard)));
         let deadline = Instant::now() + CONFIRM_WITHIN;
         let confirm = |it: &Received| self.inbox.confirmations.call(it.sender_shard, IsGone(it.id), None, deadline);
-        let (answers, mut forgotten) = (join_all(page.iter().map(confirm)).await, Vec::new());
+        let answers = join_all(page.iter().map(confirm)).await;
+
+        let mut forgotten = Vec::new();
         for (message, is_gone) in page.iter().zip(answers) {
-            silent.extend(is_gone.is_err().then(|| self.partition_of(message.sender_shard)));
-            // The fence comes last. A commit without an answer has retired its own before it drops its pin.
+            if is_gone.is_err() {
+                silent.insert(self.partition_of(message.sender_shard));
+            }
+            // The fence is read after the pin. A commit that got no answer retires its fence before it drops its pin, so
+            // a fence that is found here shuts that commit out.
             if is_gone == Ok(true)
                 && !self.inbox.is_pinned(message)
                 && let Some(fence) = self.served(message.shard).and_then(|lease| self.shard(&lease).fence())
@@ -234,6 +273,7 @@ impl Storage {
                 forgotten.push((fence, message.id));
             }
         }
+
         if !forgotten.is_empty() {
             inbox.forget(&self.namespace, &Vec::from_iter(&forgotten)).await?;
         }

@@ -1,4 +1,4 @@
-//! Lists the keys of a kind (J11). That needs no shard.
+//! Lists the keys of a kind. Any process can do that, because it needs no shard.
 
 use crate::{Error, Storage, limits, shard};
 use leasehold_persistence::objects::Error as StoreError;
@@ -18,7 +18,9 @@ impl Storage {
         deadline: Instant,
     ) -> Result<Vec<Arc<str>>, Error> {
         limits::check_listing(kind, after, limit)?;
-        let (mut why, mut failures) = ("the database has not answered".to_owned(), 0);
+
+        let mut why = "the database has not answered".to_owned();
+        let mut failures = 0;
         let list = async {
             let _alone = self.listing.lock().await;
             loop {
@@ -31,10 +33,12 @@ impl Storage {
                 failures += 1;
             }
         };
+
         let listed = timeout_at(deadline.min(self.deadline()), list).await;
         listed.unwrap_or_else(|_| Err(Error::StoreUnavailable(format!("the keys of {kind} cannot be read: {why}"))))
     }
 
+    /// The first `limit` keys of all partitions together.
     async fn merged_keys(&self, kind: &str, after: &str, limit: u32) -> Result<Vec<Arc<str>>, StoreError> {
         let mut keys = Vec::new();
         for partition in &self.partitions {

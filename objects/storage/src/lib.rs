@@ -1,17 +1,23 @@
-//! The storage side of objects, which `leasehold-objects` and the holder share. It caches nothing, and is not a public API.
+//! Loads and commits objects, so that only the present owner of a shard can change them.
+//!
+//! `leasehold-objects` and the holder (`shard-executor hold`) share this crate. It caches nothing, and is not a public API.
+//!
+//! The database has a *record* of each shard. An owner *acquires* the shard by writing its *fence* there: its epoch, and a
+//! *generation* that rises with each acquisition. Every read and write carries the fence, and the database refuses one
+//! whose fence is outdated. A commit's *base* identifies the row on which its turn began.
 //!
 //! ```text
 //! load, commit ─▶ request ─ waits for ─▶ shard (one task acquires its fence)
 //!                    └──▶ batches ──▶ partitions ◀── alarms (one task for each kind) ──▶ marks, breaker
 //! ```
 //!
-//! | The store says | Then |
+//! | The database | The request then |
 //! | --- | --- |
-//! | unavailable, or locked | Try again until the deadline. |
-//! | another fence | Acquire again. If another owner is recorded, the shard is lost. If writes are missing, see `restores`. |
-//! | another version, or a bad value | Fail this request alone. |
-//! | another server | Acquire again. Each commit that was built before has its base checked. |
-//! | nothing | Acquire a new generation, so that the write cannot land later. Then look it up, and repeat it if need be. |
+//! | is unavailable, or the row is locked | Tries again until the deadline. |
+//! | has another fence | Acquires the shard again. If another owner is recorded, the shard is lost. For missing writes, see `restores`. |
+//! | has another version of the row, or refuses a value | Fails. The rest of its batch is not affected. |
+//! | has failed over to another server | Acquires the shard again, and checks that the new server has the commit's base. |
+//! | does not answer a write | Acquires a new generation, so that the write cannot land later. Then it looks the write up, and repeats it if need be. |
 
 mod alarms;
 mod backlog;
@@ -79,9 +85,9 @@ use tokio::time::Instant;
 /// The shards of a process, without the type of its handler.
 pub type AnyShards = Box<dyn Membership<Lease, NotMine>>;
 
-/// The objects of one membership in their database.
+/// One executor's access to the objects of its shards in the database.
 pub struct Storage {
-    /// For what belongs to no shard.
+    /// The whole database, for data that belongs to no shard.
     store: Arc<dyn ObjectStore>,
     partitions: Vec<Partition>,
     namespace: Arc<str>,
@@ -89,7 +95,7 @@ pub struct Storage {
     process: String,
     timeout: Duration,
     makes_secret: bool,
-    /// By shard and epoch, until the lease is over.
+    /// The shards of this process, by number and epoch. Each stays until its lease is over.
     shards: Mutex<BTreeMap<(u32, u64), Arc<Shard>>>,
     acquisitions: Batches<Fence>,
     reads: Batches<Read>,
@@ -98,19 +104,19 @@ pub struct Storage {
     messages: messages::Calls,
     inbox: inbox::Inbox,
     tasks: tasks::Calls,
-    /// What is left of [`request::MAX_BYTES`].
+    /// Limits the memory of requests that are under way. It has a permit for each of [`request::MAX_BYTES`].
     room: Semaphore,
     schedules: Mutex<Vec<Weak<Schedule>>>,
-    /// Hears of each shard whose messages and timers must be read.
+    /// Is called with each shard whose messages and timers must be read.
     observer: OnceLock<Box<dyn Fn(u32) + Send + Sync>>,
     marks: marks::Shared,
     breakers: breaker::Breakers,
-    /// What is left of [`slow::MAX_NAMED`].
+    /// Limits the slow alarms that the metrics name to [`slow::MAX_NAMED`].
     slow_names: Semaphore,
-    /// How many have been announced.
+    /// Counts how often the database was found to have lost commits.
     restores: watch::Sender<u64>,
     failing_alarms: FailingAlarms,
-    /// Held while keys are listed, so that loads keep a session.
+    /// Lets one listing of keys run at a time, so that listings leave database sessions for loads.
     listing: tokio::sync::Mutex<()>,
     clock: Arc<clock::Clock>,
     metrics: StorageMetrics,
@@ -146,7 +152,11 @@ impl Storage {
             clock: clock::Clock::start(),
             metrics: StorageMetrics::new(&mut shards.metrics()),
         });
-        let (own, loaded, report) = (Arc::clone(&storage), shards.loaded(), shards.reporter());
+
+        let own = Arc::clone(&storage);
+        let loaded = shards.loaded();
+        let report = shards.reporter();
+        // The background work ends with the stream of loaded shards. The other branches never return.
         tokio::spawn(async move {
             let serve = |lease: Lease| {
                 own.shard(&lease).is_loaded.store(true, Ordering::Release);
@@ -182,14 +192,14 @@ impl Storage {
         self.makes_secret
     }
 
-    /// The store of what belongs to no shard, and the namespace in it.
+    /// The whole database and this cluster's namespace in it, for data that belongs to no shard.
     #[must_use]
     pub const fn store(&self) -> (&Arc<dyn ObjectStore>, &Arc<str>) {
         (&self.store, &self.namespace)
     }
 
-    /// Has `observer` called with each shard whose messages and timers must be read: it was acquired, or the database has
-    /// gone back.
+    /// Has `observer` called with each shard whose messages and timers must be read, as when the shard was acquired or the
+    /// database has lost commits.
     ///
     /// # Panics
     /// At the second call.
@@ -208,18 +218,21 @@ impl Storage {
         Instant::now() + self.timeout
     }
 
-    /// Reads an object. No write of this process that has returned, or of an earlier owner, can change it afterwards.
+    /// Reads an object. A write that has already returned, or one of an earlier owner, cannot change the row afterwards.
     ///
     /// # Errors
-    /// Here and below, [`Error::TurnCancelled`] says that `lease` is over.
+    /// Every method that takes a lease fails with [`Error::TurnCancelled`] if that lease is over.
     pub async fn load(self: &Arc<Self>, lease: &Lease, id: &ObjectId, deadline: Instant) -> Result<Row, Error> {
         limits::check_keys(id, None)?;
-        let (mut request, mut restores) = (Request::new(self, lease, id, 0, deadline)?, self.restores());
+        let mut request = Request::new(self, lease, id, 0, deadline)?;
+        let mut restores = self.restores();
+
         let mut row = request.read(Wanted::Row).await?;
-        // A row that was on its way may be from before the restore.
+        // If the database was restored during the read, the row may be from before the restore.
         while restores.borrow_and_update().has_changed() {
             row = request.read(Wanted::Row).await?;
         }
+
         self.metrics.loads.inc();
         Ok(row)
     }
@@ -258,7 +271,9 @@ impl Storage {
         Ok(if let Some(Encoded::Json(result)) = row.state { Some(result) } else { None })
     }
 
-    /// Stores a commit, and returns the row's next stamp. Run it to its end, and begin nothing else for that object meanwhile.
+    /// Stores a commit, and returns the row's next stamp.
+    ///
+    /// The caller must not cancel the future, and must not load or commit the same object meanwhile.
     pub async fn commit(
         self: &Arc<Self>,
         lease: &Lease,
@@ -267,6 +282,7 @@ impl Storage {
     ) -> Result<Option<Stamp>, Error> {
         let began = Instant::now();
         let written = self.write(lease, commit, deadline).await;
+
         let outcome = match written {
             Ok(_) => "applied",
             Err(Error::OutcomeUnknown(_)) => "unknown",
@@ -274,8 +290,9 @@ impl Storage {
         };
         self.metrics.commits.get_or_create(&[("outcome", outcome)]).inc();
         self.metrics.commit_time.observe(began.elapsed().as_secs_f64());
+
         if matches!(written, Ok(_) | Err(Error::OutcomeUnknown(_) | Error::StoreUnavailable(_))) {
-            // Only to have it counted, so that `status` names a process whose writes fail.
+            // The lease counts the outcomes of writes, so that `status` can name a process whose writes fail.
             lease.write(std::future::ready(written.as_ref())).now_or_never();
         }
         written
@@ -289,6 +306,7 @@ impl Storage {
     ) -> Result<Option<Stamp>, Error> {
         limits::check_keys(&commit.id, commit.result.as_ref().map(|(key, _)| &**key))?;
         limits::check_values(commit).map_err(|why| Error::InvalidState(error::about(&commit.id, lease, why)))?;
+
         let stamp = Request::new(self, lease, &commit.id, commit.bytes(), deadline)?.write(commit).await?;
         if let Some(Some(at)) = commit.change.alarm() {
             self.note_alarm(&commit.id.kind, lease.shard(), at);
@@ -301,7 +319,8 @@ impl Storage {
         let place = (lease.shard(), lease.epoch());
         let start = || {
             let shard = Arc::new(Shard::new(lease, self.now_ms()));
-            let (storage, own) = (Arc::clone(self), Arc::clone(&shard));
+            let storage = Arc::clone(self);
+            let own = Arc::clone(&shard);
             tokio::spawn(async move {
                 own.keep_acquired(&storage).await;
                 lock(&storage.shards).remove(&place);
@@ -313,7 +332,7 @@ impl Storage {
     }
 }
 
-/// Negative before 1970.
+/// Converts a time to Unix milliseconds. Any time before 1970 gives -1.
 #[must_use]
 pub fn unix_ms(time: SystemTime) -> i64 {
     time.duration_since(SystemTime::UNIX_EPOCH).map_or(-1, |since| i64::try_from(since.as_millis()).unwrap_or(i64::MAX))

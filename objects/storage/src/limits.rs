@@ -1,4 +1,4 @@
-//! What may be stored. Names and keys together fit into one entry of a PostgreSQL index.
+//! The limits of what may be stored, and their checks. Names and keys together must fit into one entry of a PostgreSQL index.
 
 use crate::Error;
 use leasehold_persistence::objects::effects::Effects;
@@ -7,27 +7,28 @@ use leasehold_persistence::objects::{Change, Commit, Encoded, ObjectId};
 use serde::de::IgnoredAny;
 
 pub(crate) const MAX_STATE_BYTES: usize = 4 << 20;
-/// Of a result, of the arguments of a call, and of an entry.
+/// The size of a result, of the arguments of a call, and of an entry.
 pub const MAX_VALUE_BYTES: usize = 1 << 20;
-/// A result, and the text around it.
+/// The size of a call's outcome: its result, and the JSON around that.
 const MAX_OUTCOME_BYTES: usize = MAX_VALUE_BYTES + 64;
 /// The entries that one commit puts or deletes.
 pub const MAX_ENTRY_CHANGES: usize = 10_000;
 /// The messages that one commit sends, and the timers that it sets or cancels.
 pub const MAX_SENDS: usize = 1000;
-/// The keys, values and arguments of both.
+/// The total size of one commit's entries, and of the arguments of its messages.
 pub const MAX_DRAFT_BYTES: usize = 4 << 20;
 /// The logs of one object.
 pub const MAX_LOGS: usize = 100;
 /// The entries of a page.
 pub const MAX_PAGE_ENTRIES: u32 = 1000;
 pub(crate) const MAX_PAGE_BYTES: usize = 4 << 20;
-/// The messages of one pair.
+/// The waiting messages from one object to one receiver.
 pub const MAX_BACKLOG: u32 = 1000;
-/// The same for turns of messages and timers, so that two full pairs cannot block each other.
+/// That limit for turns that a message or a timer began. It is higher, so that two objects with full backlogs to each
+/// other can still work them off.
 pub(crate) const MAX_SPARE_BACKLOG: u32 = 10 * MAX_BACKLOG;
 const MAX_NAME_BYTES: usize = 128;
-/// Of an object, and in a map.
+/// The size of an object's key, and of a key in a map.
 pub const MAX_KEY_BYTES: usize = 1024;
 const MAX_IDEMPOTENCY_KEY_BYTES: usize = 256;
 /// The name of a timer.
@@ -55,39 +56,53 @@ pub fn check_keys(id: &ObjectId, idempotency_key: Option<&str>) -> Result<(), Er
 
 /// Checks a key of any sort.
 pub fn check_text(field: &str, text: &str, most: usize) -> Result<(), Error> {
-    Err(Error::InvalidField(match text.len() {
-        bytes if bytes == 0 || bytes > most => format!("{field}: it has {bytes} bytes; expected 1 to {most}"),
-        _ if text.contains('\0') => format!("{field}: it has a NUL character, which the database cannot hold"),
-        _ => return Ok(()),
-    }))
+    let bytes = text.len();
+    if bytes == 0 || bytes > most {
+        return Err(Error::InvalidField(format!("{field}: it has {bytes} bytes; expected 1 to {most}")));
+    }
+    if text.contains('\0') {
+        return Err(Error::InvalidField(format!("{field}: it has a NUL character, which the database cannot hold")));
+    }
+    Ok(())
 }
 
 /// Checks a request for a page of keys.
 pub fn check_listing(kind: &str, after: Option<&str>, limit: u32) -> Result<(), Error> {
     check_name("kind", kind)?;
-    after.map_or(Ok(()), |after| check_text("after", after, MAX_KEY_BYTES))?;
+    if let Some(after) = after {
+        check_text("after", after, MAX_KEY_BYTES)?;
+    }
     check_count("limit", limit.into(), MAX_PAGE_ENTRIES.into())
 }
 
 /// Checks that a number is from 1 to `most`.
 pub fn check_count(field: &str, count: u64, most: u64) -> Result<(), Error> {
-    let invalid = || Error::InvalidField(format!("{field}: {count}; expected 1 to {most}"));
-    (1..=most).contains(&count).then_some(()).ok_or_else(invalid)
+    if !(1..=most).contains(&count) {
+        return Err(Error::InvalidField(format!("{field}: {count}; expected 1 to {most}")));
+    }
+    Ok(())
 }
 
 /// Checks for how long a task's output is kept.
 pub fn check_keep_output(ms: i64) -> Result<(), Error> {
-    let invalid = || Error::InvalidField(format!("keep_output: {ms} ms; expected 1 s to 365 days"));
-    (1000..=MAX_KEEP_OUTPUT_MS).contains(&ms).then_some(()).ok_or_else(invalid)
+    if !(1000..=MAX_KEEP_OUTPUT_MS).contains(&ms) {
+        return Err(Error::InvalidField(format!("keep_output: {ms} ms; expected 1 s to 365 days")));
+    }
+    Ok(())
 }
 
 /// Checks what a call and a message have in common.
 pub fn check_call(to: &ObjectId, method: &str, args: &str, trace: Option<&str>) -> Result<(), Error> {
     check_keys(to, None)?;
     check_name("method", method)?;
-    trace.map_or(Ok(()), |trace| check_text("trace", trace, MAX_TRACE_BYTES))?;
+    if let Some(trace) = trace {
+        check_text("trace", trace, MAX_TRACE_BYTES)?;
+    }
     check_json("args", args, MAX_VALUE_BYTES).map_err(Error::InvalidArgument)?;
-    args.starts_with('[').then_some(()).ok_or_else(|| Error::InvalidArgument("args: expected a JSON array".to_owned()))
+    if !args.starts_with('[') {
+        return Err(Error::InvalidArgument("args: expected a JSON array".to_owned()));
+    }
+    Ok(())
 }
 
 /// Checks the state, result, alarm and effects.
@@ -98,6 +113,7 @@ pub(crate) fn check_values(commit: &Commit) -> Result<(), String> {
     if commit.change.alarm().flatten().is_some_and(|at| !(0..=LATEST_MS).contains(&at)) {
         return Err("alarm: expected a time in the years 1970 to 9999".to_owned());
     }
+
     if let Some((_, result)) = &commit.result {
         check_json("result", result, MAX_VALUE_BYTES)?;
     }
@@ -113,7 +129,7 @@ pub(crate) fn check_values(commit: &Commit) -> Result<(), String> {
 
 fn check_effects(commit: &Commit, effects: &Effects) -> Result<(), String> {
     let has_row = commit.change != Change::Delete && (commit.version > 0 || commit.change.state().is_some());
-    // The check of its attempt shows that an output's object is stored.
+    // A write to a task's output is exempt: the database checks that its attempt still runs, so its object is stored.
     if effects.needs_life() && !has_row && commit.change != Change::Output {
         return Err("state: entries and timers need an object that is stored".to_owned());
     }
@@ -123,6 +139,7 @@ fn check_effects(commit: &Commit, effects: &Effects) -> Result<(), String> {
     if effects.sends.iter().any(|send| !(0..=LATEST_MS).contains(&send.due)) {
         return Err("at: expected a time in the years 1970 to 9999".to_owned());
     }
+
     let mut values = effects.entries.iter().flat_map(|it| it.changes.values().flatten());
     values.try_for_each(|value| check_json("entry", value, MAX_VALUE_BYTES))?;
     effects.outcomes.iter().try_for_each(|it| check_json("outcome", &it.outcome, MAX_OUTCOME_BYTES))
@@ -136,7 +153,8 @@ pub fn check_json(field: &str, text: &str, most: usize) -> Result<(), String> {
 
 /// Checks the size of a value whose limit is some MiB.
 pub fn check_size(field: &str, bytes: usize, most: usize) -> Result<(), String> {
-    (bytes <= most)
-        .then_some(())
-        .ok_or_else(|| format!("{field}: it has {bytes} bytes; the limit is {} MiB", most >> 20))
+    if bytes > most {
+        return Err(format!("{field}: it has {bytes} bytes; the limit is {} MiB", most >> 20));
+    }
+    Ok(())
 }

@@ -1,4 +1,4 @@
-//! Reads and notes of single messages, in batches.
+//! Reads and changes the rows of single messages, in batches. A *note* is a small change, such as a new count of crash marks.
 
 use crate::batches::{Answers, Batches, Call};
 use crate::limits::MAX_VALUE_BYTES;
@@ -12,7 +12,7 @@ use std::sync::Arc;
 impl Call for Pair {
     type Answer = Option<Waiting>;
 
-    /// Reads need not take turns.
+    /// The key is random, so that any two reads can share a batch.
     fn key(&self) -> KeyHash {
         rand::random()
     }
@@ -42,6 +42,7 @@ impl Call for MessageRead {
     }
 }
 
+/// Asks for the ids of up to so many messages that follow one message in its pair.
 impl Call for (MessageId, u32) {
     type Answer = Vec<MessageId>;
 
@@ -83,8 +84,12 @@ pub(super) struct Calls {
 
 impl Calls {
     pub fn start(store: &Arc<dyn ObjectStore>, namespace: &Arc<str>) -> Self {
-        let (firsts, reads) = (Batches::start(store, namespace), Batches::start(store, namespace));
-        Self { firsts, reads, successors: Batches::start(store, namespace), notes: Batches::start(store, namespace) }
+        Self {
+            firsts: Batches::start(store, namespace),
+            reads: Batches::start(store, namespace),
+            successors: Batches::start(store, namespace),
+            notes: Batches::start(store, namespace),
+        }
     }
 }
 
@@ -92,7 +97,7 @@ pub(super) fn unavailable(error: StoreError) -> Error {
     Error::StoreUnavailable(format!("messages: {error}"))
 }
 
-/// Each makes one attempt, and fails with [`Error::StoreUnavailable`]. `shard` is the sender's.
+/// Each of these methods makes one attempt, and fails with [`Error::StoreUnavailable`]. `shard` is the sender's.
 impl Storage {
     /// The oldest message of `pair`.
     pub async fn first_message(&self, pair: &Pair) -> Result<Option<Waiting>, Error> {
@@ -109,14 +114,18 @@ impl Storage {
     }
 
     /// Up to `most` of the messages that follow `id` in its pair, without a gap. Large arguments are left out.
+    ///
+    /// `before_read` is called with each id before its row is read, so that it can pin the id.
     pub(super) async fn successors(
         &self,
-        (shard, id): (u32, MessageId),
+        shard: u32,
+        id: MessageId,
         most: u32,
         before_read: impl Fn(MessageId) -> Incoming,
     ) -> Result<Vec<(Incoming, Message)>, Error> {
         let ids = self.messages.successors.call(shard, (id, most), None, self.deadline()).await.map_err(unavailable)?;
         let next = Vec::from_iter(ids.into_iter().map(before_read));
+
         let read = |it: &Incoming| {
             self.messages.reads.call(shard, MessageRead { id: it.id(), max_bytes: SMALL_BYTES }, None, self.deadline())
         };

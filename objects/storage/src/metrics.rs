@@ -24,7 +24,7 @@ pub(crate) struct StorageMetrics {
 
 impl StorageMetrics {
     pub fn new(registry: &mut Registry) -> Self {
-        let it = Self {
+        let metrics = Self {
             loads: Counter::default(),
             commits: Family::default(),
             commit_time: Histogram::new(exponential_buckets(0.0005, 2.0, 16)),
@@ -36,25 +36,45 @@ impl StorageMetrics {
             alarms_slow: Family::default(),
             alarm_running: Family::default(),
         };
-        registry.register("leasehold_objects_loads", "Objects that were loaded", it.loads.clone());
-        registry.register("leasehold_objects_commits", "Commits by outcome", it.commits.clone());
-        registry.register("leasehold_objects_alarm_failures", "Alarms that failed", it.alarm_failures.clone());
-        registry.register("leasehold_objects_restores", "How often the database went back", it.restores.clone());
+
+        registry.register("leasehold_objects_loads", "Objects that were loaded", metrics.loads.clone());
+        registry.register("leasehold_objects_commits", "Commits by outcome", metrics.commits.clone());
+        registry.register("leasehold_objects_alarm_failures", "Alarms that failed", metrics.alarm_failures.clone());
+        registry.register("leasehold_objects_restores", "How often the database went back", metrics.restores.clone());
         let help = "How long commits took";
-        registry.register_with_unit("leasehold_objects_commit", help, Unit::Seconds, it.commit_time.clone());
+        registry.register_with_unit("leasehold_objects_commit", help, Unit::Seconds, metrics.commit_time.clone());
         let help = "How long after their time alarms began";
-        registry.register_with_unit("leasehold_objects_alarm_late", help, Unit::Seconds, it.alarm_lateness.clone());
+        registry.register_with_unit(
+            "leasehold_objects_alarm_late",
+            help,
+            Unit::Seconds,
+            metrics.alarm_lateness.clone(),
+        );
         let help = "How long due alarms have been waiting";
-        registry.register_with_unit("leasehold_objects_alarm_backlog", help, Unit::Seconds, it.alarm_backlog.clone());
+        registry.register_with_unit(
+            "leasehold_objects_alarm_backlog",
+            help,
+            Unit::Seconds,
+            metrics.alarm_backlog.clone(),
+        );
         let help = "Alarms that are stopped because they ended processes";
-        registry.register("leasehold_objects_alarms_stopped", help, it.alarms_stopped.clone());
-        registry.register("leasehold_objects_alarms_slow", "Slow callbacks that still run", it.alarms_slow.clone());
+        registry.register("leasehold_objects_alarms_stopped", help, metrics.alarms_stopped.clone());
+        registry.register(
+            "leasehold_objects_alarms_slow",
+            "Slow callbacks that still run",
+            metrics.alarms_slow.clone(),
+        );
         let help = "How long each slow callback has been running";
-        registry.register_with_unit("leasehold_objects_alarm_running", help, Unit::Seconds, it.alarm_running.clone());
-        it
+        registry.register_with_unit(
+            "leasehold_objects_alarm_running",
+            help,
+            Unit::Seconds,
+            metrics.alarm_running.clone(),
+        );
+        metrics
     }
 
-    /// Starts the gauges of a kind with alarms at 0, so that an alert can tell "none" from "unknown". Returns its backlog.
+    /// Starts the alarm gauges of `kind` at 0, so that an alert can tell "none" from "unknown". Returns the backlog's gauge.
     pub fn add_alarms(&self, kind: &Arc<str>) -> Gauge {
         let families = [&self.alarm_backlog, &self.alarms_slow, &self.alarms_stopped];
         let [backlog, ..] = families.map(|family| family.get_or_create(&[("kind", kind.clone())]).clone());

@@ -1,4 +1,4 @@
-//! What an operator's deletion needs beyond a commit (U9).
+//! Removes what is left of an object after an operator has deleted its row.
 
 use crate::request::Request;
 use crate::{Error, ObjectId, Storage};
@@ -7,10 +7,10 @@ use std::sync::Arc;
 use tokio::time::Instant;
 
 impl Storage {
-    /// Removes the results and outcomes of a deleted object. Run it to its end, in the object's turn.
+    /// Removes the results and outcomes of a deleted object. Call it in the object's turn, and do not cancel it.
     ///
     /// # Errors
-    /// Some may be left. It may be repeated.
+    /// Some rows may be left. The call is safe to repeat.
     pub async fn erase(self: &Arc<Self>, lease: &Lease, id: &ObjectId, deadline: Instant) -> Result<(), Error> {
         self.partition(lease.shard()).erased.notify_one();
         Request::new(self, lease, id, 0, deadline)?.erase().await

@@ -1,4 +1,4 @@
-//! Has `status` show that the database fails, also while the service writes nothing (U9).
+//! Shows in `status` that the database fails, also while the service writes nothing.
 
 use leasehold_actors::extension::LeaseExt;
 use leasehold_model::problem::Problem;
@@ -14,25 +14,35 @@ const REPORTED_AFTER: Duration = Duration::from_secs(10);
 #[derive(Default)]
 pub(super) struct Outage {
     since: Option<Instant>,
-    /// The error that is shown, and the problem.
+    /// The error that is shown, and the handle that keeps it in `status`.
     shown: Option<(String, Box<dyn Send + Sync>)>,
-    /// The problem, while the password is refused.
+    /// The handle that keeps a refused password in `status`.
     password: Option<Box<dyn Send + Sync>>,
 }
 
 impl Outage {
-    /// Takes a lease if the password is refused. That is shown at once, since waiting does not mend it.
+    /// Notes whether the database refuses the password. If so, `refused` is a lease through which to report that.
+    ///
+    /// A refused password is shown at once, since waiting does not mend it.
     pub fn note_password(&mut self, refused: Option<&Lease>) {
-        let problem = || Problem::new(PASSWORD_REFUSED, None, PASSWORD_ADVICE, false);
-        self.password = refused.map(|lease| self.password.take().unwrap_or_else(|| Box::new(lease.report(problem()))));
-    }
-
-    /// Takes in one round of checks: a lease and its error if all have failed.
-    pub fn note(&mut self, partition: Option<u32>, failure: Option<(&Lease, &str)>) {
-        let Some((lease, why)) = failure else {
-            (self.since, self.shown) = (None, None);
+        let Some(lease) = refused else {
+            self.password = None;
             return;
         };
+        if self.password.is_none() {
+            let problem = Problem::new(PASSWORD_REFUSED, None, PASSWORD_ADVICE, false);
+            self.password = Some(Box::new(lease.report(problem)));
+        }
+    }
+
+    /// Notes one round of checks. If it has failed, `failure` has a lease through which to report that, and the error.
+    pub fn note(&mut self, partition: Option<u32>, failure: Option<(&Lease, &str)>) {
+        let Some((lease, why)) = failure else {
+            self.since = None;
+            self.shown = None;
+            return;
+        };
+
         let has_lasted = self.since.get_or_insert_with(Instant::now).elapsed() >= REPORTED_AFTER;
         if (has_lasted || self.password.is_some()) && self.shown.as_ref().is_none_or(|(shown, _)| shown != why) {
             let advice = match partition {

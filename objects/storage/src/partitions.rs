@@ -1,4 +1,7 @@
-//! Which store has a shard, and which ones are away. A database without partitions counts as one that is never away.
+//! Spreads shards over the partitions of the database, and keeps a failing partition from holding up the others.
+//!
+//! A partition is *away* while the regular checks of its shards fail or hang. A database without partitions is treated as
+//! a single partition that is never away.
 
 use crate::restores::Checks;
 use crate::{Storage, StoreError};
@@ -10,7 +13,8 @@ use std::time::Duration;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, timeout};
 
-/// After so long, requests for a partition that is away are refused at once. They would take the room of all others.
+/// Once a partition has been away this long, its requests are refused at once. Waiting ones would fill the memory that
+/// the requests of all partitions share.
 const REFUSED_AFTER: Duration = Duration::from_secs(5);
 /// How long a partition gets to say who owns its shards.
 pub(crate) const EPOCHS_WITHIN: Duration = Duration::from_secs(2);
@@ -20,7 +24,7 @@ pub(crate) fn stores(store: &Arc<dyn ObjectStore>) -> &[Arc<dyn ObjectStore>] {
     if store.partitions().is_empty() { std::slice::from_ref(store) } else { store.partitions() }
 }
 
-/// Of one value for each partition, that for `shard`.
+/// Picks the value for `shard` from `all`, which has one for each partition.
 pub(crate) fn of_shard<T>(all: &[T], shard: u32) -> &T {
     &all[shard as usize % all.len()]
 }
@@ -42,9 +46,9 @@ pub(crate) struct Partition {
     pub number: Option<u32>,
     pub store: Arc<dyn ObjectStore>,
     pub checks: Checks,
-    /// Since when those checks fail or hang.
+    /// Since when the partition is away.
     away_since: watch::Sender<Option<Instant>>,
-    /// An operator has deleted an object, so its entries and timers must not wait for the next sweep.
+    /// Wakes the sweep when an operator has deleted an object, so that its entries and timers are removed at once.
     pub erased: Notify,
 }
 
@@ -70,18 +74,22 @@ impl Partition {
         }
     }
 
-    /// Returns whether it was away.
+    /// Notes that the partition answers. Returns whether it was away.
     pub fn note_answer(&self) -> bool {
         self.away_since.send_replace(None).is_some()
     }
 
-    /// Why a new request need not be tried.
+    /// The reason to refuse a new request at once, if the partition has been away for long.
     pub fn refusal(&self) -> Option<String> {
-        let (number, away) = (self.number?, self.away_since.borrow().as_ref()?.elapsed());
-        (away >= REFUSED_AFTER)
-            .then(|| format!("partition {number} of the database has been away for {} s", away.as_secs()))
+        let number = self.number?;
+        let away = self.away_since.borrow().as_ref()?.elapsed();
+        if away < REFUSED_AFTER {
+            return None;
+        }
+        Some(format!("partition {number} of the database has been away for {} s", away.as_secs()))
     }
 
+    /// Awaits `read`, but fails as soon as the partition is away.
     async fn until_away<T>(&self, read: BoxFuture<'_, Result<T, StoreError>>) -> Result<T, StoreError> {
         let mut away_since = self.away_since.subscribe();
         tokio::select! {
@@ -109,7 +117,9 @@ impl Storage {
         self.partition(shard).number
     }
 
-    /// Ends once the partition of `shard` has been away for some seconds. Its work must then make room for that of the others.
+    /// Returns once the partition of `shard` has been away for some seconds.
+    ///
+    /// Work that waits for that partition should then free its slot for the work of other partitions.
     pub async fn outage(&self, shard: u32) {
         let partition = self.partition(shard);
         while partition.refusal().is_none() {
@@ -142,7 +152,9 @@ impl Storage {
         shards
     }
 
-    /// Gives each partition its `items` to `read`, and joins the answers in order. Sort them by partition first.
+    /// Calls `read` for each partition with its share of `items`, and joins the answers in order.
+    ///
+    /// `items` must be sorted by partition. `shard` gives the shard of an item.
     ///
     /// # Errors
     /// A partition fails. Once it is away its shards are not [served](Self::served), so the next read can leave them out.
@@ -157,7 +169,9 @@ impl Storage {
             let partition = self.partition(shard(&items[0]));
             reads.push(partition.until_away(read(&*partition.store, &self.namespace, items)));
         }
-        // A read that is dropped loses its session, so one failure does not end the others.
-        Ok(join_all(reads).await.into_iter().collect::<Result<Vec<_>, _>>()?.into_iter().flatten().collect())
+
+        // Dropping a read would close its database session, so all reads are awaited even if one fails.
+        let answers = join_all(reads).await.into_iter().collect::<Result<Vec<_>, _>>()?;
+        Ok(answers.into_iter().flatten().collect())
     }
 }

@@ -1,4 +1,4 @@
-//! Problems that `status` shows for as long as a shard is held.
+//! Helpers for the problems that `status` shows. A problem lasts no longer than the lease of its shard.
 
 use crate::Evidence;
 use futures::FutureExt;
@@ -20,13 +20,15 @@ pub fn name(ObjectId { kind, key }: &ObjectId) -> ObjectName {
     ObjectName { kind: kind.to_string(), key: key.to_string() }
 }
 
-/// As much of `cause` as fits a problem. `status` adds the command that retries it.
+/// The advice of a problem: as much of `cause` as fits, and "Fix the cause". `status` adds the command for a retry.
 #[must_use]
 pub fn advice(cause: &str) -> String {
     format!("{}{REMEDY}", &cause[..cause.floor_char_boundary(MAX_REASON - REMEDY.len())])
 }
 
-/// The same for a failure of `subject`. `status` names the `reporter`, so this says if another process has run it.
+/// The [`advice`] for a failure of `subject`.
+///
+/// `status` names the `reporter`, so the text says if the failure happened in another process.
 #[must_use]
 pub fn failure_advice(subject: &str, Evidence { process, report, .. }: &Evidence, reporter: &str) -> String {
     let start = match process.as_deref().filter(|it| *it != reporter) {
@@ -39,14 +41,15 @@ pub fn failure_advice(subject: &str, Evidence { process, report, .. }: &Evidence
 
 /// Shows a problem that cannot be retried.
 pub fn show(lease: &Lease, problem: Problem) -> Shown {
-    let (problem, lease) = (lease.report(problem), lease.clone());
+    let problem = lease.report(problem);
+    let lease = lease.clone();
     spawn(async move {
         lease.over().await;
         drop(problem);
     })
 }
 
-/// Runs `work`, which holds a problem.
+/// Spawns `work`, which keeps a problem shown. Dropping the result cancels it, and so ends the problem.
 pub fn spawn(work: impl Future<Output = ()> + Send + 'static) -> Shown {
     let (work, shown) = work.remote_handle();
     tokio::spawn(work);

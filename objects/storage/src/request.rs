@@ -1,4 +1,7 @@
-//! One load or commit, with all its attempts.
+//! One load or commit of an object, which is tried again until its deadline.
+//!
+//! Each attempt waits for the shard's fence, and goes to the database in a batch. The table in the crate's documentation
+//! says what follows each kind of failure.
 
 use super::Storage;
 use super::shard::{self, Shard};
@@ -17,9 +20,9 @@ use std::sync::Arc;
 use tokio::sync::SemaphorePermit;
 use tokio::time::{Instant, sleep_until, timeout_at};
 
-/// The size of all requests under way. Each counts as [`SMALL_BYTES`] at least.
+/// The limit for the total size of all requests under way. Each counts as [`SMALL_BYTES`] at least.
 pub(super) const MAX_BYTES: usize = 256 << 20;
-/// A larger state is read a second time with its size known, which bounds the memory of a batch.
+/// The most bytes that a first read returns, which bounds the memory of a batch. A larger value is read again, with its size.
 pub(super) const SMALL_BYTES: usize = 16 << 10;
 
 /// The rows of each sort that one statement erases.
@@ -45,6 +48,7 @@ impl<'a> Request<'a> {
         if let Some(why) = storage.partition(lease.shard()).refusal() {
             return Err(Error::StoreUnavailable(error::about(id, lease, format!("nothing was stored: {why}"))));
         }
+
         let room = storage.room.try_acquire_many(u32::try_from(bytes.max(SMALL_BYTES)).unwrap_or(u32::MAX));
         let full = |_| Error::Overloaded(error::about(id, lease, "too much waits for the database; try again"));
         Ok(Self { storage, shard: storage.shard(lease), id, deadline, failures: 0, _room: room.map_err(full)? })
@@ -53,8 +57,8 @@ impl<'a> Request<'a> {
     pub async fn read(&mut self, wanted: Wanted) -> Result<Row, Error> {
         let mut max_bytes = SMALL_BYTES;
         loop {
-            let (fence, wanted) = (self.fence().await?, wanted.clone());
-            let read = Read { fence: fence.clone(), id: self.id.clone(), wanted, max_bytes };
+            let fence = self.fence().await?;
+            let read = Read { fence: fence.clone(), id: self.id.clone(), wanted: wanted.clone(), max_bytes };
             match self.storage.reads.call(fence.shard, read, Some(&self.shard.lease), self.deadline).await {
                 Ok(Found::Row(row)) => return Ok(Row { stamp: Some(Stamp::of(&row, fence.generation)), ..row }),
                 Ok(Found::Larger(bytes)) if bytes <= MAX_STATE_BYTES => max_bytes = bytes,
@@ -72,20 +76,22 @@ impl<'a> Request<'a> {
         }
     }
 
-    /// Reads entries, and says whether more may follow. With `values`, it ends where they would be too much for a page.
+    /// Reads a page of entries, and says whether more may follow. With `values`, the page ends where it would get too large.
     pub async fn page(&mut self, span: &Span, values: bool) -> Result<(Page, bool), Error> {
         let mut max_bytes = if values { SMALL_BYTES } else { 0 };
         loop {
-            let (fence, Span { of, places, reverse, limit }) = (self.fence().await?, span.clone());
+            let fence = self.fence().await?;
+            let Span { of, places, reverse, limit } = span.clone();
             let read = PageRead { fence: fence.clone(), id: self.id.clone(), of, places, reverse, limit, max_bytes };
             match self.storage.pages.call(fence.shard, read, Some(&self.shard.lease), self.deadline).await {
                 Ok(Some(mut page)) => {
                     let bytes = page.entries.iter().map(|it| it.bytes).sum::<usize>();
                     if values && max_bytes < bytes.min(MAX_PAGE_BYTES) {
-                        // Room for what is added meanwhile.
+                        // Read again with twice the room, since entries may be added meanwhile.
                         max_bytes = (2 * bytes).min(MAX_PAGE_BYTES);
                         continue;
                     }
+
                     let has_more = page.entries.len() == limit as usize || (values && bytes > max_bytes);
                     page.entries.retain(|it| !values || it.value.is_some());
                     if has_more && page.entries.is_empty() {
@@ -104,8 +110,9 @@ impl<'a> Request<'a> {
         }
     }
 
-    /// Returns the stamp of the row afterwards, if the commit has a base.
+    /// Stores `commit`. Returns the row's new stamp, if the commit has a base.
     pub async fn write(&mut self, commit: &Commit) -> Result<Option<Stamp>, Error> {
+        // The last generation under which the database is known to have had the commit's base.
         let mut checked = commit.base.map_or_else(|| self.shard.generation(), |base| base.generation);
         loop {
             let fence = self.fence().await?;
@@ -114,12 +121,14 @@ impl<'a> Request<'a> {
                 checked = fence.generation;
                 continue;
             }
+
             let stamp = move || commit.base.map(|base| base.after(&commit.change, checked));
             let write = (fence.clone(), commit.clone());
             let answer = self.storage.writes.call(fence.shard, write, Some(&self.shard.lease), self.deadline).await;
             if matches!(answer, Ok((_, true))) {
                 self.shard.count_write(&fence);
             }
+
             match answer.map(|(written, _)| written) {
                 Ok(Written::Applied) => return Ok(stamp()),
                 Ok(Written::Conflict) => {
@@ -139,6 +148,7 @@ impl<'a> Request<'a> {
                 }
                 Err(StoreError::Unavailable(why)) => self.pause_commit(why).await?,
                 Err(StoreError::Unknown(why)) => {
+                    // The lookup waits for the next fence, after which this write can no longer land.
                     self.shard.retire(&fence);
                     match self.was_applied(commit, checked).await {
                         Some(true) => return Ok(stamp()),
@@ -152,17 +162,18 @@ impl<'a> Request<'a> {
         }
     }
 
-    /// K13: refuses a commit that was built under `generation`, unless the present server has what it was built on.
+    /// Refuses a commit that was built under `generation`, unless the present server has the row that it was built on.
     async fn check_base(&mut self, commit: &Commit, generation: u64) -> Result<(), Error> {
         let has_entries = commit.effects.as_ref().is_some_and(|it| !it.entries.is_empty())
             || lock(&self.shard.kinds_with_entries).contains(&self.id.kind);
         let fits = match (commit.base, self.shard.has_forked_since(generation)) {
             _ if matches!(commit.change, Change::Postpone { .. }) => true,
-            // Equal rows of two histories may have different entries.
+            // After a failover to a server with other commits, an equal row may still have different entries.
             (_, true) if has_entries && commit.version > 0 => false,
             (Some(base), _) => base.fits(&self.read(Wanted::Row).await?),
             (None, has_forked) => !has_forked || commit.version == 0,
         };
+
         let why =
             "the database has failed over or was restored, and lacks the state on which the turn began; try again";
         if fits { Ok(()) } else { Err(Error::VersionConflict(self.about(why))) }
@@ -170,7 +181,8 @@ impl<'a> Request<'a> {
 
     /// Removes the object's results and outcomes, step by step.
     pub async fn erase(&mut self) -> Result<(), Error> {
-        let (store, mut after) = (&self.storage.partition(self.shard.lease.shard()).store, Arc::from(""));
+        let store = &self.storage.partition(self.shard.lease.shard()).store;
+        let mut after = Arc::from("");
         while Instant::now() < self.deadline {
             let erasure = Erasure { fence: self.fence().await?, id: self.id.clone(), after, limit: ERASED_AT_ONCE };
             let answer = store.erase(&self.storage.namespace, &erasure).await;
@@ -181,7 +193,7 @@ impl<'a> Request<'a> {
                 Ok(Erased::OtherFence) => self.acquire_again(&erasure.fence).await?,
                 Err(StoreError::Invalid(why)) => return Err(Error::InvalidState(self.about(why))),
                 Err(StoreError::Unavailable(why)) => self.pause(why).await?,
-                // It must not arrive later, and remove the results of later turns.
+                // The fence is retired so that this erasure cannot land later, and remove the results of later turns.
                 Err(StoreError::Unknown(why)) => {
                     self.shard.retire(&erasure.fence);
                     self.pause(why).await?;
@@ -193,28 +205,40 @@ impl<'a> Request<'a> {
         ))
     }
 
-    /// K5: looks a write up after its fence was retired. `None` if that cannot be done in time, or somebody else has written.
+    /// Finds out whether a write without an answer was applied. Its fence, of `generation`, must be retired already.
+    ///
+    /// `None` if that cannot be found out in time, or somebody else has written the row.
     async fn was_applied(&mut self, commit: &Commit, generation: u64) -> Option<bool> {
+        // A commit with effects stores a receipt, which is looked up like the outcome of a call.
         if let Some(effects) = &commit.effects {
             let is_stored = self.read(Wanted::Outcome(effects.receipt_id())).await.ok()?.state.is_some();
             if is_stored && effects.receipt_outcome.is_some() {
-                // Another attempt of that call may have stored its outcome. The row tells, unless somebody else has written.
-                return (self.looks_applied(commit).await? && !self.shard.has_forked_since(generation)).then_some(true);
+                // The receipt is a call's outcome, which another attempt of that call may have stored. So check the row too.
+                let is_applied = self.looks_applied(commit).await? && !self.shard.has_forked_since(generation);
+                return if is_applied { Some(true) } else { None };
             }
             return Some(is_stored);
         }
-        // Without a receipt, an equal commit of another history looks the same.
-        self.looks_applied(commit).await.filter(|is_applied| !is_applied || !self.shard.has_forked_since(generation))
+
+        let looks_applied = self.looks_applied(commit).await?;
+        if looks_applied && self.shard.has_forked_since(generation) {
+            // After a failover, the new server may have got an equal row from another commit.
+            return None;
+        }
+        Some(looks_applied)
     }
 
+    /// Whether the stored result or row is what `commit` would have left. `None` if the read fails, or the row shows
+    /// somebody else's write.
     async fn looks_applied(&mut self, commit: &Commit) -> Option<bool> {
         if let Some((key, _)) = &commit.result {
             return Some(self.read(Wanted::Result(key.clone())).await.ok()?.state.is_some());
         }
         if matches!(commit.change, Change::Keep | Change::Postpone { .. }) {
-            // Repeating it does no harm.
+            // Such a change is safe to repeat.
             return Some(false);
         }
+
         let found = Row { stamp: None, ..self.read(Wanted::Row).await.ok()? };
         let is_applied = commit.change.applied_to(&Row { version: commit.version, ..found.clone() }) == found;
         (is_applied || found.version == commit.version).then_some(is_applied)
@@ -234,7 +258,9 @@ impl<'a> Request<'a> {
         self.pause("the database has another record of the shard").await
     }
 
-    /// Waits for the next attempt, or fails at the deadline. Turns that came with this one have then waited as long (K3).
+    /// Waits for the next attempt, or fails at the deadline.
+    ///
+    /// It never fails earlier, so that the turns which are queued behind this one have used up their time too.
     async fn pause(&mut self, why: impl Display) -> Result<(), Error> {
         let until = Instant::now() + jittered(shard::pause(self.failures), rand::random());
         self.failures += 1;
@@ -242,7 +268,9 @@ impl<'a> Request<'a> {
         if until < self.deadline { Ok(()) } else { Err(self.unavailable(why)) }
     }
 
-    /// The same, but no attempt begins just before the deadline. That would turn a certain refusal into an unknown outcome.
+    /// Like [`pause`](Self::pause), but begins no attempt in the last tenth of the time.
+    ///
+    /// A write that the deadline cuts off would turn a certain refusal into an unknown outcome.
     async fn pause_commit(&mut self, why: impl Display + Sync) -> Result<(), Error> {
         self.pause(&why).await?;
         if Instant::now() + self.storage.timeout / 10 < self.deadline {
@@ -254,8 +282,10 @@ impl<'a> Request<'a> {
 
     fn backlog_full(&self, commit: &Commit, at: usize) -> Error {
         let send = commit.effects.as_ref().and_then(|effects| effects.sends.get(at));
-        let (to, most) = send
-            .map_or((String::new(), MAX_BACKLOG), |it| (format!(" to {} {:?}", it.to.kind, it.to.key), it.max_backlog));
+        let (to, most) = match send {
+            Some(send) => (format!(" to {} {:?}", send.to.kind, send.to.key), send.max_backlog),
+            None => (String::new(), MAX_BACKLOG),
+        };
         Error::BacklogFull(self.about(format!("{most} of its messages{to} wait already; see `shard-manager status`")))
     }
 

@@ -1,11 +1,13 @@
-//! Notices that the database has gone back: it was restored, or a failover has lost commits (K12).
+//! Notices that the database has *gone back*: it was restored from a backup, or a failover has lost commits.
 //!
-//! Each batch of writes raises the count in the record of one of its shards, and so does each new generation. The owner
-//! counts along. A record with less than its owner's count refuses reads and writes, so the shard is acquired again, and
-//! that answer shows the loss. A regular read of each record finds it while nothing else reaches the database.
+//! The cached objects are then newer than their rows, and must be dropped. To notice that, each shard's record has a count
+//! of writes, and the owner keeps the same count in memory. Each batch of writes raises the count of one of its shards,
+//! and so does each new generation. The database refuses reads and writes if the record's count is below the owner's. The
+//! owner then acquires the shard again, and sees the lower count in the answer.
 //!
-//! A batch counts in one record only, so that few rows change. A loss in any record therefore concerns all shards of
-//! its partition. The same reads show whether a partition is away.
+//! A batch counts in one record only, so that few rows change. A loss in any record therefore concerns all shards of its
+//! partition. A regular *check* reads each record, so that an idle process notices a loss too. The checks also show
+//! whether a partition is away.
 
 use super::Storage;
 use super::outages::Outage;
@@ -31,25 +33,28 @@ const ACQUIRE_PATIENCE: Duration = Duration::from_millis(500);
 /// What the next check of one partition must do.
 #[derive(Default)]
 pub(super) struct Checks {
+    /// Whether a record was found with too low a count, so that a restore must be announced.
     is_noticed: AtomicBool,
     noticed: Notify,
-    /// Whether a write is counted in no record of this process, as when the shard that counted it has left.
+    /// Whether a write is counted in none of this process's records, as when the shard that counted it has left. Its loss
+    /// would go unnoticed, so the next check counts a new write.
     has_lost_a_count: AtomicBool,
 }
 
 impl Checks {
-    /// A record had less than its owner's count.
+    /// Notes that a record's count was below its owner's, and has the next check begin now.
     pub fn notice(&self) {
         self.is_noticed.store(true, Ordering::Release);
         self.noticed.notify_one();
     }
 
+    /// Notes that `shard` has left this process, and with it the writes that its record has counted.
     pub fn note_departure(&self, shard: &Shard) {
         self.has_lost_a_count.fetch_or(shard.has_counted_writes(), Ordering::AcqRel);
     }
 }
 
-/// Names no object, since a kind cannot be empty.
+/// An id for reads and writes that only concern the shard's record. No object has it, since a kind cannot be empty.
 fn no_object(shard: &Shard) -> ObjectId {
     ObjectId { kind: "".into(), key: shard.lease.shard().to_string().into() }
 }
@@ -60,25 +65,31 @@ impl Storage {
         self.restores.subscribe()
     }
 
-    /// A message of `shard` has taken effect. In a partition, no record may have counted the deletion of its row.
+    /// Notes that a message sent from `shard` has taken effect.
+    ///
+    /// In a database with partitions, the deletion of its row may be counted in no record.
     pub fn note_delivery(&self, shard: u32) {
         self.partition(shard).checks.has_lost_a_count.fetch_or(self.has_partitions(), Ordering::AcqRel);
     }
 
-    /// It does not return.
+    /// Keeps checking every partition. It does not return.
     pub(crate) async fn look_for_restores(self: Arc<Self>) {
         join_all(self.partitions.iter().map(|it| self.keep_checking(it))).await;
     }
 
     async fn keep_checking(self: &Arc<Self>, partition: &Partition) {
-        let (Checks { is_noticed, noticed, has_lost_a_count }, mut outage) = (&partition.checks, Outage::default());
+        let Checks { is_noticed, noticed, has_lost_a_count } = &partition.checks;
+        let mut outage = Outage::default();
         loop {
             timeout(CHECK_EVERY, noticed.notified()).await.ok();
+
             let shards = self.shards_in(partition);
             let failure = self.check_all(partition, &shards).await;
             let is_refused = self.store.refuses_password().await;
-            outage.note_password(shards.first().filter(|_| is_refused).map(|shard| &shard.lease));
+            let reporting_lease = shards.first().map(|shard| &shard.lease);
+            outage.note_password(if is_refused { reporting_lease } else { None });
             outage.note(partition.number, failure.as_deref().map(|why| (&shards[0].lease, why)));
+
             if is_noticed.swap(false, Ordering::AcqRel) {
                 self.announce_restore(partition, &shards);
             }
@@ -96,7 +107,9 @@ impl Storage {
             .collect()
     }
 
-    /// Returns the first error if all have failed, or if a partition takes no writes.
+    /// Checks each of `shards`, and notes whether their partition is away.
+    ///
+    /// Returns an error if all checks have failed, or if the partition answers reads but cannot store an acquisition.
     async fn check_all(&self, partition: &Partition, shards: &[Arc<Shard>]) -> Option<String> {
         let mut checks = join_all(shards.iter().map(|shard| self.check(shard)));
         let checks = match timeout(SILENCE, &mut checks).await {
@@ -106,22 +119,35 @@ impl Storage {
                 checks.await
             }
         };
-        let failure = checks.first().and_then(|it| it.clone().err()).filter(|_| checks.iter().all(Result::is_err));
-        let unacquired = shards.iter().find(|it| self.has_partitions() && it.meets_outage.load(Ordering::Acquire));
-        let failure = failure.or_else(|| unacquired.map(|it| it.failure()));
+
+        let have_all_failed = checks.iter().all(Result::is_err);
+        let failure = match checks.first() {
+            Some(Err(why)) if have_all_failed => Some(why.clone()),
+            Some(_) | None if self.has_partitions() => {
+                let unacquired = shards.iter().find(|it| it.meets_outage.load(Ordering::Acquire));
+                unacquired.map(|it| it.failure())
+            }
+            Some(_) | None => None,
+        };
+
         if failure.is_some() {
             partition.note_away();
         } else if partition.note_answer() {
-            self.shards_in(partition).iter().for_each(|shard| self.look_for_work(shard.lease.shard()));
+            for shard in self.shards_in(partition) {
+                self.look_for_work(shard.lease.shard());
+            }
         }
         failure
     }
 
-    /// Fails with why the record was not read. The next check repeats it, and the batch has logged why.
+    /// Compares the shard's record with its fence, and has the shard acquired again if they differ.
+    ///
+    /// Fails with the reason why the record could not be read.
     async fn check(&self, shard: &Shard) -> Result<(), String> {
         let Some(fence) = shard.fence() else {
             return timeout(ACQUIRE_PATIENCE, shard.acquired()).await.map(drop).map_err(|_| shard.failure());
         };
+
         let read = Read { fence: fence.clone(), id: no_object(shard), wanted: Wanted::Row, max_bytes: 0 };
         let found = self.reads.call(fence.shard, read, Some(&shard.lease), Instant::now() + CHECK_TIMEOUT).await;
         if found == Ok(Found::OtherFence) {
@@ -142,13 +168,21 @@ impl Storage {
                 "unless all nodes went back together, messages of this partition may be lost or doubled"
             );
         }
+
         self.metrics.restores.inc();
         self.restores.send_modify(|count| *count += 1);
-        // A new generation has the base of each commit checked, and the due work read again.
-        shards.iter().for_each(|shard| shard.fence().into_iter().for_each(|fence| shard.retire(&fence)));
+
+        // Under a new generation, each waiting commit has its base checked, and the due work is read again.
+        for shard in shards {
+            if let Some(fence) = shard.fence() {
+                shard.retire(&fence);
+            }
+        }
     }
 
-    /// Writes nothing but a count, which a database that lacks any earlier write lacks too. Returns whether that is done.
+    /// Makes an empty write that only raises a record's count. Returns whether that has succeeded.
+    ///
+    /// A database that loses any earlier write loses this one too, so the count shows that loss.
     async fn count_a_write(self: &Arc<Self>, shards: &[Arc<Shard>]) -> bool {
         let Some(shard) = shards.iter().find(|shard| shard.fence().is_some()) else { return false };
         let commit = Commit::new(no_object(shard), 0, Change::Keep);

@@ -1,4 +1,7 @@
-//! The fence of one assignment in the store (K2, K5, K12, K13).
+//! Keeps one shard acquired in the database, for as long as this process has its lease.
+//!
+//! Reads and writes need the shard's fence. When a request can no longer trust the fence, as after a write without an
+//! answer, it *retires* the fence. One task then acquires the next generation, which shuts out all writes under the old one.
 
 use super::Storage;
 use super::marks::Histories;
@@ -40,7 +43,7 @@ pub(super) async fn insist<T, E, F: Future<Output = Result<T, E>>>(
 /// The fence that was acquired last, with the writes that were counted under it.
 struct Last {
     fence: Fence,
-    /// If so, the next one is being acquired.
+    /// Whether the fence must no longer be used. The next one is then being acquired.
     is_retired: bool,
 }
 
@@ -53,20 +56,27 @@ pub(super) struct Shard {
     pub since_ms: i64,
     /// The kinds whose entries were read. Their commits may be built on more than the row.
     pub kinds_with_entries: Mutex<HashSet<Arc<str>>>,
-    /// The last generation whose server had never seen the generation before.
+    /// The last generation that was acquired on a server which had never seen the generation before, as after a failover.
     forked_at: AtomicU64,
-    /// It has generation 0 until the shard is acquired.
+    /// The fence has generation 0 until the shard is first acquired.
     last: watch::Sender<Last>,
     /// Why the last attempt to acquire it failed.
     failure: Mutex<Option<String>>,
-    /// Whether that was for an outage. A node that has lost its synchronous replica fails in no read.
+    /// Whether that attempt failed because the database is unavailable. Reads alone would not show every outage: a node
+    /// that has lost its synchronous replica still answers them.
     pub meets_outage: AtomicBool,
 }
 
 impl Shard {
     pub fn new(lease: &Lease, since_ms: i64) -> Self {
-        let (shard, epoch, writer) = (lease.shard(), lease.epoch(), lease.writer().into());
-        let last = Last { fence: Fence { shard, epoch, writer, generation: 0, writes: 0 }, is_retired: true };
+        let fence = Fence {
+            shard: lease.shard(),
+            epoch: lease.epoch(),
+            writer: lease.writer().into(),
+            generation: 0,
+            writes: 0,
+        };
+        let last = Last { fence, is_retired: true };
         Self {
             lease: lease.clone(),
             is_loaded: false.into(),
@@ -80,24 +90,30 @@ impl Shard {
         }
     }
 
-    /// `None` while it is being acquired.
+    /// The present fence, or `None` while one is being acquired.
     pub fn fence(&self) -> Option<Fence> {
-        Some(self.last.borrow()).filter(|last| !last.is_retired).map(|last| last.fence.clone())
+        let last = self.last.borrow();
+        if last.is_retired { None } else { Some(last.fence.clone()) }
     }
 
+    /// Waits until there is a fence, and returns it.
     pub async fn acquired(&self) -> Fence {
         self.last.subscribe().wait_for(|last| !last.is_retired).await.expect("`self` is the sender").fence.clone()
     }
 
-    /// The record has counted a write under `used`. The answer for a later generation includes it already.
+    /// Notes that the shard's record in the database has counted a write under the fence `used`.
     pub fn count_write(&self, used: &Fence) {
         self.last.send_if_modified(|last| {
-            last.fence.writes += u64::from(last.fence.generation == used.generation);
+            // A later generation got its count from the database, which included this write.
+            if last.fence.generation == used.generation {
+                last.fence.writes += 1;
+            }
+            // Nobody waits for the count, so nobody is woken.
             false
         });
     }
 
-    /// The generation that was acquired last. Before the first, that one.
+    /// The generation that was acquired last, or 1 while the first is being acquired.
     pub fn generation(&self) -> u64 {
         self.last.borrow().fence.generation.max(1)
     }
@@ -115,10 +131,14 @@ impl Shard {
         lock(&self.failure).clone().unwrap_or_else(|| "the database has not answered".to_owned())
     }
 
-    /// Nothing more is read or written under `used`. Once the next fence is acquired, no write under `used` can land.
+    /// Gives up the fence `used`, unless it is replaced already. Once the next is acquired, no write under `used` can land.
     pub fn retire(&self, used: &Fence) {
         self.last.send_if_modified(|last| {
-            last.fence.generation == used.generation && !std::mem::replace(&mut last.is_retired, true)
+            if last.fence.generation != used.generation || last.is_retired {
+                return false;
+            }
+            last.is_retired = true;
+            true
         });
     }
 
@@ -132,6 +152,9 @@ impl Shard {
                     Ok(writes) => writes,
                     Err(recorded) => return lease.fenced(recorded),
                 };
+
+                // Each new generation raises the record's count. So a count of 0 shows a server that has never seen the
+                // previous generation, and a count that has not risen shows that the database has lost writes.
                 if writes == 0 {
                     self.forked_at.store(generation, Ordering::Release);
                 }
@@ -139,6 +162,7 @@ impl Shard {
                 if generation > 1 && writes <= before.fence.writes {
                     storage.partition(lease.shard()).checks.notice();
                 }
+
                 storage.look_for_work(lease.shard());
                 drop(self.last.subscribe().wait_for(|last| last.is_retired).await);
             }
@@ -150,16 +174,18 @@ impl Shard {
         }
     }
 
-    /// Tries for as long as the database is away, so that no shard moves for that.
-    /// Returns the record's count of writes, or fails with the epoch of another owner.
+    /// Writes `fence` into the shard's record. Returns the record's count of writes, or fails with the epoch of another owner.
+    ///
+    /// It tries for as long as the database is away, so that an outage moves no shard.
     async fn acquire(&self, storage: &Storage, fence: &Fence) -> Result<u64, u64> {
         let mut failures = 0;
         *lock(&self.failure) = None;
         loop {
             let answer =
                 storage.acquisitions.call(fence.shard, fence.clone(), Some(&self.lease), storage.deadline()).await;
-            self.meets_outage
-                .store(matches!(answer, Err(Error::Unavailable(_) | Error::Unknown(_))), Ordering::Release);
+            let is_outage = matches!(answer, Err(Error::Unavailable(_) | Error::Unknown(_)));
+            self.meets_outage.store(is_outage, Ordering::Release);
+
             let why = match answer {
                 Ok(Acquired::Yes { writes }) => return Ok(writes),
                 Ok(Acquired::Fenced(recorded)) => return Err(recorded),

@@ -1,4 +1,4 @@
-//! Removes the rows that nobody needs, in each partition by itself.
+//! Removes expired and orphaned rows in the background. Each partition is swept by itself.
 
 use crate::partitions::Partition;
 use crate::{Storage, StoreError};
@@ -13,17 +13,20 @@ const SWEEP_EVERY: Duration = Duration::from_secs(60);
 const SWEPT_AT_ONCE: u32 = 1000;
 
 impl Storage {
-    /// It does not return.
+    /// Keeps sweeping every partition. It does not return.
     pub(super) async fn sweep(self: &Arc<Self>) {
         join_all(self.partitions.iter().map(|it| self.sweep_partition(it))).await;
     }
 
     async fn sweep_partition(self: &Arc<Self>, partition: &Partition) {
-        let (store, never, is_full) = (&*partition.store, Notify::new(), |removed| removed == u64::from(SWEPT_AT_ONCE));
+        let store = &*partition.store;
+        let never = Notify::new();
+        let is_full = |removed| removed == u64::from(SWEPT_AT_ONCE);
         let outcomes_and_outputs = || async move {
             Ok(is_full(store.remove_expired_outcomes(SWEPT_AT_ONCE).await?)
                 || store.sweep_outputs(self.now_ms(), SWEPT_AT_ONCE).await?)
         };
+
         tokio::join!(
             sweep("expired results of objects", &never, || store.remove_expired_results(SWEPT_AT_ONCE).map_ok(is_full)),
             sweep("expired outcomes of calls", &never, outcomes_and_outputs),
@@ -39,7 +42,7 @@ async fn sweep<F: Future<Output = Result<bool, StoreError>>>(rows: &str, wake: &
     loop {
         let began = Instant::now();
         let pause = match remove().await {
-            // The pause leaves the database to commits for half of the time.
+            // More rows may be left. Pausing as long as the removal took leaves half of the time to commits.
             Ok(true) => began.elapsed(),
             Ok(false) => SWEEP_EVERY,
             Err(error) => {

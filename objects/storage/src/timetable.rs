@@ -1,4 +1,4 @@
-//! When to read each shard next.
+//! Keeps the time at which each shard must be read next, and finds the shards whose time has come.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,11 +10,13 @@ pub struct Timetable {
 }
 
 impl Timetable {
-    /// Has `shard` read at `at`, unless it is read earlier anyway. Returns whether that is news.
+    /// Has `shard` read at `at`, unless it is read by then anyway. Returns whether its time has changed.
     pub fn note(&mut self, shard: u32, at: i64) -> bool {
         let is_earlier = self.by_shard.get(&shard).is_none_or(|known| at < *known);
         if is_earlier {
-            self.by_shard.insert(shard, at).map(|known| self.by_time.remove(&(known, shard)));
+            if let Some(known) = self.by_shard.insert(shard, at) {
+                self.by_time.remove(&(known, shard));
+            }
             self.by_time.insert((at, shard));
         }
         is_earlier
@@ -28,7 +30,10 @@ impl Timetable {
 
     /// Removes the earliest time and its shard, if that has come.
     pub fn take_due(&mut self, now: i64) -> Option<(i64, u32)> {
-        let (at, shard) = (self.first() <= now).then(|| self.by_time.pop_first())??;
+        if self.first() > now {
+            return None;
+        }
+        let (at, shard) = self.by_time.pop_first()?;
         self.by_shard.remove(&shard);
         Some((at, shard))
     }

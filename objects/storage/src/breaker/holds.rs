@@ -1,4 +1,4 @@
-//! Has `status` show what is held, and carries out an operator's retry.
+//! Shows in `status` which work a breaker holds, and carries out an operator's retry of held or failing work.
 
 use super::rules::Breaker;
 use super::stored::FRESH;
@@ -14,10 +14,11 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
-/// If no held work has come this long after its pause, none is left.
+/// A hold is shown until this long after its pause. If no held work has asked to run by then, none is left.
 const SHOWN_BEYOND_MS: i64 = 30_000;
+/// The most messages that one round of a retry reads and changes.
 const RETRIED_AT_ONCE: u32 = 1000;
-/// Among so many failing messages of one method and shard, a single one is looked for.
+/// The most paused messages of one method and shard that are searched when an operator retries a single message.
 const MAX_SEARCHED: u32 = 100_000;
 
 fn problem(routine: &Routine) -> Problem {
@@ -42,9 +43,13 @@ impl Storage {
         if shown.get_mut(routine).is_some_and(|task| task.now_or_never().is_none()) {
             return;
         }
+
         let problem = problem(routine);
         tracing::error!(%routine, advice = problem.advice, "work that ends processes under several keys is held");
-        let (problem, storage, name) = (lease.report(problem), Arc::downgrade(self), routine.clone());
+        let problem = lease.report(problem);
+
+        let storage = Arc::downgrade(self);
+        let name = routine.clone();
         let show = async move {
             while let Some(storage) = storage.upgrade()
                 && let Some(until) = storage.held_until(&name).await
@@ -57,15 +62,15 @@ impl Storage {
         shown.insert(routine.clone(), problems::spawn(show));
     }
 
-    /// When the held work of `routine` is tried next. `None` also while the database is away, which the batches log.
+    /// When the held work of `routine` is tried next. `None` if none is held, or the database is unavailable.
     pub async fn held_until(&self, routine: &Routine) -> Option<i64> {
         self.breaker(routine, FRESH / 10).await.ok()?.breaker.held_until()
     }
 
-    /// Has the held work of `routine` tried now. Returns whether it has any.
+    /// Ends the pause of the held work of `routine`. Returns whether the routine has a hold.
     ///
     /// # Errors
-    /// Here and below, it may be done in part, and may be repeated.
+    /// After an error, this and the other retries may be done in part. They are safe to repeat.
     pub async fn retry_held(&self, routine: &Routine) -> Result<bool, Error> {
         let unavailable = |why| Error::StoreUnavailable(format!("breakers: {why}"));
         let is_held = match self.breaker(routine, Duration::ZERO).await {
@@ -78,10 +83,14 @@ impl Storage {
         Ok(is_held)
     }
 
-    /// Ends the pause of each failing message of `routine` that was sent in this process's shards. Returns whether it has any.
+    /// Ends the pause of each failing message of `routine` that was sent from this process's shards. Returns whether there
+    /// was any.
     pub async fn retry_failing(&self, routine: &Routine, deadline: Instant) -> Result<bool, Error> {
-        let (mut shards, mut has_any) = (self.held(), false);
+        // The partitions that are away come last, because the first failure ends the retry.
+        let mut shards = self.held();
         shards.sort_by_key(|shard| (self.partition(*shard).is_away(), self.partition_of(*shard)));
+
+        let mut has_any = false;
         for shards in Vec::from_iter(shards.chunk_by(|one, other| self.partition_of(*one) == self.partition_of(*other)))
         {
             has_any |= self.retry_in_partition(shards, routine, deadline).await?;
@@ -97,19 +106,22 @@ impl Storage {
         let Some(message) = self.message(shard, id).await?.filter(|it| it.pair.from == *sender) else {
             return Ok(false);
         };
+
         let routine = Routine { kind: message.pair.to.kind, method: Some(message.method) };
         let paused = self.partition(shard).store.paused(&self.namespace, &[shard], &routine, MAX_SEARCHED).await;
         if !paused.map_err(|why| Error::StoreUnavailable(format!("messages: {why}")))?.contains(&id) {
             return Ok(false);
         }
+
         let noted = self.note(shard, id, Note::Retry(RETRIED)).await;
         self.look_for_work(shard);
         let is_noted = noted.map_err(|why| Error::OutcomeUnknown(why.to_string()))?;
-        is_noted.then_some(true).ok_or_else(|| Error::Unreachable(format!("message {id} is locked")))
+        if is_noted { Ok(true) } else { Err(Error::Unreachable(format!("message {id} is locked"))) }
     }
 
     async fn retry_in_partition(&self, shards: &[u32], routine: &Routine, deadline: Instant) -> Result<bool, Error> {
-        let (store, mut has_any) = (&self.partition(shards[0]).store, false);
+        let store = &self.partition(shards[0]).store;
+        let mut has_any = false;
         let retry = async {
             while Instant::now() < deadline {
                 let paused = store.paused(&self.namespace, shards, routine, RETRIED_AT_ONCE).await;
@@ -123,7 +135,11 @@ impl Storage {
             Err(Error::Overloaded(format!("more messages of {routine} fail than can be retried within --timeout")))
         };
         let retried = retry.await;
-        shards.iter().for_each(|shard| self.look_for_work(*shard));
+
+        // Also after an error, some messages may have become due.
+        for shard in shards {
+            self.look_for_work(*shard);
+        }
         retried
     }
 }

@@ -1,14 +1,16 @@
-//! What the circuit breaker of one routine decides (M15). Nothing here does I/O, reads a clock, logs or awaits.
+//! What the circuit breaker of one routine decides. Nothing here does I/O, reads a clock, logs or awaits.
 //!
-//! A *trial* is a run that is recorded here before it begins. It has a *head start*, in which no other trial begins in the
-//! cluster. *Inherited* work was due before its owner took the shard, so it may have ended the owner before.
+//! - A *trial* is a run that is recorded here before it begins. During its *head start*, no other trial of the routine
+//!   begins in the cluster, so a crash in that time is blamed on it alone.
+//! - *Inherited* work has crash marks, or was due before its owner took the shard. It may have crashed the previous owner.
+//! - A *hold* begins when trials of three keys have crashed. It postpones the work that was due by then.
 //!
-//! | The breaker has | Work | Runs |
+//! | The breaker has | Work that | Runs |
 //! | --- | --- | --- |
-//! | no hold | inherited | as trials, until those of the process have taken one head start in all |
-//! | no hold | a suspect | as a trial |
-//! | a hold | due before the hold, or with marks | as one trial after each pause; a success ends the hold |
-//! | a hold | later | as trials, until one succeeds |
+//! | no hold | is inherited | as trials, until this process's trials add up to the length of one head start |
+//! | no hold | is a suspect by its crash marks | as a trial |
+//! | a hold | was due before the hold, or has marks | as one trial after each pause; a success ends the hold |
+//! | a hold | fell due later | as trials, until one succeeds |
 
 use crate::marks::{Ending, SUSPECT};
 use leasehold_model::backoff::doubled;
@@ -16,26 +18,28 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-/// Lone crashes under so many keys begin a hold.
+/// A hold begins when trials of this many keys have crashed alone.
 const KEYS: usize = 3;
-/// Each crash makes the head start four times as long.
-const HEAD_STARTS: [Duration; 2] = [Duration::from_secs(1), Duration::from_secs(32)];
+const FIRST_HEAD_START: Duration = Duration::from_secs(1);
+const LONGEST_HEAD_START: Duration = Duration::from_secs(32);
 /// If a trial's process ends, its shard should have another owner within this time.
 const TAKEOVER: Duration = Duration::from_secs(20);
-/// The first pause of held work, and of later work after one of that has crashed.
+/// The first pause of held work.
 const HELD_PAUSE: Duration = Duration::from_secs(50);
+/// The first pause of work that fell due during a hold. It begins when such work crashes too.
 const LATER_PAUSE: Duration = Duration::from_secs(10);
 const LONGEST_PAUSE: Duration = Duration::from_secs(3600);
 /// Crashes are forgotten this long after the last.
 const REMEMBERED: Duration = Duration::from_secs(2 * 3600);
 
-/// It is stored as JSON. Times are Unix milliseconds.
+/// The state of one routine's breaker. It is stored as JSON, and its times are Unix milliseconds.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct Breaker {
     trial: Option<Trial>,
-    /// How many trials have ended their process, and when the last of them began.
+    /// How many trials have crashed.
     crashes: u32,
+    /// When the last trial that crashed began.
     pub crashed_at: i64,
     /// Hashes of the keys whose trials have crashed alone.
     keys: BTreeSet<u64>,
@@ -52,13 +56,15 @@ struct Trial {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 struct Hold {
     since: i64,
+    /// The pause of the work that is held.
     held: Pause,
-    /// `None` once later work has succeeded.
+    /// The pause of the work that fell due after `since`. `None` once such work has succeeded, and needs no more trials.
     later: Option<Pause>,
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 struct Pause {
+    /// How many pauses there have been. Each is twice as long as the one before.
     count: u32,
     until: i64,
 }
@@ -66,7 +72,7 @@ struct Pause {
 /// A message or an alarm that is about to run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Candidate {
-    /// Random.
+    /// A random number that tells this run from others.
     pub id: i64,
     pub shard: u32,
     pub epoch: u64,
@@ -105,13 +111,14 @@ impl Hold {
 }
 
 impl Breaker {
-    /// Without the crashes that are too old.
+    /// The breaker as it is at `now`: crashes that are too old are forgotten.
     pub fn at(self, now: i64) -> Self {
         if now < after(self.crashed_at, REMEMBERED) { self } else { Self { trial: self.trial, ..Self::default() } }
     }
 
+    /// How long the next trial runs before another may begin. Each crash makes that four times as long.
     pub fn head_start(&self) -> Duration {
-        doubled(HEAD_STARTS[0], self.crashes.saturating_mul(2), HEAD_STARTS[1])
+        doubled(FIRST_HEAD_START, self.crashes.saturating_mul(2), LONGEST_HEAD_START)
     }
 
     pub const fn has_crashes(&self) -> bool {
@@ -123,7 +130,7 @@ impl Breaker {
         self.hold.as_ref().map(|hold| hold.held.until)
     }
 
-    /// `tried_for` is how long the trials of this process have taken since the last crash.
+    /// Whether and how `run` may begin. `tried_for` is how long this process's trials have taken since the last crash.
     pub fn verdict(&self, run: &Candidate, tried_for: Duration, now: i64) -> Verdict {
         match self.hold.as_ref().and_then(|hold| hold.pause_of(run)) {
             Some(Pause { until, .. }) if now < until => Verdict::HeldUntil(until),
@@ -138,9 +145,10 @@ impl Breaker {
         self.trial.as_ref().map(|trial| trial.run)
     }
 
-    /// Whether the next trial must wait.
+    /// Whether the next trial must wait, because the running one is in its head start or may have crashed in it.
     pub fn is_taken(&self, now: i64) -> bool {
-        self.trial.as_ref().is_some_and(|it| it.is_in_head_start && now < after(it.began, self.head_start() + TAKEOVER))
+        let Some(trial) = &self.trial else { return false };
+        trial.is_in_head_start && now < after(trial.began, self.head_start() + TAKEOVER)
     }
 
     pub const fn begin(&mut self, run: Candidate, now: i64) {
@@ -148,37 +156,60 @@ impl Breaker {
     }
 
     pub fn end_head_start(&mut self, run: &Candidate) {
-        self.trial.iter_mut().filter(|it| it.run == *run).for_each(|it| it.is_in_head_start = false);
-    }
-
-    /// Its process lives on. The keys stay, so that one more lone crash brings the hold back.
-    pub fn end(&mut self, run: &Candidate, ending: Ending) {
-        self.trial.take_if(|it| it.run == *run);
-        if ending == Ending::Finished {
-            self.hold = self.hold.take().filter(|hold| !hold.holds(run)).map(|hold| Hold { later: None, ..hold });
+        if let Some(trial) = &mut self.trial
+            && trial.run == *run
+        {
+            trial.is_in_head_start = false;
         }
     }
 
-    /// The shard of the running trial has a later owner.
+    /// Notes that a trial has ended without a crash.
+    pub fn end(&mut self, run: &Candidate, ending: Ending) {
+        self.trial.take_if(|it| it.run == *run);
+
+        if ending == Ending::Finished
+            && let Some(hold) = &mut self.hold
+        {
+            if hold.holds(run) {
+                // `keys` stays, so that one more lone crash brings the hold back.
+                self.hold = None;
+            } else {
+                hold.later = None;
+            }
+        }
+    }
+
+    /// Counts the running trial as a crash, because its shard has a later owner.
     pub fn note_crash(&mut self, now: i64) {
         let Some(Trial { run, began, is_in_head_start }) = self.trial.take() else { return };
-        (self.crashes, self.crashed_at) = (self.crashes.saturating_add(1), began);
+        self.crashes = self.crashes.saturating_add(1);
+        self.crashed_at = began;
+
         match &mut self.hold {
             Some(hold) if hold.holds(&run) => hold.held = hold.held.next(HELD_PAUSE, now),
             Some(hold) => hold.later = Some(hold.later.unwrap_or_default().next(LATER_PAUSE, now)),
+            // In its head start, or as a suspect, the trial has crashed alone. So its key counts towards a hold.
             None if is_in_head_start || run.marks >= SUSPECT => {
-                self.keys.extend((self.keys.len() < KEYS).then_some(run.key));
-                let (held, later) = (Pause::default().next(HELD_PAUSE, now), Some(Pause::default()));
-                self.hold = (self.keys.len() == KEYS).then_some(Hold { since: now, held, later });
+                if self.keys.len() < KEYS {
+                    self.keys.insert(run.key);
+                }
+                if self.keys.len() == KEYS {
+                    let held = Pause::default().next(HELD_PAUSE, now);
+                    self.hold = Some(Hold { since: now, held, later: Some(Pause::default()) });
+                }
             }
             None => {}
         }
     }
 
-    /// An operator has fixed the cause. Held work is tried at once, so a cause that remains ends one more process.
+    /// Ends the pauses for an operator's retry. The hold stays until a trial succeeds.
     pub fn retry(&mut self) {
         if let Some(hold) = &mut self.hold {
-            (hold.held, hold.later, self.crashes) = (Pause::default(), hold.later.map(|_| Pause::default()), 1);
+            hold.held = Pause::default();
+            if hold.later.is_some() {
+                hold.later = Some(Pause::default());
+            }
+            self.crashes = 1;
         }
     }
 }

@@ -11,8 +11,9 @@ use tokio::time::Instant;
 
 /// How old the copy may be when it lets work run.
 pub(super) const FRESH: Duration = Duration::from_secs(1);
-/// How long a failed read answers for all who ask.
+/// For this long after a read has failed, callers get its error instead of reading again.
 const FAILURE_KEPT: Duration = Duration::from_millis(50);
+/// How often a change is tried while other executors keep changing the same breaker.
 const MAX_SWAPS: usize = 16;
 
 #[derive(Default)]
@@ -49,17 +50,23 @@ impl Storage {
             Some((at, Err(error))) if at.elapsed() < FAILURE_KEPT => return Err(error.clone()),
             Some(_) | None => {
                 let parse = |(routine, text): (Routine, _)| (routine.clone(), Version::parse(&routine, text));
-                let read = self.store.breakers(&self.namespace).await;
-                let read = read.map(|rows| *lock(known) = rows.into_iter().map(parse).collect());
+                let read = match self.store.breakers(&self.namespace).await {
+                    Ok(rows) => {
+                        *lock(known) = rows.into_iter().map(parse).collect();
+                        Ok(())
+                    }
+                    Err(error) => Err(error),
+                };
                 *last_read = Some((Instant::now(), read.clone()));
                 read?;
             }
         }
+
         let Version { breaker, text } = lock(known).get(routine).cloned().unwrap_or_default();
         Ok(Version { breaker: breaker.at(self.now_ms()), text })
     }
 
-    /// Stores what `change` makes of `old`. Returns whether nobody else was first.
+    /// Applies `change` to `old`, and stores the result. Returns `false` if the stored breaker is no longer `old`.
     pub(super) async fn swap_breaker(
         &self,
         routine: &Routine,
@@ -69,6 +76,7 @@ impl Storage {
         let mut breaker = old.breaker.clone();
         change(&mut breaker);
         let text = serde_json::to_string(&breaker).expect("it has only numbers");
+
         let is_stored = self.store.swap_breaker(&self.namespace, routine, old.text.as_deref(), &text).await?;
         if is_stored {
             lock(&self.breakers.stored.known).insert(routine.clone(), Version { breaker, text: Some(text) });
@@ -76,7 +84,7 @@ impl Storage {
         Ok(is_stored)
     }
 
-    /// Makes `change` to whatever is stored.
+    /// Applies `change` to the stored breaker, and starts over if another executor changes that meanwhile.
     pub(super) async fn change_breaker(&self, routine: &Routine, change: impl Fn(&mut Breaker)) -> Result<(), Error> {
         for attempt in 0..MAX_SWAPS {
             let old = self.breaker(routine, if attempt == 0 { FRESH } else { Duration::ZERO }).await?;

@@ -1,7 +1,8 @@
-//! Crash marks of messages (M9). They are kept in the message's row, and mean what those of alarms do.
+//! Crash marks of messages. They are counted in the message's own row, and follow the same [`rules`] as those of alarms.
 //!
-//! A message that has ended a process was due before the next owner took the receiver's shard. So only such messages are
-//! marked, and the trials of a breaker. All others cost no write.
+//! Marking every message would cost a write each. But a message that has crashed an owner must have been due before the
+//! next owner took the receiver's shard. So a message is marked only if it was due by then, has marks already, or runs as
+//! a trial of the circuit breaker.
 
 use super::rules::{self, Verdict};
 use crate::breaker::{Admission, Refusal, Trial};
@@ -12,18 +13,22 @@ use std::sync::Arc;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::Instant;
 
-/// The mark of a message that runs. Dropping it without [`end`](Self::end) counts as a crash.
+/// The stored mark of a running message. If it is dropped without [`end`](Self::end), the mark stays and counts as a crash.
 pub struct MessageMark {
     storage: Arc<Storage>,
     sender_shard: u32,
     id: MessageId,
+    /// The marks that the message had before this run.
     crashes: u32,
     trial: Option<Trial>,
+    /// Keeps other suspects from running, if this message is one.
     _alone: Option<OwnedSemaphorePermit>,
 }
 
 impl Storage {
-    /// Waits until the breaker of its method lets a message or a task run. `marks` is `None` if it cannot have ended a process.
+    /// Waits until the circuit breaker of its method lets a message or a task run. Returns a trial if it must run as one.
+    ///
+    /// `marks` is its count of crash marks, or `None` if it cannot have crashed an earlier owner.
     ///
     /// # Errors
     /// As [`mark_message`](Self::mark_message).
@@ -36,7 +41,7 @@ impl Storage {
     ) -> Result<Option<Trial>, Error> {
         let to = &message.pair.to;
         let routine = Routine { kind: to.kind.clone(), method: Some(message.method.clone()) };
-        let admission = Admission::new(self, lease, (routine, &to.key), message.due, marks);
+        let admission = Admission::new(self, lease, routine, &to.key, message.due, marks);
         admission.wait(deadline).await.map_err(|refusal| match refusal {
             Refusal::HeldUntil(_) => {
                 Error::InvalidState("its method has ended processes under several keys, and is held".to_owned())
@@ -46,7 +51,7 @@ impl Storage {
         })
     }
 
-    /// Stores the mark of a message that needs one. It must not run unless this succeeds.
+    /// Admits a message, and adds a mark to its row if it needs one. The message must not run unless this succeeds.
     ///
     /// # Errors
     /// [`Error::Unreachable`] if it must wait a little, and [`Error::InvalidState`] if it is stopped or held.
@@ -57,9 +62,13 @@ impl Storage {
         message: &Message,
         deadline: Instant,
     ) -> Result<Option<MessageMark>, Error> {
-        let (since, crashes, to) = (self.shard(lease).since_ms, message.marks, &message.pair.to);
+        let owned_since_ms = self.shard(lease).since_ms;
+        let crashes = message.marks;
+        let to = &message.pair.to;
         let waits = |why| Error::Unreachable(error::about(to, lease, why));
-        let _alone = match rules::verdict(crashes, rules::pause_end(crashes, since), self.now_ms()) {
+
+        let paused_until = rules::pause_end(crashes, owned_since_ms);
+        let _alone = match rules::verdict(crashes, paused_until, self.now_ms()) {
             Verdict::Run => None,
             Verdict::RunAlone => {
                 Some(Arc::clone(&self.marks.suspect).try_acquire_owned().map_err(|_| waits("another suspect runs"))?)
@@ -71,22 +80,27 @@ impl Storage {
                 ));
             }
         };
+
         let trial = self.ask_breaker(lease, message, Some(crashes), deadline).await?;
-        if trial.is_none() && crashes == 0 && message.due >= since {
+        if trial.is_none() && crashes == 0 && message.due >= owned_since_ms {
+            // The message fell due under this owner, so it cannot have crashed an earlier one.
             return Ok(None);
         }
+
         let sender_shard = message.pair.shard;
         let is_marked = self.note(sender_shard, id, Note::Marks(crashes + 1)).await;
         if is_marked != Ok(true) {
-            trial.into_iter().for_each(|trial| trial.end(rules::Ending::Unfinished));
+            if let Some(trial) = trial {
+                trial.end(rules::Ending::Unfinished);
+            }
             return Err(is_marked.err().unwrap_or_else(|| waits("the message is locked or gone")));
         }
+
         if crashes > 0 {
-            let (kind, key, method) = (&*to.kind, &*to.key, &*message.method);
             tracing::warn!(
-                kind,
-                key,
-                method,
+                kind = &*to.kind,
+                key = &*to.key,
+                method = &*message.method,
                 id,
                 crashes,
                 "a message that was running when a process ended runs again"
@@ -97,20 +111,27 @@ impl Storage {
 }
 
 impl MessageMark {
-    /// Whether a crash during its run must be blamed on this message alone.
+    /// Whether the message must run by itself, so that a crash during its run can be blamed on it alone.
     #[must_use]
     pub const fn is_suspect(&self) -> bool {
         self.crashes > 0 || self.trial.is_some()
     }
 
-    /// The message has taken effect, and its mark has gone with its row.
+    /// Ends the run of a message that has taken effect. Its row is deleted, so no mark is left to remove.
     pub fn consumed(self) {
-        self.trial.into_iter().for_each(|trial| trial.end(rules::Ending::Finished));
+        if let Some(trial) = self.trial {
+            trial.end(rules::Ending::Finished);
+        }
     }
 
-    /// Takes the mark back from a message that was not consumed. One whose method has ended loses the earlier marks too.
+    /// Ends the run of a message whose row stays, and removes this run's mark.
+    ///
+    /// If the method has finished, it evidently does not crash the process, so the earlier marks are removed too.
     pub async fn end(self, ending: rules::Ending) {
-        self.trial.into_iter().for_each(|trial| trial.end(ending));
+        if let Some(trial) = self.trial {
+            trial.end(ending);
+        }
+
         let marks = if ending == rules::Ending::Finished { 0 } else { self.crashes };
         if let Err(error) = self.storage.note(self.sender_shard, self.id, Note::Marks(marks)).await {
             tracing::warn!(id = self.id, %error, "a message keeps its crash mark");

@@ -1,6 +1,21 @@
-//! Finds the work that ends processes, by marks in the store. [`rules`] decides, and this module stores what it says.
+//! Crash marks: finds the alarm or message that keeps crashing its process, and stops it.
 //!
-//! Without a crash, an owner writes twice for each shard and kind: before its first run, and when it hands the shard over.
+//! An alarm that crashes its process is still due afterwards, so it would crash one owner of its shard after another. A
+//! crashed process cannot report what it was running. So the owner stores a *mark* for the key before the run, and removes
+//! it after the run. A mark that the next owner finds means that the run was under way during a crash.
+//!
+//! Two writes for every alarm would be too costly, so alarms are marked only after a crash:
+//!
+//! 1. Before an owner runs its first alarm of a kind in a shard, it stores [`Entry::Begin`]. When it hands the shard over
+//!    in good order, it stores [`Entry::End`]. Without a crash, these are the only writes.
+//! 2. Each new owner reads what the earlier ones have left, which is called a *survey*. A `Begin` without an `End` means a
+//!    crash. The owner then *watches* every key with a pending alarm: it stores a row with room for that key's marks.
+//! 3. Each run of a watched key is marked. Once a run finishes, the key loses its marks and is no longer watched.
+//! 4. A crash also leaves marks on innocent keys that ran at the same time. So a key with several marks is a *suspect*, and
+//!    runs beside no other suspect. If it goes on crashing, it is *stopped* until an operator retries it.
+//!
+//! [`rules`] has the numbers and makes the decisions, and this module stores them. [`run`] follows one run of an alarm,
+//! [`stopped`] reports stopped alarms, and [`messages`] applies the same rules to messages.
 
 mod messages;
 mod rules;
@@ -28,13 +43,15 @@ use std::sync::{Arc, Mutex};
 use tokio::sync::{Semaphore, watch};
 use tokio::time::sleep;
 
+/// The most keys that one statement begins to watch.
 const WATCHED_AT_ONCE: u32 = 5000;
 
 impl Call for MarkWrite {
     type Answer = Marked;
 
     fn key(&self) -> KeyHash {
-        queue::hash(&self.0.kind) ^ self.1.key().map_or(self.0.fence.shard.into(), queue::hash)
+        let (scope, entry) = self;
+        queue::hash(&scope.kind) ^ entry.key().map_or(scope.fence.shard.into(), queue::hash)
     }
 
     fn bytes(&self) -> usize {
@@ -46,20 +63,24 @@ impl Call for MarkWrite {
     }
 }
 
-/// What all shards of a process share.
+/// The part of crash marks that all shards of a process share.
 pub(super) struct Shared {
     writes: Batches<MarkWrite>,
-    /// Held by the suspect that runs.
+    /// Has one permit, so that the process runs one suspect at a time.
     suspect: Arc<Semaphore>,
-    /// Whether the last survey found the tables usable.
+    /// Whether the tables of marks could be used at the last attempt.
     is_usable: AtomicBool,
     has_warned: AtomicBool,
 }
 
 impl Shared {
     pub fn start(store: &Arc<dyn ObjectStore>, namespace: &Arc<str>) -> Self {
-        let (writes, suspect) = (Batches::start(store, namespace), Arc::new(Semaphore::new(1)));
-        Self { writes, suspect, is_usable: false.into(), has_warned: false.into() }
+        Self {
+            writes: Batches::start(store, namespace),
+            suspect: Arc::new(Semaphore::new(1)),
+            is_usable: false.into(),
+            has_warned: false.into(),
+        }
     }
 
     fn note_unusable(&self, why: &str) {
@@ -72,11 +93,11 @@ impl Shared {
 
 type WorkOfKind = (Work, Arc<str>);
 
-/// What is known of one assignment, by sort of work and kind.
+/// The histories of one shard under one lease, by sort of work and kind of object.
 #[derive(Default)]
 pub(super) struct Histories(Mutex<BTreeMap<WorkOfKind, watch::Sender<History>>>);
 
-/// The marks of one sort of work of one kind, in one assignment.
+/// A handle for the marks of one sort of work, such as alarms, of one kind of object in one shard.
 #[derive(Clone)]
 pub(super) struct Marks {
     storage: Arc<Storage>,
@@ -87,39 +108,47 @@ pub(super) struct Marks {
 }
 
 impl Marks {
-    /// The marks under each of `leases`. The store is read once for each assignment.
+    /// The marks of each shard in `leases`, in that order. A shard is surveyed only the first time under its lease.
     pub async fn of(storage: &Arc<Storage>, work: Work, kind: &Arc<str>, leases: &[Lease]) -> Result<Vec<Self>, Error> {
-        let (shards, name) = (Vec::from_iter(leases.iter().map(|lease| storage.shard(lease))), (work, kind.clone()));
-        let marks = |shard: &Arc<Shard>| {
-            let (history, kind) = (lock(&shard.histories.0).get(&name)?.clone(), kind.clone());
-            Some(Self { storage: Arc::clone(storage), shard: Arc::clone(shard), work, kind, history })
+        let shards = Vec::from_iter(leases.iter().map(|lease| storage.shard(lease)));
+        let name = (work, kind.clone());
+        let known_marks = |shard: &Arc<Shard>| {
+            let history = lock(&shard.histories.0).get(&name)?.clone();
+            Some(Self { storage: Arc::clone(storage), shard: Arc::clone(shard), work, kind: kind.clone(), history })
         };
-        let new = Vec::from_iter(shards.iter().filter(|shard| marks(shard).is_none()));
-        let scopes = new.iter().map(|shard| scope(shard, work, kind)).collect::<Result<Vec<_>, _>>()?;
-        for (shard, history) in new.into_iter().zip(survey(storage, &scopes).await?) {
+
+        let unsurveyed = Vec::from_iter(shards.iter().filter(|shard| known_marks(shard).is_none()));
+        let scopes = unsurveyed.iter().map(|shard| scope(shard, work, kind)).collect::<Result<Vec<_>, _>>()?;
+        let histories = survey(storage, &scopes).await?;
+
+        for (shard, history) in unsurveyed.into_iter().zip(histories) {
             let stopped = history.stopped();
-            // A schedule that replaces another may survey at the same time.
-            let is_first = marks(shard).is_none();
+            // While one schedule of alarms replaces another, both may survey the shard. The first history is kept.
+            let is_first = known_marks(shard).is_none();
             lock(&shard.histories.0).entry(name.clone()).or_insert_with(|| watch::Sender::new(history));
-            if let Some(marks) = marks(shard).filter(|_| is_first) {
-                stopped.into_iter().for_each(|key| drop(tokio::spawn(marks.clone().await_retry(key))));
+            if is_first && let Some(marks) = known_marks(shard) {
+                for key in stopped {
+                    tokio::spawn(marks.clone().await_retry(key));
+                }
             }
         }
-        Ok(shards.iter().map(|shard| marks(shard).expect("the store answers each scope")).collect())
+
+        Ok(shards.iter().map(|shard| known_marks(shard).expect("the store answers each scope")).collect())
     }
 
     pub fn lease(&self) -> &Lease {
         &self.shard.lease
     }
 
-    /// How many keys may be due and still not run.
+    /// How many keys have marks. Their alarms may be due and still not be allowed to run.
     pub fn count_marked(&self) -> usize {
         self.history.borrow().count_marked()
     }
 
-    /// After a crash, has every pending key watched. It must succeed before a run is marked.
+    /// If an earlier owner has crashed, watches every key with a pending alarm. This must succeed before any alarm runs.
     pub async fn watch_after_crash(&self) -> Result<(), Error> {
-        let (store, namespace) = (&self.storage.partition(self.lease().shard()).store, &self.storage.namespace);
+        let store = &self.storage.partition(self.lease().shard()).store;
+        let namespace = &self.storage.namespace;
         loop {
             let Opening::Watch(after) = self.history.borrow().opening().clone() else { return Ok(()) };
             let scope = scope(&self.shard, self.work, &self.kind)?;
@@ -131,7 +160,8 @@ impl Marks {
         }
     }
 
-    /// Notes that this owner runs work. It must succeed before a run is marked.
+    /// Stores [`Entry::Begin`] unless it is there, so that the next owner can notice a crash. This must succeed before any
+    /// alarm runs.
     pub async fn open(&self) -> Result<(), Error> {
         if *self.history.borrow().opening() == Opening::Begin {
             self.write(Entry::Begin).await?;
@@ -140,14 +170,18 @@ impl Marks {
         Ok(())
     }
 
-    /// Tells the next owner that this one did not crash, once the shard leaves and its runs have ended.
+    /// Spawns a task that stores [`Entry::End`] once the shard is leaving and its runs have ended.
+    ///
+    /// That tells the next owner that this one did not crash. The shard's release waits for the task.
     fn close_at_hand_over(&self) {
-        let (marks, release) = (self.clone(), self.lease().delay_release());
+        let marks = self.clone();
+        let release = self.lease().delay_release();
         tokio::spawn(async move {
             let close = async {
                 marks.lease().ending().await;
                 marks.history.send_modify(History::leave);
                 drop(marks.history.subscribe().wait_for(History::is_idle).await);
+
                 let entry = marks.history.borrow().last_entry();
                 if let Some(entry) = entry
                     && let Err(error) = marks.write(entry).await
@@ -159,6 +193,7 @@ impl Marks {
                 marks.lease().over().await;
                 sleep(marks.storage.timeout).await;
             };
+
             tokio::select! {
                 () = close => {}
                 () = too_late => {}
@@ -167,9 +202,10 @@ impl Marks {
         });
     }
 
-    /// One attempt. Returns whether the entry was stored.
+    /// Makes one attempt to store `entry`. Returns `false` if its key is not watched, or the tables cannot be used.
     async fn write(&self, entry: Entry) -> Result<bool, Error> {
-        let (storage, scope) = (&self.storage, scope(&self.shard, self.work, &self.kind)?);
+        let storage = &self.storage;
+        let scope = scope(&self.shard, self.work, &self.kind)?;
         match storage.marks.writes.call(scope.fence.shard, (scope.clone(), entry), None, storage.deadline()).await {
             Ok(Marked::Applied) => Ok(true),
             Ok(Marked::NotWatched) => Ok(false),
@@ -185,12 +221,13 @@ impl Marks {
         }
     }
 
-    /// Tries until the lease is over, and at least once. Returns whether that has worked.
+    /// Repeats [`write`](Self::write) until it succeeds or the lease is over. Returns whether it has succeeded.
     async fn insist(&self, entry: Entry) -> bool {
         // The batches have logged why a write fails.
         super::shard::insist(self.lease(), || self.write(entry.clone())).await.is_ok()
     }
 
+    /// Goes on without storing marks, because their tables cannot be used.
     fn disable(&self, why: &str) {
         self.storage.marks.note_unusable(why);
         self.history.send_modify(History::disable);
@@ -202,10 +239,12 @@ fn scope(shard: &Shard, work: Work, kind: &Arc<str>) -> Result<Scope, Error> {
     Ok(Scope { fence, work, kind: kind.clone() })
 }
 
+/// Reads what earlier owners have left in each scope. If the tables cannot be used, the histories are empty and disabled.
 async fn survey(storage: &Storage, scopes: &[Scope]) -> Result<Vec<History>, Error> {
     if scopes.is_empty() {
         return Ok(Vec::new());
     }
+
     let scopes = Vec::from_iter(scopes);
     match storage.read_partitions(&scopes, |it| it.fence.shard, |store, name, it| store.survey(name, it)).await {
         Ok(surveys) => {
@@ -228,9 +267,13 @@ impl Storage {
     /// # Errors
     /// The marks may still be there.
     pub async fn forget_crashes(self: &Arc<Self>, lease: &Lease, id: &ObjectId) -> Result<(), crate::Error> {
-        let (shard, work, kind) = (self.shard(lease), Work::Alarm, id.kind.clone());
+        let shard = self.shard(lease);
+        let work = Work::Alarm;
+        let kind = id.kind.clone();
         let Some(history) = lock(&shard.histories.0).get(&(work, kind.clone())).cloned() else { return Ok(()) };
-        if history.borrow().entry_before(&id.key).is_some() {
+
+        let may_be_watched = history.borrow().entry_before(&id.key).is_some();
+        if may_be_watched {
             let marks = Marks { storage: Arc::clone(self), shard, work, kind, history: history.clone() };
             let written = marks.write(Entry::Forget(id.key.clone())).await;
             written.map_err(|why| crate::Error::StoreUnavailable(format!("crash marks: {why}")))?;
@@ -239,7 +282,7 @@ impl Storage {
         Ok(())
     }
 
-    /// Forgets up to `limit` watched keys whose work has not run long after it was due. Stopped ones stay.
+    /// Stops watching up to `limit` keys whose alarms have not run long after they were due. Stopped keys keep their marks.
     pub(super) async fn remove_expired_marks(&self, store: &dyn ObjectStore, limit: u32) -> Result<u64, Error> {
         if !self.marks.is_usable.load(Ordering::Relaxed) {
             return Ok(0);

@@ -1,13 +1,16 @@
-//! What crash marks mean (K7). Nothing here does I/O, reads a clock, logs or awaits.
+//! Decides from a key's crash marks whether its work may run. Nothing here does I/O, reads a clock, logs or awaits.
 //!
-//! | Marks of a key | Its next run |
+//! Each mark stands for one crash during which the key's work was running.
+//!
+//! | The key | Its next run |
 //! | --- | --- |
-//! | not watched | costs no write |
-//! | 0 or 1 | is marked first |
-//! | 2 or 3 | is marked first, and runs beside no other suspect |
-//! | 4 | waits for an operator |
+//! | is not watched | needs no mark |
+//! | has 0 or 1 marks | is marked first |
+//! | has 2 or 3 marks (a suspect) | is marked first, and runs beside no other suspect |
+//! | has 4 marks (stopped) | waits for an operator |
 //!
-//! A crash has all pending keys watched. So work that always ends its process ends five.
+//! The first crash leaves no mark on an alarm: it only has the pending keys watched. So work that always crashes its
+//! process is stopped after five crashes.
 
 use leasehold_model::backoff::doubled;
 use leasehold_persistence::objects::marks::{Cursor, Entry, Survey};
@@ -15,15 +18,20 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+/// With this many marks, a key is a suspect.
 pub(crate) const SUSPECT: u32 = 2;
+/// How often a key may crash as the only running suspect.
 const LONE_CRASHES: u32 = 2;
+/// With this many marks, a key is stopped.
 pub(super) const STOPPED: u32 = SUSPECT + LONE_CRASHES;
 /// The marks after an operator's retry. The work stays a suspect, and one more crash stops it again.
 pub const RETRIED: u32 = STOPPED - 1;
-/// The pause after one mark. It doubles, so keys with fewer marks run first, and do not crash beside a suspect.
+/// How long a new owner waits before it runs a key with one mark.
+///
+/// The pause doubles with each further mark. So keys with fewer marks run first, and are done before a suspect crashes.
 const FIRST_PAUSE: Duration = Duration::from_secs(1);
 
-/// How a run has ended, in a process that lives on.
+/// How a run has ended, if its process has not crashed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Ending {
     /// The callback has returned or failed.
@@ -36,18 +44,21 @@ pub enum Ending {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Verdict {
     Run,
+    /// The key is a suspect, and may run only while no other suspect does.
     RunAlone,
-    /// In Unix milliseconds.
+    /// The work must wait until this time, in Unix milliseconds.
     PausedUntil(i64),
-    /// It is stopped, or the shard is leaving.
+    /// The work is stopped, or the shard is leaving.
     Never,
 }
 
-/// When the pause ends for work whose marks a new owner has found at `since_ms`.
+/// When work with so many `marks` may run, if a new owner has found them at `since_ms`.
 pub(super) fn pause_end(marks: u32, since_ms: i64) -> i64 {
-    since_ms.saturating_add_unsigned(doubled(FIRST_PAUSE, marks.saturating_sub(1), FIRST_PAUSE * 60).as_secs() * 1000)
+    let pause = doubled(FIRST_PAUSE, marks.saturating_sub(1), FIRST_PAUSE * 60);
+    since_ms.saturating_add_unsigned(pause.as_secs() * 1000)
 }
 
+/// Whether work with so many `marks` may run now. The pause applies only to work that has marks.
 pub(super) const fn verdict(marks: u32, paused_until: i64, now_ms: i64) -> Verdict {
     match marks {
         STOPPED.. => Verdict::Never,
@@ -57,34 +68,48 @@ pub(super) const fn verdict(marks: u32, paused_until: i64, now_ms: i64) -> Verdi
     }
 }
 
-/// What must be stored before any work runs.
+/// What an owner must still store before it runs any work.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Opening {
-    /// An earlier owner has crashed. The keys after the cursor are not watched yet.
+    /// An earlier owner has crashed, so the pending keys must be watched. Those up to the cursor are watched already.
     Watch(Option<Cursor>),
+    /// No crash was found, and [`Entry::Begin`] must be stored.
     Begin,
+    /// Nothing: work may run.
     Done,
 }
 
-/// What one owner knows about one sort of work of one kind in one shard.
+/// What crashes have left on one key.
+#[derive(Debug, Clone, Copy)]
+struct Crashes {
+    /// The mark of a run in this process is not counted.
+    marks: u32,
+    /// In Unix milliseconds.
+    paused_until: i64,
+}
+
+/// What one owner knows about the crashes and runs of one sort of work, of one kind of object in one shard.
 #[derive(Debug)]
 pub(super) struct History {
-    /// The marks that crashes have left, and the end of the pause. A run's own mark is not counted.
-    crashes: BTreeMap<Arc<str>, (u32, i64)>,
+    /// The keys that have marks.
+    crashes: BTreeMap<Arc<str>, Crashes>,
     opening: Opening,
+    /// Whether any key may be watched. Only the database knows which, so every run then tries to store a mark.
     is_watched: bool,
-    /// The store cannot keep marks.
+    /// Whether the database cannot store marks.
     is_disabled: bool,
-    /// Runs that have begun and not ended. `None` before the first.
+    /// How many runs have begun and not ended. `None` before the first run.
     running: Option<u32>,
-    /// Whether a run may have ended its process.
+    /// Whether a run has ended in an unknown way. The next owner must then treat the hand-over as a crash.
     has_lost_run: bool,
+    /// Whether the shard is being handed over.
     is_leaving: bool,
 }
 
 impl History {
-    pub fn new(Survey { is_begun, is_watched, marks }: Survey, now_ms: i64) -> Self {
-        let paused = |(key, marks)| (key, (marks, pause_end(marks, now_ms)));
+    pub fn new(survey: Survey, now_ms: i64) -> Self {
+        let Survey { is_begun, is_watched, marks } = survey;
+        let paused = |(key, marks)| (key, Crashes { marks, paused_until: pause_end(marks, now_ms) });
         Self {
             crashes: marks.into_iter().map(paused).collect(),
             opening: if is_begun { Opening::Watch(None) } else { Opening::Begin },
@@ -96,49 +121,62 @@ impl History {
         }
     }
 
-    /// From now on nothing is written. What is known of crashes still counts.
+    /// Stops asking for writes, because the database cannot store marks. The marks that are already known still apply.
     pub fn disable(&mut self) {
-        (self.is_disabled, self.is_watched, self.opening) = (true, false, Opening::Done);
+        self.is_disabled = true;
+        self.is_watched = false;
+        self.opening = Opening::Done;
     }
 
     pub fn marks(&self, key: &str) -> u32 {
-        self.crashes.get(key).map_or(0, |(marks, _)| *marks)
+        self.crashes.get(key).map_or(0, |crashes| crashes.marks)
     }
 
-    /// How many keys may be due and still not run.
+    /// How many keys have marks.
     pub fn count_marked(&self) -> usize {
         self.crashes.len()
     }
 
+    /// The keys that are stopped.
     pub fn stopped(&self) -> Vec<Arc<str>> {
-        self.crashes.iter().filter(|(_, (marks, _))| *marks >= STOPPED).map(|(key, _)| key.clone()).collect()
+        self.crashes.iter().filter(|(_, crashes)| crashes.marks >= STOPPED).map(|(key, _)| key.clone()).collect()
     }
 
     pub fn verdict(&self, key: &str, now_ms: i64) -> Verdict {
-        let (marks, until) = self.crashes.get(key).copied().unwrap_or((0, i64::MIN));
-        if self.is_leaving { Verdict::Never } else { verdict(marks, until, now_ms) }
+        if self.is_leaving {
+            return Verdict::Never;
+        }
+        match self.crashes.get(key) {
+            Some(crashes) => verdict(crashes.marks, crashes.paused_until, now_ms),
+            None => Verdict::Run,
+        }
     }
 
-    /// Counts a run. Returns whether it is this owner's first.
+    /// Counts a run that begins. Returns whether it is this owner's first.
     pub fn begin(&mut self) -> bool {
-        self.running.replace(self.running.unwrap_or(0) + 1).is_none()
+        let is_first = self.running.is_none();
+        self.running = Some(self.running.unwrap_or(0) + 1);
+        is_first
     }
 
     pub const fn opening(&self) -> &Opening {
         &self.opening
     }
 
-    /// A step of the opening is stored. With a cursor, more keys must be watched.
+    /// Notes that a step of the opening is stored. If `rest` is a cursor, the keys after it must still be watched.
     pub fn opened(&mut self, rest: Option<Cursor>) {
         self.opening = rest.map_or(Opening::Done, |after| Opening::Watch(Some(after)));
     }
 
-    /// What to store before a run.
+    /// What to store before a run: one more mark. `None` if no key is watched.
     pub fn entry_before(&self, key: &Arc<str>) -> Option<Entry> {
         self.is_watched.then(|| Entry::Mark(key.clone(), self.marks(key) + 1))
     }
 
-    /// What to store after a marked run. One that has proved nothing takes back only its own mark.
+    /// What to store after a marked run.
+    ///
+    /// A finished run shows that the key does not crash, and clears all its marks. An unfinished run shows nothing, and
+    /// removes only its own mark.
     pub fn entry_after(&self, key: &Arc<str>, ending: Ending) -> Entry {
         match ending {
             Ending::Finished => Entry::Forget(key.clone()),
@@ -146,7 +184,7 @@ impl History {
         }
     }
 
-    /// A run is over. `None` if nobody knows how, or its entry was not stored.
+    /// Counts a run that has ended. `ending` is `None` if it is unknown how, or the run's mark could not be removed.
     pub fn end(&mut self, key: &str, ending: Option<Ending>) {
         self.running = self.running.map(|running| running - 1);
         self.has_lost_run |= ending.is_none();
@@ -155,7 +193,7 @@ impl History {
         }
     }
 
-    /// The key's work is gone, and its [`Entry::Forget`] is stored.
+    /// Drops the marks of a key whose work an operator has removed.
     pub fn forget(&mut self, key: &str) {
         self.crashes.remove(key);
     }
@@ -165,11 +203,12 @@ impl History {
         Entry::Mark(key.clone(), RETRIED)
     }
 
+    /// Notes that an operator's retry is stored. The key may run without a pause.
     pub fn retried(&mut self, key: &Arc<str>) {
-        self.crashes.insert(key.clone(), (RETRIED, i64::MIN));
+        self.crashes.insert(key.clone(), Crashes { marks: RETRIED, paused_until: i64::MIN });
     }
 
-    /// No further run begins.
+    /// Notes that the shard is being handed over, so that no further run begins.
     pub const fn leave(&mut self) {
         self.is_leaving = true;
     }
@@ -178,7 +217,7 @@ impl History {
         self.running.unwrap_or(0) == 0
     }
 
-    /// What to store when the shard leaves. Without it, the next owner sees a crash.
+    /// What to store when the shard leaves. If this is `None`, the next owner treats the hand-over as a crash.
     pub fn last_entry(&self) -> Option<Entry> {
         let is_orderly = self.is_idle() && !self.has_lost_run && !matches!(self.opening, Opening::Watch(_));
         (is_orderly && !self.is_disabled).then_some(Entry::End)

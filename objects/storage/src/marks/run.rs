@@ -1,4 +1,4 @@
-//! One run of a key's work, from its admission until its mark is removed.
+//! One run of an alarm: [`Marks::admit`] lets it begin, [`Run::mark`] stores its mark, and [`Run::end`] removes the mark.
 
 use super::Marks;
 use super::rules::{Ending, Verdict};
@@ -9,24 +9,29 @@ use leasehold_shards::Over;
 use std::sync::Arc;
 use tokio::sync::OwnedSemaphorePermit;
 
-/// How often a suspect looks whether the one before it has ended.
+/// How often a waiting suspect checks whether the running one has ended.
 const SUSPECT_POLL_MS: i64 = 100;
 
-/// Dropping it without [`end`](Self::end) counts as a crash, and leaves its mark.
+/// One admitted run. If it is dropped without [`end`](Self::end), its mark stays and counts as a crash.
 pub(crate) struct Run {
     marks: Marks,
     key: Arc<str>,
     /// Whether its mark is stored, or may be.
     is_marked: bool,
+    /// Set once the run has ended and no mark of it is left.
     ending: Option<Ending>,
     trial: Option<Trial>,
+    /// Keeps other suspects from running, if this key is one.
     _alone: Option<OwnedSemaphorePermit>,
 }
 
 impl Marks {
-    /// Admits a run of `key`, or says when to ask again, in Unix milliseconds.
+    /// Admits a run of `key`, or fails with the time at which to ask again, in Unix milliseconds.
     pub fn admit(&self, key: &Arc<str>) -> Result<Run, i64> {
-        let (now, mut admitted, mut is_first) = (self.storage.now_ms(), Err(i64::MAX), false);
+        let now = self.storage.now_ms();
+        let mut admitted = Err(i64::MAX);
+        let mut is_first = false;
+        // The verdict and the count of runs share one lock, so that no run begins after the shard has begun to leave.
         self.history.send_modify(|history| {
             let suspect = &self.storage.marks.suspect;
             admitted = match history.verdict(key, now) {
@@ -37,19 +42,16 @@ impl Marks {
                 Verdict::PausedUntil(until) => Err(until),
                 Verdict::Never => Err(i64::MAX),
             };
-            is_first = admitted.is_ok() && history.begin();
+            if admitted.is_ok() {
+                is_first = history.begin();
+            }
         });
+
+        let alone = admitted?;
         if is_first {
             self.close_at_hand_over();
         }
-        Ok(Run {
-            _alone: admitted?,
-            marks: self.clone(),
-            key: key.clone(),
-            is_marked: false,
-            ending: None,
-            trial: None,
-        })
+        Ok(Run { _alone: alone, marks: self.clone(), key: key.clone(), is_marked: false, ending: None, trial: None })
     }
 }
 
@@ -58,52 +60,71 @@ impl Run {
         &self.marks
     }
 
-    /// How many earlier runs of its key were in a crash.
+    /// During how many crashes its key was running.
     pub fn crashes(&self) -> u32 {
         self.marks.history.borrow().marks(&self.key)
     }
 
-    /// Waits for the breaker, and stores its mark if the key is watched. The work must not run unless this succeeds.
+    /// Waits for the circuit breaker, and stores a mark if the key is watched. The alarm must not run unless this succeeds.
     pub async fn mark(&mut self, due: i64) -> Result<(), Refusal> {
         let Marks { storage, history, work, kind, .. } = &self.marks;
         let (entry, crashes) = {
             let history = history.borrow();
             (history.entry_before(&self.key), history.marks(&self.key))
         };
-        // Its shard may show no crash, because an alarm of another shard has ended the process first.
+
+        // The breaker is asked even if this shard shows no crash. An alarm of the same kind in another shard may have
+        // crashed the last owner before it began any alarm here.
         let routine = Routine { kind: kind.clone(), method: None };
-        let admission = Admission::new(storage, self.marks.lease(), (routine, &self.key), due, Some(crashes));
+        let admission = Admission::new(storage, self.marks.lease(), routine, &self.key, due, Some(crashes));
         self.trial = admission.wait(storage.deadline()).await?;
+
         if let Some(entry) = entry {
+            // A write that fails may still have stored the mark, so `end` must then remove it.
             self.is_marked = true;
             self.is_marked = self.marks.write(entry).await.map_err(Refusal::Store)?;
         }
+
         if crashes > 0 {
-            let (work, kind, key) = (work.as_str(), &**kind, &*self.key);
-            tracing::warn!(work, kind, key, crashes, "a callback that was running when a process ended runs again");
+            tracing::warn!(
+                work = work.as_str(),
+                kind = &**kind,
+                key = &*self.key,
+                crashes,
+                "a callback that was running when a process ended runs again"
+            );
         }
         Ok(())
     }
 
-    /// Removes its mark. Work that was cancelled because its lease was lost keeps it, since it may have caused that.
+    /// Ends the run, and removes its mark.
     ///
-    /// `make_room` is called if that must wait for a partition.
+    /// If the removal has to wait for a partition that is away, `make_room` is called so that other alarms can run.
     pub async fn end(mut self, ending: Ending, make_room: impl FnOnce()) {
+        // Work that was cancelled by a lost lease keeps its mark, because it may have caused the loss.
         let is_lost = matches!(self.marks.lease().over().now_or_never(), Some(Over::Lost(_)));
         if is_lost && ending == Ending::Unfinished {
             return;
         }
-        self.trial.take().into_iter().for_each(|trial| trial.end(ending));
-        let entry = self.marks.history.borrow().entry_after(&self.key, ending);
-        let (marks, alone) = (&self.marks, &mut self._alone);
-        let make_room = || {
-            *alone = None;
-            make_room();
-        };
-        if !self.is_marked || marks.storage.through_outage(marks.lease().shard(), marks.insist(entry), make_room).await
-        {
-            self.ending = Some(ending);
+
+        if let Some(trial) = self.trial.take() {
+            trial.end(ending);
         }
+
+        if self.is_marked {
+            let marks = &self.marks;
+            let entry = marks.history.borrow().entry_after(&self.key, ending);
+            let alone = &mut self._alone;
+            let make_room = || {
+                *alone = None;
+                make_room();
+            };
+            let is_removed = marks.storage.through_outage(marks.lease().shard(), marks.insist(entry), make_room).await;
+            if !is_removed {
+                return;
+            }
+        }
+        self.ending = Some(ending);
     }
 }
 
