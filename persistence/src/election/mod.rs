@@ -1,8 +1,10 @@
-//! Who of several manager processes leads: a queue of candidacies, each under a lease of its own; the first in it leads.
+//! Elects the leader among several managers, through the store that they share.
+//!
+//! Each manager has a *candidacy*: a lease in the store, with a place in a queue. The first candidacy in the queue leads.
 //! A store need not keep the standbys in order: on PostgreSQL any of them may be next.
 //!
-//! An implementation answers and never decides: when to call, and what an answer means, is `leasehold_model::election`'s business. No
-//! method but [`Elections::observe`] waits for anybody else. Dropping a returned future must be safe: the call then has an unknown
+//! An implementation only answers. `leasehold_model::election` decides when to call, and what an answer means. Only
+//! [`Elections::observe`] waits for another manager. Dropping a returned future must be safe: the call then has an unknown
 //! outcome, and repeating it does no harm.
 
 #[cfg(feature = "etcd")]
@@ -29,42 +31,45 @@ use std::time::Duration;
 /// The election of one cluster.
 #[async_trait]
 pub trait Elections: Send + Sync + 'static {
-    /// Reads, without owning anything, whether the store fits this cluster and shard count (case 37).
+    /// Checks that the store fits this cluster and shard count. It only reads, and needs no lease.
     ///
     /// # Errors
     /// [`Error::Incompatible`] when it does not, saying both, or when the store refuses this user; [`Error::Unavailable`] when the
     /// store was not reached.
     async fn check(&self, cluster: &ClusterName, shard_count: ShardCount) -> Result<(), Error>;
 
-    /// Opens a lease. Answers the ttl that was granted, which may be longer than `ttl`. A lease that nobody heard of holds no place.
+    /// Opens the lease of a new candidacy. Returns its id and the granted ttl, which may be longer than `ttl`.
+    ///
+    /// The candidacy has no place in the queue yet, so a lease whose answer is lost blocks nobody.
     ///
     /// # Errors
     /// When it may not have been opened.
     async fn join(&self, ttl: Ttl) -> Result<(CandidacyId, Ttl), Error>;
 
-    /// Takes a place at the end of the queue, proclaiming `address`; a candidacy that has one keeps it.
+    /// Puts the candidacy at the end of the queue, with the manager's `address`. One that has a place keeps it.
     ///
     /// # Errors
     /// When the place may not have been taken.
     async fn enlist(&self, id: CandidacyId, address: &Address) -> Result<Kept<()>, Error>;
 
-    /// Keeps the lease alive: one question, one answer, with the ttl that was granted from some instant after the question was sent.
+    /// Renews the lease with one request. The returned ttl counts from some instant after the request was sent.
     ///
     /// # Errors
     /// When there was no answer.
     async fn keep_alive(&self, id: CandidacyId) -> Result<Kept<Ttl>, Error>;
 
-    /// Who is first, by a linearizable read, as soon as that is not `known`. While it is, this waits, holding on to nothing that a
-    /// dead connection could make deaf for good.
+    /// Waits until the leader differs from `known`, and returns it as a linearizable read has found it.
+    ///
+    /// The wait must not depend on one connection alone, which could die unnoticed and then never report a change.
     ///
     /// # Errors
     /// When the store was not reached.
     async fn observe(&self, known: Option<&Leading>) -> Result<Option<Leading>, Error>;
 
-    /// The store in the hands of `leading`: every write and confirmation is conditional on its place.
+    /// The state store of the leader `leading`. Each write and confirmation succeeds only while that candidacy has its place.
     fn store(&self, leading: &Leading) -> Arc<dyn StateStore>;
 
-    /// Ends the lease and with it the place in the queue; one that is gone already has been left.
+    /// Ends the lease, and with it the place in the queue. It also succeeds if the lease is gone already.
     ///
     /// # Errors
     /// When it may still be there.
@@ -85,7 +90,7 @@ pub struct Findings {
 pub struct JoinTokens {
     /// Where that manager is reached.
     pub address: Address,
-    /// One for each token. They can only be compared.
+    /// A fingerprint of each token, which serves only to compare tokens.
     pub fingerprints: Vec<String>,
 }
 
@@ -94,8 +99,9 @@ impl JoinTokens {
     pub const LISTED_FOR: Duration = Duration::from_secs(4);
 }
 
-/// Who takes part in an election, and how its store is doing. No lease depends on it. Every question ends within a second, but
-/// listing and reading join tokens may take as long as any call to the store.
+/// Reports which managers take part in an election, and how its store is doing. No lease depends on this.
+///
+/// Each query ends within a second, except that listing and reading join tokens may take as long as any call to the store.
 #[async_trait]
 pub trait Roster: Send + Sync + 'static {
     /// Lists the manager at `address` until `stop`, then removes it.
@@ -113,18 +119,14 @@ pub trait Roster: Send + Sync + 'static {
     /// [`Error::Unavailable`] when the store did not answer; [`Error::Corrupt`] naming a key that cannot be read.
     async fn managers(&self) -> Result<Vec<ManagerStatus>, Error>;
 
-    /// The managers that are known to use this store, and not one of which it is a copy. Some count only from the second call.
+    /// The managers that are known to use this very store, and not the original from which it was copied. Some managers
+    /// are confirmed only by a second call.
     ///
     /// # Errors
     /// As [`Roster::managers`].
     async fn live_managers(&self) -> Result<Vec<Address>, Error> {
-        Ok(self
-            .managers()
-            .await?
-            .into_iter()
-            .filter(|it| it.role != ManagerRole::Missing)
-            .map(|it| it.address)
-            .collect())
+        let managers = self.managers().await?;
+        Ok(managers.into_iter().filter(|it| it.role != ManagerRole::Missing).map(|it| it.address).collect())
     }
 
     /// Whether a manager in the queue is too old to lead a store that has reservations of callers.
@@ -139,13 +141,13 @@ pub trait Roster: Send + Sync + 'static {
     /// When they may not be listed.
     async fn list_join_tokens(&self, tokens: &JoinTokens) -> Result<(), Error>;
 
-    /// Removes this process's entry, if it has one.
+    /// Removes this process's join tokens from the list, if they are there.
     ///
     /// # Errors
     /// When it may stay until its time is over.
     async fn unlist_join_tokens(&self) -> Result<(), Error>;
 
-    /// The entries of all managers, this one included.
+    /// The listed join tokens of all managers, this one included.
     ///
     /// # Errors
     /// As [`Roster::managers`].

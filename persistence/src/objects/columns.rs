@@ -1,4 +1,6 @@
-//! The columns that both SQL stores read and write.
+//! Converts between the types of the store and the columns that both SQL stores read and write.
+//!
+//! A row arrives from the driver as a tuple. Each `…Columns` type names such a tuple, and the function after it decodes it.
 
 use super::effects::Expiry;
 use super::entries::Logs;
@@ -8,17 +10,28 @@ use super::tasks::{Task, TaskChange};
 use super::{Alarm, Change, Encoded, Fence, Found, ObjectId, Row, Wanted};
 use std::sync::Arc;
 
-/// The column `generation` has the fence's count of writes in its low bits, so the tables are still those of 0.1.2.
-/// Only the owner that wrote the column compares it.
+/// The column `generation` holds two numbers: the fence's count of writes in this many low bits, and its generation above
+/// them. This keeps the tables compatible with 0.1.2, because only the owner that wrote the column compares it.
 const WRITES_BITS: u32 = 40;
 
+/// The value of the column `generation` for `fence`.
 pub(super) const fn generation(fence: &Fence) -> i64 {
     ((fence.generation << WRITES_BITS) + fence.writes).cast_signed()
 }
 
-pub(super) fn fence(shard: u32, (epoch, writer, generation): (i64, String, i64)) -> Fence {
-    let (epoch, both) = (epoch.cast_unsigned(), generation.cast_unsigned());
-    Fence { shard, epoch, writer: writer.into(), generation: both >> WRITES_BITS, writes: both % (1 << WRITES_BITS) }
+/// The columns `epoch`, `writer` and `generation` of a shard's record.
+pub(super) type FenceColumns = (i64, String, i64);
+
+pub(super) fn fence(shard: u32, row: FenceColumns) -> Fence {
+    let (epoch, writer, packed) = row;
+    let packed = packed.cast_unsigned();
+    Fence {
+        shard,
+        epoch: epoch.cast_unsigned(),
+        writer: writer.into(),
+        generation: packed >> WRITES_BITS,
+        writes: packed % (1 << WRITES_BITS),
+    }
 }
 
 /// Whether the fence is the reader's; then the row's version, size, `state`, `bytes`, alarm and logs. A state that is too large
@@ -26,20 +39,28 @@ pub(super) fn fence(shard: u32, (epoch, writer, generation): (i64, String, i64))
 pub(super) type FoundColumns =
     (bool, Option<i64>, Option<i32>, Option<String>, Option<Vec<u8>>, Option<i64>, Option<String>);
 
-pub(super) fn found((is_owner, version, size, json, bytes, alarm, logs): FoundColumns) -> serde_json::Result<Found> {
-    let logs: std::collections::BTreeMap<String, u64> = logs.map_or(Ok([].into()), |it| serde_json::from_str(&it))?;
-    let logs = logs.into_iter().map(|(name, last)| (name.into(), last)).collect();
+pub(super) fn found(row: FoundColumns) -> serde_json::Result<Found> {
+    let (is_owner, version, size, json, bytes, alarm, logs) = row;
+    let logs: std::collections::BTreeMap<String, u64> = match logs {
+        Some(text) => serde_json::from_str(&text)?,
+        None => std::collections::BTreeMap::new(),
+    };
+    if !is_owner {
+        return Ok(Found::OtherFence);
+    }
+
     let state = json.map(|it| Encoded::Json(it.into())).or_else(|| bytes.map(|it| Encoded::Bytes(it.into())));
-    Ok(match (size, state) {
-        _ if !is_owner => Found::OtherFence,
-        (Some(size), None) => Found::Larger(size.unsigned_abs() as usize),
-        (_, state) => {
-            Found::Row(Row { version: version.map_or(0, i64::cast_unsigned), state, alarm, logs, stamp: None })
-        }
-    })
+    if let Some(size) = size
+        && state.is_none()
+    {
+        return Ok(Found::Larger(size.unsigned_abs() as usize));
+    }
+
+    let logs = logs.into_iter().map(|(name, last)| (name.into(), last)).collect();
+    Ok(Found::Row(Row { version: version.map_or(0, i64::cast_unsigned), state, alarm, logs, stamp: None }))
 }
 
-/// The idempotency key and the call's id, of which a read has one at most.
+/// The idempotency key and the id of the call that a read asks for. At most one of them is set.
 pub(super) fn wanted(wanted: &Wanted) -> (Option<&str>, Option<&str>) {
     match wanted {
         Wanted::Row => (None, None),
@@ -48,12 +69,12 @@ pub(super) fn wanted(wanted: &Wanted) -> (Option<&str>, Option<&str>) {
     }
 }
 
-/// A JSON object.
+/// The column `logs`: a JSON object with the last number of each log.
 pub(super) fn logs(logs: &Logs) -> String {
     serde_json::Value::from_iter(logs.iter().map(|(name, last)| (name.to_string(), *last))).to_string()
 }
 
-/// The time, or else the milliseconds from now.
+/// An expiry as two parameters: its time if that is fixed, and otherwise the milliseconds from now.
 pub(super) const fn expiry(expiry: Expiry) -> (Option<i64>, i64) {
     match expiry {
         Expiry::At(at) => (Some(at), 0),
@@ -61,14 +82,17 @@ pub(super) const fn expiry(expiry: Expiry) -> (Option<i64>, i64) {
     }
 }
 
+/// The sender's shard, kind and key; then the receiver's kind and key.
 pub(super) type PairColumns = (i32, String, String, String, String);
 
-pub(super) fn pair((shard, kind, key, to_kind, to_key): PairColumns) -> Pair {
+pub(super) fn pair(row: PairColumns) -> Pair {
+    let (shard, kind, key, to_kind, to_key) = row;
     let from = ObjectId { kind: kind.into(), key: key.into() };
-    Pair { shard: shard.cast_unsigned(), from, to: ObjectId { kind: to_kind.into(), key: to_key.into() } }
+    let to = ObjectId { kind: to_kind.into(), key: to_key.into() };
+    Pair { shard: shard.cast_unsigned(), from, to }
 }
 
-/// The pair; then the id, method, time, whether it is a timer and is cancelled, the pause, failures, error and backlog.
+/// [`PairColumns`], and then the other fields of a [`Waiting`] in their order.
 pub(super) type WaitingColumns =
     (i32, String, String, String, String, i64, String, i64, bool, bool, Option<i64>, i32, Option<String>, i64);
 
@@ -89,12 +113,22 @@ pub(super) fn waiting(row: WaitingColumns) -> Waiting {
         error,
         backlog,
     ) = row;
-    let (pair, failures) = (pair((shard, kind, key, to_kind, to_key)), failures.max(0).cast_unsigned());
-    let (backlog, error) = (backlog.unsigned_abs(), error.map(|column| Arc::new(column.into())));
-    Waiting { id, pair, method: method.into(), due, is_timer, is_cancelled, retry_at, failures, error, backlog }
+    Waiting {
+        id,
+        pair: pair((shard, kind, key, to_kind, to_key)),
+        method: method.into(),
+        due,
+        is_timer,
+        is_cancelled,
+        retry_at,
+        failures: failures.max(0).cast_unsigned(),
+        error: error.map(|column| Arc::new(column.into())),
+        backlog: backlog.unsigned_abs(),
+    }
 }
 
-/// The pair; then the id, method, size, arguments unless they are too large, time, whether it is a timer, name, trace and marks.
+/// [`PairColumns`], the id, the method, the size of the arguments, and then the other fields of a [`Message`] in their
+/// order. Arguments that are too large are left out.
 pub(super) type MessageColumns = (
     i32,
     String,
@@ -114,13 +148,20 @@ pub(super) type MessageColumns = (
 
 pub(super) fn message(row: MessageColumns) -> (i64, Message) {
     let (shard, kind, key, to_kind, to_key, id, method, size, args, due, is_timer, name, trace, marks) = row;
-    let (pair, args) =
-        (pair((shard, kind, key, to_kind, to_key)), args.map(Into::into).ok_or(size.unsigned_abs() as usize));
-    let (name, trace, marks) = (name.map(Into::into), trace.map(Into::into), marks.max(0).cast_unsigned());
-    (id, Message { pair, method: method.into(), args, due, is_timer, name, trace, marks })
+    let message = Message {
+        pair: pair((shard, kind, key, to_kind, to_key)),
+        method: method.into(),
+        args: args.map(Into::into).ok_or(size.unsigned_abs() as usize),
+        due,
+        is_timer,
+        name: name.map(Into::into),
+        trace: trace.map(Into::into),
+        marks: marks.max(0).cast_unsigned(),
+    };
+    (id, message)
 }
 
-/// [`MessageColumns`]; then the end of its pause, and its record.
+/// [`MessageColumns`], and then the end of the task's pause and its record.
 pub(super) type TaskColumns = (
     i32,
     String,
@@ -148,44 +189,78 @@ pub(super) fn task(row: TaskColumns) -> (i64, Task) {
     (id, Task { timer, time: pause.unwrap_or(due), record: record.map(Into::into) })
 }
 
-/// The record, failures and error of a task that stays.
-pub(super) fn recorded(change: &TaskChange) -> (Option<&str>, i32, Option<&Evidence>) {
-    let TaskChange::Record { record, failures, error, .. } = change else { return (None, 0, None) };
-    (Some(record), (*failures).try_into().unwrap_or(i32::MAX), error.as_deref())
+/// The parameters that store a [`TaskChange::Record`]. They are empty for any other change.
+pub(super) struct RecordParameters<'a> {
+    pub record: Option<&'a str>,
+    pub failures: i32,
+    pub error: Option<&'a Evidence>,
 }
 
+pub(super) fn recorded(change: &TaskChange) -> RecordParameters<'_> {
+    let TaskChange::Record { record, failures, error, .. } = change else {
+        return RecordParameters { record: None, failures: 0, error: None };
+    };
+    RecordParameters {
+        record: Some(&**record),
+        failures: (*failures).try_into().unwrap_or(i32::MAX),
+        error: error.as_deref(),
+    }
+}
+
+/// Takes the namespace, the kind, the key after which to begin, and the limit.
 pub(super) const KEYS: &str =
     "SELECT key FROM objects WHERE namespace = $1 AND kind = $2 AND key > $3 ORDER BY key LIMIT $4";
 
-/// The action, time, count and error of a note.
-pub(super) fn note(note: &Note) -> (&'static str, Option<i64>, i32, Option<&Evidence>) {
+/// The parameters that store a [`Note`].
+pub(super) struct NoteParameters<'a> {
+    pub action: &'static str,
+    /// When the pause of a postponed message ends.
+    pub time: Option<i64>,
+    /// The failures of a postponed message, and otherwise a number of crash marks.
+    pub count: i32,
+    pub error: Option<&'a Evidence>,
+}
+
+pub(super) fn note(note: &Note) -> NoteParameters<'_> {
     match note {
-        Note::Postpone { until, failures, error } => {
-            ("postpone", Some(*until), failures.cast_signed(), error.as_deref())
-        }
-        Note::Marks(marks) => ("marks", None, marks.cast_signed(), None),
-        Note::Retry(marks) => ("retry", None, marks.cast_signed(), None),
-        Note::Discard => ("discard", None, 0, None),
+        Note::Postpone { until, failures, error } => NoteParameters {
+            action: "postpone",
+            time: Some(*until),
+            count: failures.cast_signed(),
+            error: error.as_deref(),
+        },
+        Note::Marks(marks) => NoteParameters { action: "marks", time: None, count: marks.cast_signed(), error: None },
+        Note::Retry(marks) => NoteParameters { action: "retry", time: None, count: marks.cast_signed(), error: None },
+        Note::Discard => NoteParameters { action: "discard", time: None, count: 0, error: None },
     }
 }
 
 pub(super) const BREAKERS: &str = "SELECT kind, method, state FROM breakers WHERE namespace = $1";
-/// It takes the namespace, the kind, the method, and the new and the old state.
+/// Takes the namespace, the kind, the method, the new state and the old state. Returns a row if it has stored the new one.
 pub(super) const SWAP_BREAKER: &str = "INSERT INTO breakers AS b VALUES ($1, $2, coalesce($3, ''), $4) \
      ON CONFLICT (namespace, kind, method) DO UPDATE SET state = excluded.state WHERE b.state = $5 RETURNING 1";
 
-pub(super) fn breaker((kind, method, state): (String, String, String)) -> (Routine, String) {
-    (Routine { kind: kind.into(), method: (!method.is_empty()).then(|| method.into()) }, state)
+/// Decodes a row of [`BREAKERS`]. The breaker of a kind's alarms is stored with an empty method.
+pub(super) fn breaker(row: (String, String, String)) -> (Routine, String) {
+    let (kind, method, state) = row;
+    let method = if method.is_empty() { None } else { Some(method.into()) };
+    (Routine { kind: kind.into(), method }, state)
 }
 
-pub(super) fn alarm((shard, key, at, due, failures): (i32, String, i64, i64, i32)) -> Alarm {
+/// The fields of an [`Alarm`] in their order.
+pub(super) type AlarmColumns = (i32, String, i64, i64, i32);
+
+pub(super) fn alarm(row: AlarmColumns) -> Alarm {
+    let (shard, key, at, due, failures) = row;
     Alarm { shard: shard.cast_unsigned(), key: key.into(), at, due, failures: failures.unsigned_abs() }
 }
 
+/// The new value of the column `state`, if `change` stores JSON.
 pub(super) fn json(change: &Change) -> Option<&str> {
     if let Encoded::Json(text) = change.state()? { Some(text) } else { None }
 }
 
+/// The new value of the column `bytes`, if `change` stores a state that is not JSON.
 pub(super) fn bytes(change: &Change) -> Option<&[u8]> {
     if let Encoded::Bytes(bytes) = change.state()? { Some(bytes) } else { None }
 }

@@ -1,6 +1,10 @@
 //! What a commit stores beside the object's row: entries, messages, and the outcomes of calls.
 //!
-//! These have tables and a schema version of their own, which older builds ignore. The first such commit makes them.
+//! These *effects* have tables and a schema version of their own, which older builds ignore. The first commit with
+//! effects makes the tables.
+//!
+//! If the answer to a commit is lost, its writer must find out whether it was applied. So each commit with effects also
+//! stores a *receipt*, which the writer can look up.
 
 use super::ObjectId;
 use super::entries::{EntryChanges, Logs};
@@ -14,33 +18,38 @@ use std::sync::Arc;
 #[cfg(any(feature = "sqlite", feature = "postgres"))]
 pub(super) const EXPIRY_MARGIN_MS: i64 = 60_000;
 
-/// Names one commit. It is random, from 1 to `i64::MAX`, so that a database which has gone back does not use it again.
+/// Identifies one commit. It is random, from 1 to `i64::MAX`, so that it is not used again after the database has been
+/// restored to an earlier state.
 ///
-/// It also names the life of an object that begins with this commit.
+/// If an object's [life](super::entries) begins with this commit, the receipt identifies that life too.
 pub type Receipt = i64;
 
-/// See the module.
+/// The effects of one commit.
 #[derive(Debug, Clone, Default)]
 pub struct Effects {
     /// Stored with the commit, so that it can be looked up as the outcome [`receipt_id`](Self::receipt_id).
     pub receipt: Receipt,
-    /// For how long. It must outlast the commit's deadline.
+    /// How long the receipt is kept. That must outlast the commit's deadline.
     pub receipt_kept_ms: i64,
-    /// One of its outcomes that outlasts that deadline too. With the row's new version, it stands in for the receipt.
+    /// The id of one of `outcomes` that also outlasts the commit's deadline. If it is set, no receipt is stored: that
+    /// outcome and the row's new version show that the commit was applied.
     pub receipt_outcome: Option<Arc<str>>,
-    /// One for each log or map.
+    /// The changes of each log or map.
     pub entries: Vec<EntryChanges>,
-    /// In order. A timer replaces the one that has its name.
+    /// The messages and timers to send, in order. A timer replaces the one that has its name.
     pub sends: Vec<NewMessage>,
     /// The names of timers to remove.
     pub cancels: Vec<Arc<str>>,
-    /// The commit is a conflict if one of these is stored already.
+    /// The outcomes of the calls that the commit completes. The commit is a conflict if one is stored already.
     pub outcomes: Vec<CallOutcome>,
-    /// The messages that it removes. It is a conflict if one is gone, or is a timer whose sender was deleted.
+    /// The messages that the commit has handled, and removes. It is a conflict if one is gone, or is a timer whose
+    /// sender was deleted.
     pub consumes: Vec<MessageId>,
-    /// The messages of other partitions that it adds to the inbox. Their owner forgets none while it is referred to.
+    /// The messages from other partitions that the commit has handled, and adds to the [inbox](super::inbox). The owner
+    /// does not remove an id from the inbox while a commit holds its `Arc`.
     pub receives: Vec<Arc<Received>>,
-    /// The tasks whose attempts have called it, each with the record that it must have. Otherwise it is a conflict.
+    /// The tasks whose attempts made the calls of this commit, each with the record that it must still have. The commit
+    /// is a conflict if a task has another record.
     pub attempts: Vec<(MessageId, Arc<str>)>,
 }
 
@@ -58,14 +67,14 @@ pub struct CallOutcome {
 /// A time by the store's clock.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Expiry {
-    /// In Unix milliseconds. A later commit is refused.
+    /// A time in Unix milliseconds. A commit that arrives after it is refused.
     At(i64),
     /// So many milliseconds after the commit.
     After(i64),
 }
 
 impl Effects {
-    /// The id of an outcome that is stored if this commit is.
+    /// The id of an outcome that exists only if this commit was applied.
     #[must_use]
     pub fn receipt_id(&self) -> Arc<str> {
         self.receipt_outcome.clone().unwrap_or_else(|| format!("receipt:{}", self.receipt).into())
@@ -76,10 +85,11 @@ impl Effects {
     pub fn bytes(&self) -> usize {
         let entries: usize = self.entries.iter().map(EntryChanges::bytes).sum();
         let sends: usize = self.sends.iter().map(|it| it.args.len() + it.to.key.len()).sum();
-        entries + sends + self.outcomes.iter().map(|it| it.outcome.len()).sum::<usize>()
+        let outcomes: usize = self.outcomes.iter().map(|it| it.outcome.len()).sum();
+        entries + sends + outcomes
     }
 
-    /// Whether it stores something that ends with the object's row.
+    /// Whether the commit stores entries or timers, which end when the object's row is deleted.
     #[must_use]
     pub fn needs_life(&self) -> bool {
         !self.entries.is_empty() || self.sends.iter().any(|it| it.is_timer)
@@ -90,9 +100,14 @@ impl Effects {
         self.ended_names().map(|(name, _)| name)
     }
 
-    /// The same, each with whether the results of ended tasks stay. They do if a task takes the name.
+    /// The names of [`Self::ended_timers`], each with whether the timers that carry the results of ended tasks stay.
+    /// Those stay if a new task takes the name.
     pub(super) fn ended_names(&self) -> impl Iterator<Item = (&Arc<str>, bool)> {
-        let replaced = self.sends.iter().filter_map(|it| Some((it.name.as_ref()?, task_of(&it.method).is_some())));
+        let replaced = self.sends.iter().filter_map(|send| {
+            let name = send.name.as_ref()?;
+            let is_task = task_of(&send.method).is_some();
+            Some((name, is_task))
+        });
         self.cancels.iter().map(|name| (name, false)).chain(replaced)
     }
 
@@ -102,22 +117,27 @@ impl Effects {
         self.entries.iter().filter(|it| it.of.is_log).map(|it| (it.of.name.clone(), it.last)).collect()
     }
 
-    /// The outcomes, and the receipt as one more if it needs a row.
+    /// The rows to store in the table `outcomes`: the outcomes of calls, and the receipt unless an outcome replaces it.
     pub(super) fn stored_outcomes(&self) -> impl Iterator<Item = CallOutcome> {
-        let (id, expiry) = (self.receipt_id(), Expiry::After(self.receipt_kept_ms));
-        self.outcomes.iter().cloned().chain(self.receipt_outcome.is_none().then(|| CallOutcome {
-            id,
-            outcome: "null".into(),
-            expiry,
-        }))
+        let receipt = if self.receipt_outcome.is_some() {
+            None
+        } else {
+            let expiry = Expiry::After(self.receipt_kept_ms);
+            Some(CallOutcome { id: self.receipt_id(), outcome: "null".into(), expiry })
+        };
+        self.outcomes.iter().cloned().chain(receipt)
     }
 
-    /// Each send, and which one of its pair it is in this commit, from 1. A timer has 0.
+    /// Each send with its position among this commit's messages to the same receiver, from 1. A timer has 0.
     pub(super) fn counted_sends(&self) -> impl Iterator<Item = (&NewMessage, u32)> {
         let mut counts = HashMap::<&ObjectId, u32>::new();
-        self.sends.iter().map(move |send| match send.is_timer {
-            true => (send, 0),
-            false => (send, *counts.entry(&send.to).and_modify(|count| *count += 1).or_insert(1)),
+        self.sends.iter().map(move |send| {
+            if send.is_timer {
+                return (send, 0);
+            }
+            let count = counts.entry(&send.to).or_insert(0);
+            *count += 1;
+            (send, *count)
         })
     }
 }

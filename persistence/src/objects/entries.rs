@@ -1,4 +1,8 @@
-//! The logs and maps of objects (M6). They belong to one life of an object, which ends when its row is deleted.
+//! The logs and maps of objects. Their entries are committed with a turn, and read in pages, not with the object's row.
+//!
+//! A deleted object may have too many entries to remove at once, and a new object under its key must not see them. So
+//! entries and timers belong to a *life*, which lasts from the object's first entry or timer until its row is deleted.
+//! What an ended life leaves behind is removed later, in steps.
 
 use super::effects::Receipt;
 use super::{Error, Fence, ObjectId};
@@ -12,7 +16,7 @@ pub type Logs = BTreeMap<Arc<str>, u64>;
 /// One log or map of an object.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Collection {
-    /// A log and a map may have the same name.
+    /// Whether this is a log. A log and a map may have the same name.
     pub is_log: bool,
     /// Its name.
     pub name: Arc<str>,
@@ -23,13 +27,13 @@ pub struct Collection {
 pub struct Place(pub(super) String);
 
 impl Place {
-    /// In a log. `number` is at most `i64::MAX`.
+    /// The place of an entry in a log. `number` is at most `i64::MAX`.
     #[must_use]
     pub fn number(number: u64) -> Self {
         Self(format!("l{number:019}"))
     }
 
-    /// In a map. `key` has no NUL character.
+    /// The place of an entry in a map. `key` has no NUL character.
     #[must_use]
     pub fn key(key: &str) -> Self {
         Self(format!("m{key}"))
@@ -47,7 +51,7 @@ impl Place {
         self.0.strip_prefix('m')
     }
 
-    /// The least bound that is above it.
+    /// The smallest place after this one, for use as the bound of a range.
     #[must_use]
     pub fn next(&self) -> Self {
         Self(format!("{}\u{1}", self.0))
@@ -55,7 +59,7 @@ impl Place {
 }
 
 impl Collection {
-    /// Bounds around all its places.
+    /// A range that contains all its places. Those of a log begin with `l`, and those of a map with `m`.
     #[must_use]
     pub fn all(&self) -> std::ops::Range<Place> {
         let (start, end) = if self.is_log { ("l", "m") } else { ("m", "n") };
@@ -66,9 +70,9 @@ impl Collection {
 /// What a commit changes in one log or map.
 #[derive(Debug, Clone)]
 pub struct EntryChanges {
-    /// Which one.
+    /// The log or map that changes.
     pub of: Collection,
-    /// The last number of a log afterwards.
+    /// For a log, its last number after the commit.
     pub last: u64,
     /// JSON text to put there, or `None` to delete the entry.
     pub changes: BTreeMap<Place, Option<Arc<str>>>,
@@ -88,7 +92,7 @@ impl EntryChanges {
 /// Asks for the first entries of a range, or for the last.
 #[derive(Debug, Clone)]
 pub struct PageRead {
-    /// Who asks.
+    /// The reader's fence.
     pub fence: Fence,
     /// The object.
     pub id: ObjectId,
@@ -96,9 +100,9 @@ pub struct PageRead {
     pub of: Collection,
     /// The range.
     pub places: std::ops::Range<Place>,
-    /// Whether the last comes first.
+    /// Whether to read backwards from the end of the range.
     pub reverse: bool,
-    /// The most entries.
+    /// The most entries to return.
     pub limit: u32,
     /// Values are left out once they would add up to more than this.
     pub max_bytes: usize,
@@ -109,7 +113,7 @@ pub struct PageRead {
 pub struct Entry {
     /// Where it is.
     pub place: Place,
-    /// Of the commit that added it. Replacing its value does not change this.
+    /// The receipt of the commit that added the entry. Replacing its value does not change this.
     pub receipt: Receipt,
     /// The size of its value.
     pub bytes: usize,
@@ -124,14 +128,14 @@ pub struct Page {
     pub life: Receipt,
     /// The last number of a log.
     pub last: u64,
-    /// In the order that was asked for.
+    /// The entries, in the order that was asked for.
     pub entries: Vec<Entry>,
 }
 
-/// See the module.
+/// Reads the entries of objects, and removes those of deleted objects.
 #[async_trait]
 pub trait EntryStore {
-    /// Reads each page together with its shard's fence. `None` if that is not the recorded one.
+    /// Reads each page together with its shard's record. A page is `None` if the reader's fence is not the recorded one.
     async fn pages(&self, namespace: &str, reads: &[&PageRead]) -> Result<Vec<Option<Page>>, Error>;
 
     /// Removes up to `limit` entries, and as many timers, of lives that have ended. Returns whether more may be left.

@@ -1,8 +1,12 @@
-//! What is kept of the last failed attempt of a task, a message or an alarm (V5). It needs no column of its own.
+//! *Evidence* describes the last failed attempt of a task, a message or an alarm, for operators.
 //!
-//! - A message or a task has it in its column `error`, so a later failure replaces it, whichever release stores that.
-//! - An alarm has it in `results`, under the empty key, which no caller may use. That row expires a day after the end of
-//!   the alarm's pause. With any other expiry it is stale: the alarm was set again, or an older release has paused it.
+//! It is stored in columns that older releases have too:
+//!
+//! - A message or a task has it in its column `error`. So any later failure replaces it, even one that an older release
+//!   stores.
+//! - An alarm has it in the table `results`, under the empty idempotency key, which no caller may use. That row expires
+//!   exactly a day after the alarm's pause ends. A row with any other expiry is stale: the alarm was set again, or an
+//!   older release has paused it.
 
 use serde::{Deserialize, Serialize};
 
@@ -12,11 +16,12 @@ const MAX_CAUSE_BYTES: usize = 500;
 const MAX_TRACEBACK_BYTES: usize = 8192;
 const CAUSED_BY: &str = ", caused by: ";
 
-/// Older releases print so many characters of the column `error`, so the summary is padded to that.
+/// Older releases print this many characters of the column `error`. The summary is padded to this width, so that they
+/// print none of the JSON after it.
 const SUMMARY_WIDTH: usize = 500;
 /// Separates the summary from the other fields, which are JSON.
 const FIELDS_MARK: char = '\u{1e}';
-/// The traceback comes last, so that SQL can leave it out.
+/// Precedes the traceback, which comes last so that SQL can leave it out.
 const TRACEBACK_MARK: char = '\u{1f}';
 
 /// An error as its application describes it.
@@ -43,7 +48,7 @@ impl ErrorReport {
         }
     }
 
-    /// One without causes or a traceback.
+    /// A report without causes or a traceback.
     #[must_use]
     pub fn plain(error: &str) -> Self {
         Self::new(error, &[], None)
@@ -55,21 +60,30 @@ impl ErrorReport {
         self.causes.iter().fold(self.error.clone(), |text, cause| text + CAUSED_BY + cause)
     }
 
-    /// The same in about `most` bytes. If not all fits, the error and the root cause share them.
+    /// The summary in about `most` bytes. If it is longer, only the error and the root cause stay, each shortened.
     #[must_use]
     pub fn summary_within(&self, most: usize) -> String {
         let summary = self.summary();
-        let Some(root) = self.causes.last().filter(|_| summary.len() > most) else { return both_ends(&summary, most) };
+        if summary.len() <= most {
+            return summary;
+        }
+        let Some(root) = self.causes.last() else { return both_ends(&summary, most) };
+
+        // Up to two thirds of the room are reserved for the root cause.
         let room = most.saturating_sub(CAUSED_BY.len());
-        let error = both_ends(&self.error, room - root.len().min(room * 2 / 3));
-        format!("{error}{CAUSED_BY}{}", both_ends(root, room.saturating_sub(error.len())))
+        let reserved = root.len().min(room * 2 / 3);
+        let error = both_ends(&self.error, room - reserved);
+        let root = both_ends(root, room.saturating_sub(error.len()));
+        format!("{error}{CAUSED_BY}{root}")
     }
 }
 
+/// The first `most` bytes of `text`, without splitting a character.
 fn start(text: &str, most: usize) -> &str {
     &text[..text.floor_char_boundary(most)]
 }
 
+/// Shortens `text` to `most` bytes by replacing its middle with an ellipsis.
 fn both_ends(text: &str, most: usize) -> String {
     if text.len() <= most {
         return text.to_owned();
@@ -78,7 +92,7 @@ fn both_ends(text: &str, most: usize) -> String {
     format!("{}…{}", start(text, half), &text[text.ceil_char_boundary(text.len() - half)..])
 }
 
-/// See the module.
+/// What is kept of one failed attempt.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Evidence {
     /// When the failure was noticed.
@@ -93,28 +107,32 @@ pub struct Evidence {
 }
 
 impl Evidence {
-    /// As an alarm stores it.
+    /// The JSON text in which an alarm's evidence is stored.
     #[must_use]
     pub fn json(&self) -> String {
         serde_json::to_string(self).expect("it has only numbers and text")
     }
 
-    /// Damaged evidence counts as none, since it must not keep work from running.
+    /// Reads stored evidence. Damaged evidence counts as none, since it must not keep work from running.
     #[must_use]
     pub fn from_json(text: &str) -> Option<Self> {
         serde_json::from_str(text).inspect_err(|error| tracing::debug!(%error, "evidence cannot be read")).ok()
     }
 
-    /// As the column `error` stores it.
+    /// The text for the column `error`: the summary, the fields as JSON, and then the traceback.
     #[must_use]
     pub fn column(&self) -> String {
-        let mut text =
-            format!("{:SUMMARY_WIDTH$}{FIELDS_MARK}{}", self.report.summary(), self.without_traceback().json());
-        text.extend(self.report.traceback.iter().map(|it| format!("{TRACEBACK_MARK}{it}")));
+        let summary = self.report.summary();
+        let fields = self.without_traceback().json();
+        let mut text = format!("{summary:SUMMARY_WIDTH$}{FIELDS_MARK}{fields}");
+        if let Some(traceback) = &self.report.traceback {
+            text.push(TRACEBACK_MARK);
+            text.push_str(traceback);
+        }
         text
     }
 
-    /// As owners read it.
+    /// A copy without the traceback, which is how the owners of objects read evidence.
     #[must_use]
     pub fn without_traceback(&self) -> Self {
         let mut evidence = self.clone();

@@ -1,13 +1,28 @@
-//! Crash marks: what an owner notes so that the next one can find the work that ends processes (K7).
+//! Crash marks find the alarm that keeps crashing processes, although a crash does not say what caused it.
 //!
-//! They have tables and a schema version of their own, which older builds ignore. `leasehold-objects` decides what they mean.
+//! Marking every run would cost extra writes, so runs are marked only after a crash:
+//!
+//! 1. An owner writes [`Entry::Begin`] before it first runs the alarms of a kind in a shard. It writes [`Entry::End`] when
+//!    it hands the shard over.
+//! 2. The next owner reads a [`Survey`]. If it finds a `Begin` without an `End`, it assumes a crash. It then *watches*
+//!    every key that has an alarm, which gives each of them a row with no marks.
+//! 3. Before an owner runs the alarm of a watched key, it raises the key's marks with [`Entry::Mark`]. When the callback
+//!    has ended, it removes the row with [`Entry::Forget`].
+//!
+//! So a key's *marks* count its runs that began and never ended. This module only stores them. `leasehold-objects-storage`
+//! decides at how many marks an alarm is run apart from others, or stopped. A message keeps its
+//! [marks](super::messages::Message::marks) in its own row.
+//!
+//! Marks stop one key at a time. A *circuit breaker*, which is stored here too, holds back a whole [`Routine`].
+//!
+//! These tables have schema versions of their own, which older builds ignore.
 
 use super::messages::Routine;
 use super::{Error, Fence};
 use async_trait::async_trait;
 use std::sync::Arc;
 
-/// How long a row is kept after its work was due, or was last marked.
+/// How long a key stays watched after its work was due, or after it was last marked.
 pub const MARKS_KEPT_MS: i64 = 7 * 24 * 3600 * 1000;
 /// The most marked keys in a [`Survey`].
 pub const MAX_SURVEYED: u32 = 4096;
@@ -30,10 +45,10 @@ impl Work {
     }
 }
 
-/// One sort of work of one kind, in the shard of a fence.
+/// What is watched together: one sort of work, for the objects of one kind in one shard.
 #[derive(Debug, Clone)]
 pub struct Scope {
-    /// The shard, and who asks.
+    /// The fence of the owner that asks, which names the shard.
     pub fence: Fence,
     /// The sort of work.
     pub work: Work,
@@ -44,11 +59,11 @@ pub struct Scope {
 /// What earlier owners have left in a [`Scope`].
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Survey {
-    /// An [`Entry::Begin`] has no [`Entry::End`].
+    /// Whether an [`Entry::Begin`] has no [`Entry::End`], which means that an owner may have crashed.
     pub is_begun: bool,
-    /// Some key is watched, with or without marks.
+    /// Whether any key is watched, with or without marks.
     pub is_watched: bool,
-    /// The keys that have marks, those with the most first.
+    /// The keys that have marks, each with their number. Those with the most come first.
     pub marks: Vec<(Arc<str>, u32)>,
 }
 
@@ -57,11 +72,11 @@ pub struct Survey {
 pub enum Entry {
     /// The owner is about to run work.
     Begin,
-    /// All work that it began has ended.
+    /// The owner hands the shard over, and all work that it began has ended.
     End,
-    /// Sets the marks of a key, if it is watched.
+    /// Sets the number of a key's marks. It does nothing unless the key is watched.
     Mark(Arc<str>, u32),
-    /// The key has no marks, and is not watched any more.
+    /// Removes a key's marks, and stops watching it.
     Forget(Arc<str>),
 }
 
@@ -76,13 +91,13 @@ impl Entry {
     }
 }
 
-/// An entry, and where it goes.
+/// An entry, and the scope in which it is written.
 pub type MarkWrite = (Scope, Entry);
 
 /// The answer to a [`MarkWrite`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Marked {
-    /// It is durable.
+    /// The entry is durable.
     Applied,
     /// The key of an [`Entry::Mark`] is not watched, so nothing was written.
     NotWatched,
@@ -90,20 +105,24 @@ pub enum Marked {
     OtherFence,
 }
 
-/// The last alarm of a page. Only the store that made it can read it.
+/// Where [`MarkStore::watch_alarms`] goes on: the last alarm of a page. Only the store that made a cursor can read it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Cursor {
     pub(super) due: String,
     pub(super) key: String,
 }
 
-/// See the module. The first call makes the tables. [`Error::Invalid`] says that they cannot be used, and names the remedy.
+/// Stores crash marks and circuit breakers.
+///
+/// The first call makes the tables. [`Error::Invalid`] says that they cannot be used, and names the remedy.
 #[async_trait]
 pub trait MarkStore {
-    /// Reads each scope.
+    /// Reads what earlier owners have left in each scope.
     async fn survey(&self, namespace: &str, scopes: &[&Scope]) -> Result<Vec<Survey>, Error>;
 
-    /// Watches the keys of the next `limit` alarms in `scope`, and leaves their marks. `None` after the last page.
+    /// Watches the keys of the next `limit` alarms in `scope`. A key that is watched already keeps its marks.
+    ///
+    /// Returns the cursor for the next call, or `None` after the last page.
     async fn watch_alarms(
         &self,
         namespace: &str,
@@ -121,7 +140,7 @@ pub trait MarkStore {
     /// The circuit breaker of each routine that has one, as JSON text. It makes no table.
     async fn breakers(&self, namespace: &str) -> Result<Vec<(Routine, String)>, Error>;
 
-    /// Stores `new` as the breaker of `routine`, unless that is another than `old`. Returns whether it has.
+    /// Stores `new` as the breaker of `routine`, if the routine has none or still has `old`. Returns whether it did.
     async fn swap_breaker(
         &self,
         namespace: &str,

@@ -22,27 +22,35 @@ use std::sync::{Arc, Mutex, MutexGuard};
 /// What goes wrong with a batch of writes. Its caller hears [`Error::Unknown`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Fault {
-    /// It is carried out.
+    /// The batch is carried out, but its answer is lost.
     AnswerLost,
-    /// It arrives only at [`MemoryObjectStore::deliver_late_writes`].
+    /// The batch arrives only when the test calls [`MemoryObjectStore::deliver_late_writes`].
     Delayed,
 }
 
 struct Stored {
     shard: u32,
     row: Row,
-    /// Until when its alarm is postponed, how often that has failed, and why.
-    retry: (i64, u32, Option<Arc<Evidence>>),
+    retry: AlarmRetry,
+}
+
+/// How an alarm was postponed.
+#[derive(Clone, Default)]
+struct AlarmRetry {
+    until: i64,
+    failures: u32,
+    evidence: Option<Arc<Evidence>>,
 }
 
 impl Stored {
     fn alarm(&self, id: &ObjectId) -> Option<Alarm> {
-        let (at, &(until, failures, _)) = (self.row.alarm?, &self.retry);
-        Some(Alarm { shard: self.shard, key: id.key.clone(), at, due: at.max(until), failures })
+        let at = self.row.alarm?;
+        let due = at.max(self.retry.until);
+        Some(Alarm { shard: self.shard, key: id.key.clone(), at, due, failures: self.retry.failures })
     }
 }
 
-/// By due time and key.
+/// Alarms by due time and key.
 type Alarms = BTreeMap<(i64, Arc<str>), Alarm>;
 
 #[derive(Default)]
@@ -50,9 +58,9 @@ struct Namespace {
     shard_count: Option<u32>,
     fences: BTreeMap<u32, Fence>,
     objects: BTreeMap<ObjectId, Stored>,
-    /// By kind and shard.
+    /// An index of the alarms of `objects`, by kind and shard.
     alarms: BTreeMap<(Arc<str>, u32), Alarms>,
-    /// Each with the milliseconds that it is still kept.
+    /// By object and idempotency key: the result, and the milliseconds until it expires.
     results: BTreeMap<(ObjectId, Arc<str>), (Arc<str>, i64)>,
     marks: marks::Scopes,
     breakers: BTreeMap<super::messages::Routine, String>,
@@ -62,14 +70,15 @@ struct Namespace {
 #[derive(Default)]
 struct State {
     namespaces: BTreeMap<String, Namespace>,
-    /// One for each of the next batches, with whether the read after it fails.
+    /// The fault of each of the next batches of writes, and whether the read after that batch fails.
     faults: VecDeque<(Fault, bool)>,
     fails_next_read: bool,
     refused_discards: u32,
+    /// The delayed writes, each with its namespace.
     late: Vec<(String, Write)>,
 }
 
-/// See the module.
+/// An [`ObjectStore`] in memory, into which a test can inject faults.
 #[derive(Default)]
 pub struct MemoryObjectStore {
     state: Mutex<State>,
@@ -77,13 +86,13 @@ pub struct MemoryObjectStore {
 }
 
 impl MemoryObjectStore {
-    /// One whose objects are in these others.
+    /// A store whose objects are in `partitions`.
     #[must_use]
     pub fn with_partitions(partitions: &[Arc<Self>]) -> Self {
         Self { state: Mutex::default(), partitions: partitions.iter().map(|it| Arc::clone(it) as _).collect() }
     }
 
-    /// Is unavailable for so many more batches that discard a message.
+    /// Fails the next `batches` that discard a message with [`Error::Unavailable`].
     pub fn refuse_discards(&self, batches: u32) {
         self.state().refused_discards += batches;
     }
@@ -102,7 +111,9 @@ impl MemoryObjectStore {
     /// Makes all results and outcomes older, and removes those that expire. No other time passes here.
     pub fn age_results(&self, by_ms: i64) {
         for namespace in self.state().namespaces.values_mut() {
-            namespace.results.values_mut().for_each(|(_, left)| *left = left.saturating_sub(by_ms));
+            for (_, left_ms) in namespace.results.values_mut() {
+                *left_ms = left_ms.saturating_sub(by_ms);
+            }
             namespace.results.retain(|_, (_, left)| *left > 0);
             namespace.effects.age_outcomes(by_ms);
         }
@@ -135,54 +146,66 @@ impl Namespace {
     }
 
     fn read(&self, Read { fence, id, wanted, max_bytes }: &Read) -> Found {
-        let result =
+        if !fence.is_confirmed_by(self.fences.get(&fence.shard)) {
+            return Found::OtherFence;
+        }
+
+        let as_row =
             |(json, _): &(Arc<str>, _)| Row { version: 1, state: Some(Encoded::Json(json.clone())), ..Row::default() };
         let row = match wanted {
-            Wanted::Result(key) => self.results.get(&(id.clone(), key.clone())).map(result),
-            Wanted::Outcome(call) => self.effects.outcomes.get(&(id.clone(), call.clone())).map(result),
+            Wanted::Result(key) => self.results.get(&(id.clone(), key.clone())).map(as_row),
+            Wanted::Outcome(call) => self.effects.outcomes.get(&(id.clone(), call.clone())).map(as_row),
             Wanted::Row => self.objects.get(id).map(|stored| stored.row.clone()),
         };
         let row = row.unwrap_or_default();
-        match row.state.as_ref().map_or(0, |state| state.as_bytes().len()) {
-            _ if !fence.is_confirmed_by(self.fences.get(&fence.shard)) => Found::OtherFence,
-            size if size > *max_bytes => Found::Larger(size),
-            _ => Found::Row(row),
-        }
+
+        let size = row.state.as_ref().map_or(0, |state| state.as_bytes().len());
+        if size > *max_bytes { Found::Larger(size) } else { Found::Row(row) }
     }
 
     fn write_batch(&mut self, writes: &[&Write]) -> Vec<Written> {
         let answers = Vec::from_iter(writes.iter().map(|write| self.write(write)));
         if let Some(first) = Written::counted(&answers) {
-            self.fences.entry(writes[first].0.shard).and_modify(|record| record.writes += 1);
+            let (fence, _) = writes[first];
+            self.fences.entry(fence.shard).and_modify(|record| record.writes += 1);
         }
         answers
     }
 
-    fn write(&mut self, (fence, commit): &Write) -> Written {
-        let (row, retry) =
-            self.objects.get(&commit.id).map(|it| (it.row.clone(), it.retry.clone())).unwrap_or_default();
-        let result = commit.result.clone().map(|(key, json)| ((commit.id.clone(), key), (json, RESULTS_KEPT_MS)));
+    fn write(&mut self, write: &Write) -> Written {
+        let (fence, commit) = write;
+        let stored = self.objects.get(&commit.id);
+        let row = stored.map(|it| it.row.clone()).unwrap_or_default();
+        let old_retry = stored.map(|it| it.retry.clone()).unwrap_or_default();
+
         if !fence.is_confirmed_by(self.fences.get(&fence.shard)) {
             return Written::OtherFence;
         }
-        if !commit.follows(row.version) || result.as_ref().is_some_and(|(key, _)| self.results.contains_key(key)) {
+        let has_result =
+            commit.result.as_ref().is_some_and(|(key, _)| self.results.contains_key(&(commit.id.clone(), key.clone())));
+        if !commit.follows(row.version) || has_result {
             return Written::Conflict;
         }
         if let Some(refusal) = self.effects.refusal(fence.shard, commit) {
             return refusal;
         }
+
         self.effects.apply(fence.shard, commit);
         let retry = match commit.change {
-            Change::Postpone { until, failures, ref error } => (until, failures, error.clone().or(retry.2)),
-            Change::Save { alarm: Some(_), .. } => (0, 0, None),
-            Change::Save { alarm: None, .. } | Change::Keep | Change::Output | Change::Delete => retry,
+            Change::Postpone { until, failures, ref error } => {
+                AlarmRetry { until, failures, evidence: error.clone().or(old_retry.evidence) }
+            }
+            Change::Save { alarm: Some(_), .. } => AlarmRetry::default(),
+            Change::Save { alarm: None, .. } | Change::Keep | Change::Output | Change::Delete => old_retry,
         };
         self.put(&commit.id, Stored { shard: fence.shard, row: commit.applied_to(&row), retry });
-        self.results.extend(result);
+        if let Some((key, json)) = commit.result.clone() {
+            self.results.insert((commit.id.clone(), key), (json, RESULTS_KEPT_MS));
+        }
         Written::Applied
     }
 
-    /// A row without a version is removed.
+    /// Replaces an object, and keeps the index of alarms in step. A row of version 0 removes the object.
     fn put(&mut self, id: &ObjectId, stored: Stored) {
         if let Some(old) = self.objects.remove(id).and_then(|it| it.alarm(id)) {
             self.alarms.entry((id.kind.clone(), old.shard)).or_default().remove(&(old.due, old.key));
@@ -190,13 +213,14 @@ impl Namespace {
         if stored.row.version == 0 {
             return;
         }
+
         if let Some(new) = stored.alarm(id) {
             self.alarms.entry((id.kind.clone(), new.shard)).or_default().insert((new.due, new.key.clone()), new);
         }
         self.objects.insert(id.clone(), stored);
     }
 
-    fn alarms(&self, kind: &str, (shard, limit): (u32, u32)) -> Vec<Alarm> {
+    fn alarms(&self, kind: &str, shard: u32, limit: u32) -> Vec<Alarm> {
         let alarms = self.alarms.get(&(kind.into(), shard)).into_iter().flat_map(BTreeMap::values);
         alarms.take(limit as usize).cloned().collect()
     }
@@ -230,6 +254,7 @@ impl ObjectStore for MemoryObjectStore {
     async fn write(&self, namespace: &str, writes: &[&Write]) -> Result<Vec<Written>, Error> {
         let write = || self.within(namespace, |it| it.write_batch(writes));
         let Some((fault, hides_outcome)) = self.state().faults.pop_front() else { return write() };
+
         match fault {
             Fault::AnswerLost => drop(write()?),
             Fault::Delayed => {
@@ -249,7 +274,7 @@ impl ObjectStore for MemoryObjectStore {
     }
 
     async fn alarms(&self, namespace: &str, kind: &str, shards: &[(u32, u32)]) -> Result<Vec<Alarm>, Error> {
-        self.within(namespace, |it| shards.iter().flat_map(|shard| it.alarms(kind, *shard)).collect())
+        self.within(namespace, |it| shards.iter().flat_map(|&(shard, limit)| it.alarms(kind, shard, limit)).collect())
     }
 
     async fn latest_alarms(
@@ -259,18 +284,22 @@ impl ObjectStore for MemoryObjectStore {
         shards: &[(u32, u32)],
         now: i64,
     ) -> Result<Vec<Alarm>, Error> {
-        let latest = |it: &Namespace, &(shard, limit): &(u32, u32)| {
-            it.alarms(kind, (shard, u32::MAX)).into_iter().rev().filter(|alarm| alarm.due <= now).take(limit as usize)
-        };
-        self.within(namespace, |it| shards.iter().flat_map(|shard| latest(it, shard)).collect())
+        self.within(namespace, |stored| {
+            let mut found = Vec::new();
+            for &(shard, limit) in shards {
+                let latest_first = stored.alarms(kind, shard, u32::MAX).into_iter().rev();
+                found.extend(latest_first.filter(|alarm| alarm.due <= now).take(limit as usize));
+            }
+            found
+        })
     }
 
-    /// [`Self::age_results`] has removed them.
+    /// Does nothing, because [`Self::age_results`] removes results as they expire.
     async fn remove_expired_results(&self, _: u32) -> Result<u64, Error> {
         Ok(0)
     }
 
-    /// The same.
+    /// Does nothing, because [`Self::age_results`] removes outcomes too.
     async fn remove_expired_outcomes(&self, _: u32) -> Result<u64, Error> {
         Ok(0)
     }

@@ -1,6 +1,11 @@
-//! Messages and timers (M8 to M10). A commit of the sender stores one, and a commit of the receiver removes it.
+//! Messages and timers. A commit of the sender stores one, and a commit of the receiver removes it, so that it takes
+//! effect exactly once.
 //!
-//! Nothing here is fenced: what a stale owner reads or notes can delay a message, and never lose or double it.
+//! The sender's owner finds the messages that are due, and hands their ids to the receiver's owner. Between those two
+//! commits, a [`Note`] records a pause, a failure or a crash mark.
+//!
+//! The calls of this module need no fence. What a former owner reads or notes can delay a message, but cannot lose it or
+//! run it twice.
 
 use super::evidence::{Evidence, LastFailure};
 use super::{Error, ObjectId};
@@ -9,7 +14,8 @@ use std::fmt;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
-/// It is random, from 1 to `i64::MAX`, so that a database which has gone back does not use it again.
+/// Identifies a message, a timer or a task. It is random, from 1 to `i64::MAX`, so that it is not used again after the
+/// database has been restored to an earlier state.
 pub type MessageId = i64;
 
 /// Code that runs without a caller: a method of a kind, or the callback of its alarms.
@@ -17,7 +23,7 @@ pub type MessageId = i64;
 pub struct Routine {
     /// The kind.
     pub kind: Arc<str>,
-    /// `None` for the alarms.
+    /// The method, or `None` for the kind's alarms.
     pub method: Option<Arc<str>>,
 }
 
@@ -36,11 +42,11 @@ pub struct NewMessage {
     pub to: ObjectId,
     /// The method to run.
     pub method: Arc<str>,
-    /// A JSON array, as text.
+    /// The arguments: a JSON array, as text.
     pub args: Arc<str>,
     /// The time of a timer. For a message, when it was sent.
     pub due: i64,
-    /// A timer has no order, and ends with its sender.
+    /// Whether this is a timer. Timers keep no order within their pair, and end when their sender is deleted.
     pub is_timer: bool,
     /// The name of a timer.
     pub name: Option<Arc<str>>,
@@ -119,14 +125,14 @@ pub struct TimedRead {
     pub limit: u32,
 }
 
-/// What the receiver's owner needs to know of it.
+/// What the receiver's owner needs to know of a message or a timer.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Message {
     /// Who has sent it, and to whom.
     pub pair: Pair,
     /// The method to run.
     pub method: Arc<str>,
-    /// `Err` has their size, if that is more than was allowed.
+    /// The arguments as JSON text. `Err` has their size, if that is more than the read allows.
     pub args: Result<Arc<str>, usize>,
     /// As [`NewMessage::due`].
     pub due: i64,
@@ -136,7 +142,7 @@ pub struct Message {
     pub name: Option<Arc<str>>,
     /// A W3C `traceparent`.
     pub trace: Option<Arc<str>>,
-    /// How many of its runs began and did not end (K7).
+    /// Its [crash marks](super::marks): how many of its marked runs began and did not end.
     pub marks: u32,
 }
 
@@ -152,42 +158,45 @@ pub struct MessageRead {
 /// A change of one message. Repeating it does no harm.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Note {
-    /// It pauses.
+    /// Pauses the message.
     Postpone {
-        /// Until when.
+        /// When the pause ends.
         until: i64,
-        /// How often it has failed.
+        /// How often the message has failed.
         failures: u32,
-        /// Why. `None` keeps the last reason.
+        /// Why it failed. `None` keeps the evidence of the last failure.
         error: Option<Arc<Evidence>>,
     },
-    /// Sets its crash marks.
+    /// Sets the number of the message's crash marks.
     Marks(u32),
-    /// Ends its pause, and lowers its marks to at most so many.
+    /// Ends the message's pause, and lowers its crash marks to this number if it has more.
     Retry(u32),
-    /// Removes it.
+    /// Removes the message.
     Discard,
 }
 
-/// See the module. Without the tables, there are no messages.
+/// Reads and annotates stored messages. A database that lacks their tables has no messages.
 #[async_trait]
 pub trait MessageStore {
-    /// The rows of each read, one read after the other.
+    /// The rows that `reads` ask for in one list: all of the first read, then all of the second, and so on.
     async fn timed(&self, namespace: &str, reads: &[TimedRead]) -> Result<Vec<Waiting>, Error>;
 
-    /// For each shard, its first `limit` pairs with messages, or those after the given one. A backlog costs nothing here.
+    /// For each shard, up to `limit` pairs that have messages, beginning after the pair that is given with the shard.
+    /// The time that this takes does not depend on how many messages a pair has.
     async fn pairs(&self, namespace: &str, shards: &[(u32, Option<Pair>)], limit: u32) -> Result<Vec<Pair>, Error>;
 
     /// The oldest message of each pair.
     async fn first_messages(&self, namespace: &str, pairs: &[&Pair]) -> Result<Vec<Option<Waiting>>, Error>;
 
-    /// For each message, up to so many of those that follow it in its pair, in order. One that is gone has none.
+    /// The ids of the messages that follow each given one in its pair, in order. Each element of `firsts` is an id and
+    /// the most successors to return. A message that is gone has none.
     async fn successors(&self, namespace: &str, firsts: &[&(MessageId, u32)]) -> Result<Vec<Vec<MessageId>>, Error>;
 
-    /// Up to `limit` messages and timers of these shards that have failed and run again `before` a time, the oldest first.
+    /// Up to `limit` messages and timers of `shards` that have failed, and whose next run is earlier than `before`. The
+    /// oldest come first.
     async fn failing(&self, namespace: &str, shards: &[u32], limit: u32, before: i64) -> Result<Vec<Waiting>, Error>;
 
-    /// Up to `limit` messages and timers of these shards that run `routine`, and have had no [`Note::Retry`] since they failed.
+    /// Up to `limit` messages and timers of `shards` that run `routine`, have failed, and have had no [`Note::Retry`] since.
     async fn paused(
         &self,
         namespace: &str,
@@ -199,6 +208,6 @@ pub trait MessageStore {
     /// Reads each message, unless it is gone or cancelled.
     async fn messages(&self, namespace: &str, reads: &[&MessageRead]) -> Result<Vec<Option<Message>>, Error>;
 
-    /// Changes different messages in one transaction. Says of each whether it was there, and not locked.
+    /// Changes different messages in one transaction. A message that is gone or locked is not changed, and gets `false`.
     async fn note(&self, namespace: &str, notes: &[&(MessageId, Note)]) -> Result<Vec<bool>, Error>;
 }

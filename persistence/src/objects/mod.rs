@@ -1,7 +1,11 @@
-//! The store of objects: one row for each namespace, kind and key, guarded by a record of who owns each shard (K1, K2).
+//! The store of objects: one row for each namespace, kind and key.
 //!
-//! Every call takes a batch, and answers each of its parts. `leasehold-objects` gathers the batches and decides what to retry.
-//! Times are Unix milliseconds.
+//! A process that has lost a shard may not know it yet, and must not overwrite what the next owner writes. So the store
+//! keeps a *record* for each shard, which holds the [`Fence`] of its owner. An owner first *acquires* the shard, which
+//! replaces the record. Its reads and writes then carry that fence, and are refused once the record has another.
+//!
+//! Most calls take a batch, and answer each of its parts. `leasehold-objects` gathers the batches and decides what to
+//! retry. Times are Unix milliseconds.
 
 #[cfg(any(feature = "sqlite", feature = "postgres"))]
 mod columns;
@@ -36,7 +40,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// How long a result is kept (K6).
+/// How long the result of a turn is kept under its idempotency key.
 pub const RESULTS_KEPT_MS: i64 = 24 * 3600 * 1000;
 
 /// How long a load or a commit may take, unless the user says otherwise.
@@ -60,9 +64,9 @@ pub struct Fence {
     pub epoch: u64,
     /// The owner's registration.
     pub writer: Arc<str>,
-    /// The owner acquires a higher one to rule out its own writes that got no answer.
+    /// The owner acquires the shard with a higher generation to make sure that its unanswered writes cannot land later.
     pub generation: u64,
-    /// How many writes the record must have counted. With fewer, the database has lost some (K12).
+    /// How many writes the shard's record must have counted. If it has counted fewer, the database has lost writes.
     pub writes: u64,
 }
 
@@ -73,24 +77,36 @@ impl Fence {
         self.epoch > recorded.epoch || (is_same_owner && self.generation >= recorded.generation)
     }
 
-    /// The record after this was acquired. An owner's count goes on, and each new generation is one more write.
+    /// The shard's record after this fence has replaced the `recorded` one.
+    ///
+    /// The count of writes goes on within an epoch, and a new generation counts as one write. The count starts from 0
+    /// in a new epoch, or if the record has missed a generation.
     fn replacing(&self, recorded: Option<&Self>) -> Self {
-        let own = recorded.filter(|it| it.epoch == self.epoch && it.generation + 1 >= self.generation);
-        Self { writes: own.map_or(0, |it| it.writes + u64::from(it.generation < self.generation)), ..self.clone() }
+        let writes = match recorded {
+            Some(record) if record.epoch == self.epoch && record.generation + 1 >= self.generation => {
+                let is_new_generation = record.generation < self.generation;
+                record.writes + u64::from(is_new_generation)
+            }
+            Some(_) | None => 0,
+        };
+        Self { writes, ..self.clone() }
     }
 
     /// Whether this may read and write under the `recorded` fence of its shard.
     fn is_confirmed_by(&self, recorded: Option<&Self>) -> bool {
-        recorded.is_some_and(|it| it.writes >= self.writes && *self == Self { writes: self.writes, ..it.clone() })
+        let Some(record) = recorded else { return false };
+        let is_same_owner = self.shard == record.shard && self.epoch == record.epoch && self.writer == record.writer;
+        is_same_owner && self.generation == record.generation && record.writes >= self.writes
     }
 }
 
 /// The answer to [`ObjectStore::acquire`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Acquired {
-    /// It is recorded. Every write under another fence has been committed, or never will be.
+    /// The fence is recorded. Every write under another fence has been committed, or never will be.
     Yes {
-        /// The record's count. It rises with each generation, and is 0 if the record was not of the generation before.
+        /// The writes that the record has counted. A new generation adds one. The count starts from 0 in a new epoch,
+        /// or if the record has missed a generation.
         writes: u64,
     },
     /// Another owner is recorded, under this epoch.
@@ -130,7 +146,7 @@ pub struct Row {
     pub alarm: Option<i64>,
     /// The last number of each of its logs.
     pub logs: entries::Logs,
-    /// For the next commit. The owner sets it, and stores do not.
+    /// The stamp on which the next commit is built. The owner sets it, and stores do not.
     pub stamp: Option<Stamp>,
 }
 
@@ -148,7 +164,7 @@ pub enum Wanted {
 /// Asks for an object, or for one of its results or outcomes.
 #[derive(Debug, Clone)]
 pub struct Read {
-    /// Who asks.
+    /// The reader's fence.
     pub fence: Fence,
     /// The object.
     pub id: ObjectId,
@@ -163,35 +179,35 @@ pub struct Read {
 pub enum Found {
     /// The object. A result or an outcome comes as the state of a row of version 1.
     Row(Row),
-    /// It has so many bytes, which is more than was allowed.
+    /// The value has this many bytes, which is more than the read allows.
     Larger(usize),
-    /// The reader's fence is not the recorded one, or has counted more.
+    /// The reader's fence is not the recorded one, or has counted more writes than the record.
     OtherFence,
 }
 
 /// What a write does to the object's row.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Change {
-    /// Nothing. Only a result or effects are stored.
+    /// Leaves the row as it is. Only a result or effects are stored.
     Keep,
     /// Raises the version, and stores what is given. A new row needs a state.
     Save {
         /// The new state.
         state: Option<Encoded>,
-        /// The new alarm, or `Some(None)` to clear it. Either forgets the failures of the old one.
+        /// The new alarm, or `Some(None)` to clear it. Setting or clearing it forgets the failures of the old one.
         alarm: Option<Option<i64>>,
     },
-    /// Removes it.
+    /// Removes the row.
     Delete,
-    /// Leaves it as it is, whatever its version. The commit only adds to a task's output, and so needs no turn.
+    /// Leaves the row as it is, whatever its version. The commit only adds to a task's output, and so needs no turn.
     Output,
-    /// Holds its alarm back, if it has one. The version is neither checked nor raised.
+    /// Pauses the object's alarm, if it has one. The version is neither checked nor raised.
     Postpone {
-        /// Until when.
+        /// When the pause ends.
         until: i64,
         /// How often the alarm has failed in a row.
         failures: u32,
-        /// Why. `None` keeps the last evidence.
+        /// Why the alarm failed. `None` keeps the evidence of the last failure.
         error: Option<Arc<Evidence>>,
     },
 }
@@ -239,18 +255,19 @@ pub struct Commit {
     pub id: ObjectId,
     /// The version that the row must have; 0 if there must be none.
     pub version: u64,
-    /// The stamp of the row on which it was built. Clients before 0.1.4 have none. The owner checks it, and stores do not.
+    /// The stamp of the row on which the commit was built. The owner checks it, and stores do not. Clients before
+    /// 0.1.4 send none.
     pub base: Option<Stamp>,
     /// What becomes of the row.
     pub change: Change,
     /// An idempotency key that has no result yet, and its result as JSON text.
     pub result: Option<(Arc<str>, Arc<str>)>,
-    /// What else it stores. Entries and timers need a row after the change.
+    /// What else the commit stores. It may store entries and timers only if the object has a row after the change.
     pub effects: Option<Arc<Effects>>,
 }
 
 impl Commit {
-    /// One that changes only the row.
+    /// A commit that changes only the row.
     #[must_use]
     pub const fn new(id: ObjectId, version: u64, change: Change) -> Self {
         Self { id, version, base: None, change, result: None, effects: None }
@@ -260,17 +277,20 @@ impl Commit {
     #[must_use]
     pub fn bytes(&self) -> usize {
         let state = self.change.state().map_or(0, |it| it.as_bytes().len());
-        state + self.result.as_ref().map_or(0, |(_, it)| it.len()) + self.effects.as_deref().map_or(0, Effects::bytes)
+        let result = self.result.as_ref().map_or(0, |(_, result)| result.len());
+        let effects = self.effects.as_deref().map_or(0, Effects::bytes);
+        state + result + effects
     }
 
-    /// Whether it starts a task, or an attempt has called it.
+    /// Whether this commit starts a task, or belongs to a call that an attempt of a task has made.
     #[must_use]
     pub fn has_tasks(&self) -> bool {
-        let starts = |it: &Effects| it.sends.iter().any(|send| tasks::task_of(&send.method).is_some());
-        self.effects.as_deref().is_some_and(|it| !it.attempts.is_empty() || starts(it))
+        let Some(effects) = &self.effects else { return false };
+        let starts_task = effects.sends.iter().any(|send| tasks::task_of(&send.method).is_some());
+        starts_task || !effects.attempts.is_empty()
     }
 
-    /// The row's version after it; 0 if there is none.
+    /// The row's version after this commit; 0 if there is no row then.
     #[must_use]
     pub const fn version_after(&self) -> u64 {
         match self.change {
@@ -280,7 +300,7 @@ impl Commit {
         }
     }
 
-    /// What `row` is after it.
+    /// What `row` is after this commit.
     #[must_use]
     pub fn applied_to(&self, row: &Row) -> Row {
         let mut row = self.change.applied_to(row);
@@ -288,37 +308,41 @@ impl Commit {
         row
     }
 
-    /// Whether it may be applied to a row of this version.
+    /// Whether this commit may be applied to a row that has `version`.
     const fn follows(&self, version: u64) -> bool {
         self.version == version || matches!(self.change, Change::Output | Change::Postpone { .. })
     }
 }
 
-/// A commit, and who makes it.
+/// A commit, with the fence of the owner that makes it.
 pub type Write = (Fence, Commit);
 
-/// The answer to a [`Write`]. All but the first mean that nothing of it was written.
+/// The answer to a [`Write`]. Unless it is `Applied`, nothing of the commit was written.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Written {
-    /// It is durable.
+    /// The commit is durable.
     Applied,
-    /// The writer's fence is not the recorded one, has counted more, or is being replaced.
+    /// The writer's fence is not the recorded one, has counted more writes than the record, or is being replaced.
     OtherFence,
-    /// The row has another version, a result, an outcome or a received id is stored already, a consumed message is
-    /// gone, or an attempt is over.
+    /// The commit was built on something that has changed:
+    ///
+    /// - The row has another version.
+    /// - Its result, one of its outcomes, or the id of a message that it receives is stored already.
+    /// - A message that it consumes is gone.
+    /// - The attempt of a task that made the call is over.
     Conflict,
-    /// A transaction has the row locked, or a message that it removes.
+    /// Another transaction has locked the object's row, or a message that the commit removes.
     Locked,
-    /// Some write of its batch needs a lock that a transaction has. The whole batch has this answer.
+    /// Some write of the batch needs a lock that another transaction has. The whole batch gets this answer.
     BatchLocked,
-    /// One of its outcomes has expired.
+    /// One of the commit's outcomes has expired.
     Expired,
-    /// The pair of the send with this index has too many messages.
+    /// Too many messages already wait for the receiver of the send that has this index in [`Effects::sends`].
     Backlog(usize),
 }
 
 impl Written {
-    /// Which write of a batch with these answers is counted in its shard's record.
+    /// The index of the first applied write. Of a whole batch, only that write is counted in its shard's record.
     #[must_use]
     pub fn counted(answers: &[Self]) -> Option<usize> {
         answers.iter().position(|answer| *answer == Self::Applied)
@@ -334,7 +358,7 @@ pub struct Alarm {
     pub key: Arc<str>,
     /// The time that it is set to.
     pub at: i64,
-    /// That time, or a later one if it was postponed.
+    /// When it runs: at `at`, or later if it was postponed.
     pub due: i64,
     /// How often it has failed in a row.
     pub failures: u32,
@@ -346,7 +370,7 @@ pub enum Error {
     /// Nothing was written, and the same may succeed later.
     #[error("{0}")]
     Unavailable(String),
-    /// It may have been written, or may be yet.
+    /// The batch may have been written, or may still be written later.
     #[error("{0}")]
     Unknown(String),
     /// Nothing was written, and waiting does not help: the database refuses a value in the batch, or the settings are wrong.
@@ -354,7 +378,7 @@ pub enum Error {
     Invalid(String),
 }
 
-/// See the module. Every call has a deadline.
+/// A database of objects, as the module describes it. Every call has a deadline.
 #[async_trait]
 pub trait ObjectStore:
     marks::MarkStore
@@ -370,8 +394,8 @@ pub trait ObjectStore:
     /// Records the shard count of `namespace` unless it has one. Returns the recorded one.
     async fn register(&self, namespace: &str, shard_count: u32) -> Result<u32, Error>;
 
-    /// The store of each partition, if the database has partitions. A shard is in the one at `shard % len`, and all that
-    /// concerns its objects must be asked there.
+    /// The store of each partition, if the database has partitions. A shard is in the partition `shard % len`, and
+    /// every call about its objects must go to that store.
     fn partitions(&self) -> &[Arc<dyn ObjectStore>] {
         &[]
     }
@@ -379,17 +403,17 @@ pub trait ObjectStore:
     /// The inbox of a partition.
     ///
     /// # Errors
-    /// This store is not one.
+    /// [`Error::Invalid`] if this store is not a partition.
     fn inbox(&self) -> Result<&dyn inbox::InboxStore, Error> {
         Err(Error::Invalid("only a partition has an inbox".to_owned()))
     }
 
-    /// Whether the last login failed for its password, and another does so now.
+    /// Whether the database refused the password at the last login, and refuses it again when this call tries it.
     async fn refuses_password(&self) -> bool {
         false
     }
 
-    /// Why calls have kept failing lately, as far as that has a name. It asks nobody.
+    /// The recognized causes for which calls have kept failing lately. This does not query the database.
     fn causes(&self) -> Vec<Cause> {
         Vec::new()
     }
@@ -404,22 +428,24 @@ pub trait ObjectStore:
         Ok(())
     }
 
-    /// Records fences of different shards. It may be repeated.
+    /// Records each fence as that of its shard's owner. The shards must differ. Repeating the call does no harm.
     async fn acquire(&self, namespace: &str, fences: &[&Fence]) -> Result<Vec<Acquired>, Error>;
 
     /// Reads each row together with its shard's fence.
     async fn read(&self, namespace: &str, reads: &[&Read]) -> Result<Vec<Found>, Error>;
 
-    /// Writes different objects in one transaction. The first that is applied is counted in the record of its shard.
+    /// Writes different objects in one transaction. The first write that is applied is counted in its shard's record.
     async fn write(&self, namespace: &str, writes: &[&Write]) -> Result<Vec<Written>, Error>;
 
     /// The first `limit` keys of `kind` that come after `after`, in byte order.
     async fn keys(&self, namespace: &str, kind: &str, after: &str, limit: u32) -> Result<Vec<Arc<str>>, Error>;
 
-    /// For each shard, so many of its alarms of `kind` that are due first, in that order.
+    /// The earliest alarms of `kind`, shard by shard, in the order in which they are due.
+    ///
+    /// Each element of `shards` is a shard and the most alarms to return for it.
     async fn alarms(&self, namespace: &str, kind: &str, shards: &[(u32, u32)]) -> Result<Vec<Alarm>, Error>;
 
-    /// For each shard, so many of its alarms of `kind` that fell due last by `now`, the latest first.
+    /// As [`Self::alarms`], but returns only alarms that are due by `now`, the latest first.
     async fn latest_alarms(
         &self,
         namespace: &str,
@@ -431,28 +457,29 @@ pub trait ObjectStore:
     /// Removes up to `limit` results of any namespace that have expired by the store's clock. Returns how many.
     async fn remove_expired_results(&self, limit: u32) -> Result<u64, Error>;
 
-    /// The same for outcomes and receipts.
+    /// Removes up to `limit` expired outcomes and receipts of any namespace. Returns how many.
     async fn remove_expired_outcomes(&self, limit: u32) -> Result<u64, Error>;
 
-    /// Whether the tables of [`effects`] were there at an acquisition, or have been used since. If not, no shard that this
-    /// store has acquired has any.
+    /// Whether this store has seen the tables of [`effects`]. It looks for them at each acquisition, so `false` means
+    /// that no shard which it has acquired has entries, messages or outcomes.
     fn has_effects(&self) -> bool;
 
-    /// From now on, uses no server on an earlier timeline than a binding grant. Only PostgreSQL has timelines.
+    /// From now on, refuses a server whose timeline is earlier than the one that the grants of leases require. Such a
+    /// server has been replaced by a failover. Only PostgreSQL has timelines.
     fn follow(&self, _grants: watch::Receiver<Option<Timeline>>) {}
 
-    /// The secret of `namespace` (M4), after `change`.
+    /// Applies `change` to the secret that authenticates calls in `namespace`, and returns the secret.
     async fn secret(&self, namespace: &str, change: SecretChange<'_>) -> Result<Option<String>, Error>;
 }
 
 /// What [`ObjectStore::secret`] stores.
 #[derive(Clone, Copy)]
 pub enum SecretChange<'a> {
-    /// Nothing, and it makes no tables.
+    /// Stores nothing, and makes no tables.
     None,
-    /// This one, unless there is one.
+    /// Stores this secret, unless the namespace has one.
     Create(&'a str),
-    /// This one.
+    /// Stores this secret in any case.
     Replace(&'a str),
 }
 
@@ -469,7 +496,7 @@ pub async fn open(url: &str) -> Result<Arc<dyn ObjectStore>, Error> {
 /// # Errors
 /// As [`open`].
 pub async fn open_with_timeout(url: &str, store_timeout: Duration) -> Result<Arc<dyn ObjectStore>, Error> {
-    // It is of use only to a backend that may not be built in.
+    // Only PostgreSQL uses the timeout, and a build may lack that backend.
     let _ = store_timeout;
     match Location::of(url)? {
         #[cfg(feature = "postgres")]
@@ -483,14 +510,15 @@ pub async fn open_with_timeout(url: &str, store_timeout: Duration) -> Result<Arc
 enum Location {
     #[cfg(feature = "postgres")]
     Postgres,
-    /// With its file.
+    /// The path of the file.
     #[cfg(feature = "sqlite")]
     Sqlite(String),
 }
 
 impl Location {
     fn of(url: &str) -> Result<Self, Error> {
-        match url.split_once(':').filter(|_| !url.contains(char::is_control)) {
+        let scheme_and_rest = if url.contains(char::is_control) { None } else { url.split_once(':') };
+        match scheme_and_rest {
             #[cfg(feature = "postgres")]
             Some(("postgres" | "postgresql", _)) => Ok(Self::Postgres),
             #[cfg(feature = "sqlite")]

@@ -1,4 +1,4 @@
-//! What an owner asks of the store for its operators (U9).
+//! The calls by which an owner carries out an operator's commands, such as deleting an object's stored results.
 
 use super::evidence::Evidence;
 use super::{Alarm, Error, Fence, ObjectId};
@@ -9,23 +9,24 @@ use std::sync::Arc;
 pub const ERASED_OUTCOME: &str =
     r#"{"error":{"name":"ObjectDeleted","message":"the call has run, and an operator has deleted its outcome"}}"#;
 
-/// The id of an outcome begins with this if it has its caller's idempotency key.
+/// The prefix of an outcome's id if the call had an idempotency key.
 pub const KEYED_PREFIX: &str = "key:";
-/// Beside each such outcome, one with this prefix has a hash of the call's arguments. No method's name begins with `#`.
+/// The prefix of a second outcome beside each keyed one, which holds a hash of the call's arguments. The two cannot be
+/// confused, because no method's name begins with `#`.
 pub const ARGUMENTS_PREFIX: &str = "key:#";
-/// The id of an outcome begins with this if it has the random id of one call.
+/// The prefix of an outcome's id if the call had no idempotency key, and so is known by a random id.
 pub const CALL_PREFIX: &str = "call:";
 
 /// One step in the removal of an object's results and outcomes.
 #[derive(Debug, Clone)]
 pub struct Erasure {
-    /// Who asks.
+    /// The owner's fence.
     pub fence: Fence,
     /// The object.
     pub id: ObjectId,
-    /// What the step before has returned. Empty at first.
+    /// What the previous step has returned in [`Erased::Until`]. It is empty for the first step.
     pub after: Arc<str>,
-    /// The most rows of each sort.
+    /// The most rows to change of each sort: results, keyed outcomes, and other outcomes.
     pub limit: u32,
 }
 
@@ -41,7 +42,8 @@ pub enum Erased {
 }
 
 impl Erasure {
-    /// The answer to a step that has changed up to `most` rows of each sort. `last` is the highest id of a call among them.
+    /// The answer to this step. `most` is the largest number of rows that it changed of any one sort, and `last` is the
+    /// highest id among the outcomes that it replaced with [`ERASED_OUTCOME`].
     pub(super) fn answer(&self, most: u64, last: Option<Arc<str>>) -> Erased {
         if most < self.limit.into() { Erased::All } else { Erased::Until(last.unwrap_or_else(|| self.after.clone())) }
     }
@@ -50,7 +52,7 @@ impl Erasure {
 /// An alarm, and the evidence of its last failure without the traceback.
 pub type AlarmStatus = (Alarm, Option<Evidence>);
 
-/// See the module. None of these makes a table.
+/// The calls behind an operator's commands. None of them makes a table.
 #[async_trait]
 pub trait OperationStore {
     /// Removes results and outcomes that have idempotency keys, and gives other outcomes the text [`ERASED_OUTCOME`].

@@ -1,11 +1,14 @@
-//! How the output of a task is stored (J13). It needs no table of its own, and earlier releases pass it by.
+//! The output of a task: the stream of items that its attempts emit.
+//!
+//! An output is stored in entries and an outcome of the task's object. So it needs no table of its own, and older releases
+//! ignore it. A periodic *sweep* removes the outputs that have expired.
 //!
 //! | What | Where |
 //! | --- | --- |
-//! | The items, and a marker where each attempt begins | The map `#output:TASK` of the task's object |
-//! | The name of the task's definition, unless 0.1.5 has stored the output | That map, before the first marker |
-//! | The task that was last started under each name | Its map `#outputs` |
-//! | The [`OutputStatus`] | Its outcome `output:TASK`, whose expiry is the time of the sweep's next look |
+//! | The items, and a marker where each attempt begins | The object's map `#output:TASK` |
+//! | The name of the task's definition, which 0.1.5 does not store | The same map, before the first marker |
+//! | The task that was last started under each name | The object's map `#outputs` |
+//! | The [`OutputStatus`] | The object's outcome `output:TASK`, whose expiry says when the sweep checks it next |
 
 use super::Error;
 use super::entries::{Collection, EntryChanges, Place};
@@ -15,11 +18,12 @@ use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
 pub(super) const STATUS_PREFIX: &str = "output:";
-/// A cancel only removes the task, so the sweep looks this often whether that is still there.
+/// How often the sweep checks whether the task of an open output still exists. A cancel removes only the task, and
+/// leaves the status open.
 pub(super) const CHECK_OPEN_MS: i64 = 10 * 60 * 1000;
-/// After the end, it looks this often whether the object is still there.
+/// How often the sweep checks whether the object of an ended output still exists.
 pub(super) const CHECK_ENDED_MS: i64 = 24 * 3600 * 1000;
-/// The outputs of one step of the sweep.
+/// The most outputs that one step of the sweep checks.
 #[cfg(any(feature = "sqlite", feature = "postgres"))]
 pub(super) const SWEPT_AT_ONCE: i64 = 100;
 
@@ -41,13 +45,16 @@ pub fn status_id(task: MessageId) -> Arc<str> {
     format!("{STATUS_PREFIX}{task}").into()
 }
 
-/// Lets each name lead to its task. Of equal names, the last counts.
+/// The changes that enter each task under its name in [`names`], or `None` if there are no tasks. If several tasks have
+/// one name, the last counts.
 pub fn naming<'a>(tasks: impl IntoIterator<Item = (&'a str, MessageId)>) -> Option<EntryChanges> {
     let changes = tasks.into_iter().map(|(name, task)| (Place::key(name), Some(task.to_string().into()))).collect();
-    Some(EntryChanges { of: names(), last: 0, changes }).filter(|it| !it.changes.is_empty())
+    let naming = EntryChanges { of: names(), last: 0, changes };
+    if naming.changes.is_empty() { None } else { Some(naming) }
 }
 
-/// The place in [`items`] that has the task's definition. No cursor of any release leads there, since attempts count from 1.
+/// The place in [`items`] that has the name of the task's definition. Attempts count from 1, so no reader of any release
+/// takes it for an item.
 #[must_use]
 pub fn definition_place() -> Place {
     Offset { attempt: 0, number: 0 }.place()
@@ -64,7 +71,7 @@ pub fn definition_text(name: &str) -> Arc<str> {
 pub struct Offset {
     /// The attempt, from 1.
     pub attempt: u32,
-    /// The item of that attempt, from 1. Its marker has 0.
+    /// The item of that attempt, from 1. The marker at the start of the attempt has 0.
     pub number: u64,
 }
 
@@ -75,27 +82,29 @@ impl Offset {
         Place::key(&format!("{:010}-{:020}", self.attempt, self.number))
     }
 
-    /// The reverse.
+    /// The offset of a place in [`items`]; the reverse of [`Self::place`].
     #[must_use]
     pub fn at(place: &Place) -> Option<Self> {
         let (attempt, number) = place.as_key()?.split_once('-')?;
         Some(Self { attempt: attempt.parse().ok()?, number: number.parse().ok()? })
     }
 
-    /// Stores `texts` after this offset. An attempt's first come with its marker, and with the name of the task's
-    /// `definition`. It may be repeated.
+    /// The changes that store `texts` as the items after this offset. Committing them twice does no harm.
+    ///
+    /// At the start of an attempt, they also store its marker and the name of the task's `definition`.
     #[must_use]
     pub fn append(self, task: MessageId, definition: Option<&str>, texts: &[Arc<str>]) -> EntryChanges {
-        let marker = format!(r#"{{"type":"restart","attempt":{}}}"#, self.attempt);
-        let marker = (self.number == 0).then(|| (0, marker.into()));
-        let numbered = marker.into_iter().chain((self.number + 1..).zip(texts.iter().cloned()));
-        let changes = numbered.map(|(number, text)| (Self { number, ..self }.place(), Some(text))).collect();
-        let mut appended = EntryChanges { of: items(task), last: 0, changes };
+        let mut appended = EntryChanges { of: items(task), last: 0, changes: std::collections::BTreeMap::new() };
+        for (number, text) in (self.number + 1..).zip(texts) {
+            appended.changes.insert(Self { number, ..self }.place(), Some(Arc::clone(text)));
+        }
 
-        if let Some(name) = definition
-            && self.number == 0
-        {
-            appended.changes.insert(definition_place(), Some(definition_text(name)));
+        if self.number == 0 {
+            let marker = format!(r#"{{"type":"restart","attempt":{}}}"#, self.attempt);
+            appended.changes.insert(self.place(), Some(marker.into()));
+            if let Some(name) = definition {
+                appended.changes.insert(definition_place(), Some(definition_text(name)));
+            }
         }
         appended
     }
@@ -116,13 +125,13 @@ pub struct OutputStatus {
 }
 
 impl OutputStatus {
-    /// That of a task which has not ended.
+    /// The status of a task that has not ended.
     #[must_use]
     pub const fn open(name: Option<Arc<str>>, keep_ms: i64) -> Self {
         Self { name, keep_ms, end: None, until: None }
     }
 
-    /// After damage, the output expires with its task.
+    /// Reads a stored status. A damaged one counts as the default, so the output expires as soon as its task is gone.
     #[must_use]
     pub fn read(text: &str) -> Self {
         serde_json::from_str(text).unwrap_or_else(|error| {
@@ -131,32 +140,39 @@ impl OutputStatus {
         })
     }
 
-    /// As it is stored.
+    /// The JSON text in which the status is stored.
     #[must_use]
     pub fn text(&self) -> Arc<str> {
         serde_json::to_string(self).expect("it has only numbers and text").into()
     }
 
-    /// How long after it is stored the sweep looks at it.
+    /// The time from storing this status until the sweep first checks it.
     #[must_use]
     pub fn first_check_ms(&self) -> i64 {
         if self.until.is_some() { self.keep_ms.min(CHECK_ENDED_MS) } else { CHECK_OPEN_MS }
     }
 
-    /// Notes a cancel. Returns the time until the next look, or `None` if the output must go. sweep_outputs.sql does the same.
+    /// The sweep's check of one output. Returns the time until the next check, or `None` if the output must be removed.
+    ///
+    /// sweep_outputs.sql has the same rules.
     pub(super) fn check(&mut self, has_task: bool, has_items: bool, now: i64) -> Option<i64> {
         if has_task && self.until.is_none() {
             return Some(CHECK_OPEN_MS);
         }
-        let left = *self.until.get_or_insert(now + self.keep_ms) - now;
-        (has_items && left > 0).then(|| left.min(CHECK_ENDED_MS))
+
+        // A task that is gone without an expiry was cancelled. Its output is kept for `keep_ms` from now.
+        let until = *self.until.get_or_insert(now + self.keep_ms);
+        let left = until - now;
+        if has_items && left > 0 { Some(left.min(CHECK_ENDED_MS)) } else { None }
     }
 }
 
-/// See the module.
+/// Removes the outputs that have expired.
 #[async_trait]
 pub trait OutputStore {
-    /// Looks at some outputs whose time has come, and removes up to `limit` items of the expired ones, from the first on.
-    /// Returns whether more may be left. It passes all expired outcomes of calls, so remove those first.
+    /// Checks some outputs whose check is due, and removes the first `limit` items of those that have expired. Returns
+    /// whether more may be left.
+    ///
+    /// The search for them must step over every expired outcome of a call, so remove those first.
     async fn sweep_outputs(&self, now: i64, limit: u32) -> Result<bool, Error>;
 }

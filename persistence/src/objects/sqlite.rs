@@ -1,4 +1,7 @@
-//! Objects in one SQLite file, which the processes of one machine share. One transaction writes at a time.
+//! Objects in one SQLite file, which the processes of one machine share.
+//!
+//! Only one transaction writes at a time, so a commit simply checks its conditions and then applies its changes, statement
+//! by statement. A process has one connection for writes and one for reads.
 
 mod effects;
 mod entries;
@@ -26,12 +29,12 @@ use tokio::time::timeout;
 /// Marks the file as a store of objects: "LHOB".
 const APPLICATION_ID: i64 = 0x4C48_4F42;
 const FORMAT: i64 = 1;
-/// Of each group of tables that is made at its first use.
+/// The schema version of each group of tables that is made at its first use.
 const GROUP_VERSION: i64 = 1;
 /// How long a transaction waits for that of another process.
 const BUSY_TIMEOUT: Duration = Duration::from_secs(1);
 /// After this long a transaction is given up, with an unknown outcome.
-const SILENCE: Duration = Duration::from_secs(30);
+const TRANSACTION_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The statements of one transaction.
 type Work<'c, T> = BoxFuture<'c, sqlx::Result<T>>;
@@ -39,12 +42,15 @@ type Work<'c, T> = BoxFuture<'c, sqlx::Result<T>>;
 /// A connection that is closed after each failure, which rolls its transaction back, and opened again by the next call.
 struct Session {
     options: SqliteConnectOptions,
+    /// The statement that begins a transaction.
     begin: &'static str,
     connection: Mutex<Option<SqliteConnection>>,
     failures: AtomicU64,
 }
 
 impl Session {
+    /// Runs `work` in a transaction. Its future may borrow only from its two parameters, so whatever it needs to borrow
+    /// from the caller is passed through `arguments`.
     async fn transaction<A: Sync, T>(
         &self,
         arguments: A,
@@ -52,6 +58,7 @@ impl Session {
     ) -> Result<T, Error> {
         let mut kept = self.connection.lock().await;
         let unknown = |why: String| Error::Unknown(format!("{}: {why}", self.options.get_filename().display()));
+
         let run = async {
             let mut connection = match kept.take() {
                 Some(connection) => connection,
@@ -63,12 +70,18 @@ impl Session {
             *kept = Some(connection);
             Ok(answer)
         };
-        let answer =
-            timeout(SILENCE, run).await.unwrap_or_else(|_| Err(unknown(format!("no answer within {SILENCE:?}"))));
-        self.failures.fetch_add(answer.is_err().into(), Ordering::AcqRel);
+
+        let answer = match timeout(TRANSACTION_TIMEOUT, run).await {
+            Ok(answer) => answer,
+            Err(_) => Err(unknown(format!("no answer within {TRANSACTION_TIMEOUT:?}"))),
+        };
+        if answer.is_err() {
+            self.failures.fetch_add(1, Ordering::AcqRel);
+        }
         answer
     }
 
+    /// Classifies an error that came before `COMMIT`, so that nothing was written.
     fn unwritten(&self, error: &sqlx::Error) -> Error {
         // SQLITE_TOOBIG, SQLITE_CONSTRAINT, SQLITE_MISMATCH, SQLITE_NOTADB.
         const LASTING: [i32; 4] = [18, 19, 20, 26];
@@ -84,7 +97,8 @@ impl Session {
 #[derive(Default)]
 struct LateTables {
     was_seen: AtomicBool,
-    /// One more than the count of failures when it was last checked. A restore may have removed it since.
+    /// The store's `failure_stage` when the group was last checked, or 0. A failure makes the check stale, because a
+    /// restore may have removed the tables.
     checked_at: AtomicU64,
 }
 
@@ -101,18 +115,22 @@ impl SqliteObjectStore {
     pub async fn open(path: &str) -> Result<Self, Error> {
         let invalid = |why: &dyn std::fmt::Display| Error::Invalid(format!("{path}: {why}"));
         let file = std::path::absolute(path).map_err(|error| invalid(&error))?;
-        // This says what is wrong with the path. An existing file is not opened here, since closing it would drop SQLite's locks.
+        // Creating the file here gives a clear error for a bad path. An existing file is not opened, since closing it
+        // again would drop the locks that SQLite holds on it in this process.
         if !file.is_file() {
             std::fs::File::options().create(true).append(true).open(&file).map_err(|error| invalid(&error))?;
         }
+
         let options = SqliteConnectOptions::new().filename(file).busy_timeout(BUSY_TIMEOUT).disable_statement_logging();
         let options = options.synchronous(SqliteSynchronous::Full);
         let session = |options, begin| Session { options, begin, connection: Mutex::default(), failures: 0.into() };
+
         match session(options.clone(), "BEGIN IMMEDIATE").transaction((), |db, ()| Box::pin(prepare(db))).await? {
             (APPLICATION_ID, FORMAT) => {}
             (APPLICATION_ID, newer) => return Err(invalid(&format!("it has format {newer}; use a newer build"))),
             _ => return Err(invalid(&"it has other tables; give objects a file of their own")),
         }
+
         let options = options.journal_mode(SqliteJournalMode::Wal);
         Ok(Self {
             writer: session(options.clone(), "BEGIN IMMEDIATE"),
@@ -135,49 +153,63 @@ async fn prepare(db: &mut SqliteConnection) -> sqlx::Result<(i64, i64)> {
     query_as("SELECT * FROM pragma_application_id, pragma_user_version").fetch_one(db).await
 }
 
-/// Makes a group of tables unless it is there. Returns the version that the table `versions` records.
-async fn prepare_group(db: &mut SqliteConnection, &(versions, tables): &(&str, &'static str)) -> sqlx::Result<i64> {
+/// A group of tables that is made at its first use.
+struct Group {
+    /// The name of the table that records the group's schema version.
+    versions: &'static str,
+    /// The SQL that makes the group.
+    tables: &'static str,
+}
+
+/// Makes a group of tables unless it is there. Returns its schema version.
+async fn prepare_group(db: &mut SqliteConnection, group: &Group) -> sqlx::Result<i64> {
+    let versions = group.versions;
     let create = format!("CREATE TABLE IF NOT EXISTS {versions} (version INTEGER PRIMARY KEY) STRICT");
     raw_sql(AssertSqlSafe(create)).execute(&mut *db).await?;
+
     let stored = query_scalar(AssertSqlSafe(format!("SELECT max(version) FROM {versions}")));
     if let Some(version) = stored.fetch_one(&mut *db).await? {
         return Ok(version);
     }
-    raw_sql(tables).execute(db).await.map(|_| GROUP_VERSION)
+    raw_sql(group.tables).execute(db).await.map(|_| GROUP_VERSION)
 }
 
 impl SqliteObjectStore {
-    /// It changes with each failure.
-    fn stage(&self) -> u64 {
+    /// A number that starts at 1, and rises with each failed transaction.
+    fn failure_stage(&self) -> u64 {
         1 + self.reader.failures.load(Ordering::Acquire) + self.writer.failures.load(Ordering::Acquire)
     }
 
+    /// Whether the group was checked since the last failure.
     fn is_checked(&self, late: &LateTables) -> bool {
-        late.checked_at.load(Ordering::Acquire) == self.stage()
+        late.checked_at.load(Ordering::Acquire) == self.failure_stage()
     }
 
-    /// It takes no write lock, so reads go on while another process has that.
+    /// Whether a table exists. This takes no write lock, so it works while another process writes.
     async fn has_table(&self, name: &'static str) -> Result<bool, Error> {
         let ask = query_scalar("SELECT EXISTS (SELECT 1 FROM sqlite_schema WHERE name = ?)").bind(name);
         self.reader.transaction((), |db, ()| Box::pin(ask.fetch_one(db))).await
     }
 
     /// Makes or checks a group of tables, at its first use and after each failure.
-    async fn prepare_group(&self, late: &LateTables, group: (&str, &'static str)) -> Result<(), Error> {
+    async fn prepare_group(&self, late: &LateTables, group: Group) -> Result<(), Error> {
         if self.is_checked(late) {
             return Ok(());
         }
-        let stage = self.stage();
+
+        let stage = self.failure_stage();
+        let versions = group.versions;
         let version = self.writer.transaction(group, |db, group| Box::pin(prepare_group(db, group))).await?;
         late.was_seen.store(true, Ordering::Release);
         if version != GROUP_VERSION {
-            return Err(Error::Invalid(format!("the table {} has version {version}; use a newer build", group.0)));
+            return Err(Error::Invalid(format!("the table {versions} has version {version}; use a newer build")));
         }
         late.checked_at.store(stage, Ordering::Release);
         Ok(())
     }
 }
 
+/// The fence in the record of `shard`.
 async fn recorded(db: &mut SqliteConnection, namespace: &str, shard: u32) -> sqlx::Result<Option<Fence>> {
     let select = query_as("SELECT epoch, writer, generation FROM shards WHERE namespace = ? AND shard = ?");
     Ok(select.bind(namespace).bind(shard).fetch_optional(db).await?.map(|row| columns::fence(shard, row)))
@@ -191,6 +223,7 @@ async fn acquire(db: &mut SqliteConnection, namespace: &str, fences: &[&Fence]) 
             answers.push(Acquired::Fenced(other.epoch));
             continue;
         }
+
         let record = fence.replacing(stored.as_ref());
         let replace = query("REPLACE INTO shards VALUES (?, ?, ?, ?, ?)").bind(namespace).bind(fence.shard);
         let replace = replace.bind(fence.epoch.cast_signed()).bind(&*fence.writer);
@@ -202,24 +235,30 @@ async fn acquire(db: &mut SqliteConnection, namespace: &str, fences: &[&Fence]) 
 
 async fn read(
     db: &mut SqliteConnection,
-    &(namespace, reads, has_effects): &(&str, &[&Read], bool),
+    namespace: &str,
+    reads: &[&Read],
+    has_effects: bool,
 ) -> sqlx::Result<Vec<Found>> {
+    // Selects `columns::FoundColumns`. ?1 to ?3 name the object. ?4 is an idempotency key, or NULL for the object's row.
+    // ?5 is the most bytes to return. ?6 (whether the fence is confirmed) and ?7 (the logs) are only passed through.
     const READ: &str = "SELECT ?6, version, size, iif(size <= ?5, state, NULL), iif(size <= ?5, bytes, NULL), alarm_at, ?7 \
          FROM (SELECT 1) LEFT JOIN ( \
              SELECT version, octet_length(coalesce(state, bytes)) AS size, state, bytes, alarm_at FROM objects \
              WHERE ?4 IS NULL AND namespace = ?1 AND kind = ?2 AND key = ?3 \
              UNION ALL SELECT 1, octet_length(result), result, NULL, NULL FROM results \
              WHERE namespace = ?1 AND kind = ?2 AND key = ?3 AND idempotency_key = ?4)";
+
     let mut answers = Vec::new();
     for Read { fence, id, wanted, max_bytes } in reads {
         let is_owner = fence.is_confirmed_by(recorded(db, namespace, fence.shard).await?.as_ref());
         let (sql, key, logs) = match columns::wanted(wanted) {
             (None, None) if has_effects => (READ, None, entries::life(db, namespace, id).await?.map(|(_, logs)| logs)),
             (_, Some(call)) if has_effects => (effects::READ_OUTCOME, Some(call), None),
-            // No result has an empty key.
+            // Without the tables of effects there are no outcomes. A read under the empty idempotency key stands in.
             (_, Some(_)) => (READ, Some(""), None),
             (key, None) => (READ, key, None),
         };
+
         let select = query_as(sql).bind(namespace).bind(&*id.kind).bind(&*id.key).bind(key);
         let select = select.bind(i64::try_from(*max_bytes).unwrap_or(i64::MAX)).bind(is_owner).bind(logs);
         let undecodable = |why| sqlx::Error::ColumnDecode { index: "lives.logs".to_owned(), source: Box::new(why) };
@@ -229,13 +268,17 @@ async fn read(
 }
 
 async fn write(db: &mut SqliteConnection, namespace: &str, writes: &[&Write]) -> sqlx::Result<Vec<Written>> {
+    // The version of the object ?1 to ?3, and whether it has a result under the idempotency key ?4.
     const STORED: &str = "SELECT coalesce((SELECT version FROM objects WHERE namespace = ?1 AND kind = ?2 AND key = ?3), 0), \
          EXISTS (SELECT 1 FROM results WHERE namespace = ?1 AND kind = ?2 AND key = ?3 AND idempotency_key = ?4)";
+
     let mut answers = Vec::new();
     for (fence, commit @ Commit { id, result, .. }) in writes {
         let select = query_as(STORED).bind(namespace).bind(&*id.kind).bind(&*id.key);
         let (version, has_result) = select.bind(result.as_ref().map(|(key, _)| &**key)).fetch_one(&mut *db).await?;
-        answers.push(if !fence.is_confirmed_by(recorded(db, namespace, fence.shard).await?.as_ref()) {
+        let record = recorded(db, namespace, fence.shard).await?;
+
+        let answer = if !fence.is_confirmed_by(record.as_ref()) {
             Written::OtherFence
         } else if has_result || !commit.follows(version) {
             Written::Conflict
@@ -245,16 +288,23 @@ async fn write(db: &mut SqliteConnection, namespace: &str, writes: &[&Write]) ->
             apply(db, namespace, fence.shard, commit).await?;
             effects::apply(db, namespace, fence.shard, commit).await?;
             Written::Applied
-        });
+        };
+        answers.push(answer);
     }
+
+    // The low bits of the column `generation` count writes.
     if let Some(first) = Written::counted(&answers) {
+        let (fence, _) = writes[first];
         let count = query("UPDATE shards SET generation = generation + 1 WHERE namespace = ? AND shard = ?");
-        count.bind(namespace).bind(writes[first].0.shard).execute(db).await?;
+        count.bind(namespace).bind(fence.shard).execute(db).await?;
     }
     Ok(answers)
 }
 
+/// Stores a commit's change of the row, and its result. In each statement, ?1 to ?3 are the namespace, kind and key.
 async fn apply(db: &mut SqliteConnection, namespace: &str, shard: u32, commit: &Commit) -> sqlx::Result<()> {
+    // CREATE and SAVE take the shard (?4), the state as JSON (?5) or as bytes (?6), whether the commit sets or clears the
+    // alarm (?7), and the alarm's time (?8). Without a new state, SAVE keeps the old one.
     const CREATE: &str = "INSERT INTO objects (namespace, kind, key, shard, version, state, bytes, alarm_at) \
          VALUES (?1, ?2, ?3, ?4, 1, ?5, ?6, iif(?7, ?8, NULL))";
     const SAVE: &str = "UPDATE objects SET version = version + 1, shard = ?4, \
@@ -262,11 +312,14 @@ async fn apply(db: &mut SqliteConnection, namespace: &str, shard: u32, commit: &
              alarm_at = iif(?7, ?8, alarm_at), alarm_failures = iif(?7, 0, alarm_failures), \
              alarm_retry_at = iif(?7, NULL, alarm_retry_at) \
          WHERE namespace = ?1 AND kind = ?2 AND key = ?3";
+    // Pauses the alarm until ?4, after ?5 failures.
     const POSTPONE: &str =
         "UPDATE objects SET alarm_retry_at = ?4, alarm_failures = ?5 WHERE namespace = ?1 AND kind = ?2 AND key = ?3";
     const DELETE: &str = "DELETE FROM objects WHERE namespace = ?1 AND kind = ?2 AND key = ?3";
+    // Stores the result ?5 under the idempotency key ?4, for ?6 ms.
     const REMEMBER: &str = "INSERT INTO results VALUES (?1, ?2, ?3, ?4, ?5, unixepoch() * 1000 + ?6)";
-    // Without new evidence, that of the last pause is carried over.
+    // Stores the evidence ?6 of a failed alarm until ?5 ms after its pause ends at ?4. Without new evidence, that of the
+    // last pause is carried over.
     const KEEP_EVIDENCE: &str = "REPLACE INTO results SELECT ?1, ?2, ?3, '', evidence, ?4 + ?5 FROM ( \
              SELECT coalesce(?6, (SELECT result FROM results WHERE namespace = ?1 AND kind = ?2 AND key = ?3 \
                  AND idempotency_key = '' AND expires_at - alarm_retry_at = ?5)) AS evidence \
@@ -274,37 +327,44 @@ async fn apply(db: &mut SqliteConnection, namespace: &str, shard: u32, commit: &
          ) WHERE evidence IS NOT NULL";
     const DELETE_EVIDENCE: &str =
         "DELETE FROM results WHERE namespace = ?1 AND kind = ?2 AND key = ?3 AND idempotency_key = ''";
+
     let Commit { id, version, change, result, .. } = commit;
     let about = |sql: &'static str| query(sql).bind(namespace).bind(&*id.kind).bind(&*id.key);
-    let change = match *change {
-        Change::Keep | Change::Output => None,
+    match *change {
+        Change::Keep | Change::Output => {}
         Change::Save { alarm, .. } => {
-            let save = about(if *version == 0 { CREATE } else { SAVE }).bind(shard).bind(columns::json(change));
-            Some(save.bind(columns::bytes(change)).bind(alarm.is_some()).bind(alarm.flatten()))
+            let save = about(if *version == 0 { CREATE } else { SAVE })
+                .bind(shard)
+                .bind(columns::json(change))
+                .bind(columns::bytes(change))
+                .bind(alarm.is_some())
+                .bind(alarm.flatten());
+            save.execute(&mut *db).await?;
         }
         Change::Delete => {
             about(DELETE_EVIDENCE).execute(&mut *db).await?;
-            Some(about(DELETE))
+            about(DELETE).execute(&mut *db).await?;
         }
         Change::Postpone { until, failures, .. } => {
             let evidence = change.evidence().map(|it| it.json());
             about(KEEP_EVIDENCE).bind(until).bind(RESULTS_KEPT_MS).bind(evidence).execute(&mut *db).await?;
-            Some(about(POSTPONE).bind(until).bind(failures))
+            about(POSTPONE).bind(until).bind(failures).execute(&mut *db).await?;
         }
-    };
-    if let Some(change) = change {
-        change.execute(&mut *db).await?;
     }
+
     if let Some((key, result)) = result {
         about(REMEMBER).bind(&**key).bind(&**result).bind(RESULTS_KEPT_MS).execute(db).await?;
     }
     Ok(())
 }
 
-/// The alarms that are due first, or with `by`, those that fell due last by that time.
+/// The earliest alarms of each shard. With `by`, the latest ones that are due by that time.
 async fn alarms(
     db: &mut SqliteConnection,
-    &(namespace, kind, shards, by): &(&str, &str, &[(u32, u32)], Option<i64>),
+    namespace: &str,
+    kind: &str,
+    shards: &[(u32, u32)],
+    by: Option<i64>,
 ) -> sqlx::Result<Vec<Alarm>> {
     macro_rules! alarms {
         ($order:literal) => {
@@ -317,7 +377,9 @@ async fn alarms(
             )
         };
     }
-    let (sql, by) = by.map_or((alarms!("ASC"), i64::MAX), |by| (alarms!("DESC"), by));
+
+    let sql = if by.is_some() { alarms!("DESC") } else { alarms!("ASC") };
+    let by = by.unwrap_or(i64::MAX);
     let mut alarms = Vec::new();
     for (shard, limit) in shards {
         let rows =
@@ -336,15 +398,21 @@ impl ObjectStore for SqliteObjectStore {
     }
 
     async fn acquire(&self, namespace: &str, fences: &[&Fence]) -> Result<Vec<Acquired>, Error> {
-        let answers = self.writer.transaction((namespace, fences), |db, it| Box::pin(acquire(db, it.0, it.1))).await?;
-        // Afterwards, so that it finds the tables that an earlier owner has written.
+        let acquired = self
+            .writer
+            .transaction((namespace, fences), |db, (namespace, fences)| Box::pin(acquire(db, namespace, fences)));
+        let answers = acquired.await?;
+
+        // Look only after the acquisition, when no earlier owner can make the tables and write to them any more.
         self.look_for_effects().await?;
         Ok(answers)
     }
 
     async fn read(&self, namespace: &str, reads: &[&Read]) -> Result<Vec<Found>, Error> {
         let has_effects = self.can_use_effects().await?;
-        self.reader.transaction((namespace, reads, has_effects), |db, it| Box::pin(read(db, it))).await
+        self.reader
+            .transaction((namespace, reads), |db, (namespace, reads)| Box::pin(read(db, namespace, reads, has_effects)))
+            .await
     }
 
     async fn write(&self, namespace: &str, writes: &[&Write]) -> Result<Vec<Written>, Error> {
@@ -354,7 +422,9 @@ impl ObjectStore for SqliteObjectStore {
         if writes.iter().any(|(_, commit)| commit.has_tasks()) {
             self.prepare_tasks().await?;
         }
-        self.writer.transaction((namespace, writes), |db, it| Box::pin(write(db, it.0, it.1))).await
+        self.writer
+            .transaction((namespace, writes), |db, (namespace, writes)| Box::pin(write(db, namespace, writes)))
+            .await
     }
 
     async fn keys(&self, namespace: &str, kind: &str, after: &str, limit: u32) -> Result<Vec<Arc<str>>, Error> {
@@ -365,7 +435,11 @@ impl ObjectStore for SqliteObjectStore {
     }
 
     async fn alarms(&self, namespace: &str, kind: &str, shards: &[(u32, u32)]) -> Result<Vec<Alarm>, Error> {
-        self.reader.transaction((namespace, kind, shards, None), |db, it| Box::pin(alarms(db, it))).await
+        self.reader
+            .transaction((namespace, kind, shards), |db, (namespace, kind, shards)| {
+                Box::pin(alarms(db, namespace, kind, shards, None))
+            })
+            .await
     }
 
     async fn latest_alarms(
@@ -375,12 +449,17 @@ impl ObjectStore for SqliteObjectStore {
         shards: &[(u32, u32)],
         now: i64,
     ) -> Result<Vec<Alarm>, Error> {
-        self.reader.transaction((namespace, kind, shards, Some(now)), |db, it| Box::pin(alarms(db, it))).await
+        self.reader
+            .transaction((namespace, kind, shards), |db, (namespace, kind, shards)| {
+                Box::pin(alarms(db, namespace, kind, shards, Some(now)))
+            })
+            .await
     }
 
     async fn remove_expired_results(&self, limit: u32) -> Result<u64, Error> {
         const REMOVE: &str = "DELETE FROM results WHERE rowid IN (SELECT rowid FROM results WHERE expires_at < unixepoch() * 1000 LIMIT ?)";
-        Ok(self.writer.transaction((), |db, ()| Box::pin(query(REMOVE).bind(limit).execute(db))).await?.rows_affected())
+        let done = self.writer.transaction((), |db, ()| Box::pin(query(REMOVE).bind(limit).execute(db))).await?;
+        Ok(done.rows_affected())
     }
 
     async fn remove_expired_outcomes(&self, limit: u32) -> Result<u64, Error> {

@@ -1,16 +1,21 @@
-//! Says on which row a commit was built. Its version does not, because two servers may have given it to different states.
+//! A stamp identifies the contents of the row on which a commit was built.
+//!
+//! The row's version is not enough for that. After a failover that lost writes, the new server may give the same version
+//! to a different state.
 
 use super::{Change, Encoded, Row};
 use std::fmt;
 use std::str::FromStr;
 use xxhash_rust::xxh3::xxh3_64;
 
-/// See the module. It travels to clients as text.
+/// A fingerprint of a row's state and alarm. It travels to clients as text.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Stamp {
-    /// Of the fence under which the row was read or written.
+    /// The generation of the fence under which the row was read or written.
     pub generation: u64,
+    /// A hash of the state, or 0 without one.
     state: u64,
+    /// The time of the alarm plus one, or 0 without one.
     alarm: u64,
 }
 
@@ -23,13 +28,13 @@ fn of_alarm(alarm: Option<i64>) -> u64 {
 }
 
 impl Stamp {
-    /// Of a row that was read under `generation`.
+    /// The stamp of a row that was read under `generation`.
     #[must_use]
     pub fn of(row: &Row, generation: u64) -> Self {
         Self { generation, state: of_state(row.state.as_ref()), alarm: of_alarm(row.alarm) }
     }
 
-    /// Of the same row, once `change` was written under `generation`.
+    /// The stamp of the same row after `change` was written under `generation`.
     #[must_use]
     pub fn after(self, change: &Change, generation: u64) -> Self {
         if *change == Change::Delete {

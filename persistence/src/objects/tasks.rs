@@ -1,7 +1,10 @@
-//! Tasks (J1 to J3). A task is a timer to its own object, with a record of its attempts.
+//! Tasks. A task is stored as a timer to its own object, with a *record* of its attempts.
 //!
-//! No method has such a name, so 0.1.3 keeps a task as a timer that fails, and can cancel it. An attempt outlives its
-//! process's hold on the shard, so nothing here is fenced. Each change is a compare-and-swap of the record.
+//! The timer's method begins with [`METHOD_PREFIX`], as no real method does. So 0.1.3, which knows no tasks, keeps a task
+//! as a timer that fails, and can cancel it.
+//!
+//! An attempt may go on after its process has lost the shard, so these calls need no fence. Instead, each change is a
+//! compare-and-swap of the record.
 
 use super::Error;
 use super::evidence::Evidence;
@@ -12,7 +15,7 @@ use leasehold_model::ExecutorId;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
-/// The method of a task is this, and the name of its definition.
+/// A task's method is this prefix followed by the name of its definition.
 pub const METHOD_PREFIX: &str = "task:";
 /// The time of a task that has no try left: the first day of the year 9999.
 pub const NEVER: i64 = 253_370_764_800_000;
@@ -27,13 +30,13 @@ pub fn task_of(method: &str) -> Option<&str> {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct TaskRecord {
-    /// How many may have begun.
+    /// How many attempts may have begun.
     pub attempts: u32,
-    /// How many have failed or timed out.
+    /// How many attempts have failed or timed out.
     pub used_tries: u32,
-    /// How many were running in a crash, since the function last ended.
+    /// How many attempts were running when their process crashed, since the task's function last ended.
     pub crashes: u32,
-    /// In how many of those it was the only suspect of its process.
+    /// In how many of those crashes the task was the only suspect in its process.
     pub lone_crashes: u32,
     /// If it is suspected of the crashes: how many suspects may run together with it, itself included.
     pub suspect_slots: Option<u32>,
@@ -43,21 +46,21 @@ pub struct TaskRecord {
     pub running: Option<Running>,
 }
 
-/// See [`TaskRecord::running`].
+/// The attempt of a task that is running.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Running {
-    /// It is random, so that a database which has gone back does not use it again.
+    /// Identifies the attempt. It is random, so that it is not used again after the database has been restored.
     pub token: i64,
     /// The name of its executor.
     pub process: String,
-    /// The id that its executor had then. `None` from 0.1.4.
+    /// The id that its executor had when it began. `None` if 0.1.4 has written the record.
     pub executor: Option<ExecutorId>,
-    /// When it was recorded.
+    /// When the attempt was recorded.
     pub since: i64,
 }
 
 impl TaskRecord {
-    /// A task has no record before its first attempt. After damage, one attempt may have begun.
+    /// Reads a stored record. A task has none before its first attempt. A damaged record counts as one begun attempt.
     #[must_use]
     pub fn read(text: Option<&str>) -> Self {
         text.map_or(Ok(Self::default()), serde_json::from_str).unwrap_or_else(|error| {
@@ -66,7 +69,7 @@ impl TaskRecord {
         })
     }
 
-    /// As it is stored.
+    /// The JSON text in which the record is stored.
     #[must_use]
     pub fn text(&self) -> Arc<str> {
         serde_json::to_string(self).expect("it has only numbers and text").into()
@@ -80,52 +83,53 @@ pub struct TaskRead(pub MessageRead);
 /// A task as it is stored.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Task {
-    /// What its turn has stored.
+    /// The timer that was stored when a turn started the task.
     pub timer: Message,
-    /// When it needs its owner next.
+    /// When the owner must next attend to the task.
     pub time: i64,
     /// The text of its [`TaskRecord`].
     pub record: Option<Arc<str>>,
 }
 
-/// A change of one task. It may be repeated.
+/// A compare-and-swap of one task. Repeating it does no harm.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TaskSwap {
-    /// Its id.
+    /// The task's id.
     pub id: MessageId,
-    /// The record that it must have.
+    /// The record that the task must still have.
     pub old: Option<Arc<str>>,
-    /// What becomes of it.
+    /// What becomes of the task.
     pub change: TaskChange,
     /// The new status of its output.
     pub output: Option<OutputStatus>,
 }
 
 impl TaskSwap {
-    /// It leaves the output as it is.
+    /// A swap that leaves the task's output as it is.
     #[must_use]
     pub const fn new(id: MessageId, old: Option<Arc<str>>, change: TaskChange) -> Self {
         Self { id, old, change, output: None }
     }
 }
 
-/// See [`TaskSwap`].
+/// What a [`TaskSwap`] does to its task.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum TaskChange {
-    /// It stays.
+    /// The task stays, with a new record.
     Record {
         /// Its new record.
         record: Arc<str>,
         /// As [`Task::time`].
         time: i64,
-        /// Above 0, it is listed as failing.
+        /// How often the task has failed. Above 0, it is listed as failing.
         failures: u32,
-        /// Why. `None` keeps the last reason.
+        /// Why it failed. `None` keeps the evidence of the last failure.
         error: Option<Arc<Evidence>>,
     },
-    /// It becomes the timer that carries its result. That keeps the name, but a new task does not replace it.
+    /// The task becomes a timer that carries its result to a method. The timer keeps the task's name, but a new task
+    /// under that name does not replace it.
     Finish {
-        /// A new id, so that no late change of the task can meet the timer.
+        /// The timer's id. It is new, so that a late change of the task cannot hit the timer.
         id: MessageId,
         /// The method to run.
         method: Arc<str>,
@@ -134,12 +138,12 @@ pub enum TaskChange {
         /// When it is due.
         time: i64,
     },
-    /// It is removed.
+    /// The task is removed.
     Remove,
 }
 
 impl TaskChange {
-    /// The time of what is left.
+    /// When the task or its timer is due after this change, or `None` if it is removed.
     #[must_use]
     pub const fn time(&self) -> Option<i64> {
         if let Self::Record { time, .. } | Self::Finish { time, .. } = self { Some(*time) } else { None }
@@ -155,15 +159,15 @@ impl TaskChange {
 /// The answer to a [`TaskSwap`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Swapped {
-    /// It is durable, or the task had the new record already.
+    /// The change is durable, or the task had the new record already.
     Applied,
     /// The task has another record, or is gone.
     Conflict,
-    /// A transaction has it locked.
+    /// Another transaction has locked the task's row.
     Locked,
 }
 
-/// See the module. The first use adds the column for records.
+/// Reads and changes tasks. The first use adds the column for their records to the table `messages`.
 #[async_trait]
 pub trait TaskStore {
     /// Reads each task, unless it is gone or its object was deleted.

@@ -1,4 +1,4 @@
-//! All that is stored of one object.
+//! Reads all that is stored of one object: its row, logs and maps, timers, messages, tasks and results.
 
 use super::{Inspector, Summary};
 use crate::objects::entries::Place;
@@ -15,7 +15,7 @@ pub const MAX_COLLECTIONS: usize = 32;
 const MAX_VALUE_CHARS: u32 = 1000;
 /// The most characters that are read of a state. A service can store no more.
 pub const MAX_STATE_CHARS: u32 = 4 << 20;
-/// The names of users' logs and maps come after this. Those that hold the outputs of tasks begin with `#`, which comes before.
+/// The search for logs and maps begins at this name. That skips the outputs of tasks, whose names begin with `#`.
 const FIRST_NAME: &str = "$";
 
 const OF_OBJECT: &str = "namespace = $1 AND kind = $2 AND key = $3";
@@ -24,11 +24,11 @@ const OF_LIFE: &str = "life = (SELECT life FROM lives WHERE namespace = $1 AND k
 /// How much to read of an object. `None` leaves that part out.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Extent {
-    /// Its row and its results, with so many characters or bytes of its state.
+    /// Reads the row and counts the results. The number is the most characters or bytes of the state.
     pub state_chars: Option<u32>,
-    /// Its logs and maps, with so many entries of each.
+    /// Reads the logs and maps. The number is the most entries of each.
     pub entries: Option<u32>,
-    /// So many each of its timers, messages and tasks.
+    /// Reads the timers, messages and tasks. The number is the most of each sort.
     pub sent: Option<u32>,
 }
 
@@ -43,7 +43,7 @@ impl Extent {
 /// The row of an object.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 pub struct StoredRow {
-    /// What a list has of it.
+    /// The fields that a list of objects shows too.
     #[serde(flatten)]
     pub summary: Summary,
     /// Its state, if that is JSON.
@@ -68,7 +68,7 @@ pub struct Collection {
     pub is_log: bool,
     /// How many entries it has, up to [`MAX_COUNTED`](super::MAX_COUNTED).
     pub count: u64,
-    /// The last of a log, or the first of a map, in order.
+    /// The last entries of a log, or the first of a map, in order.
     pub entries: Vec<EntryStart>,
 }
 
@@ -90,7 +90,7 @@ impl EntryStart {
     }
 }
 
-/// A message or a timer that an object has sent and that waits, or a task that has not ended.
+/// A waiting message or timer that an object has sent, or a task that has not ended.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 pub struct Sent {
     /// Its id.
@@ -119,20 +119,20 @@ pub struct Sent {
     pub task: Option<String>,
 }
 
-/// See the module. Its parts are read one after the other, so a turn may commit between them.
+/// What is stored of one object. The parts are read one after the other, so a turn may commit between them.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Details {
     /// Its row. Results and messages may be there without one.
     pub row: Option<StoredRow>,
-    /// Up to [`MAX_COLLECTIONS`], by name.
+    /// Up to [`MAX_COLLECTIONS`] of its logs and maps, in the order of their names.
     pub collections: Vec<Collection>,
-    /// Whether it has further ones.
+    /// Whether it has more logs or maps than those.
     pub has_more_collections: bool,
     /// How many timers it has, and the first of them. Those that have failed come first.
     pub timers: (u64, Vec<Sent>),
-    /// The same for its messages.
+    /// Its messages, counted and listed like `timers`.
     pub messages: (u64, Vec<Sent>),
-    /// The same for its tasks.
+    /// Its tasks, counted and listed like `timers`.
     pub tasks: (u64, Vec<Sent>),
     /// How many results and outcomes are stored under idempotency keys.
     pub results: u64,
@@ -147,15 +147,22 @@ struct FirstEntry {
 impl Inspector {
     /// Reads the object `id` of `shard`. What `extent` leaves out is empty.
     pub async fn details(&self, namespace: &str, id: &ObjectId, shard: u32, extent: Extent) -> Result<Details, Error> {
-        let (object, mut details) = ([namespace, &id.kind, &id.key], Details::default());
-        let has_lives = self.has_table("lives").await?;
+        let object = [namespace, &id.kind, &id.key];
+        let mut details = Details::default();
+        let has_effects = self.has_table("lives").await?;
+
         if let Some(chars) = extent.state_chars {
-            (details.row, details.results) = (self.row(&object, chars).await?, self.results(&object, has_lives).await?);
+            details.row = self.row(&object, chars).await?;
+            details.results = self.results(&object, has_effects).await?;
         }
-        if let Some(limit) = extent.entries.filter(|_| has_lives) {
+        if !has_effects {
+            return Ok(details);
+        }
+
+        if let Some(limit) = extent.entries {
             (details.collections, details.has_more_collections) = self.collections(object, limit).await?;
         }
-        if let Some(limit) = extent.sent.filter(|_| has_lives) {
+        if let Some(limit) = extent.sent {
             let timed = |like| format!("{OF_LIFE} AND life IS NOT NULL AND method {like} '{METHOD_PREFIX}%'");
             details.timers = self.sent(&timed("NOT LIKE"), "due_at", &object, limit).await?;
             details.tasks = self.sent(&timed("LIKE"), "due_at", &object, limit).await?;
@@ -167,6 +174,7 @@ impl Inspector {
 
     async fn results(&self, object: &[&str], has_outcomes: bool) -> Result<u64, Error> {
         let results = self.count(&format!("FROM results WHERE {OF_OBJECT} AND idempotency_key <> ''"), object).await?;
+        // `;` is the character after `:`, so this range has the ids that begin with `key:`.
         let keyed = format!(
             "FROM outcomes WHERE {OF_OBJECT} AND id >= '{KEYED_PREFIX}' AND id < 'key;' \
              AND id NOT LIKE '{ARGUMENTS_PREFIX}%'"
@@ -184,6 +192,7 @@ impl Inspector {
         );
         let mut row: Option<StoredRow> =
             self.rows(&fields, &format!("FROM objects WHERE {OF_OBJECT}"), object).await?.pop();
+
         if let Some(row) = &mut row
             && let (Some(_), Some(pause_end)) = (row.summary.alarm, row.alarm_retry_at)
         {
@@ -193,18 +202,24 @@ impl Inspector {
     }
 
     async fn alarm_evidence(&self, object: &[&str], pause_end: i64) -> Result<Option<Evidence>, Error> {
-        let (expiry, expected) = ((self.dialect.millis)("expires_at"), pause_end.saturating_add(RESULTS_KEPT_MS));
+        // Evidence with any other expiry belongs to an earlier pause.
+        let expected = pause_end.saturating_add(RESULTS_KEPT_MS);
+        let expiry = (self.dialect.millis)("expires_at");
         let from = format!("FROM results WHERE {OF_OBJECT} AND idempotency_key = '' AND {expiry} = {expected}");
         let json = self.values::<String>("CAST(result AS TEXT)", &from, object).await?.pop();
         Ok(json.as_deref().and_then(Evidence::from_json))
     }
 
-    /// Jumps from one log or map to the next. A place of a log begins with `l`, and one of a map with `m`.
+    /// The object's logs and maps, and whether it has more than [`MAX_COLLECTIONS`].
+    ///
+    /// Each is found by one step in the index. The places of a log begin with `l`, and those of a map with `m`.
     async fn collections(&self, object: [&str; 3], limit: u32) -> Result<(Vec<Collection>, bool), Error> {
-        let ([namespace, kind, key], mut found) = (object, Vec::<Collection>::new());
+        let [namespace, kind, key] = object;
         let next =
             format!("FROM stored_entries WHERE {OF_LIFE} AND (name, place) >= ($4, $5) ORDER BY name, place LIMIT 1");
+        let mut found = Vec::<Collection>::new();
         loop {
+            // Find the first entry after all places of the last collection.
             let (name, place) =
                 found.last().map_or((FIRST_NAME, ""), |last| (&*last.name, if last.is_log { "m" } else { "n" }));
             let first = self.rows("'name', name, 'place', place", &next, &[namespace, kind, key, name, place]).await?;
@@ -212,7 +227,10 @@ impl Inspector {
             if found.len() == MAX_COLLECTIONS {
                 return Ok((found, true));
             }
-            let (is_log, parameters) = (place.starts_with('l'), [namespace, kind, key, &name]);
+
+            // Read the end of a log, or the start of a map.
+            let is_log = place.starts_with('l');
+            let parameters = [namespace, kind, key, &name];
             let (places, order) = if is_log { ("place < 'm'", "DESC") } else { ("place >= 'm'", "ASC") };
             let from = format!("FROM stored_entries WHERE {OF_LIFE} AND name = $4 AND {places}");
             let fields =
@@ -220,6 +238,7 @@ impl Inspector {
             let mut entries: Vec<EntryStart> =
                 self.rows(&fields, &format!("{from} ORDER BY place {order} LIMIT {limit}"), &parameters).await?;
             entries.sort_by(|one, other| one.place.cmp(&other.place));
+
             let count = self.count(&from, &parameters).await?;
             found.push(Collection { name, is_log, count, entries });
         }
@@ -227,7 +246,8 @@ impl Inspector {
 
     /// The fields of a [`Sent`].
     pub(super) async fn sent_fields(&self) -> Result<String, Error> {
-        let (millis, task) = (self.dialect.millis, self.task_record().await?);
+        let millis = self.dialect.millis;
+        let task = self.task_record().await?;
         Ok(format!(
             "'id', id, 'to_kind', to_kind, 'to_key', to_key, 'method', method, \
              'args', substr(CAST(args AS TEXT), 1, {MAX_VALUE_CHARS}), 'bytes', octet_length(CAST(args AS TEXT)), \
@@ -238,10 +258,15 @@ impl Inspector {
         ))
     }
 
+    /// Counts the messages that meet the condition `which`, and reads the first `limit`, those that have failed first.
     async fn sent(&self, which: &str, order: &str, object: &[&str], limit: u32) -> Result<(u64, Vec<Sent>), Error> {
-        let (fields, from) = (self.sent_fields().await?, format!("FROM messages WHERE {which}"));
+        let fields = self.sent_fields().await?;
+        let from = format!("FROM messages WHERE {which}");
         let order = format!("ORDER BY failures DESC, {order}");
         let first = format!("FROM messages WHERE id IN (SELECT id {from} {order} LIMIT {limit}) {order}");
-        Ok((self.count(&from, object).await?, self.rows(&fields, &first, object).await?))
+
+        let count = self.count(&from, object).await?;
+        let rows = self.rows(&fields, &first, object).await?;
+        Ok((count, rows))
     }
 }

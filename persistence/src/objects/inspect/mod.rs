@@ -1,6 +1,7 @@
-//! Reads objects for an operator (U9). It needs no shard, writes nothing, and makes no table.
+//! Reads objects for an operator, straight from the database. It needs no shard, writes nothing, and makes no table.
 //!
-//! Both databases get the same statements, each of which returns its rows as JSON. Every answer is bounded.
+//! PostgreSQL and SQLite get the same statements, apart from a small `Dialect`. Each statement returns its rows as JSON,
+//! and every answer is bounded.
 
 mod details;
 mod tasks;
@@ -30,14 +31,15 @@ pub(super) const MAX_SESSIONS: usize = 4;
 pub(super) struct Dialect {
     /// The function that makes a JSON object of names and values.
     pub row: &'static str,
-    /// Whether the table `$1` is there.
+    /// A condition that holds if the table `$1` exists.
     pub has_table: &'static str,
-    /// Whether the table `$1` has the column `$2`.
+    /// A condition that holds if the table `$1` has the column `$2`.
     pub has_column: &'static str,
-    /// A time in Unix milliseconds.
+    /// Converts an expression from a stored time to Unix milliseconds.
     pub millis: fn(&str) -> String,
-    /// The reverse.
+    /// Converts an expression from Unix milliseconds to a stored time.
     pub time: fn(&str) -> String,
+    /// Converts an expression from bytes to hexadecimal text.
     pub hex: fn(&str) -> String,
 }
 
@@ -66,7 +68,7 @@ pub struct Selection<'a> {
 pub struct KindCount {
     /// Its name.
     pub kind: String,
-    /// How many, up to [`MAX_COUNTED`].
+    /// How many objects it has, up to [`MAX_COUNTED`].
     pub objects: u64,
 }
 
@@ -90,7 +92,7 @@ pub struct Summary {
 pub struct StoredState {
     /// Its key.
     pub key: String,
-    /// `None` if it has bytes, or is too large.
+    /// The state, or `None` if it is not JSON or is too large.
     pub json: Option<String>,
 }
 
@@ -99,7 +101,7 @@ struct Single<T> {
     value: T,
 }
 
-/// See the module. Clones share their sessions.
+/// Reads a database of objects for an operator. Clones share their sessions.
 #[derive(Clone)]
 pub struct Inspector {
     source: Arc<dyn Source>,
@@ -111,19 +113,19 @@ impl Inspector {
     /// Opens the store at `postgres://…` or `sqlite:FILE`. PostgreSQL gets `timeout` for each statement.
     ///
     /// # Errors
-    /// Here and below, [`Error::Invalid`] says that waiting does not help. No error quotes a password.
+    /// In all methods, [`Error::Invalid`] says that waiting does not help. No error quotes a password.
     pub async fn open(url: &str, timeout: Duration) -> Result<Self, Error> {
         let source = Self::connect(url, timeout).await?;
         Ok(Self { dialect: source.dialect(), source: source.into(), max_counted: MAX_COUNTED })
     }
 
-    /// Has each count stop at `max`, in place of [`MAX_COUNTED`].
+    /// Makes each count stop at `max` instead of [`MAX_COUNTED`].
     pub const fn count_up_to(&mut self, max: u64) {
         self.max_counted = max;
     }
 
     async fn connect(url: &str, timeout: Duration) -> Result<Box<dyn Source>, Error> {
-        // It is of use only to a backend that may not be built in.
+        // Only PostgreSQL uses the timeout, and a build may lack that backend.
         let _ = timeout;
         match Location::of(url)? {
             #[cfg(feature = "postgres")]
@@ -141,7 +143,8 @@ impl Inspector {
         self.values("namespace", &format!("FROM namespaces ORDER BY namespace LIMIT {MAX_NAMESPACES}"), &[]).await
     }
 
-    /// The shard count of `namespace`, if a service has used that. The calls below need such a namespace.
+    /// The shard count of `namespace`, or `None` if no service has used it. The methods that list or read objects need
+    /// a namespace that has one.
     pub async fn shard_count(&self, namespace: &str) -> Result<Option<u32>, Error> {
         if !self.has_table("namespaces").await? {
             return Ok(None);
@@ -157,7 +160,7 @@ impl Inspector {
         Ok(self.values("secret", "FROM secrets WHERE namespace = $1", &[namespace]).await?.pop())
     }
 
-    /// The kinds that have objects. It jumps from kind to kind.
+    /// The kinds that have objects. Each is found by one step in the index, so that no kind is scanned to its end.
     pub async fn kinds(&self, namespace: &str, selection: Selection<'_>) -> Result<Vec<KindCount>, Error> {
         let mut kinds = Vec::<KindCount>::new();
         for _ in 0..selection.limit {
@@ -166,6 +169,7 @@ impl Inspector {
             let parameters = Vec::from_iter([namespace].into_iter().chain(bounds.iter().map(String::as_str)));
             let from = format!("FROM objects WHERE namespace = $1 AND {range}");
             let Some(kind) = self.values::<String>("kind", &from, &parameters).await?.pop() else { break };
+
             let objects = self.count_keys(namespace, &kind, "").await?;
             kinds.push(KindCount { kind, objects });
         }
@@ -177,13 +181,13 @@ impl Inspector {
         self.objects(&self.summary_fields(), namespace, kind, selection).await
     }
 
-    /// Only their keys, for which no state is read.
+    /// The keys of the objects of `kind`. Unlike [`Self::keys`], this reads no state.
     pub async fn bare_keys(&self, namespace: &str, kind: &str, selection: Selection<'_>) -> Result<Vec<String>, Error> {
         let rows = self.objects::<Single<String>>("'value', key", namespace, kind, selection).await?;
         Ok(rows.into_iter().map(|row| row.value).collect())
     }
 
-    /// Their states of up to `max_bytes`.
+    /// The objects of `kind` with their states. A state of more than `max_bytes` is left out.
     pub async fn states(
         &self,
         namespace: &str,
@@ -195,7 +199,7 @@ impl Inspector {
         self.objects(&format!("'key', key, 'json', {json}"), namespace, kind, selection).await
     }
 
-    /// How many keys of `kind` come `after` one, up to [`MAX_COUNTED`].
+    /// How many keys of `kind` sort after `after`, up to [`MAX_COUNTED`].
     pub async fn count_keys(&self, namespace: &str, kind: &str, after: &str) -> Result<u64, Error> {
         self.count("FROM objects WHERE namespace = $1 AND kind = $2 AND key > $3", &[namespace, kind, after]).await
     }
@@ -225,6 +229,7 @@ impl Inspector {
         self.holds(self.dialect.has_table, &[name]).await
     }
 
+    /// Whether an SQL condition is true.
     async fn holds(&self, condition: &str, parameters: &[&str]) -> Result<bool, Error> {
         Ok(!self.values::<u8>("1", &format!("WHERE {condition}"), parameters).await?.is_empty())
     }
@@ -239,7 +244,7 @@ impl Inspector {
         Ok(rows.into_iter().map(|row| row.value).collect())
     }
 
-    /// `fields` has names and values in turn.
+    /// Selects one JSON object for each row of `from`, and decodes it. `fields` lists names and values in turn.
     async fn rows<T: DeserializeOwned>(&self, fields: &str, from: &str, parameters: &[&str]) -> Result<Vec<T>, Error> {
         let sql = format!("SELECT CAST({}({fields}) AS TEXT) {from}", self.dialect.row);
         let unreadable = |why| Error::Invalid(format!("a row cannot be read: {why}"));
@@ -249,17 +254,24 @@ impl Inspector {
 }
 
 impl Selection<'_> {
-    /// The rest of a statement on `column`, and its parameters, which are numbered from `first`.
+    /// The SQL that applies this selection to `column`, from the condition to the limit, and its parameters. These are
+    /// numbered from `first`.
     fn sql(self, column: &str, first: u32) -> (String, Vec<String>) {
         let (comparison, start) = if self.after < self.prefix { (">=", self.prefix) } else { (">", self.after) };
-        let end = prefix_end(self.prefix);
-        let below = end.as_ref().map_or_else(String::new, |_| format!("AND {column} < ${}", first + 1));
+        let mut parameters = vec![start.to_owned()];
+
+        let mut below = String::new();
+        if let Some(end) = prefix_end(self.prefix) {
+            below = format!("AND {column} < ${}", first + 1);
+            parameters.push(end);
+        }
+
         let sql = format!("{column} {comparison} ${first} {below} ORDER BY {column} LIMIT {}", self.limit);
-        (sql, [start.to_owned()].into_iter().chain(end).collect())
+        (sql, parameters)
     }
 }
 
-/// The first text after all that begin with `prefix`, if there is one.
+/// The smallest text that sorts after every text which begins with `prefix`, if there is one.
 fn prefix_end(prefix: &str) -> Option<String> {
     let mut letters = prefix.trim_end_matches(char::MAX).chars();
     let next = (letters.next_back()?..=char::MAX).nth(1)?;

@@ -30,7 +30,7 @@ pub struct FoundTask {
 }
 
 impl FoundTask {
-    /// Whether it has an attempt.
+    /// Whether an attempt of the task is running.
     #[must_use]
     pub fn is_running(&self) -> bool {
         TaskRecord::read(self.record.as_deref()).running.is_some()
@@ -38,7 +38,7 @@ impl FoundTask {
 }
 
 impl Inspector {
-    /// The SQL for a task's record. The first task adds that column.
+    /// The SQL expression for a task's record. It is `NULL` until the first task has added that column.
     pub(super) async fn task_record(&self) -> Result<&'static str, Error> {
         Ok(if self.holds(self.dialect.has_column, &["messages", "task"]).await? { "task" } else { "NULL" })
     }
@@ -54,6 +54,7 @@ impl Inspector {
         if !self.has_table("messages").await? {
             return Ok(Vec::new());
         }
+
         let mut from = format!("FROM messages WHERE namespace = $1 AND kind = $2 AND method = $3 AND id > {after}");
         if key.is_some() {
             from += " AND life = (SELECT life FROM lives WHERE namespace = $1 AND kind = $2 AND key = $4)";
@@ -61,6 +62,7 @@ impl Inspector {
         if only_failed {
             from += &format!(" AND failures > 0 AND {} >= {NEVER}", (self.dialect.millis)("retry_at"));
         }
+
         let method = format!("{METHOD_PREFIX}{task}");
         let parameters = Vec::from_iter([namespace, kind, &method].into_iter().chain(key));
         let fields = format!("'id', id, 'key', key, 'record', {}", self.task_record().await?);

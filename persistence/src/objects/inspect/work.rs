@@ -1,7 +1,8 @@
 //! Counts and lists the tasks of a namespace, and its failing messages and timers.
 //!
-//! No index has them by their definition. So each statement reads a bounded number of rows from one range of an index. What
-//! fails, what is due and what comes later have a range each, so that millions of one sort hide nothing of the others.
+//! No index finds these rows by their method, so each statement reads a bounded number of rows from one `Range` of an
+//! index. Failures, due work and later work each have their own range, so that millions of rows of one sort cannot hide
+//! the others.
 
 use super::{Inspector, Sent};
 use crate::objects::Error;
@@ -10,15 +11,16 @@ use serde::{Deserialize, Serialize};
 
 /// The most groups that are counted in one range.
 const MAX_GROUPS: u32 = 1000;
+/// When a row runs next.
 const TIME: &str = "coalesce(retry_at, due_at)";
-/// The timers and tasks of a deleted object stay in the table until they are swept.
+/// Excludes the timers and tasks of deleted objects, which stay in the table until they are swept.
 const IS_ALIVE: &str = "(life IS NULL OR life NOT IN (SELECT life FROM ended_lives LIMIT 10000))";
 
-/// What a task does. Of messages and timers, only failing ones are read.
+/// The state of a task. Messages and timers are reported only if they are `Failing`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum WorkState {
-    /// It has an attempt.
+    /// An attempt is running.
     Running,
     /// It is due.
     Waiting,
@@ -37,7 +39,7 @@ pub struct WorkCount {
     pub kind: String,
     /// Their method, as it is stored.
     pub method: String,
-    /// `None` for rows that were read and do not count.
+    /// `None` for rows that are not reported, such as those of deleted objects.
     state: Option<WorkState>,
     /// How many.
     pub count: u64,
@@ -48,7 +50,7 @@ pub struct WorkCount {
 /// See [`Inspector::work_counts`].
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
 pub struct WorkCounts {
-    /// In no order.
+    /// The counts, in no order.
     pub counts: Vec<WorkCount>,
     /// The states in which there may be more, because counting has stopped at its bound.
     pub incomplete: Vec<WorkState>,
@@ -75,6 +77,7 @@ pub struct Work {
     pub sent: Sent,
 }
 
+/// A part of the table `messages` that one scan of an index covers.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Range {
     Failures,
@@ -85,7 +88,7 @@ enum Range {
 impl WorkState {
     const ALL: [Self; 5] = [Self::Running, Self::Waiting, Self::Scheduled, Self::Failing, Self::Failed];
 
-    /// A task stays due while it runs.
+    /// The range that has the tasks in this state. A task stays due while it runs.
     const fn range(self) -> Range {
         match self {
             Self::Running | Self::Waiting => Range::Due,
@@ -107,6 +110,7 @@ impl Inspector {
         if !self.has_table("messages").await? {
             return Ok(all);
         }
+
         let first = (self.dialect.millis)("min(next_at)");
         let fields =
             format!("'kind', to_kind, 'method', method, 'state', state, 'count', count(*), 'first_ms', {first}");
@@ -114,8 +118,9 @@ impl Inspector {
             let from =
                 format!("FROM {} GROUP BY to_kind, method, state LIMIT {MAX_GROUPS}", self.scan(range, now).await?);
             let counts: Vec<WorkCount> = self.rows(&fields, &from, &[namespace]).await?;
-            if counts.len() == MAX_GROUPS as usize || counts.iter().map(|it| it.count).sum::<u64>() >= self.max_counted
-            {
+
+            let rows_read: u64 = counts.iter().map(|it| it.count).sum();
+            if counts.len() == MAX_GROUPS as usize || rows_read >= self.max_counted {
                 all.incomplete.extend(WorkState::ALL.into_iter().filter(|it| it.range() == range));
             }
             all.counts.extend(counts.into_iter().filter(|it| it.state.is_some()));
@@ -123,7 +128,8 @@ impl Inspector {
         Ok(all)
     }
 
-    /// Up to `limit` of those that are counted. Failures begin with the newest, and others with the first that is due.
+    /// Lists up to `limit` of the rows that [`Self::work_counts`] counts. Failures begin with the newest, and the others
+    /// with the first that is due.
     pub async fn work(
         &self,
         namespace: &str,
@@ -134,6 +140,7 @@ impl Inspector {
         if !self.has_table("messages").await? {
             return Ok(Vec::new());
         }
+
         let (range, condition, parameters) = match selection {
             WorkSelection::Failures => (Range::Failures, "state IS NOT NULL".to_owned(), vec![namespace]),
             WorkSelection::Tasks(kind, task, state) => {
@@ -142,6 +149,7 @@ impl Inspector {
                 (state.range(), condition, vec![namespace, kind, task])
             }
         };
+
         let order = if range == Range::Failures { "ORDER BY due_at DESC, id" } else { "ORDER BY due_at, id" };
         let ids = format!("SELECT id FROM {} WHERE {condition} {order} LIMIT {limit}", self.scan(range, now).await?);
         let fields = format!("'kind', kind, 'key', key, {}", self.sent_fields().await?);
@@ -150,7 +158,10 @@ impl Inspector {
 
     /// A subquery for the first rows of `range` in the namespace `$1`, each with its state.
     async fn scan(&self, range: Range, now: i64) -> Result<String, Error> {
-        let [now, never] = [now, NEVER].map(|it| (self.dialect.time)(&it.to_string()));
+        let now = (self.dialect.time)(&now.to_string());
+        let never = (self.dialect.time)(&NEVER.to_string());
+
+        // Each range has a condition for its rows, and the branches of a `CASE` that give each row its state.
         let timed = |comparison| format!("(life IS NOT NULL OR retry_at IS NOT NULL) AND {TIME} {comparison} {now}");
         let others = format!("WHEN failures > 0 OR method NOT LIKE '{METHOD_PREFIX}%' THEN NULL");
         let (rows, states) = match range {
@@ -162,7 +173,9 @@ impl Inspector {
             }
             Range::Later => (timed(">"), format!("{others} ELSE 'scheduled'")),
         };
-        let (record, limit) = (self.task_record().await?, self.max_counted);
+
+        let record = self.task_record().await?;
+        let limit = self.max_counted;
         Ok(format!(
             "(SELECT id, to_kind, method, due_at, next_at, CASE WHEN NOT {IS_ALIVE} THEN NULL {states} END AS state FROM \
              (SELECT id, to_kind, method, due_at, {TIME} AS next_at, life, failures, CAST({record} AS TEXT) AS record \

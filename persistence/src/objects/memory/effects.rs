@@ -20,12 +20,12 @@ struct Life {
     entries: BTreeMap<Collection, BTreeMap<Place, (Receipt, Arc<str>)>>,
 }
 
-/// The end of a life removes its entries and timers at once.
+/// The effects of one namespace. Unlike in a database, the end of a life removes its entries and timers at once.
 #[derive(Default)]
 pub(super) struct Tables {
     lives: BTreeMap<ObjectId, Life>,
     pub messages: Messages,
-    /// Each with the milliseconds that it is still kept.
+    /// By object and id: the outcome, and the milliseconds until it expires.
     pub outcomes: BTreeMap<(ObjectId, Arc<str>), (Arc<str>, i64)>,
     pub inbox: BTreeSet<Received>,
     pub secret: Option<String>,
@@ -41,7 +41,10 @@ fn kept_ms(expiry: Expiry) -> i64 {
 
 impl Tables {
     pub fn age_outcomes(&mut self, by_ms: i64) {
-        self.outcomes.values_mut().for_each(|(_, left)| *left = left.saturating_sub(by_ms));
+        for (_, left_ms) in self.outcomes.values_mut() {
+            *left_ms = left_ms.saturating_sub(by_ms);
+        }
+        // Only the sweep removes the status of an output.
         self.outcomes.retain(|(_, id), (_, left)| *left > 0 || id.starts_with(outputs::STATUS_PREFIX));
     }
 
@@ -58,20 +61,28 @@ impl Tables {
     fn sweep_outputs(&mut self, now: i64) {
         self.outcomes.retain(|(object, id), (text, left)| {
             let task = id.strip_prefix(outputs::STATUS_PREFIX).and_then(|it| it.parse().ok());
-            let Some(task) = task.filter(|_| *left <= 0) else { return true };
-            let Some(Life { entries, .. }) = self.lives.get_mut(object) else { return false };
-            let (mut status, items) = (OutputStatus::read(text), outputs::items(task));
-            let has_task = self.messages.task(TaskRead(MessageRead { id: task, max_bytes: 0 })).is_some();
-            if let Some(after) = status.check(has_task, entries.contains_key(&items), now) {
-                (*text, *left) = (status.text(), after);
+            let Some(task) = task else { return true };
+            if *left > 0 {
                 return true;
             }
+            let Some(Life { entries, .. }) = self.lives.get_mut(object) else { return false };
+
+            let mut status = OutputStatus::read(text);
+            let items = outputs::items(task);
+            let has_task = self.messages.task(TaskRead(MessageRead { id: task, max_bytes: 0 })).is_some();
+            if let Some(after) = status.check(has_task, entries.contains_key(&items), now) {
+                *text = status.text();
+                *left = after;
+                return true;
+            }
+
             entries.remove(&items);
             entries.entry(outputs::names()).or_default().retain(|_, (_, named)| named.parse() != Ok(task));
             false
         });
     }
 
+    /// Why the effects of a commit may not be stored, if there is a reason.
     pub fn refusal(&self, shard: u32, Commit { id, effects, .. }: &Commit) -> Option<Written> {
         let effects = effects.as_deref()?;
         if effects.stored_outcomes().any(|it| self.outcomes.contains_key(&(id.clone(), it.id))) {
@@ -91,17 +102,17 @@ impl Tables {
             self.lives.remove(id);
             self.messages.cancel_timers(id);
         }
+
         let Some(effects) = effects.as_deref() else { return };
         if effects.needs_life() {
-            self.lives
-                .entry(id.clone())
-                .or_insert_with(|| Life { id: effects.receipt, ..Life::default() })
-                .apply(effects);
+            let life = self.lives.entry(id.clone()).or_insert_with(|| Life { id: effects.receipt, ..Life::default() });
+            life.apply(effects);
         }
         self.inbox.extend(effects.receives.iter().map(|it| **it));
         self.messages.apply(shard, id, effects);
-        self.outcomes
-            .extend(effects.stored_outcomes().map(|it| ((id.clone(), it.id), (it.outcome, kept_ms(it.expiry)))));
+        for stored in effects.stored_outcomes() {
+            self.outcomes.insert((id.clone(), stored.id), (stored.outcome, kept_ms(stored.expiry)));
+        }
     }
 }
 
@@ -111,45 +122,51 @@ impl Life {
             let entries = self.entries.entry(changed.of.clone()).or_default();
             for (place, value) in &changed.changes {
                 let receipt = entries.remove(place).map_or(effects.receipt, |(receipt, _)| receipt);
-                entries.extend(value.clone().map(|value| (place.clone(), (receipt, value))));
+                if let Some(value) = value {
+                    entries.insert(place.clone(), (receipt, Arc::clone(value)));
+                }
             }
         }
     }
 
     fn read(&self, PageRead { of, places, reverse, limit, max_bytes, .. }: &PageRead) -> Vec<Entry> {
-        let Some(entries) = self.entries.get(of).filter(|_| !places.is_empty()) else { return Vec::new() };
-        let (mut range, mut total) = (entries.range(places.clone()), 0);
-        let entry = |(place, (receipt, value)): (&Place, &(Receipt, Arc<str>))| {
-            total += value.len();
-            Entry {
-                place: place.clone(),
-                receipt: *receipt,
-                bytes: value.len(),
-                value: (total <= *max_bytes).then(|| value.clone()),
-            }
-        };
-        std::iter::from_fn(|| if *reverse { range.next_back() } else { range.next() })
-            .take(*limit as usize)
-            .map(entry)
-            .collect()
+        let Some(entries) = self.entries.get(of) else { return Vec::new() };
+        if places.is_empty() {
+            return Vec::new();
+        }
+
+        let mut range = entries.range(places.clone());
+        let mut page = Vec::new();
+        let mut total_bytes = 0;
+        for _ in 0..*limit {
+            let next = if *reverse { range.next_back() } else { range.next() };
+            let Some((place, (receipt, value))) = next else { break };
+            let bytes = value.len();
+            total_bytes += bytes;
+            let value = if total_bytes <= *max_bytes { Some(Arc::clone(value)) } else { None };
+            page.push(Entry { place: place.clone(), receipt: *receipt, bytes, value });
+        }
+        page
     }
 }
 
 #[async_trait]
 impl EntryStore for MemoryObjectStore {
     async fn pages(&self, namespace: &str, reads: &[&PageRead]) -> Result<Vec<Option<Page>>, Error> {
-        self.within(namespace, |it| {
+        self.within(namespace, |stored| {
             let page = |read: &PageRead| {
-                let Some(life) = it.effects.lives.get(&read.id) else { return Page::default() };
-                let last = it.objects.get(&read.id).and_then(|object| object.row.logs.get(&read.of.name));
-                Page { life: life.id, last: last.copied().unwrap_or(0), entries: life.read(read) }
+                if !read.fence.is_confirmed_by(stored.fences.get(&read.fence.shard)) {
+                    return None;
+                }
+                let Some(life) = stored.effects.lives.get(&read.id) else { return Some(Page::default()) };
+                let last = stored.objects.get(&read.id).and_then(|object| object.row.logs.get(&read.of.name));
+                Some(Page { life: life.id, last: last.copied().unwrap_or(0), entries: life.read(read) })
             };
-            let is_owner = |read: &PageRead| read.fence.is_confirmed_by(it.fences.get(&read.fence.shard));
-            reads.iter().map(|read| is_owner(read).then(|| page(read))).collect()
+            reads.iter().copied().map(page).collect()
         })
     }
 
-    /// Nothing is left of them.
+    /// Does nothing, because deleting an object removes its entries and timers at once.
     async fn remove_ended_lives(&self, _: u32) -> Result<bool, Error> {
         Ok(false)
     }

@@ -7,11 +7,18 @@ use crate::objects::{Error, Fence, Write};
 use async_trait::async_trait;
 use std::sync::Arc;
 
-/// A write as it is on the network, where it keeps no id from being forgotten.
+/// A copy of `write` that shares no `Arc<Received>` with it.
+///
+/// An owner keeps an id in the inbox while a commit holds its `Arc`. A write that is delayed on a real network holds
+/// none, so a simulated one must not either.
 pub(super) fn detached(write: &Write) -> Write {
-    let mut write = write.clone();
-    write.1.effects.iter_mut().flat_map(|it| &mut Arc::make_mut(it).receives).for_each(|it| *it = Arc::new(**it));
-    write
+    let (fence, mut commit) = write.clone();
+    if let Some(effects) = &mut commit.effects {
+        for received in &mut Arc::make_mut(effects).receives {
+            *received = Arc::new(**received);
+        }
+    }
+    (fence, commit)
 }
 
 impl MemoryObjectStore {
@@ -37,9 +44,11 @@ impl InboxStore for MemoryObjectStore {
     }
 
     async fn forget(&self, namespace: &str, ids: &[&(Fence, MessageId)]) -> Result<(), Error> {
-        self.within(namespace, |it| {
-            for (fence, id) in ids.iter().filter(|(fence, _)| fence.is_confirmed_by(it.fences.get(&fence.shard))) {
-                it.effects.inbox.retain(|it| (it.shard, it.id) != (fence.shard, *id));
+        self.within(namespace, |stored| {
+            for (fence, id) in ids {
+                if fence.is_confirmed_by(stored.fences.get(&fence.shard)) {
+                    stored.effects.inbox.retain(|it| (it.shard, it.id) != (fence.shard, *id));
+                }
             }
         })
     }

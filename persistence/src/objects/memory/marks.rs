@@ -9,12 +9,13 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// By sort of work, kind and shard.
+/// What is stored for each scope, by sort of work, kind and shard.
 pub(super) type Scopes = BTreeMap<(Work, Arc<str>, u32), Stored>;
 
 #[derive(Default)]
 pub(super) struct Stored {
     is_begun: bool,
+    /// Each watched key, with the number of its marks.
     marks: BTreeMap<Arc<str>, u32>,
 }
 
@@ -24,20 +25,24 @@ impl Namespace {
     }
 
     fn survey(&mut self, scope: &Scope) -> Survey {
-        let Stored { is_begun, marks: all } = self.scope(scope);
-        let mut marks = Vec::from_iter(all.iter().filter(|(_, marks)| **marks > 0).map(|it| (it.0.clone(), *it.1)));
-        marks.sort_by_key(|(_, marks)| Reverse(*marks));
+        let Stored { is_begun, marks: watched } = self.scope(scope);
+        let marked = watched.iter().filter(|(_, count)| **count > 0);
+        let mut marks = Vec::from_iter(marked.map(|(key, count)| (key.clone(), *count)));
+        marks.sort_by_key(|(_, count)| Reverse(*count));
         marks.truncate(MAX_SURVEYED as usize);
-        Survey { is_begun: *is_begun, is_watched: !all.is_empty(), marks }
+        Survey { is_begun: *is_begun, is_watched: !watched.is_empty(), marks }
     }
 
-    fn write_mark(&mut self, (scope, entry): &MarkWrite) -> Marked {
+    fn write_mark(&mut self, write: &MarkWrite) -> Marked {
+        let (scope, entry) = write;
         if !scope.fence.is_confirmed_by(self.fences.get(&scope.fence.shard)) {
             return Marked::OtherFence;
         }
+
         let stored = self.scope(scope);
         match entry {
-            Entry::Begin | Entry::End => stored.is_begun = *entry == Entry::Begin,
+            Entry::Begin => stored.is_begun = true,
+            Entry::End => stored.is_begun = false,
             Entry::Forget(key) => drop(stored.marks.remove(key)),
             Entry::Mark(key, marks) => match stored.marks.get_mut(key) {
                 Some(stored) => *stored = *marks,
@@ -54,7 +59,7 @@ impl MarkStore for MemoryObjectStore {
         self.within(namespace, |it| scopes.iter().map(|scope| it.survey(scope)).collect())
     }
 
-    /// All are one page.
+    /// Watches all alarms in the first page.
     async fn watch_alarms(
         &self,
         namespace: &str,
@@ -62,9 +67,9 @@ impl MarkStore for MemoryObjectStore {
         _: Option<&Cursor>,
         _: u32,
     ) -> Result<Option<Cursor>, Error> {
-        self.within(namespace, |it| {
-            for alarm in it.alarms(&scope.kind, (scope.fence.shard, u32::MAX)) {
-                it.scope(scope).marks.entry(alarm.key).or_default();
+        self.within(namespace, |stored| {
+            for alarm in stored.alarms(&scope.kind, scope.fence.shard, u32::MAX) {
+                stored.scope(scope).marks.entry(alarm.key).or_default();
             }
             None
         })
@@ -74,7 +79,7 @@ impl MarkStore for MemoryObjectStore {
         self.within(namespace, |it| writes.iter().map(|write| it.write_mark(write)).collect())
     }
 
-    /// No time passes here.
+    /// Does nothing, because marks do not expire in this store.
     async fn remove_expired_marks(&self, _: u32, _: u32) -> Result<u64, Error> {
         Ok(0)
     }
@@ -90,9 +95,12 @@ impl MarkStore for MemoryObjectStore {
         old: Option<&str>,
         new: &str,
     ) -> Result<bool, Error> {
-        self.within(namespace, |it| {
-            let is_unchanged = it.breakers.get(routine).is_none_or(|stored| Some(stored.as_str()) == old);
-            is_unchanged.then(|| it.breakers.insert(routine.clone(), new.to_owned())).is_some()
+        self.within(namespace, |stored| {
+            let is_unchanged = stored.breakers.get(routine).is_none_or(|state| Some(state.as_str()) == old);
+            if is_unchanged {
+                stored.breakers.insert(routine.clone(), new.to_owned());
+            }
+            is_unchanged
         })
     }
 }

@@ -9,7 +9,7 @@ pub(super) struct Stored {
     pub sent: NewMessage,
     pub waiting: Waiting,
     pub marks: u32,
-    /// Of a task. The timer with its result keeps it.
+    /// The record of a task. The timer that carries an ended task's result keeps it.
     pub record: Option<Arc<str>>,
 }
 
@@ -22,10 +22,11 @@ pub(super) struct Rows {
     places: HashMap<MessageId, Place>,
     /// For each shard, its timers and postponed messages by time.
     times: BTreeMap<u32, BTreeSet<(i64, Place)>>,
-    /// By sender and name.
+    /// The timers, by sender and name.
     timers: BTreeSet<(ObjectId, Option<Arc<str>>, Place)>,
+    /// The messages of each pair.
     pairs: BTreeMap<Pair, BTreeSet<Place>>,
-    /// By the time at which they fell due.
+    /// The rows that have failed, by the time at which they fell due.
     failing: BTreeSet<(i64, Place)>,
 }
 
@@ -44,26 +45,35 @@ impl Rows {
         if sent.is_timer || waiting.retry_at.is_some() {
             self.times.entry(waiting.pair.shard).or_default().insert((waiting.time(), place));
         }
-        self.failing.extend((waiting.failures > 0).then_some((waiting.due, place)));
+        if waiting.failures > 0 {
+            self.failing.insert((waiting.due, place));
+        }
+
         self.places.insert(sent.id, place);
         self.all.insert(place, row);
     }
 
     pub fn remove(&mut self, id: MessageId) -> Option<Stored> {
-        let (place, row) = self.all.remove_entry(&self.places.remove(&id)?)?;
+        let place = self.places.remove(&id)?;
+        let row = self.all.remove(&place)?;
+
         let Stored { sent, waiting, .. } = &row;
         self.timers.remove(&(waiting.pair.from.clone(), sent.name.clone(), place));
-        if self.pairs.get_mut(&waiting.pair).is_some_and(|places| places.remove(&place) && places.is_empty()) {
-            self.pairs.remove(&waiting.pair);
+        if let Some(places) = self.pairs.get_mut(&waiting.pair) {
+            places.remove(&place);
+            if places.is_empty() {
+                self.pairs.remove(&waiting.pair);
+            }
         }
         self.times.entry(waiting.pair.shard).or_default().remove(&(waiting.time(), place));
         self.failing.remove(&(waiting.due, place));
         Some(row)
     }
 
-    /// Returns whether the row is there.
+    /// Changes a row, and keeps the indexes in step. Returns whether the row exists.
     pub fn update(&mut self, id: MessageId, change: impl FnOnce(&mut Stored)) -> bool {
-        let Some((place, mut row)) = self.places.get(&id).copied().zip(self.remove(id)) else { return false };
+        let Some(&place) = self.places.get(&id) else { return false };
+        let Some(mut row) = self.remove(id) else { return false };
         change(&mut row);
         self.insert(place, row);
         true

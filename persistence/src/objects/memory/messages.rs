@@ -28,12 +28,14 @@ impl Messages {
     pub fn refusal(&self, shard: u32, from: &ObjectId, effects: &Effects) -> Option<Written> {
         let is_current =
             |(id, record): &(MessageId, Arc<str>)| self.0.get(*id).is_some_and(|it| it.record.as_ref() == Some(record));
-        if !effects.consumes.iter().all(|id| self.0.get(*id).is_some()) || !effects.attempts.iter().all(is_current) {
+        let can_consume = effects.consumes.iter().all(|id| self.contains(*id));
+        if !can_consume || !effects.attempts.iter().all(is_current) {
             return Some(Written::Conflict);
         }
+
         let is_too_many = |(send, nth): (&NewMessage, u32)| {
             let pair = Pair { shard, from: from.clone(), to: send.to.clone() };
-            nth > 0 && self.0.backlog(&pair) + nth as usize > send.max_backlog as usize
+            !send.is_timer && self.0.backlog(&pair) + nth as usize > send.max_backlog as usize
         };
         effects.counted_sends().position(is_too_many).map(Written::Backlog)
     }
@@ -44,17 +46,26 @@ impl Messages {
 
     pub fn apply(&mut self, shard: u32, from: &ObjectId, effects: &Effects) {
         self.remove(&effects.consumes);
+
         for (name, keeps_results) in effects.ended_names() {
-            let stays = |it: &Stored| keeps_results && it.record.is_some() && !it.waiting.is_task();
-            self.remove(&Vec::from_iter(
-                self.0.timers(from, Some(name)).iter().filter(|it| !stays(it)).map(|it| it.sent.id),
-            ));
+            let mut ended = self.0.timers(from, Some(name));
+            if keeps_results {
+                // A timer that has a record, and is no task, carries the result of an ended task.
+                ended.retain(|timer| timer.record.is_none() || timer.waiting.is_task());
+            }
+            let ids = Vec::from_iter(ended.iter().map(|timer| timer.sent.id));
+            self.remove(&ids);
         }
-        effects.sends.iter().for_each(|sent| self.add(shard, from, sent.clone(), None));
+
+        for sent in &effects.sends {
+            self.add(shard, from, sent.clone(), None);
+        }
     }
 
     fn remove(&mut self, ids: &[MessageId]) {
-        ids.iter().for_each(|id| drop(self.0.remove(*id)));
+        for id in ids {
+            self.0.remove(*id);
+        }
     }
 
     fn add(&mut self, shard: u32, from: &ObjectId, sent: NewMessage, record: Option<Arc<str>>) {
@@ -84,6 +95,7 @@ impl Messages {
         if !self.0.get(*id).is_some_and(|it| it.record == *old || is_done(it)) {
             return Swapped::Conflict;
         }
+
         match change.clone() {
             TaskChange::Record { record, time, failures, error } => {
                 self.0.update(*id, |it| it.record = Some(record));
@@ -109,14 +121,17 @@ impl Messages {
     fn note(&mut self, id: MessageId, note: &Note) -> bool {
         match note {
             Note::Postpone { until, failures, error } => self.0.update(id, |Stored { waiting, .. }| {
-                (waiting.retry_at, waiting.failures) = (Some(*until), *failures);
-                waiting.error =
-                    error.as_ref().map(|it| Arc::new(it.without_traceback().into())).or(waiting.error.take());
+                waiting.retry_at = Some(*until);
+                waiting.failures = *failures;
+                if let Some(evidence) = error {
+                    waiting.error = Some(Arc::new(evidence.without_traceback().into()));
+                }
             }),
             Note::Marks(count) => self.0.update(id, |it| it.marks = *count),
-            Note::Retry(most) => {
-                self.0.update(id, |it| (it.waiting.retry_at, it.marks) = (Some(it.waiting.due), it.marks.min(*most)))
-            }
+            Note::Retry(most) => self.0.update(id, |row| {
+                row.waiting.retry_at = Some(row.waiting.due);
+                row.marks = row.marks.min(*most);
+            }),
             Note::Discard => self.0.remove(id).is_some(),
         }
     }
@@ -129,21 +144,22 @@ impl MemoryObjectStore {
         state.namespaces.values().flat_map(|it| it.effects.messages.0.all()).map(|it| it.waiting.clone()).collect()
     }
 
-    /// Those that have failed, except for tasks that wait for their next try.
+    /// The messages, timers and tasks that have failed, except for tasks that wait for their next try.
     pub fn failed_messages(&self) -> Vec<Waiting> {
-        let awaits_try = |it: &Stored| {
-            it.waiting.is_task()
-                && matches!(
-                    TaskRecord::read(it.record.as_deref()),
-                    TaskRecord { used_tries: 1.., has_failed: false, .. }
-                )
+        let awaits_try = |row: &Stored| {
+            if !row.waiting.is_task() {
+                return false;
+            }
+            let record = TaskRecord::read(row.record.as_deref());
+            record.used_tries > 0 && !record.has_failed
         };
+
         let state = self.state();
         let failing = state.namespaces.values().flat_map(|it| it.effects.messages.0.failing());
         failing.filter(|it| !awaits_try(it)).map(|it| it.waiting.clone()).collect()
     }
 
-    /// The earliest time of a timer, a task or a message that pauses, from `from` on.
+    /// The earliest time, from `from` on, at which a timer, a task or a paused message is due.
     pub fn next_timer(&self, from: i64) -> Option<i64> {
         self.state().namespaces.values().filter_map(|it| it.effects.messages.0.next_time(from)).min()
     }
@@ -213,11 +229,12 @@ impl MessageStore for MemoryObjectStore {
     }
 
     async fn note(&self, namespace: &str, notes: &[&(MessageId, Note)]) -> Result<Vec<bool>, Error> {
-        if let left @ 1.. = &mut self.state().refused_discards
-            && notes.iter().any(|(_, note)| *note == Note::Discard)
-        {
-            *left -= 1;
-            return Err(Error::Unavailable("the test refuses to discard a message".to_owned()));
+        if notes.iter().any(|(_, note)| *note == Note::Discard) {
+            let mut state = self.state();
+            if state.refused_discards > 0 {
+                state.refused_discards -= 1;
+                return Err(Error::Unavailable("the test refuses to discard a message".to_owned()));
+            }
         }
         self.with_messages(namespace, |all| notes.iter().map(|(id, note)| all.note(*id, note)).collect())
     }

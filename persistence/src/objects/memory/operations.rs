@@ -1,4 +1,4 @@
-//! What an owner asks of the store in memory for its operators.
+//! The calls behind an operator's commands, in memory.
 
 use super::MemoryObjectStore;
 use crate::objects::operations::{
@@ -9,14 +9,15 @@ use async_trait::async_trait;
 
 #[async_trait]
 impl OperationStore for MemoryObjectStore {
-    /// It needs one step.
+    /// Erases everything in one step.
     async fn erase(&self, namespace: &str, Erasure { fence, id, .. }: &Erasure) -> Result<Erased, Error> {
-        self.within(namespace, |it| {
-            if !fence.is_confirmed_by(it.fences.get(&fence.shard)) {
+        self.within(namespace, |stored| {
+            if !fence.is_confirmed_by(stored.fences.get(&fence.shard)) {
                 return Erased::OtherFence;
             }
-            it.results.retain(|(object, _), _| object != id);
-            it.effects.outcomes.retain(|(object, call), (outcome, _)| {
+
+            stored.results.retain(|(object, _), _| object != id);
+            stored.effects.outcomes.retain(|(object, call), (outcome, _)| {
                 if object == id && call.starts_with(CALL_PREFIX) {
                     *outcome = ERASED_OUTCOME.into();
                 }
@@ -27,10 +28,11 @@ impl OperationStore for MemoryObjectStore {
     }
 
     async fn alarms_of(&self, namespace: &str, ids: &[&ObjectId]) -> Result<Vec<Option<AlarmStatus>>, Error> {
-        self.within(namespace, |it| {
+        self.within(namespace, |stored| {
             let status = |id: &&ObjectId| {
-                let stored = it.objects.get(id)?;
-                Some((stored.alarm(id)?, stored.retry.2.as_ref().map(|evidence| evidence.without_traceback())))
+                let object = stored.objects.get(id)?;
+                let evidence = object.retry.evidence.as_ref().map(|it| it.without_traceback());
+                Some((object.alarm(id)?, evidence))
             };
             ids.iter().map(status).collect()
         })

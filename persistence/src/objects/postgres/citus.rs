@@ -1,4 +1,8 @@
-//! What a store checks at the workers of Citus: that no other coordinator serves through them, and how durable they are.
+//! Checks the workers of a Citus cluster.
+//!
+//! A copy of the coordinator, such as a restored backup, still points at the original's workers, and would write to the
+//! same objects. So a store refuses a worker through which another coordinator serves objects. It also warns of workers
+//! whose settings can lose commits.
 
 use super::partitions::{Columns, Route};
 use super::{PostgresObjectStore, distribute};
@@ -16,11 +20,11 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout_at};
 
-/// A coordinator counts as serving for so long after a statement. An idle executor sends one every 2 s.
+/// A coordinator counts as serving for this long after a statement. An idle executor sends one every 2 s.
 const SERVES_FOR: Duration = Duration::from_secs(5);
-/// How long a start waits for the workers. A slower one is checked before its first statement.
+/// How long a starting store waits for the checks of the workers. A slower worker is checked before its first statement.
 const START_PATIENCE: Duration = Duration::from_secs(2);
-/// Workers are added and replaced while the service runs.
+/// How often the workers' settings are checked again, because workers are added and replaced while the service runs.
 const WATCH_EVERY: Duration = Duration::from_secs(30);
 
 /// The nodes that have partitions.
@@ -39,18 +43,20 @@ impl Workers {
                 Ok::<_, Error>(checked.map(|lent| store.readers.put_back(lent)))
             });
         }
+
         let deadline = Instant::now() + START_PATIENCE;
         while let Ok(Some(checked)) = timeout_at(deadline, checks.join_next()).await {
             if matches!(checked, Ok(Ok(None))) {
                 return Err(other_coordinator(&self.coordinator.server));
             }
         }
-        // Each has a deadline, after which it ends its session at the server.
+
+        // Let unfinished checks run on: at its own deadline, each ends its session at the server.
         checks.detach_all();
         Ok(JoinSet::from_iter([self.watch(url.to_owned())]))
     }
 
-    /// The address of each, with one of its partitions.
+    /// The address of each worker, with the store of one of its partitions.
     async fn list(&self) -> Result<Vec<(String, Arc<PostgresObjectStore>)>, Error> {
         const LIST: &str = "SELECT nodename || ':' || nodeport, min(number) \
              FROM pg_dist_shard JOIN pg_dist_shard_placement USING (shardid), layout, generate_series(0, partitions - 1) number \
@@ -62,19 +68,22 @@ impl Workers {
     }
 
     async fn watch(self, url: String) {
-        let (mut logged, mut is_upgraded) = (HashSet::new(), false);
+        let mut logged = HashSet::new();
+        let mut is_upgrade_settled = false;
         loop {
             match self.log_durability(&mut logged).await {
-                // `status` reports its partitions.
+                // This is no warning, because `status` reports the partitions of a worker that does not answer.
                 Err(error) => tracing::debug!(%error, "a worker could not be asked for its settings"),
-                // A change of the schema needs every worker.
-                Ok(()) => is_upgraded = is_upgraded || self.upgrade(&url).await,
+                // The upgrade changes the schema, which needs every worker to answer.
+                Ok(()) if !is_upgrade_settled => is_upgrade_settled = self.upgrade(&url).await,
+                Ok(()) => {}
             }
             sleep(WATCH_EVERY).await;
         }
     }
 
-    /// Logs each warning that is not in `logged`, also if another worker fails.
+    /// Logs each warning about a worker's durability that is not in `logged` yet. It fails if a worker does not answer,
+    /// but only after it has logged the warnings of the others.
     async fn log_durability(&self, logged: &mut HashSet<(String, String)>) -> Result<(), Error> {
         let workers = self.list().await?;
         let answers = join_all(workers.iter().map(|(_, store)| store.durability())).await;
@@ -88,7 +97,8 @@ impl Workers {
         answers.into_iter().try_for_each(|answer| answer.map(drop))
     }
 
-    /// Adds the guards to a database that 0.1.4 has converted. Returns `false` if that is worth another try.
+    /// Adds guards.sql to a database that 0.1.4 has converted without it. Returns `false` if that has failed, and is worth
+    /// another try.
     async fn upgrade(&self, url: &str) -> bool {
         let added = async {
             let has_guards = !self.coordinator.read(query(distribute::FIND_GUARDS)).await?.is_empty();
@@ -113,22 +123,28 @@ pub(super) fn other_coordinator(server: &Server) -> Error {
 }
 
 impl PostgresObjectStore {
-    /// D7: `None` while another coordinator serves through this partition's worker. A server that has passed is not checked again.
+    /// Checks that no other coordinator serves through this partition's worker. Returns the session if none does, and
+    /// `None` otherwise. A server that has passed is not checked again.
     pub(super) async fn check_coordinator(&self, mut lent: Lent, sessions: &Pool) -> Result<Option<Lent>, Error> {
         let server = lent.backend().started;
-        let is_due = |it: &&Route| it.is_on_citus && self.checked_coordinator.load(Ordering::Relaxed) != server;
-        let Some(route) = self.route.as_ref().filter(is_due) else { return Ok(Some(lent)) };
+        let Some(route) = &self.route else { return Ok(Some(lent)) };
+        if !route.is_on_citus || self.checked_coordinator.load(Ordering::Relaxed) == server {
+            return Ok(Some(lent));
+        }
+
         let answer = Box::pin(sessions.server.bounded(has_other_coordinator(route, lent.connection()))).await;
         if matches!(answer, Ok(false)) {
             self.checked_coordinator.store(server, Ordering::Relaxed);
             return Ok(Some(lent));
         }
-        self.give_back(lent, sessions, answer).await.map(|_| None).map_err(|failed| self.failure(&failed))
+        self.give_back(lent, sessions, answer).await.map_err(|failed| self.failure(&failed))?;
+        Ok(None)
     }
 
-    /// That of this partition's worker.
+    /// The durability settings of this partition's worker.
     async fn durability(&self) -> Result<Option<Durability>, Error> {
-        // A statement goes to the worker if it names a table there, and it needs an argument.
+        // The condition only routes the query: a statement goes to the worker if it names a partition's table, and has
+        // at least one parameter.
         let ask = format!("{} WHERE NOT EXISTS (SELECT FROM shards LIMIT $1)", Durability::query());
         Ok(self.run(&self.readers, query_as(AssertSqlSafe(ask)).bind(0)).await?.pop().map(Durability::from_row))
     }
@@ -140,10 +156,16 @@ async fn has_other_coordinator(route: &Route, connection: &mut PgConnection) -> 
         "SELECT unnest($1::bigint[]) EXCEPT SELECT pid FROM pg_stat_activity WHERE datname = current_database()";
     let served = served_processes(route, connection).await?;
     let unknown: Vec<i64> = query_scalar(UNKNOWN).bind(served).fetch_all(&mut *connection).await?;
-    // One of its own may have ended between those two questions.
-    Ok(!unknown.is_empty() && served_processes(route, connection).await?.iter().any(|it| unknown.contains(it)))
+    if unknown.is_empty() {
+        return Ok(false);
+    }
+
+    // A process of this coordinator may have ended between the two queries, so ask the worker again.
+    let still_served = served_processes(route, connection).await?;
+    Ok(still_served.iter().any(|it| unknown.contains(it)))
 }
 
+/// The ids of the coordinators' processes for which the worker has run a statement of objects lately.
 async fn served_processes(route: &Route, connection: &mut PgConnection) -> sqlx::Result<Vec<i64>> {
     let ask = route.at_node(include_str!("served_processes.sql"), 1, &<(i64,)>::types());
     query_scalar(AssertSqlSafe(ask)).bind(SERVES_FOR.as_secs_f64()).fetch_all(connection).await

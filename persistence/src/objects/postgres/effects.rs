@@ -33,72 +33,108 @@ pub(super) const TABLES: LateGroup = LateGroup {
     add_columns: Some(tasks::ADD_COLUMN),
 };
 
-/// The parts of one sort in all commits, each with the number of its commit.
-struct Parts<P>(Vec<i32>, Vec<P>);
+/// One sort of effect from all commits of a batch, as one list.
+struct Parts<P> {
+    /// For each part, the number of its commit in the batch, from 1.
+    commit_numbers: Vec<i32>,
+    parts: Vec<P>,
+}
 
 impl<P> Parts<P> {
-    fn of<'a, I: IntoIterator<Item = P>>(commits: &[&'a Commit], parts: impl Fn(&'a Effects) -> I) -> Self {
-        let effects = (1..).zip(commits).filter_map(|(number, commit)| Some((number, commit.effects.as_deref()?)));
-        let numbered = effects.flat_map(|(number, it)| parts(it).into_iter().map(move |part| (number, part)));
-        let (numbers, parts) = numbered.unzip();
-        Self(numbers, parts)
+    fn of<'a, I: IntoIterator<Item = P>>(commits: &[&'a Commit], parts_of: impl Fn(&'a Effects) -> I) -> Self {
+        let mut commit_numbers = Vec::new();
+        let mut parts = Vec::new();
+        for (number, commit) in (1..).zip(commits.iter().copied()) {
+            let Some(effects) = commit.effects.as_deref() else { continue };
+            for part in parts_of(effects) {
+                commit_numbers.push(number);
+                parts.push(part);
+            }
+        }
+        Self { commit_numbers, parts }
     }
 
+    /// One value of each part, to be bound as an array.
     fn each<T>(&self, value: impl Fn(&P) -> T) -> Vec<T> {
-        self.1.iter().map(value).collect()
+        self.parts.iter().map(value).collect()
     }
 }
 
-/// Adds the parameters of write_effects.sql.
+/// The new last numbers of the logs that `commit` changes, as JSON text.
+fn changed_logs(commit: &Commit) -> Option<String> {
+    let logs = commit.effects.as_deref()?.logs();
+    if logs.is_empty() { None } else { Some(columns::logs(&logs)) }
+}
+
+/// Binds the parameters $18 to $44 of a write. write_effects.sql describes them.
 pub(super) fn bind<'a, T>(binder: Binder<'a, T>, commits: &[&'a Commit]) -> Binder<'a, T> {
-    let entries = Parts::of(commits, |it| {
-        it.entries.iter().flat_map(|entries| entries.changes.iter().map(|change| (&*entries.of.name, change)))
+    // $18 to $20: the receipt and the life of each commit.
+    let binder = binder
+        .bind(each(commits, |commit| commit.effects.as_ref().map_or(0, |it| it.receipt)))
+        .bind(each(commits, |commit| commit.effects.as_deref().is_some_and(Effects::needs_life)))
+        .bind(each(commits, changed_logs));
+
+    // $21 to $24: the changed entries.
+    let entries = Parts::of(commits, |effects| {
+        effects.entries.iter().flat_map(|entries| entries.changes.iter().map(|change| (&*entries.of.name, change)))
     });
-    let sends = Parts::of(commits, Effects::counted_sends);
-    let cancels = Parts::of(commits, Effects::ended_timers);
-    let outcomes = Parts::of(commits, Effects::stored_outcomes);
-    let consumes = Parts::of(commits, |it| it.consumes.iter().copied());
-    let logs = |effects: &Effects| Some(effects.logs()).filter(|it| !it.is_empty()).map(|it| columns::logs(&it));
-    binder
-        .bind(each(commits, |it| it.effects.as_ref().map_or(0, |it| it.receipt)))
-        .bind(each(commits, |it| it.effects.as_deref().is_some_and(Effects::needs_life)))
-        .bind(each(commits, |it| it.effects.as_deref().and_then(logs)))
-        .bind(entries.0.clone())
+    let binder = binder
+        .bind(entries.commit_numbers.clone())
         .bind(entries.each(|(name, _)| *name))
         .bind(entries.each(|(_, (place, _))| place.0.as_str()))
-        .bind(entries.each(|(_, (_, value))| value.as_deref()))
-        .bind(sends.0.clone())
-        .bind(sends.each(|(it, _)| it.id))
-        .bind(sends.each(|(it, _)| &*it.to.kind))
-        .bind(sends.each(|(it, _)| &*it.to.key))
-        .bind(sends.each(|(it, _)| &*it.method))
-        .bind(sends.each(|(it, _)| &*it.args))
-        .bind(sends.each(|(it, _)| it.due))
+        .bind(entries.each(|(_, (_, value))| value.as_deref()));
+
+    // $25 to $35: the messages and timers to send.
+    let sends = Parts::of(commits, Effects::counted_sends);
+    let binder = binder
+        .bind(sends.commit_numbers.clone())
+        .bind(sends.each(|(send, _)| send.id))
+        .bind(sends.each(|(send, _)| &*send.to.kind))
+        .bind(sends.each(|(send, _)| &*send.to.key))
+        .bind(sends.each(|(send, _)| &*send.method))
+        .bind(sends.each(|(send, _)| &*send.args))
+        .bind(sends.each(|(send, _)| send.due))
         .bind(sends.each(|(_, nth)| nth.cast_signed()))
-        .bind(sends.each(|(it, _)| it.name.as_deref()))
-        .bind(sends.each(|(it, _)| it.trace.as_deref()))
-        .bind(sends.each(|(it, _)| it.max_backlog.cast_signed()))
-        .bind(cancels.0.clone())
-        .bind(cancels.each(|name| &***name))
-        .bind(outcomes.0.clone())
+        .bind(sends.each(|(send, _)| send.name.as_deref()))
+        .bind(sends.each(|(send, _)| send.trace.as_deref()))
+        .bind(sends.each(|(send, _)| send.max_backlog.cast_signed()));
+
+    // $36 and $37: the names of the timers to cancel or replace.
+    let cancels = Parts::of(commits, Effects::ended_timers);
+    let binder = binder.bind(cancels.commit_numbers.clone()).bind(cancels.each(|name| &***name));
+
+    // $38 to $42: the outcomes and receipts.
+    let outcomes = Parts::of(commits, Effects::stored_outcomes);
+    let (expiry_times, kept_ms): (Vec<_>, Vec<_>) = outcomes.parts.iter().map(|it| columns::expiry(it.expiry)).unzip();
+    let binder = binder
+        .bind(outcomes.commit_numbers.clone())
         .bind(outcomes.each(|it| it.id.to_string()))
         .bind(outcomes.each(|it| it.outcome.to_string()))
-        .bind(outcomes.each(|it| columns::expiry(it.expiry).0))
-        .bind(outcomes.each(|it| columns::expiry(it.expiry).1))
-        .bind(consumes.0)
-        .bind(consumes.1)
+        .bind(expiry_times)
+        .bind(kept_ms);
+
+    // $43 and $44: the consumed messages.
+    let consumes = Parts::of(commits, |it| it.consumes.iter().copied());
+    binder.bind(consumes.commit_numbers).bind(consumes.parts)
 }
 
-/// Adds its last parameters, which concern tasks and the inbox.
-pub(super) fn bind_rest<'a, T>(binder: Binder<'a, T>, commits: &[&'a Commit]) -> Binder<'a, T> {
-    let receives = Parts::of(commits, |it| &it.receives);
+/// Binds the parameters $50 to $56 of a write. write_effects.sql describes them.
+pub(super) fn bind_tasks_and_inbox<'a, T>(binder: Binder<'a, T>, commits: &[&'a Commit]) -> Binder<'a, T> {
+    // $50: for each name in $37, whether the results of ended tasks stay.
+    let cancels = Parts::of(commits, Effects::ended_names);
+    let binder = binder.bind(cancels.each(|(_, keeps_results)| *keeps_results));
+
+    // $51 to $53: the attempts that must still be running.
     let attempts = Parts::of(commits, |it| it.attempts.iter().map(|(id, record)| (*id, &**record)));
-    binder
-        .bind(Parts::of(commits, Effects::ended_names).each(|(_, keeps_results)| *keeps_results))
-        .bind(attempts.0.clone())
+    let binder = binder
+        .bind(attempts.commit_numbers.clone())
         .bind(attempts.each(|(id, _)| *id))
-        .bind(attempts.each(|(_, record)| *record))
-        .bind(receives.0.clone())
+        .bind(attempts.each(|(_, record)| *record));
+
+    // $54 to $56: the messages from other partitions.
+    let receives = Parts::of(commits, |it| &it.receives);
+    binder
+        .bind(receives.commit_numbers.clone())
         .bind(receives.each(|it| it.id))
         .bind(receives.each(|it| it.sender_shard.cast_signed()))
 }
@@ -108,6 +144,7 @@ impl PostgresObjectStore {
         const REMOVE: &str = "DELETE FROM outcomes WHERE ctid = ANY (ARRAY(SELECT ctid FROM outcomes \
              WHERE expires_at < now() - $2::bigint * interval '1 ms' AND id NOT LIKE 'output:%' \
              ORDER BY expires_at LIMIT $1 FOR UPDATE SKIP LOCKED)) RETURNING 1";
+
         if !self.is_there(&self.effects).await? {
             return Ok(0);
         }
@@ -123,6 +160,7 @@ impl PostgresObjectStore {
         const READ: &str = "SELECT secret FROM secrets WHERE namespace = $1";
         const STORE: &str = "INSERT INTO secrets AS s VALUES ($1, $2) \
              ON CONFLICT (namespace) DO UPDATE SET secret = CASE WHEN $3 THEN $2 ELSE s.secret END RETURNING secret";
+
         let statement = match change {
             SecretChange::None if !self.look_for(&self.effects).await? => return Ok(None),
             SecretChange::None => query_as(READ).bind(namespace),

@@ -9,15 +9,19 @@ use sqlx::query_as;
 /// Whether the fence is the reader's, the life and the last number; then the places, receipts, sizes and values.
 type PageColumns = (bool, i64, i64, Vec<String>, Vec<i64>, Vec<i32>, Vec<Option<String>>);
 
-fn page((is_owner, life, last, places, receipts, sizes, values): PageColumns) -> Option<Page> {
-    let entry = |(((place, receipt), size), value): (((String, i64), i32), Option<String>)| Entry {
-        place: Place(place),
-        receipt,
-        bytes: size.unsigned_abs() as usize,
-        value: value.map(Into::into),
-    };
-    let entries = places.into_iter().zip(receipts).zip(sizes).zip(values).map(entry).collect();
-    is_owner.then_some(Page { life, last: last.unsigned_abs(), entries })
+/// `None` if the reader's fence is not the recorded one.
+fn page(row: PageColumns) -> Option<Page> {
+    let (is_owner, life, last, places, receipts, sizes, values) = row;
+    if !is_owner {
+        return None;
+    }
+
+    let mut entries = Vec::new();
+    for (((place, receipt), size), value) in places.into_iter().zip(receipts).zip(sizes).zip(values) {
+        let bytes = size.unsigned_abs() as usize;
+        entries.push(Entry { place: Place(place), receipt, bytes, value: value.map(Into::into) });
+    }
+    Some(Page { life, last: last.unsigned_abs(), entries })
 }
 
 #[async_trait]
@@ -33,9 +37,12 @@ impl EntryStore for PostgresObjectStore {
             .bind(each(reads, |it| it.reverse))
             .bind(each(reads, |it| i64::from(it.limit)))
             .bind(each(reads, |it| i64::try_from(it.max_bytes).unwrap_or(i64::MAX)));
+
         let bytes = reads.iter().map(|it| it.max_bytes).fold(0, usize::saturating_add);
-        let rows = self.transfer_fenced((&fences, true), &self.readers, statement, bytes).await?;
-        Ok(rows.map_or_else(|| each(reads, |_| None), |rows| rows.into_iter().map(page).collect()))
+        let Some(rows) = self.transfer_fenced(&fences, true, &self.readers, statement, bytes).await? else {
+            return Ok(vec![None; reads.len()]);
+        };
+        Ok(rows.into_iter().map(page).collect())
     }
 
     async fn remove_ended_lives(&self, limit: u32) -> Result<bool, Error> {

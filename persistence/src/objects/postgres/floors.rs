@@ -1,7 +1,11 @@
-//! Remembers for each busy pair a number below which it has no message.
+//! Speeds up the search for the oldest message of a pair.
 //!
-//! Removed messages stay in the index while any snapshot is open, such as that of `pg_dump`. A search from the pair's start
-//! would pass them all. Only the sender's commits add messages, one after the other, so a floor holds as long as their fence.
+//! The messages of a pair have rising numbers. Removed messages stay in the index while any snapshot is open, such as that
+//! of `pg_dump`, and a search from the pair's start would step over them all. So the store remembers a *floor* for each busy
+//! pair: a number below which the pair has no message.
+//!
+//! Only the sender's commits add messages, one after the other. So a floor stays true as long as the sender's fence is the
+//! recorded one, and all floors are cleared at each acquisition.
 
 use super::template::Binder;
 use crate::objects::messages::Pair;
@@ -15,9 +19,9 @@ const MAX_PAIRS: usize = 16_384;
 pub(super) struct Floors(Mutex<Known>);
 
 struct Known {
-    /// By namespace and pair.
+    /// The floors, by namespace and pair.
     floors: LruCache<(String, Pair), i64>,
-    /// The answer to a write that began before a clearing must not be remembered.
+    /// How often the floors were cleared. A write that began before a clearing must not set a floor after it.
     clearings: u64,
 }
 
@@ -26,12 +30,15 @@ pub(super) struct BatchPairs {
     pairs: LinkedHashMap<Pair, Listed>,
     /// For each send, the number of its pair. A timer has none.
     of_sends: Vec<Option<i32>>,
+    /// [`Known::clearings`] when the batch began.
     clearings: u64,
 }
 
-/// Numbers count from 1, as in SQL.
+/// One pair of a batch. Its numbers count from 1, as the arrays of SQL do.
 struct Listed {
+    /// The pair's position among those of the batch.
     number: i32,
+    /// The position in the batch of the commit that sends to the pair.
     commit: i32,
     floor: i64,
 }
@@ -47,39 +54,52 @@ impl Floors {
         self.0.lock().unwrap_or_else(abort_or_recover)
     }
 
-    /// A fence was acquired, so somebody else may have written, or the database may have gone back.
+    /// Forgets all floors. Before an acquisition, another owner may have written, or the database may have been restored.
     pub fn clear(&self) {
         let mut known = self.known();
         known.floors.clear();
         known.clearings += 1;
     }
 
+    /// The floor of `pair`, or 0 if none is known.
     pub fn of(&self, namespace: &str, pair: &Pair) -> i64 {
         self.known().floors.peek(&(namespace.to_owned(), pair.clone())).copied().unwrap_or(0)
     }
 
+    /// Lists the pairs to which `writes` send messages, each with its floor.
     pub fn of_batch(&self, namespace: &str, writes: &[&Write]) -> BatchPairs {
-        let mut batch =
-            BatchPairs { pairs: LinkedHashMap::new(), of_sends: Vec::new(), clearings: self.known().clearings };
-        let mut last = 0;
+        let clearings = self.known().clearings;
+        let mut batch = BatchPairs { pairs: LinkedHashMap::new(), of_sends: Vec::new(), clearings };
+        let mut last_number = 0;
         for (commit, (fence, sender)) in (1..).zip(writes.iter().copied()) {
             for send in sender.effects.iter().flat_map(|it| &it.sends) {
-                let pair = Pair { shard: fence.shard, from: sender.id.clone(), to: send.to.clone() };
-                if !send.is_timer && !batch.pairs.contains_key(&pair) {
-                    last += 1;
-                    batch.pairs.insert(pair.clone(), Listed { number: last, commit, floor: self.of(namespace, &pair) });
+                if send.is_timer {
+                    batch.of_sends.push(None);
+                    continue;
                 }
-                batch.of_sends.push((!send.is_timer).then(|| batch.pairs[&pair].number));
+
+                let pair = Pair { shard: fence.shard, from: sender.id.clone(), to: send.to.clone() };
+                if !batch.pairs.contains_key(&pair) {
+                    last_number += 1;
+                    let floor = self.of(namespace, &pair);
+                    batch.pairs.insert(pair.clone(), Listed { number: last_number, commit, floor });
+                }
+                batch.of_sends.push(Some(batch.pairs[&pair].number));
             }
         }
         batch
     }
 
-    /// `oldest` has the lowest number of each pair, as the batch has found or given it.
+    /// Raises the floors of the pairs whose commits were applied. `oldest` has the number of each pair's oldest message
+    /// after the batch.
     pub fn raise(&self, namespace: &str, batch: BatchPairs, oldest: &[i64], answers: &[Written]) {
         let mut known = self.known();
+        if known.clearings != batch.clearings {
+            return;
+        }
+
         for ((pair, Listed { commit, .. }), oldest) in batch.pairs.into_iter().zip(oldest) {
-            if known.clearings == batch.clearings && answers[commit as usize - 1] == Written::Applied {
+            if answers[commit as usize - 1] == Written::Applied {
                 known.floors.insert((namespace.to_owned(), pair), *oldest);
             }
         }
@@ -87,7 +107,7 @@ impl Floors {
 }
 
 impl BatchPairs {
-    /// Adds the last parameters of write_effects.sql.
+    /// Binds the parameters $45 to $49 of a write. write_effects.sql describes them.
     pub fn bind<'a, T>(&'a self, binder: Binder<'a, T>) -> Binder<'a, T> {
         binder
             .bind(self.of_sends.clone())

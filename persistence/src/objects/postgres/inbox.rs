@@ -22,9 +22,11 @@ impl InboxStore for PostgresObjectStore {
                  SELECT id, sender_shard FROM inbox WHERE namespace = $1 AND shard = g.shard \
                      AND id > CASE WHEN g.shard = $3 THEN $4::bigint ELSE 0 END ORDER BY id LIMIT $5 \
              ) i ORDER BY n, id LIMIT $5";
+
         let mut shards = Vec::from_iter(shards.iter().filter(|it| **it >= after.shard).map(|it| it.cast_signed()));
         shards.sort_unstable();
         let statement = query_as(LIST).bind(namespace).bind(shards).bind(after.shard.cast_signed()).bind(after.id);
+
         let received = |(shard, id, sender): (i32, i64, i32)| Received {
             shard: shard.cast_unsigned(),
             id,
@@ -34,7 +36,8 @@ impl InboxStore for PostgresObjectStore {
     }
 
     async fn confirm_gone(&self, _: &str, ids: &[MessageId]) -> Result<Vec<bool>, Error> {
-        // A deletion whose wait for the replica was cancelled is visible already. The record in the log makes this commit wait.
+        // A deletion whose wait for the replica was cancelled is visible, although a failover could undo it. Emitting a
+        // message to the write-ahead log makes this statement wait until the replica has all that came before.
         const GONE: &str = "SELECT (SELECT true FROM messages WHERE id = g.id) IS NULL \
              FROM pg_logical_emit_message(true, 'leasehold', ''), unnest($1::bigint[]) WITH ORDINALITY AS g (id, n) ORDER BY n";
         Ok(self.run(&self.writers, query_as(GONE).bind(ids)).await?.into_iter().map(|(is_gone,)| is_gone).collect())

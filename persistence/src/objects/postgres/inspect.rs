@@ -12,14 +12,15 @@ use std::time::Duration;
 pub(in crate::objects) struct Reader(Pool);
 
 impl Reader {
-    /// A statement may take `timeout`.
+    /// Connects to `url`. Each statement may take up to `timeout`.
     pub async fn open(url: &str, timeout: Duration) -> Result<Self, Error> {
         let timeouts = Timeouts { statement: timeout, silence: timeout.max(TIMEOUTS.silence), ..TIMEOUTS };
         let setup =
             Setup { application: "leasehold-operator".into(), schema: &SCHEMA, timeouts, always_replicate: false };
         let server = Arc::new(Server::new(url, None, setup)?);
         let mut first = server.connect_first().await?;
-        // Citus cannot plan across nodes without the values of the parameters.
+
+        // With partitions, each statement is planned with its values. Citus needs them to plan across nodes.
         let has_partitions = Layout::usable(&server, &mut first.connection).await?.partitions > 0;
         let purpose = if has_partitions { Purpose::Reads } else { Purpose::Lookups };
         Ok(Self(Pool::open(&server, MAX_SESSIONS, purpose, first).await?))

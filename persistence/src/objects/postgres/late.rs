@@ -1,4 +1,7 @@
-//! Groups of tables that are made at their first use, so that older builds can run beside this one (M11).
+//! Groups of tables that are made at their first use, so that older builds can run beside this one.
+//!
+//! Such a *late* group has its own schema version, which older builds do not read. A process remembers whether it has seen
+//! each group. It checks again after a failure, because a restore may have removed the tables.
 
 use super::{Columns, PostgresObjectStore, SCHEMA, Statement};
 use crate::objects::Error;
@@ -8,32 +11,35 @@ use std::sync::Once;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+/// The definition of a group of tables that is made at its first use.
 pub(super) struct LateGroup {
     pub group: TableGroup,
     pub tables: &'static [&'static str],
     pub views: &'static [&'static str],
     pub trigger: Option<Trigger>,
-    /// Adds columns that have no version. New tables get them at once, and older ones when they are needed.
+    /// SQL that adds the columns which no schema version covers. New tables get them at once, and existing ones when the
+    /// columns are first needed.
     pub add_columns: Option<&'static str>,
 }
 
 /// A group's trigger on the table `objects`.
 pub(super) struct Trigger {
-    /// Adds it, unless the table has it.
+    /// SQL that adds the trigger, unless the table has it.
     pub add: &'static str,
-    /// Its function, as `NAME()`.
+    /// The trigger's function, as `NAME()`.
     pub function: &'static str,
-    /// Keeps other roles from using that function. Only its owner may run this.
+    /// SQL that keeps other roles from using the function. Only the function's owner may run it.
     pub protect: &'static str,
 }
 
 impl LateGroup {
-    /// The SQL by which an administrator adds it.
+    /// The SQL by which an administrator adds the group.
     pub fn script(&self) -> String {
         let protect = self.trigger.as_ref().map_or("", |it| it.protect);
         self.group.script(&SCHEMA, &(self.grant() + protect))
     }
 
+    /// The SQL that lets every role which may write objects use the group too.
     fn grant(&self) -> String {
         let names = [self.tables, self.views, &[self.group.versions]].concat();
         include_str!("grant.sql").replace("{tables}", &names.join(", "))
@@ -43,11 +49,11 @@ impl LateGroup {
 /// What one process knows of a group.
 pub(super) struct LateTables {
     group: &'static LateGroup,
-    /// Whether it was there at the last look.
+    /// Whether the group existed when it was last looked for.
     was_seen: AtomicBool,
-    /// Whether the last statement on it has worked. After a failure it is checked again, since a restore may have removed it.
+    /// Whether the last statement on the group has worked. If not, the group is checked before its next use.
     works: AtomicBool,
-    /// A database with partitions has every group.
+    /// Whether the group always exists, as it does in a database with partitions.
     is_permanent: bool,
 }
 
@@ -56,7 +62,7 @@ impl LateTables {
         Self { group, was_seen: AtomicBool::new(false), works: AtomicBool::new(is_permanent), is_permanent }
     }
 
-    /// Has it checked before its next use.
+    /// Makes the store check the group before its next use.
     pub fn doubt(&self) {
         if !self.is_permanent && self.works.load(Ordering::Acquire) {
             self.was_seen.store(true, Ordering::Release);
@@ -80,12 +86,12 @@ impl PostgresObjectStore {
         Ok(late.was_seen())
     }
 
-    /// The same for a group that was seen. Of any other it says no, without asking.
+    /// As [`Self::look_for`], but answers `false` without a query if this process has not seen the group.
     pub(super) async fn is_there(&self, late: &LateTables) -> Result<bool, Error> {
         Ok(late.was_seen() && self.look_for(late).await?)
     }
 
-    /// Runs a statement that needs the group, and makes that first if need be.
+    /// Runs a statement that needs the group. It first makes the group if that is missing.
     pub(super) async fn run_on<T: Columns>(
         &self,
         late: &LateTables,
@@ -96,7 +102,7 @@ impl PostgresObjectStore {
         self.with_tables(late, self.transfer(sessions, statement, bytes)).await
     }
 
-    /// The same for any `work`.
+    /// Runs any `work` that needs the group. It first makes the group if that is missing.
     pub(super) async fn with_tables<T>(
         &self,
         late: &LateTables,
@@ -109,7 +115,10 @@ impl PostgresObjectStore {
         work.await.inspect_err(|_| late.doubt())
     }
 
+    /// Makes the group if it is missing, and checks that this login may use it.
     async fn prepare(&self, late: &LateGroup) -> Result<(), Error> {
+        // Takes the schema ($1), the table of versions ($2), the group's tables ($3), and whether it has a trigger ($4).
+        // Returns whether this login may use the tables, and whether they are missing and it may create them.
         const ASK: &str = "SELECT bool_and(coalesce(has_table_privilege(to_regclass(name), privilege), false)) \
                  AND coalesce(has_table_privilege(to_regclass($2), 'SELECT'), false), \
              to_regclass(($3::text[])[1]) IS NULL AND coalesce(has_schema_privilege(to_regnamespace($1), 'CREATE'), false) \
@@ -129,6 +138,7 @@ impl PostgresObjectStore {
                 SCHEMA.name
             )));
         }
+
         self.writers.prepare(&late.group).await?;
         if may_create {
             self.run::<()>(&self.writers, query_as(AssertSqlSafe(late.grant()))).await?;
@@ -136,6 +146,7 @@ impl PostgresObjectStore {
                 self.try_to_alter(add, self.lock_waits.limit()).await?;
             }
         }
+
         if let Some(trigger) = &late.trigger {
             self.run::<()>(&self.writers, query_as(trigger.add)).await?;
             self.protect(trigger).await?;
@@ -143,7 +154,8 @@ impl PostgresObjectStore {
         Ok(())
     }
 
-    /// Does nothing if another role owns the table, or if it is in use for `lock_wait`. Every other use waits behind this.
+    /// Runs `sql`, which alters a table. It does nothing if another role owns the table, or if the table stays in use for
+    /// `lock_wait`. The wait must be short, because every other use of the table queues behind it.
     pub(super) async fn try_to_alter(&self, sql: &str, lock_wait: Duration) -> Result<(), Error> {
         let attempt = format!(
             "DO $$ BEGIN SET LOCAL lock_timeout = {}; {sql} \
@@ -153,11 +165,14 @@ impl PostgresObjectStore {
         self.run::<()>(&self.writers, query_as(AssertSqlSafe(attempt))).await.map(drop)
     }
 
+    /// Protects the trigger's function if it is not protected yet. If this login may not do that, it warns once.
     async fn protect(&self, Trigger { function, protect, .. }: &Trigger) -> Result<(), Error> {
+        // Returns no row if the function is protected, and otherwise whether this login may change it.
         const MAY_PROTECT: &str = "SELECT pg_has_role(proowner, 'USAGE') AND has_schema_privilege(pronamespace, 'CREATE') \
              FROM pg_proc WHERE oid = to_regprocedure($1) \
                  AND (has_function_privilege('public', oid, 'EXECUTE') OR prosrc NOT LIKE '%TG_TABLE_NAME%')";
         static WARNING: Once = Once::new();
+
         match self.run(&self.readers, query_as(MAY_PROTECT).bind(*function)).await?.pop() {
             None => {}
             Some((true,)) => drop(self.run::<()>(&self.writers, query_as(*protect)).await?),

@@ -1,4 +1,4 @@
-//! Values in PostgreSQL's text form.
+//! Writes parameters in PostgreSQL's text form, which is how a partition takes them.
 
 use std::fmt::Write;
 
@@ -23,7 +23,9 @@ impl<T: Element> Literal for Vec<T> {
     fn literal(&self) -> String {
         let mut text = String::from("{");
         for (at, element) in self.iter().enumerate() {
-            text += if at == 0 { "" } else { "," };
+            if at > 0 {
+                text.push(',');
+            }
             element.write(&mut text);
         }
         text + "}"

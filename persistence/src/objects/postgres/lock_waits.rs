@@ -1,15 +1,18 @@
-//! How long a batch of commits waits for a lock that it cannot skip. All later commits wait behind it.
+//! Limits how long a batch of commits waits for a lock that it cannot skip.
+//!
+//! All later commits wait behind that batch. So after one wait has timed out, the next ones are cut short for a while.
 
 use leasehold_model::poison::abort_or_recover;
 use std::sync::Mutex;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Enough for a short transaction to end.
+/// The usual wait, which is enough for a short transaction to end.
 const USUAL: Duration = Duration::from_millis(100);
-/// The least that PostgreSQL takes.
+/// The shortest `lock_timeout` that PostgreSQL accepts.
 const SHORT: Duration = Duration::from_millis(1);
-/// For how long waits are short after a usual one has timed out. So a long transaction costs a twentieth of the time.
+/// How long waits stay short after a usual one has timed out. A long transaction thus blocks commits for a twentieth of
+/// the time.
 const SHORT_FOR: Duration = Duration::from_secs(2);
 
 #[derive(Default)]
@@ -24,7 +27,10 @@ impl LockWaits {
         if short_until.is_some_and(|until| Instant::now() < until) { SHORT } else { USUAL }
     }
 
-    /// A short wait prolongs nothing. Otherwise a row that many short transactions lock in turn might never be written.
+    /// Notes that a wait of `limit` has timed out.
+    ///
+    /// The timeout of a short wait does not extend the time of short waits. If it did, a row that many short transactions
+    /// lock in turn might never be written.
     pub fn note_timeout(&self, limit: Duration) {
         if limit == USUAL {
             *self.short_until.lock().unwrap_or_else(abort_or_recover) = Some(Instant::now() + SHORT_FOR);

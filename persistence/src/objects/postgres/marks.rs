@@ -1,4 +1,7 @@
-//! Crash marks in PostgreSQL.
+//! Crash marks and circuit breakers in PostgreSQL. [`crate::objects::marks`] explains them.
+//!
+//! The table `begun_work` has a row for each scope from its `Begin` to its `End`. The table `crash_marks` has a row for each
+//! watched key, with the number of its marks.
 
 use super::late::LateGroup;
 use super::{PostgresObjectStore, each, fenced};
@@ -31,25 +34,33 @@ pub(super) const BREAKERS: LateGroup = LateGroup {
     add_columns: None,
 };
 
-/// The action and marks of write_marks.sql.
-const fn action(entry: &Entry) -> (&'static str, i32) {
+/// The name that write_marks.sql has for `entry`.
+const fn action(entry: &Entry) -> &'static str {
     match entry {
-        Entry::Begin => ("begin", 0),
-        Entry::End => ("end", 0),
-        Entry::Mark(_, marks) => ("mark", marks.cast_signed()),
-        Entry::Forget(_) => ("forget", 0),
+        Entry::Begin => "begin",
+        Entry::End => "end",
+        Entry::Mark(..) => "mark",
+        Entry::Forget(_) => "forget",
     }
+}
+
+/// The number of marks that `entry` sets, or 0.
+const fn mark_count(entry: &Entry) -> i32 {
+    if let Entry::Mark(_, marks) = entry { marks.cast_signed() } else { 0 }
 }
 
 #[async_trait]
 impl MarkStore for PostgresObjectStore {
     async fn survey(&self, namespace: &str, scopes: &[&Scope]) -> Result<Vec<Survey>, Error> {
+        // For each scope, the statement returns whether it has begun, whether any key is watched, and the marked keys
+        // with their counts.
         let statement = query_as(include_str!("survey.sql"))
             .bind(namespace)
             .bind(each(scopes, |it| it.fence.shard.cast_signed()))
             .bind(each(scopes, |it| it.work.as_str()))
             .bind(each(scopes, |it| &*it.kind))
             .bind(i64::from(MAX_SURVEYED));
+
         let survey = |(is_begun, is_watched, keys, marks): (bool, bool, Vec<String>, Vec<i32>)| {
             let marks = keys.into_iter().zip(marks).map(|(key, marks)| (key.into(), marks.unsigned_abs()));
             Survey { is_begun, is_watched, marks: marks.collect() }
@@ -64,6 +75,8 @@ impl MarkStore for PostgresObjectStore {
         after: Option<&Cursor>,
         limit: u32,
     ) -> Result<Option<Cursor>, Error> {
+        // The statement takes one page of alarms, in the order of due time and key. It gives each key a row in
+        // `crash_marks`, or extends the expiry of the row that the key has.
         let (due, key) = after.map_or(("-infinity", ""), |it| (&it.due, &it.key));
         let statement = query_as(include_str!("watch_alarms.sql"))
             .bind(namespace)
@@ -78,13 +91,16 @@ impl MarkStore for PostgresObjectStore {
     }
 
     async fn write_marks(&self, namespace: &str, writes: &[&MarkWrite]) -> Result<Vec<Marked>, Error> {
+        // The statement checks each fence, and applies the entries whose fence is confirmed. For each entry it returns
+        // whether its fence was confirmed, and `false` as the second column if it marks a key that is not watched.
         let statement = fenced(include_str!("write_marks.sql"), namespace, &each(writes, |(scope, _)| &scope.fence))
             .bind(each(writes, |(scope, _)| scope.work.as_str()))
             .bind(each(writes, |(scope, _)| &*scope.kind))
-            .bind(each(writes, |(_, entry)| action(entry).0))
+            .bind(each(writes, |(_, entry)| action(entry)))
             .bind(each(writes, |(_, entry)| entry.key()))
-            .bind(each(writes, |(_, entry)| action(entry).1))
+            .bind(each(writes, |(_, entry)| mark_count(entry)))
             .bind(MARKS_KEPT_MS);
+
         let marked = |is_owner_and_watched| match is_owner_and_watched {
             (false, _) => Marked::OtherFence,
             (true, false) => Marked::NotWatched,

@@ -1,4 +1,7 @@
 //! Messages and timers in PostgreSQL.
+//!
+//! Both are rows of the table `messages`. A message has a `number`, which orders it within its pair. A timer has its
+//! sender's `life` instead.
 
 use super::{Columns, PostgresObjectStore, Statement, each};
 use crate::objects::evidence::Evidence;
@@ -42,7 +45,7 @@ macro_rules! select_by_id {
 }
 pub(super) use select_by_id;
 
-/// The statement of `reads`, and the most bytes that it returns.
+/// Binds the parameters of a [`select_by_id`] statement. Returns it with the most bytes that its answer can have.
 pub(super) fn by_id<'a, T: for<'r> FromRow<'r, PgRow>>(
     sql: &'static str,
     namespace: &'a str,
@@ -70,11 +73,12 @@ fn of_pairs<'a, T: for<'r> FromRow<'r, PgRow>>(
 }
 
 impl PostgresObjectStore {
+    /// Runs a query on the table `messages`. Without that table, there are no rows.
     async fn read_messages<T: Columns>(&self, statement: Statement<'_, T>) -> Result<Vec<T>, Error> {
-        match self.is_there(&self.effects).await? {
-            true => self.run_on(&self.effects, &self.readers, statement, 0).await,
-            false => Ok(Vec::new()),
+        if !self.is_there(&self.effects).await? {
+            return Ok(Vec::new());
         }
+        self.run_on(&self.effects, &self.readers, statement, 0).await
     }
 }
 
@@ -91,8 +95,9 @@ impl MessageStore for PostgresObjectStore {
                  ORDER BY coalesce(retry_at, due_at) LIMIT g.most \
              ) m ORDER BY n, coalesce(m.retry_at, m.due_at)"
         );
-        // Later than any row, and within the range of a timestamp.
+        // This time is later than that of any row, and within the range of a timestamp.
         const LATEST_MS: i64 = 1 << 48;
+
         let reads = Vec::from_iter(reads);
         let statement = query_as(TIMED)
             .bind(namespace)
@@ -100,7 +105,7 @@ impl MessageStore for PostgresObjectStore {
             .bind(each(&reads, |it| it.limit.cast_signed()))
             .bind(each(&reads, |it| it.times.start().clamp(&0, &LATEST_MS) - 1))
             .bind(each(&reads, |it| it.times.end().clamp(&0, &LATEST_MS) + 1))
-            .bind(each(&reads, |it| it.only.as_ref().map(|it| &*it.kind)))
+            .bind(each(&reads, |read| read.only.as_ref().map(|it| &*it.kind)))
             .bind(each(&reads, |it| it.only.as_ref()?.method.as_deref()));
         let rows = self.read_messages(statement).await?;
         Ok(rows.into_iter().map(columns::waiting).collect())
@@ -113,7 +118,8 @@ impl MessageStore for PostgresObjectStore {
     }
 
     async fn first_messages(&self, namespace: &str, pairs: &[&Pair]) -> Result<Vec<Option<Waiting>>, Error> {
-        // A former owner's floor may lie within the numbers of its successor. A message just below it shows that.
+        // The search begins at the pair's floor ($7). If this process has lost the shard, its floor may be too high for
+        // the messages of the next owner. A message just below the floor shows that, and the search then begins at 0.
         const FIRST: &str = waiting!(
             "FROM unnest($2::int[], $3::text[], $4::text[], $5::text[], $6::text[], $7::bigint[]) \
                  AS g (shard, kind, key, to_kind, to_key, floor), LATERAL ( \
@@ -124,6 +130,7 @@ impl MessageStore for PostgresObjectStore {
                  ), g.floor) ORDER BY number LIMIT 1 \
              ) m"
         );
+
         let statement = of_pairs(FIRST, namespace, &each(pairs, |it| (it.shard, Some(it))));
         let rows = self.read_messages(statement.bind(each(pairs, |it| self.floors.of(namespace, it)))).await?;
         let found: HashMap<_, _> = rows.into_iter().map(columns::waiting).map(|it| (it.pair.clone(), it)).collect();
@@ -136,8 +143,10 @@ impl MessageStore for PostgresObjectStore {
                      = ($1, f.shard, f.kind, f.key, f.to_kind, f.to_key) ORDER BY number LIMIT g.most \
              ) FROM unnest($2::bigint[], $3::int[]) WITH ORDINALITY AS g (id, most, n) \
              LEFT JOIN LATERAL (SELECT * FROM messages WHERE id = g.id LIMIT 1) f ON f.namespace = $1 ORDER BY n";
-        let statement =
-            query_as(NEXT).bind(namespace).bind(each(firsts, |it| it.0)).bind(each(firsts, |it| it.1.cast_signed()));
+
+        let ids = each(firsts, |(id, _)| *id);
+        let limits = each(firsts, |(_, most)| most.cast_signed());
+        let statement = query_as(NEXT).bind(namespace).bind(ids).bind(limits);
         Ok(self.run_on(&self.effects, &self.readers, statement, 0).await?.into_iter().map(|(ids,)| ids).collect())
     }
 
@@ -148,10 +157,10 @@ impl MessageStore for PostgresObjectStore {
                     AND extract(epoch FROM coalesce(retry_at, due_at)) * 1000 < $4::bigint ORDER BY due_at LIMIT $3 \
              ) f ORDER BY due_at LIMIT $3) m ORDER BY m.due_at"
         );
+
         let shards = Vec::from_iter(shards.iter().map(|shard| shard.cast_signed()));
-        let rows = self
-            .read_messages(query_as(FAILING).bind(namespace).bind(shards).bind(i64::from(limit)).bind(before))
-            .await?;
+        let statement = query_as(FAILING).bind(namespace).bind(shards).bind(i64::from(limit)).bind(before);
+        let rows = self.read_messages(statement).await?;
         Ok(rows.into_iter().map(columns::waiting).collect())
     }
 
@@ -166,6 +175,7 @@ impl MessageStore for PostgresObjectStore {
                  SELECT id FROM messages WHERE namespace = $1 AND shard = g.shard AND failures > 0 \
                      AND (to_kind, method) = ($3, $4) AND retry_at IS DISTINCT FROM due_at ORDER BY due_at LIMIT $5 \
              ) m LIMIT $5";
+
         let statement = query_as(PAUSED).bind(namespace).bind(Vec::from_iter(shards.iter().map(|it| it.cast_signed())));
         let statement = statement.bind(&*routine.kind).bind(routine.method.as_deref()).bind(i64::from(limit));
         Ok(self.read_messages(statement).await?.into_iter().map(|(id,)| id).collect())
@@ -173,7 +183,7 @@ impl MessageStore for PostgresObjectStore {
 
     async fn messages(&self, namespace: &str, reads: &[&MessageRead]) -> Result<Vec<Option<Message>>, Error> {
         let (statement, bytes) = by_id(select_by_id!(""), namespace, reads);
-        // Another process may have made the tables.
+        // Run the query even if this process has not seen the tables, because the sender's process may have made them.
         let rows = self.run_on(&self.effects, &self.readers, statement, bytes).await?;
         let found: HashMap<_, _> = rows.into_iter().map(columns::message).collect();
         Ok(each(reads, |read| found.get(&read.id).cloned()))
@@ -183,10 +193,11 @@ impl MessageStore for PostgresObjectStore {
         let statement = query_as(include_str!("note.sql"))
             .bind(namespace)
             .bind(each(notes, |(id, _)| *id))
-            .bind(each(notes, |(_, note)| columns::note(note).0))
-            .bind(each(notes, |(_, note)| columns::note(note).1))
-            .bind(each(notes, |(_, note)| columns::note(note).2))
-            .bind(each(notes, |(_, note)| columns::note(note).3.map(Evidence::column)));
+            .bind(each(notes, |(_, note)| columns::note(note).action))
+            .bind(each(notes, |(_, note)| columns::note(note).time))
+            .bind(each(notes, |(_, note)| columns::note(note).count))
+            .bind(each(notes, |(_, note)| columns::note(note).error.map(Evidence::column)));
+
         let changed =
             HashSet::<(MessageId,)>::from_iter(self.run_on(&self.effects, &self.writers, statement, 0).await?);
         Ok(each(notes, |(id, _)| changed.contains(&(*id,))))

@@ -1,4 +1,11 @@
 //! Objects in PostgreSQL. Each call is one statement that commits by itself, so a frozen process keeps nothing locked.
+//!
+//! A batch travels as arrays, one for each field, and `unnest` turns them back into rows. The statements call those rows
+//! `g` or `given`, and number them as `n` to answer in the same order. `write.rs` has the statement of a commit.
+//!
+//! The column `generation` of a shard's record holds two numbers: the fence's generation, which is `generation >> 40`, and
+//! the count of writes in the low 40 bits. A statement confirms a fence by comparing the epoch, the writer and the
+//! generation, and by checking that the record has counted at least as many writes.
 
 mod citus;
 pub mod distribute;
@@ -55,11 +62,11 @@ const TABLES: TableGroup =
 const TIMEOUTS: Timeouts = Timeouts {
     connect: Duration::from_secs(5),
     lock: Duration::from_secs(2),
-    // The least. A longer `store_timeout` replaces it.
+    // This is the minimum. A longer `store_timeout` replaces it.
     statement: Duration::from_secs(3),
-    // Below a lease with witnesses (K2).
+    // This is shorter than a lease with witnesses, so that a frozen owner's locks are gone before its shards move.
     idle_transaction: Duration::from_secs(3),
-    // Short enough to look a lost answer up within the default deadline of a commit.
+    // This is short enough to look up a commit whose answer was lost, within the commit's default deadline.
     silence: Duration::from_secs(4),
     keepalives: Keepalives::RELAXED,
 };
@@ -67,7 +74,7 @@ const WRITERS: usize = 3;
 const READERS: usize = 2;
 const WRITERS_OF_PARTITION: usize = 1;
 
-/// A read without the tables of effects, and with them.
+/// The statement of a read: at index 0 without the tables of effects, and at index 1 with them.
 static READ: LazyLock<[String; 2]> = LazyLock::new(|| {
     const LOGS: &str = "(SELECT logs::text FROM lives WHERE g.idempotency_key IS NULL AND g.call IS NULL \
          AND namespace = $1 AND kind = g.kind AND key = g.key)";
@@ -89,14 +96,15 @@ type Statement<'a, T> = QueryAs<'a, Postgres, T, PgArguments>;
 pub(super) struct PostgresObjectStore {
     writers: Pool,
     readers: Pool,
-    /// It needs no keys, because a new generation of the fence rules a lost write out.
+    /// The sessions that were lost during a statement. No keys are tracked with them, because an owner rules out its lost
+    /// writes by acquiring a new generation.
     unsettled: Arc<Unsettled<()>>,
     marks: LateTables,
     effects: LateTables,
     breakers: LateTables,
     /// Whether the last statement on the records of tasks has worked.
     has_task_column: AtomicBool,
-    /// For each shard, the start time of the server on which it was acquired last.
+    /// For each shard, the server on which it was last acquired. A server is identified by its start time.
     acquired_on: Mutex<HashMap<u32, i64>>,
     floors: Floors,
     lock_waits: LockWaits,
@@ -104,9 +112,11 @@ pub(super) struct PostgresObjectStore {
     route: Option<Route>,
     /// On Citus, the start time of the server that has last passed [`Self::check_coordinator`].
     checked_coordinator: AtomicI64,
-    /// Each has sessions of its own, so that a node which hangs holds up no other.
+    /// The store of each partition. Each has its own sessions, so that a node which hangs delays no other.
     partitions: Vec<Arc<dyn ObjectStore>>,
+    /// If the URL names several hosts, the task that watches for a failover.
     _promotions: Option<JoinSet<()>>,
+    /// On Citus, the task that watches the workers.
     _workers: Option<JoinSet<()>>,
 }
 
@@ -116,25 +126,40 @@ impl PostgresObjectStore {
         let setup =
             Setup { application: "leasehold-objects".into(), schema: &SCHEMA, timeouts, always_replicate: false };
         let server = Arc::new(Server::new(url, None, setup)?);
+
         let mut first = server.connect_first().await?;
         let warnings = durability::check(&server, &mut first.connection).await?;
         let Layout { partitions: count, is_on_citus, .. } = Layout::usable(&server, &mut first.connection).await?;
-        // The partitions and the whole divide the sessions. If those are too few, all use one pool.
+
+        // Each partition and the store itself get an equal share of the sessions. If there are too few for that, they
+        // all use the same pools.
         let share = server.max_sessions().map(|all| all / (count as usize + 1));
-        let limits = Limits { reserve: 0, max_sessions: share.filter(|it| *it > 0).or(server.max_sessions()) };
+        let shares_pools = share == Some(0);
+        let limits = Limits { reserve: 0, max_sessions: if shares_pools { server.max_sessions() } else { share } };
         let pools = Pool::open_elastic(&server, [WRITERS, READERS], Purpose::Lookups, limits, first).await?;
+        let [writers, readers] = &pools;
+
         let newest_usable = if count > 0 { partitions::VERSION } else { TABLES.newest_usable };
-        pools[0].prepare(&TableGroup { newest_usable, ..TABLES }).await?;
-        warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
-        let _promotions =
-            (server.host_count() > 1).then(|| promotions::watch(&server, &Handle::current(), promotions::EXECUTOR));
+        writers.prepare(&TableGroup { newest_usable, ..TABLES }).await?;
+        for warning in &warnings {
+            tracing::warn!("{warning}");
+        }
+        let _promotions = if server.host_count() > 1 {
+            Some(promotions::watch(&server, &Handle::current(), promotions::EXECUTOR))
+        } else {
+            None
+        };
+
         let partition = |number| {
-            let (sizes, limits) = ([WRITERS_OF_PARTITION, READERS], Limits { reserve: count, ..limits });
-            let pools =
-                if share == Some(0) { pools.clone() } else { Pool::elastic(&server, sizes, Purpose::Lookups, limits) };
+            let pools = if shares_pools {
+                pools.clone()
+            } else {
+                let limits = Limits { reserve: count, ..limits };
+                Pool::elastic(&server, [WRITERS_OF_PARTITION, READERS], Purpose::Lookups, limits)
+            };
             Arc::new(Self { route: Some(Route::new(number, is_on_citus)), ..Self::new(pools, true) })
         };
-        let workers = citus::Workers { coordinator: pools[1].clone(), partitions: (0..count).map(partition).collect() };
+        let workers = citus::Workers { coordinator: readers.clone(), partitions: (0..count).map(partition).collect() };
         let partitions = workers.partitions.iter().map(|it| Arc::clone(it) as _).collect();
         let _workers = if is_on_citus { Some(workers.start(url).await?) } else { None };
         Ok(Self { partitions, _promotions, _workers, ..Self::new(pools, count > 0) })
@@ -160,12 +185,12 @@ impl PostgresObjectStore {
         }
     }
 
-    /// Runs a statement that carries no states.
+    /// Runs a statement that sends and receives little data.
     async fn run<T: Columns>(&self, sessions: &Pool, statement: Statement<'_, T>) -> Result<Vec<T>, Error> {
         self.transfer(sessions, statement, 0).await
     }
 
-    /// Runs a statement that sends or receives up to `bytes` of states.
+    /// Runs a statement that sends or receives up to `bytes` of data, and so may take longer.
     async fn transfer<T: Columns>(
         &self,
         sessions: &Pool,
@@ -175,10 +200,11 @@ impl PostgresObjectStore {
         self.transfer_on(sessions.lend().await?, sessions, statement, bytes).await
     }
 
-    /// The same under `fences`, unless [`Self::lend_fenced`] has no session.
+    /// As [`Self::transfer`], for a statement under `fences`. Returns `None` if [`Self::lend_fenced`] refuses them.
     async fn transfer_fenced<T: Columns>(
         &self,
-        (fences, has_effects): (&[&Fence], bool),
+        fences: &[&Fence],
+        has_effects: bool,
         sessions: &Pool,
         statement: Statement<'_, T>,
         bytes: usize,
@@ -190,11 +216,14 @@ impl PostgresObjectStore {
         if has_effects { self.with_tables(&self.effects, transfer).await } else { transfer.await }
     }
 
-    /// `None` if a fence was acquired on another server. A replica has the same records, so one generation could
-    /// otherwise write two histories.
+    /// Lends a session, or returns `None` if one of `fences` was acquired on another server than the session's.
+    ///
+    /// A promoted replica has the same records as its primary. Without this check, one generation could write on both.
     async fn lend_fenced(&self, fences: &[&Fence], sessions: &Pool) -> Result<Option<Lent>, Error> {
         let lent = sessions.lend().await?;
-        if fences.iter().any(|it| self.acquired_on().get(&it.shard).is_some_and(|on| *on != lent.backend().started)) {
+        let server = lent.backend().started;
+        let is_of_other_server = |shard: u32| self.acquired_on().get(&shard).is_some_and(|it| *it != server);
+        if fences.iter().any(|fence| is_of_other_server(fence.shard)) {
             sessions.put_back(lent);
             return Ok(None);
         }
@@ -215,7 +244,8 @@ impl PostgresObjectStore {
         self.execute(lent, sessions, statement, bytes).await?.map_err(|failed| self.failure(&failed))
     }
 
-    /// The inner result is the server's answer.
+    /// Sends a statement on the session `lent`. An outer error means that it was not sent. The inner result says how
+    /// the statement ended.
     async fn execute<T: Columns>(
         &self,
         lent: Lent,
@@ -229,25 +259,34 @@ impl PostgresObjectStore {
             Some(route) => route.wrap(statement)?,
             None => statement,
         };
+
         let answer = sessions.await_answer(lent.backend(), bytes, statement.fetch_all(lent.connection())).await;
         Ok(self.give_back(lent, sessions, answer).await)
     }
 
     /// Ends the use of a session, and passes its answer on.
     async fn give_back<T>(&self, lent: Lent, sessions: &Pool, answer: Result<T, Failed>) -> Result<T, Failed> {
-        // A lost session may keep records locked, and it takes up a connection at the server.
-        let lost = match sessions.give_back(lent, &answer) {
-            Some(lost) if self.route.is_none() => Box::pin(sessions.bury(lost)).await,
-            // Its end may show a commit that no replica has, so the caller must first give up its fence. And one that waits
-            // for a frozen node does not end, even when that node has been replaced.
-            lost => lost.map(Lost::replaceable),
-        };
-        lost.into_iter().for_each(|lost| self.unsettled.watch(&sessions.server, lost, HashSet::new()));
+        if let Some(lost) = sessions.give_back(lent, &answer) {
+            // A lost session may keep records locked, and it takes up a connection at the server, so it must be ended.
+            let unsettled = if self.route.is_none() {
+                Box::pin(sessions.bury(lost)).await
+            } else {
+                // A partition's session is not ended here, for two reasons. Ending it may reveal a commit that no
+                // replica has, so the caller must first give up its fence. And a session that waits for a frozen node
+                // does not end, even after that node has been replaced.
+                Some(Lost::replaceable(lost))
+            };
+            if let Some(lost) = unsettled {
+                self.unsettled.watch(&sessions.server, lost, HashSet::new());
+            }
+        }
         answer
     }
 
+    /// Classifies a failed statement by whether it may have been committed, and whether a retry can help.
     fn failure(&self, failed: &Failed) -> Error {
-        // A bad value, a constraint, a limit of the server, an exception in a user's trigger, a damaged row.
+        // The classes of SQLSTATE that one row can cause: a bad value, a constraint, a limit of the server, an exception
+        // in a user's trigger, and damage.
         const OF_ONE_ROW: [&str; 5] = ["22", "23", "54", "P0", "XX"];
         let server = &self.writers.server;
         match code(failed) {
@@ -276,7 +315,7 @@ fn each<'a, R, T>(rows: &[&'a R], value: impl Fn(&'a R) -> T) -> Vec<T> {
     rows.iter().copied().map(value).collect()
 }
 
-/// A statement whose first five parameters are the namespace and the fences.
+/// A statement whose first five parameters are the namespace, and the shards, epochs, writers and generations of `fences`.
 fn fenced<'a, T: for<'r> FromRow<'r, PgRow>>(
     sql: &'static str,
     namespace: &'a str,
@@ -297,7 +336,8 @@ fn of_shards<'a, T: for<'r> FromRow<'r, PgRow>>(
     kind: &'a str,
     shards: &[(u32, u32)],
 ) -> Statement<'a, T> {
-    let (shards, limits): (Vec<_>, Vec<_>) = shards.iter().map(|it| (it.0.cast_signed(), it.1.cast_signed())).unzip();
+    let (shards, limits): (Vec<_>, Vec<_>) =
+        shards.iter().map(|(shard, limit)| (shard.cast_signed(), limit.cast_signed())).unzip();
     query_as(sql).bind(namespace).bind(kind).bind(shards).bind(limits)
 }
 
@@ -326,7 +366,9 @@ impl ObjectStore for PostgresObjectStore {
     }
 
     async fn reach(&self) -> Result<(), Error> {
-        Ok(self.readers.lend().await.map(|lent| self.readers.put_back(lent))?)
+        let lent = self.readers.lend().await?;
+        self.readers.put_back(lent);
+        Ok(())
     }
 
     async fn register(&self, namespace: &str, shard_count: u32) -> Result<u32, Error> {
@@ -340,40 +382,50 @@ impl ObjectStore for PostgresObjectStore {
     }
 
     async fn acquire(&self, namespace: &str, fences: &[&Fence]) -> Result<Vec<Acquired>, Error> {
-        let (lent, statement) = (self.writers.lend().await?, fenced(include_str!("acquire.sql"), namespace, fences));
+        // For each fence, the statement returns the count of writes if it has recorded the fence, and then the record
+        // as it was before.
+        let lent = self.writers.lend().await?;
         let server = lent.backend().started;
-        let rows = self.transfer_on(lent, &self.writers, statement, 0).await?;
+        let statement = fenced(include_str!("acquire.sql"), namespace, fences);
+        let rows: Vec<(Option<i64>, i64, String, i64)> = self.transfer_on(lent, &self.writers, statement, 0).await?;
+
         self.floors.clear();
         if fences.iter().any(|fence| fence.generation > 1) {
-            // The database may have been restored.
+            // A shard is acquired again after a failure, in which a restore may have removed the tables.
             self.effects.doubt();
         }
-        // Afterwards, so that it finds the tables that an earlier owner has written.
+        // Look only after the acquisition, when no earlier owner can make the tables and write to them any more.
         self.look_for(&self.effects).await?;
-        let judge = |(fence, (taken, epoch, writer, generation)): (&&Fence, (Option<i64>, i64, String, i64))| {
+
+        let mut answers = Vec::new();
+        for (fence, (writes, epoch, writer, generation)) in fences.iter().zip(rows) {
             let stored = columns::fence(fence.shard, (epoch, writer, generation));
-            match taken {
+            let answer = match writes {
                 Some(writes) => {
                     self.acquired_on().insert(fence.shard, server);
                     Acquired::Yes { writes: writes.cast_unsigned() }
                 }
                 None if fence.may_replace(&stored) => Acquired::Locked,
                 None => Acquired::Fenced(stored.epoch),
-            }
-        };
-        Ok(fences.iter().zip(rows).map(judge).collect())
+            };
+            answers.push(answer);
+        }
+        Ok(answers)
     }
 
     async fn read(&self, namespace: &str, reads: &[&Read]) -> Result<Vec<Found>, Error> {
-        let (has_effects, fences) = (self.is_there(&self.effects).await?, each(reads, |it| &it.fence));
+        let has_effects = self.is_there(&self.effects).await?;
+        let fences = each(reads, |it| &it.fence);
+        let (idempotency_keys, call_ids): (Vec<_>, Vec<_>) = reads.iter().map(|it| columns::wanted(&it.wanted)).unzip();
         let statement = fenced(&READ[usize::from(has_effects)], namespace, &fences)
             .bind(each(reads, |it| &*it.id.kind))
             .bind(each(reads, |it| &*it.id.key))
-            .bind(each(reads, |it| columns::wanted(&it.wanted).0))
+            .bind(idempotency_keys)
             .bind(each(reads, |it| i64::try_from(it.max_bytes).unwrap_or(i64::MAX)))
-            .bind(each(reads, |it| columns::wanted(&it.wanted).1));
+            .bind(call_ids);
+
         let bytes = reads.iter().map(|it| it.max_bytes).fold(0, usize::saturating_add);
-        let Some(rows) = self.transfer_fenced((&fences, has_effects), &self.readers, statement, bytes).await? else {
+        let Some(rows) = self.transfer_fenced(&fences, has_effects, &self.readers, statement, bytes).await? else {
             return Ok(vec![Found::OtherFence; reads.len()]);
         };
         let found = rows.into_iter().map(columns::found).collect::<Result<_, _>>();
@@ -381,9 +433,10 @@ impl ObjectStore for PostgresObjectStore {
     }
 
     async fn write(&self, namespace: &str, writes: &[&Write]) -> Result<Vec<Written>, Error> {
-        match writes.iter().any(|(_, commit)| commit.has_tasks()) {
-            true => Box::pin(self.write_with_tasks(namespace, writes)).await,
-            false => self.write_batch(namespace, writes).await,
+        if writes.iter().any(|(_, commit)| commit.has_tasks()) {
+            Box::pin(self.write_with_tasks(namespace, writes)).await
+        } else {
+            self.write_batch(namespace, writes).await
         }
     }
 

@@ -1,4 +1,4 @@
-//! What an owner asks of PostgreSQL for its operators.
+//! The calls behind an operator's commands, in PostgreSQL.
 
 use super::{PostgresObjectStore, each, fenced};
 use crate::objects::evidence::Evidence;
@@ -7,10 +7,13 @@ use crate::objects::{Error, ObjectId, RESULTS_KEPT_MS, columns};
 use async_trait::async_trait;
 use sqlx::query_as;
 
+/// One step of an erasure. After the fence, it takes the kind ($6), the key ($7) and the limit ($8). It returns whether the
+/// fence is confirmed, the most rows that it changed of any one sort, and the highest id of an outcome that it replaced.
 const ERASE: &str = concat!(
     include_str!("erase.sql"),
     "SELECT EXISTS (TABLE fence), (SELECT count(*) FROM erased_results), NULL::text"
 );
+/// As [`ERASE`], for a database with outcomes. It also takes the id after which to go on ($9), and their new text ($10).
 const ERASE_WITH_OUTCOMES: &str = concat!(include_str!("erase.sql"), include_str!("erase_outcomes.sql"));
 
 #[async_trait]
@@ -39,9 +42,11 @@ impl OperationStore for PostgresObjectStore {
                  SELECT shard, alarm_at, alarm_retry_at, alarm_failures FROM objects \
                  WHERE namespace = $1 AND kind = g.kind AND key = g.key LIMIT 1 \
              ) o WHERE alarm_at IS NOT NULL";
+
         let statement = query_as(ALARMS).bind(namespace).bind(each(ids, |it| &*it.kind)).bind(each(ids, |it| &*it.key));
         let rows: Vec<(i64, _, _, _, _, _, Option<String>)> =
             self.run(&self.readers, statement.bind(RESULTS_KEPT_MS)).await?;
+
         let mut alarms = vec![None; ids.len()];
         for (number, shard, key, at, due, failures, evidence) in rows {
             let evidence = evidence.as_deref().and_then(Evidence::from_json);

@@ -14,6 +14,7 @@ impl OutputStore for PostgresObjectStore {
             return Ok(false);
         }
         let values = [now, limit.into(), EXPIRY_MARGIN_MS, SWEPT_AT_ONCE, CHECK_OPEN_MS, CHECK_ENDED_MS];
+        // These are the parameters $1 to $6 of the statement.
         let statement =
             values.into_iter().fold(query_as(include_str!("sweep_outputs.sql")), |it, value| it.bind(value));
         Ok(self.run_on(&self.effects, &self.writers, statement, 0).await?.pop() == Some((true,)))

@@ -1,7 +1,8 @@
 //! Runs the store's statements in one partition.
 //!
-//! Citus cannot plan a statement that writes several tables. So each statement travels as an argument of the function `run`,
-//! in a query that Citus routes to the partition's node. There it is prepared once, on that partition's own tables.
+//! Citus cannot plan a statement that writes several tables. So each statement travels as an argument of the SQL function
+//! `run` (distribute/run.sql), in a query that Citus routes to the partition's node. There the statement is prepared once,
+//! on that partition's own tables. To make this possible, the names of its tables are *marked* as `@name@`.
 
 use super::Statement;
 use crate::objects::Error;
@@ -31,21 +32,23 @@ pub(super) const TABLES: [&str; 11] = [
     "inbox",
 ];
 
-/// How a database is divided.
+/// How a database is divided into partitions.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Layout {
     pub partitions: u32,
+    /// Whether the conversion has finished.
     pub is_complete: bool,
     pub is_on_citus: bool,
 }
 
 impl Layout {
-    /// `None` unless a conversion has begun.
+    /// Reads the layout, which is `None` unless a conversion has begun.
     pub async fn read(connection: &mut PgConnection) -> sqlx::Result<Option<Self>> {
         const EXISTS: &str = "SELECT FROM pg_tables WHERE (schemaname, tablename) = ('leasehold_objects', 'layout')";
         const READ: &str = "SELECT partitions, is_complete, EXISTS (SELECT FROM pg_class, pg_extension \
                  WHERE (relnamespace, relname, relkind, extname) = (to_regnamespace('leasehold_partitions'), 'objects', 'r', 'citus') \
              ) FROM leasehold_objects.layout";
+
         if query(EXISTS).fetch_all(&mut *connection).await?.is_empty() {
             return Ok(None);
         }
@@ -53,7 +56,7 @@ impl Layout {
         Ok(Some(Self { partitions: partitions.unsigned_abs(), is_complete, is_on_citus }))
     }
 
-    /// It has 0 partitions if the database is not divided. Fails during a conversion.
+    /// Reads the layout, and fails during a conversion. A database that is not divided has 0 partitions.
     pub async fn usable(server: &Server, connection: &mut PgConnection) -> Result<Self, Error> {
         match server.bounded(Self::read(connection)).await.map_err(|failed| server.refused(&failed))? {
             Some(Self { is_complete: false, .. }) => Err(Error::Invalid(format!(
@@ -65,18 +68,19 @@ impl Layout {
     }
 }
 
-/// Whether the coordinator may report this SQLSTATE of a statement that the node has committed.
+/// Whether a statement that fails with this SQLSTATE at the coordinator may still have been committed at the node.
 pub(super) fn may_follow_commit(code: &str) -> bool {
+    // These errors come from running the statement itself, so the node has rolled it back.
     const OF_THE_STATEMENT: [&str; 9] = ["22", "23", "40", "42", "54", "55", "P0", "XX001", "XX002"];
     !OF_THE_STATEMENT.iter().any(|class| code.starts_with(class))
 }
 
-/// A row of an answer.
+/// A row of an answer. A call of the function `run` must declare the types of its columns.
 pub(super) trait Columns: for<'r> FromRow<'r, PgRow> + Send + Unpin {
     fn types() -> Vec<PgTypeInfo>;
 }
 
-/// That of `RETURNING 1`.
+/// `()` stands for the row of `RETURNING 1`.
 impl Columns for () {
     fn types() -> Vec<PgTypeInfo> {
         <(i32,)>::types()
@@ -99,11 +103,11 @@ macro_rules! tuples {
 }
 tuples!(A B C D E F G H I J K L M N O P);
 
-/// The way to one partition.
+/// Sends statements to one partition.
 pub(super) struct Route {
     partition: u32,
     pub is_on_citus: bool,
-    /// By the hash of the plain statement. Those are fixed texts.
+    /// The wrapped form of each statement, by the hash of its plain text. The texts are fixed, so this map stays small.
     wrapped: Mutex<HashMap<u64, Arc<str>>>,
 }
 
@@ -112,6 +116,7 @@ impl Route {
         Self { partition, is_on_citus, wrapped: Mutex::default() }
     }
 
+    /// Makes `statement` run in this partition, with the same arguments.
     pub fn wrap<'a, T: Columns>(&self, mut statement: Statement<'a, T>) -> Result<Statement<'a, T>, Error> {
         let arguments = statement.take_arguments().map_err(|why| Error::Invalid(why.to_string()))?.unwrap_or_default();
         let sql = self.sql(statement.sql().as_str(), arguments.len(), T::types);
@@ -124,26 +129,32 @@ impl Route {
             Some(marked) => Arc::from(self.locks(&marked) + &self.at_node(&marked, parameters, &types())),
             None => plain.into(),
         };
-        Arc::clone(self.wrapped.lock().unwrap_or_else(abort_or_recover).entry(hash).or_insert_with(wrap))
+        let mut wrapped = self.wrapped.lock().unwrap_or_else(abort_or_recover);
+        Arc::clone(wrapped.entry(hash).or_insert_with(wrap))
     }
 
     /// A query that runs `marked` at the partition's node.
     pub fn at_node(&self, marked: &str, parameters: usize, types: &[PgTypeInfo]) -> String {
         let arguments = Vec::from_iter((1..=parameters).map(|number| format!("${number}::text"))).join(", ");
         let columns = Vec::from_iter(types.iter().enumerate().map(|(at, it)| format!("c{at} {it}"))).join(", ");
-        let (hash, partition) = (xxh3_64(marked.as_bytes()), self.partition);
+        let hash = xxh3_64(marked.as_bytes());
+        let partition = self.partition;
         format!(
             "SELECT r.* FROM leasehold_partitions.partitions p, leasehold_partitions.run(p.partition, 's{hash:x}', \
              $sql${marked}$sql$, ARRAY[{arguments}]) r ({columns}) WHERE p.partition = {partition}"
         )
     }
 
-    /// D7: a `WITH` that deletes no row from each table which `marked` writes. It makes the query an ordinary write for Citus.
-    /// So the coordinator locks the tables and the shard before it chooses the node, and until that has committed.
+    /// On Citus, a `WITH` clause that has a `DELETE` of no row for each table which `marked` writes.
+    ///
+    /// Citus cannot see the writes inside `run`, and this clause makes the query an ordinary write. The coordinator then
+    /// locks the tables and the Citus shard before it chooses the node, and holds the locks until the node has committed.
+    /// So no write is lost when Citus moves the partition.
     fn locks(&self, marked: &str) -> String {
         let is_written = |table: &&str| {
             ["INTO", "UPDATE", "DELETE FROM"].iter().any(|it| marked.contains(&format!("{it} @{table}@")))
         };
+
         // No row has this ctid. With a plain `false`, Citus would lock no shard.
         let lock = |table| {
             format!(
@@ -151,6 +162,7 @@ impl Route {
                 self.partition
             )
         };
+
         let locks = Vec::from_iter(TABLES.into_iter().filter(is_written).map(lock)).join(", ");
         if self.is_on_citus && !locks.is_empty() { format!("WITH {locks} ") } else { String::new() }
     }
@@ -159,16 +171,22 @@ impl Route {
 /// Writes each of [`TABLES`] as `@name@`, and adds the partition to each unique key. `None` if it names no such table.
 fn mark_tables(sql: &str) -> Option<String> {
     let is_separator = |it: char| !it.is_ascii_alphanumeric() && it != '_';
-    let (mut marked, mut expects_table) = (String::new(), false);
+    let mut marked = String::new();
+    let mut expects_table = false;
     for piece in sql.split_inclusive(is_separator) {
         let word = piece.trim_end_matches(is_separator);
-        match expects_table && TABLES.contains(&word) {
-            true => marked.extend(["@", word, "@", &piece[word.len()..]]),
-            false => marked += piece,
+        if expects_table && TABLES.contains(&word) {
+            marked.extend(["@", word, "@", &piece[word.len()..]]);
+        } else {
+            marked += piece;
         }
         expects_table = ["FROM", "INTO", "UPDATE", "JOIN"].contains(&word);
     }
-    (marked != sql).then(|| marked.replace("ON CONFLICT (", "ON CONFLICT (partition, "))
+
+    if marked == sql {
+        return None;
+    }
+    Some(marked.replace("ON CONFLICT (", "ON CONFLICT (partition, "))
 }
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! Tasks in PostgreSQL.
+//! Tasks in PostgreSQL. A task is a timer in the table `messages`, with its record in the column `task`.
 
 use super::messages::{by_id, select_by_id};
 use super::{PostgresObjectStore, each};
@@ -10,7 +10,9 @@ use sqlx::query_as;
 use std::collections::HashMap;
 use std::sync::atomic::Ordering;
 
-/// It has no version, because 0.1.3 refuses a newer one. It looks first, because even `IF NOT EXISTS` waits for a dump.
+/// Adds the column `task`. No schema version covers it, because 0.1.3 would refuse a newer version.
+///
+/// The statement first looks for the column, because even `ADD COLUMN IF NOT EXISTS` would wait for a running dump.
 pub(super) const ADD_COLUMN: &str = "DO $add$ BEGIN
     IF NOT EXISTS (SELECT FROM pg_attribute WHERE attrelid = 'leasehold_objects.messages'::regclass AND attname = 'task') THEN
         ALTER TABLE leasehold_objects.messages ADD COLUMN IF NOT EXISTS task TEXT;
@@ -18,13 +20,16 @@ pub(super) const ADD_COLUMN: &str = "DO $add$ BEGIN
 END $add$;";
 
 impl PostgresObjectStore {
-    /// Returns whether the column is there. It cannot be added while a long transaction, such as a dump, has the table.
+    /// Adds the column `task` if it is missing, and returns whether it is there now. It cannot be added while a long
+    /// transaction, such as a dump, uses the table.
     async fn add_task_column(&self) -> Result<bool, Error> {
+        // Returns whether the column exists, and whether this login owns the table.
         const ASK: &str = "SELECT EXISTS (SELECT FROM pg_attribute WHERE attrelid = c.oid AND attname = 'task'), \
             pg_has_role(relowner, 'USAGE') FROM pg_class c WHERE oid = to_regclass('messages')";
         if self.route.is_some() || self.has_task_column.load(Ordering::Acquire) {
             return Ok(true);
         }
+
         let ask = || Box::pin(self.run_on::<(bool, bool)>(&self.effects, &self.readers, query_as(ASK), 0));
         match ask().await?.pop() {
             Some((true, _)) => Ok(true),
@@ -45,7 +50,8 @@ impl PostgresObjectStore {
         }
     }
 
-    /// After a failure the column is looked for again, since a restore may have removed it.
+    /// Runs `work`, which needs the column `task`. After a failure the column is looked for again, since a restore may
+    /// have removed it.
     async fn with_task_column<T>(&self, work: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
         if !self.add_task_column().await? {
             return Err(Error::Unavailable("a long transaction keeps the table messages from getting a column".into()));
@@ -55,20 +61,35 @@ impl PostgresObjectStore {
         done
     }
 
-    /// Only the commits that need the column wait for it.
+    /// Writes a batch in which some commits need the column `task`. While it cannot be added, those are answered with
+    /// [`Written::Locked`], and the others are written.
     pub(super) async fn write_with_tasks(&self, namespace: &str, writes: &[&Write]) -> Result<Vec<Written>, Error> {
         if self.add_task_column().await? {
             return self.with_task_column(self.write_batch(namespace, writes)).await;
         }
+
         let others = Vec::from_iter(writes.iter().copied().filter(|(_, commit)| !commit.has_tasks()));
-        let mut answers = self.write_batch(namespace, &others).await?.into_iter();
-        let answer = |(_, commit): &&Write| if commit.has_tasks() { None } else { answers.next() };
-        Ok(writes.iter().map(answer).map(|it| it.unwrap_or(Written::Locked)).collect())
+        let mut other_answers = self.write_batch(namespace, &others).await?.into_iter();
+
+        let mut answers = Vec::new();
+        for (_, commit) in writes {
+            let answer = if commit.has_tasks() { None } else { other_answers.next() };
+            answers.push(answer.unwrap_or(Written::Locked));
+        }
+        Ok(answers)
     }
 }
 
-fn finished(swap: &TaskSwap) -> Option<(i64, &str, &str)> {
-    if let TaskChange::Finish { id, method, args, .. } = &swap.change { Some((*id, method, args)) } else { None }
+/// The timer that carries the result of a finished task.
+struct ResultTimer<'a> {
+    id: i64,
+    method: &'a str,
+    args: &'a str,
+}
+
+fn result_timer(swap: &TaskSwap) -> Option<ResultTimer<'_>> {
+    let TaskChange::Finish { id, method, args, .. } = &swap.change else { return None };
+    Some(ResultTimer { id: *id, method, args })
 }
 
 #[async_trait]
@@ -82,21 +103,24 @@ impl TaskStore for PostgresObjectStore {
     }
 
     async fn swap_tasks(&self, namespace: &str, swaps: &[&TaskSwap]) -> Result<Vec<Swapped>, Error> {
+        // For each swap, the statement returns whether the task has the expected record, and whether it could be locked.
         let statement = query_as(include_str!("swap_tasks.sql"))
             .bind(namespace)
             .bind(each(swaps, |it| it.id))
             .bind(each(swaps, |it| it.old.as_deref()))
             .bind(each(swaps, |it| it.change.time()))
-            .bind(each(swaps, |it| columns::recorded(&it.change).0))
-            .bind(each(swaps, |it| columns::recorded(&it.change).1))
-            .bind(each(swaps, |it| columns::recorded(&it.change).2.map(Evidence::column)))
-            .bind(each(swaps, |it| Some(finished(it)?.0)))
-            .bind(each(swaps, |it| Some(finished(it)?.1)))
-            .bind(each(swaps, |it| Some(finished(it)?.2)))
+            .bind(each(swaps, |it| columns::recorded(&it.change).record))
+            .bind(each(swaps, |it| columns::recorded(&it.change).failures))
+            .bind(each(swaps, |it| columns::recorded(&it.change).error.map(Evidence::column)))
+            .bind(each(swaps, |it| Some(result_timer(it)?.id)))
+            .bind(each(swaps, |it| Some(result_timer(it)?.method)))
+            .bind(each(swaps, |it| Some(result_timer(it)?.args)))
             .bind(each(swaps, |it| Some(it.output.as_ref()?.text().to_string())))
             .bind(each(swaps, |it| Some(it.output.as_ref()?.first_check_ms())));
+
         let bytes = swaps.iter().map(|it| it.change.bytes()).sum();
         let rows = self.with_task_column(self.run_on(&self.effects, &self.writers, statement, bytes)).await?;
+
         let answer = |row| match row {
             (false, _) => Swapped::Conflict,
             (true, false) => Swapped::Locked,

@@ -1,4 +1,7 @@
-//! SQL with optional parts, between the lines `-- #if NAME`, `-- #else` and `-- #end`.
+//! Templates of SQL, whose optional parts stand between the lines `-- #if NAME`, `-- #else` and `-- #end`.
+//!
+//! A [`Variant`] is a template with some of those parts. It has no comment lines, so comments cost nothing at the server.
+//! Its parameters are renumbered without gaps, and a [`Binder`] binds only those that the variant uses.
 
 use super::Statement;
 use super::literal::Literal;
@@ -6,10 +9,10 @@ use sqlx::postgres::PgRow;
 use sqlx::{Encode, FromRow, Postgres, Type, query_as};
 use std::collections::BTreeSet;
 
-/// A template with some of its parts. The parameters that those use are numbered anew.
+/// A template with some of its parts.
 pub(super) struct Variant {
     sql: String,
-    /// By their numbers in the template.
+    /// The parameters that `sql` uses, by their numbers in the template.
     used: BTreeSet<usize>,
 }
 
@@ -17,6 +20,7 @@ pub(super) struct Variant {
 pub(super) struct Binder<'a, T> {
     pub statement: Statement<'a, T>,
     used: &'static BTreeSet<usize>,
+    /// How many parameters of the template it has taken so far.
     taken: usize,
     as_text: bool,
 }
@@ -27,27 +31,45 @@ fn parameter(text: &str) -> (usize, &str) {
     (text[..text.len() - rest.len()].parse().expect("a number follows each $"), rest)
 }
 
-impl Variant {
-    pub fn of(template: &str, has: impl Fn(&str) -> bool) -> Self {
-        let (mut text, mut conditions) = (String::new(), Vec::new());
-        for line in template.lines().map(str::trim) {
-            match (line, line.strip_prefix("-- #if ")) {
-                (_, Some(part)) => conditions.push(has(part)),
-                ("-- #else", _) => *conditions.last_mut().expect("it follows an #if") ^= true,
-                ("-- #end", _) => _ = conditions.pop(),
-                _ if line.starts_with("--") || conditions.contains(&false) => {}
-                _ => text.extend([line, "\n"]),
-            }
+/// The lines of `template` that are outside optional parts, or in parts that `has` selects. Comment lines are dropped.
+fn select_lines(template: &str, has: impl Fn(&str) -> bool) -> String {
+    let mut text = String::new();
+    // For each `#if` that is open, whether its current branch is selected.
+    let mut conditions: Vec<bool> = Vec::new();
+    for line in template.lines().map(str::trim) {
+        if let Some(part) = line.strip_prefix("-- #if ") {
+            conditions.push(has(part));
+        } else if line == "-- #else" {
+            let condition = conditions.last_mut().expect("it follows an #if");
+            *condition = !*condition;
+        } else if line == "-- #end" {
+            conditions.pop();
+        } else if !line.starts_with("--") && !conditions.contains(&false) {
+            text.extend([line, "\n"]);
         }
+    }
+    text
+}
+
+impl Variant {
+    /// The variant of `template` with the parts whose names `has` accepts.
+    pub fn of(template: &str, has: impl Fn(&str) -> bool) -> Self {
+        let text = select_lines(template, has);
         let mut pieces = text.split('$');
-        let (mut sql, parameters) = (pieces.next().unwrap_or_default().to_owned(), pieces.map(parameter));
-        let used = BTreeSet::from_iter(parameters.clone().map(|(number, _)| number));
-        sql.extend(parameters.map(|(number, rest)| format!("${}{rest}", used.range(..=number).count())));
+        let mut sql = pieces.next().unwrap_or_default().to_owned();
+        let parameters = Vec::from_iter(pieces.map(parameter));
+        let used = BTreeSet::from_iter(parameters.iter().map(|(number, _)| *number));
+
+        // A parameter's new number is its rank among those that are used.
+        for (number, rest) in parameters {
+            let rank = used.range(..=number).count();
+            sql += &format!("${rank}{rest}");
+        }
         Self { sql, used }
     }
 
-    /// Set `as_text` for a partition, whose function `run` takes text. Otherwise a node of Citus parses each array and
-    /// prints it again, which costs a tenth of a small write.
+    /// Begins to bind the parameters. Set `as_text` for a partition, whose function `run` takes text. Otherwise a node of
+    /// Citus parses each array and prints it again, which takes a tenth of the time of a small write.
     pub fn binder<'a, T: for<'r> FromRow<'r, PgRow>>(&'static self, as_text: bool) -> Binder<'a, T> {
         Binder { statement: query_as(self.sql.as_str()), used: &self.used, taken: 0, as_text }
     }

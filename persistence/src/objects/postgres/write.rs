@@ -1,5 +1,13 @@
-//! A batch of commits as one statement. The server pays for each part of a statement, also for one that has no rows. So each
-//! batch gets only the parts that it needs.
+//! Writes a batch of commits as one statement, which is also one transaction.
+//!
+//! The statement is a chain of `WITH` steps in three files, which describe each step and each parameter:
+//!
+//! 1. write_checks.sql checks each commit's fence and version, and locks the object's row.
+//! 2. write_effects.sql checks and stores entries, messages and outcomes.
+//! 3. write_rows.sql changes the objects' rows, and answers each commit.
+//!
+//! Each step takes time at the server, even one that has no rows. So the statement is a [template](super::template), and
+//! each batch gets only the parts that it needs.
 
 use super::template::Variant;
 use super::{PostgresObjectStore, TIMEOUTS, each, effects};
@@ -17,57 +25,77 @@ const TEMPLATE: &str =
 const PARTS: [&str; 9] =
     ["creates", "uncommon", "effects", "lives", "sends", "removals", "tasks", "inbox", "partition"];
 
-/// Which of [`PARTS`] a batch needs.
+/// For each of [`PARTS`], whether a batch needs it.
 fn needs(commits: &[&Commit], is_partition: bool) -> [bool; PARTS.len()] {
     let any = |is: fn(&Commit) -> bool| commits.iter().copied().any(is);
     let any_effects = |has: fn(&Effects) -> bool| commits.iter().filter_map(|it| it.effects.as_deref()).any(has);
-    let (deletes, ends_timers) =
-        (any(|it| it.change == Change::Delete), any_effects(|it| it.ended_timers().next().is_some()));
-    [
-        any(|it| it.version == 0 && it.change != Change::Output),
-        deletes || any(|it| it.result.is_some() || matches!(it.change, Change::Postpone { .. })),
-        any(|it| it.effects.is_some()),
-        deletes || ends_timers || any_effects(Effects::needs_life),
-        any_effects(|it| !it.sends.is_empty()),
-        ends_timers || any_effects(|it| !it.consumes.is_empty()),
-        any(Commit::has_tasks),
-        any_effects(|it| !it.receives.is_empty()),
-        is_partition,
-    ]
+    let deletes = any(|it| it.change == Change::Delete);
+    let ends_timers = any_effects(|it| it.ended_timers().next().is_some());
+
+    let creates = any(|it| it.version == 0 && it.change != Change::Output);
+    let uncommon = deletes || any(|it| it.result.is_some() || matches!(it.change, Change::Postpone { .. }));
+    let effects = any(|it| it.effects.is_some());
+    let lives = deletes || ends_timers || any_effects(Effects::needs_life);
+    let sends = any_effects(|it| !it.sends.is_empty());
+    let removals = ends_timers || any_effects(|it| !it.consumes.is_empty());
+    let tasks = any(Commit::has_tasks);
+    let inbox = any_effects(|it| !it.receives.is_empty());
+    [creates, uncommon, effects, lives, sends, removals, tasks, inbox, is_partition]
 }
 
+/// The statement with the parts that a batch needs. Each combination is built once.
 fn variant(needs: [bool; PARTS.len()]) -> &'static Variant {
     static VARIANTS: [OnceLock<Variant>; 1 << PARTS.len()] = [const { OnceLock::new() }; _];
     let has = |part: &str| needs[PARTS.iter().position(|it| *it == part).expect("each part is listed")];
-    VARIANTS[needs.iter().fold(0, |bits, it| 2 * bits + usize::from(*it))].get_or_init(|| Variant::of(TEMPLATE, has))
+    let index: usize = needs.iter().fold(0, |bits, is_needed| 2 * bits + usize::from(*is_needed));
+    VARIANTS[index].get_or_init(|| Variant::of(TEMPLATE, has))
 }
 
-/// The action, time and failures of write_checks.sql.
-const fn action(change: &Change) -> (&'static str, Option<i64>, i32) {
-    match *change {
-        Change::Keep => ("keep", None, 0),
-        Change::Output => ("output", None, 0),
-        Change::Save { alarm, .. } => ("save", alarm.flatten(), 0),
-        Change::Delete => ("delete", None, 0),
-        Change::Postpone { until, failures, .. } => ("postpone", Some(until), failures.cast_signed()),
+/// The name that the statement has for `change`.
+const fn action(change: &Change) -> &'static str {
+    match change {
+        Change::Keep => "keep",
+        Change::Output => "output",
+        Change::Save { .. } => "save",
+        Change::Delete => "delete",
+        Change::Postpone { .. } => "postpone",
     }
 }
 
-/// What it stores in `results`: the result of a turn, or the evidence of an alarm.
-fn result(commit: &Commit) -> Option<Cow<'_, str>> {
-    let of_turn = commit.result.as_ref().map(|(_, result)| Cow::Borrowed(&**result));
-    of_turn.or_else(|| Some(commit.change.evidence()?.json().into()))
+/// The time to which `change` sets the alarm, or until which it postpones the alarm.
+const fn alarm_time(change: &Change) -> Option<i64> {
+    match *change {
+        Change::Save { alarm, .. } => alarm.flatten(),
+        Change::Postpone { until, .. } => Some(until),
+        Change::Keep | Change::Output | Change::Delete => None,
+    }
 }
 
+/// How often the alarm has failed, if `change` postpones it. Otherwise 0.
+const fn alarm_failures(change: &Change) -> i32 {
+    if let Change::Postpone { failures, .. } = *change { failures.cast_signed() } else { 0 }
+}
+
+/// What `commit` stores in the table `results`: the result of a turn, or the evidence of a failed alarm.
+fn result(commit: &Commit) -> Option<Cow<'_, str>> {
+    if let Some((_, result)) = &commit.result {
+        return Some(Cow::Borrowed(&**result));
+    }
+    let evidence = commit.change.evidence()?;
+    Some(Cow::Owned(evidence.json()))
+}
+
+/// Decodes the statement's answer for one commit.
 fn written(outcome: &str) -> Written {
     match outcome {
         "applied" => Written::Applied,
         "conflict" => Written::Conflict,
         "locked" => Written::Locked,
         "expired" => Written::Expired,
-        other => {
-            other.strip_prefix("backlog ").and_then(|at| at.parse().ok()).map_or(Written::OtherFence, Written::Backlog)
-        }
+        other => match other.strip_prefix("backlog ").and_then(|index| index.parse().ok()) {
+            Some(index) => Written::Backlog(index),
+            None => Written::OtherFence,
+        },
     }
 }
 
@@ -76,54 +104,67 @@ impl PostgresObjectStore {
         let write = async {
             let mut answer = self.send_batch(namespace, writes).await?;
             if answer.as_ref().is_err_and(|failed| code(failed) == Some(UNIQUE_VIOLATION)) {
-                // Somebody may have inserted a row since the statement began. The next one sees it, and reports a conflict.
+                // Another transaction may have inserted a row since the statement began. A second statement sees that
+                // row, and reports a conflict for the one commit that it concerns.
                 answer = Box::pin(self.send_batch(namespace, writes)).await?;
             }
             answer.map_err(|failed| self.failure(&failed))
         };
+
         let has_effects = writes.iter().any(|(_, commit)| commit.effects.is_some());
         if has_effects { self.with_tables(&self.effects, write).await } else { write.await }
     }
 
+    /// Sends the statement once. An outer error means that it was not sent, and an inner one that it has failed.
     async fn send_batch(&self, namespace: &str, writes: &[&Write]) -> Result<Result<Vec<Written>, Failed>, Error> {
-        let (commits, changes) = (each(writes, |(_, commit)| commit), each(writes, |(_, commit)| &commit.change));
-        let (fences, lock_wait) = (each(writes, |(fence, _)| fence), self.lock_waits.limit());
-        let binder = variant(needs(&commits, self.route.is_some()))
-            .binder::<(String, Option<Vec<i64>>)>(self.route.is_some())
-            .bind(namespace)
-            .bind(each(&fences, |it| it.shard.cast_signed()))
-            .bind(each(&fences, |it| it.epoch.cast_signed()))
-            .bind(each(&fences, |it| &*it.writer))
-            .bind(each(&fences, columns::generation))
-            .bind(each(&commits, |it| &*it.id.kind))
-            .bind(each(&commits, |it| &*it.id.key))
-            .bind(each(&commits, |it| it.version.cast_signed()))
-            .bind(each(&changes, |it| action(it).0))
-            .bind(each(&changes, columns::json))
-            .bind(each(&changes, columns::bytes))
-            .bind(each(&changes, |it| it.alarm().is_some()))
-            .bind(each(&changes, |it| action(it).1))
-            .bind(each(&changes, |it| action(it).2))
-            .bind(each(&commits, |it| it.result.as_ref().map(|(key, _)| &**key)))
-            .bind(each(&commits, result))
-            .bind(RESULTS_KEPT_MS);
-        let (bytes, pairs) = (commits.iter().map(|it| it.bytes()).sum(), self.floors.of_batch(namespace, writes));
-        let binder = effects::bind_rest(pairs.bind(effects::bind(binder, &commits)), &commits);
+        let fences = each(writes, |(fence, _)| fence);
+        let commits = each(writes, |(_, commit)| commit);
+        let changes = each(writes, |(_, commit)| &commit.change);
+        let is_partition = self.route.is_some();
+        let lock_wait = self.lock_waits.limit();
         let lock_wait_ms = lock_wait.as_millis().to_string();
-        let statement = binder.bind(&*lock_wait_ms).statement;
+        let pairs = self.floors.of_batch(namespace, writes);
+
+        let binder = variant(needs(&commits, is_partition))
+            .binder::<(String, Option<Vec<i64>>)>(is_partition)
+            .bind(namespace) // $1
+            .bind(each(&fences, |it| it.shard.cast_signed())) // $2
+            .bind(each(&fences, |it| it.epoch.cast_signed())) // $3
+            .bind(each(&fences, |it| &*it.writer)) // $4
+            .bind(each(&fences, columns::generation)) // $5
+            .bind(each(&commits, |it| &*it.id.kind)) // $6
+            .bind(each(&commits, |it| &*it.id.key)) // $7
+            .bind(each(&commits, |it| it.version.cast_signed())) // $8
+            .bind(each(&changes, action)) // $9
+            .bind(each(&changes, columns::json)) // $10
+            .bind(each(&changes, columns::bytes)) // $11
+            .bind(each(&changes, |it| it.alarm().is_some())) // $12
+            .bind(each(&changes, alarm_time)) // $13
+            .bind(each(&changes, alarm_failures)) // $14
+            .bind(each(&commits, |it| it.result.as_ref().map(|(key, _)| &**key))) // $15
+            .bind(each(&commits, result)) // $16
+            .bind(RESULTS_KEPT_MS); // $17
+        let binder = effects::bind(binder, &commits); // $18 to $44
+        let binder = pairs.bind(binder); // $45 to $49
+        let binder = effects::bind_tasks_and_inbox(binder, &commits); // $50 to $56
+        let statement = binder.bind(&*lock_wait_ms).statement; // $57
+
+        let bytes = commits.iter().map(|it| it.bytes()).sum();
         let Some(lent) = self.lend_fenced(&fences, &self.writers).await? else {
             return Ok(Ok(vec![Written::OtherFence; writes.len()]));
         };
         let began = Instant::now();
         let rows = match self.execute(lent, &self.writers, statement, bytes).await? {
             Ok(rows) => rows,
-            // A lock on a whole table is awaited with the session's timeout, and would stop a smaller batch too.
+            // A timeout that took as long as the session's own was a wait for a whole table. That is an ordinary failure,
+            // because a smaller batch would have to wait too.
             Err(failed) if code(&failed) == Some(LOCK_NOT_AVAILABLE) && began.elapsed() < TIMEOUTS.lock => {
                 self.lock_waits.note_timeout(lock_wait);
                 return Ok(Ok(vec![Written::BatchLocked; writes.len()]));
             }
             Err(failed) => return Ok(Err(failed)),
         };
+
         let answers = Vec::from_iter(rows.iter().map(|(outcome, _)| written(outcome)));
         if let Some((_, Some(oldest))) = rows.first() {
             self.floors.raise(namespace, pairs, oldest, &answers);

@@ -1,14 +1,19 @@
--- The last part of a write.
+-- The last part of a write: it changes the rows of the objects whose commits are applied, and answers each commit.
+-- write_checks.sql lists the parameters, and the columns of `judged`.
 , counted AS (
+    -- Counts one write in the shard's record of the first applied commit. An owner later notices lost writes by this count.
     UPDATE shards SET generation = generation + 1
     WHERE namespace = $1 AND shard = (SELECT shard FROM judged WHERE outcome = 'applied' ORDER BY n LIMIT 1)
 -- #if creates
 ), created AS (
+    -- Inserts the rows of new objects.
     INSERT INTO objects (namespace, kind, key, shard, version, state, bytes, alarm_at)
     SELECT $1, kind, key, shard, 1, state::json, bytes, at FROM judged
     WHERE outcome = 'applied' AND action = 'save' AND place IS NULL
 -- #end
 ), saved AS (
+    -- Updates the rows of existing objects. Without a new state, the old one stays. Setting or clearing the alarm forgets
+    -- its failures and its pause.
     UPDATE objects o SET
         version = o.version + 1,
         shard = j.shard,
@@ -20,10 +25,12 @@
     FROM judged j WHERE j.outcome = 'applied' AND j.action = 'save' AND o.ctid = j.place
 -- #if uncommon
 ), postponed AS (
+    -- Pauses the alarms that are postponed.
     UPDATE objects o SET alarm_failures = j.failures, alarm_retry_at = j.at
     FROM judged j WHERE j.outcome = 'applied' AND j.action = 'postpone' AND o.ctid = j.place
 ), kept_evidence AS (
-    -- evidence.rs describes this row. Without new evidence, that of the last pause is carried over.
+    -- Stores why each postponed alarm failed, under the empty idempotency key (see evidence.rs). Without new evidence, that
+    -- of the last pause is carried over.
     INSERT INTO results (namespace, kind, key, idempotency_key, result, expires_at)
     SELECT $1, kind, key, '', evidence, at + $17::bigint * interval '1 ms' FROM (
         SELECT kind, key, at, coalesce(result::json, (
@@ -33,28 +40,34 @@
     ) e WHERE evidence IS NOT NULL
     ON CONFLICT (namespace, kind, key, idempotency_key) DO UPDATE SET result = excluded.result, expires_at = excluded.expires_at
 ), deleted_evidence AS (
+    -- Removes the alarm's evidence of each deleted object.
     DELETE FROM results WHERE ctid = ANY (ARRAY(
         SELECT (SELECT ctid FROM results WHERE namespace = $1 AND kind = j.kind AND key = j.key AND idempotency_key = '')
         FROM judged j WHERE outcome = 'applied' AND action = 'delete'
     ))
 ), deleted AS (
+    -- Removes the rows of deleted objects.
     DELETE FROM objects o USING judged j WHERE j.outcome = 'applied' AND j.action = 'delete' AND o.ctid = j.place
 -- #if partition
 ), deleted_lives AS (
-    -- Without partitions, a trigger does this.
+    -- Ends the lives of deleted objects. Without partitions, a trigger does this step and the next.
     DELETE FROM lives WHERE ctid = ANY (ARRAY(
         SELECT (SELECT ctid FROM lives WHERE namespace = $1 AND kind = j.kind AND key = j.key)
         FROM judged j WHERE outcome = 'applied' AND action = 'delete'
     )) RETURNING life
 ), noted_lives AS (
+    -- Lists the ended lives, so that their entries and timers are removed later.
     INSERT INTO ended_lives (life) SELECT life FROM deleted_lives
 -- #end
 ), remembered AS (
+    -- Stores the results of turns under their idempotency keys.
     INSERT INTO results (namespace, kind, key, idempotency_key, result, expires_at)
     SELECT $1, kind, key, idempotency_key, result::json, now() + $17::bigint * interval '1 ms' FROM judged
     WHERE outcome = 'applied' AND idempotency_key IS NOT NULL
 -- #end
 )
+-- The answer has each commit's outcome, in order. If messages are sent, its first row also has the oldest number of each
+-- pair, which becomes the pair's floor.
 -- #if sends
 SELECT outcome, CASE WHEN n = 1 THEN (SELECT oldest FROM pairs) END FROM judged ORDER BY n
 -- #else

@@ -1,6 +1,6 @@
 //! The effects of commits in SQLite, and the secret.
 
-use super::SqliteObjectStore;
+use super::{Group, SqliteObjectStore};
 use super::{entries, messages, tasks};
 use crate::objects::effects::EXPIRY_MARGIN_MS;
 use crate::objects::{Commit, Error, ObjectStore, SecretChange, Written, columns};
@@ -8,21 +8,23 @@ use sqlx::sqlite::SqliteConnection;
 use sqlx::{query, query_as, query_scalar};
 use std::sync::atomic::Ordering;
 
-/// It has the parameters and the columns of the read of a row.
+/// Reads an outcome. It has the parameters and the columns of the statement that reads a row, with the call's id as ?4.
 pub(super) const READ_OUTCOME: &str = "SELECT ?6, version, size, iif(size <= ?5, outcome, NULL), NULL, NULL, ?7 \
      FROM (SELECT 1) LEFT JOIN (SELECT 1 AS version, octet_length(outcome) AS size, outcome FROM outcomes \
          WHERE namespace = ?1 AND kind = ?2 AND key = ?3 AND id = ?4)";
 
-/// Why the effects of `commit` may not be stored.
+/// Why the effects of a commit may not be stored, if there is a reason.
 pub(super) async fn refusal(
     db: &mut SqliteConnection,
     namespace: &str,
     shard: u32,
     Commit { id, effects, .. }: &Commit,
 ) -> sqlx::Result<Option<Written>> {
+    // Whether the object ?1 to ?3 has the outcome ?4 already, and whether the expiry ?5 has passed.
     const OUTCOME: &str = "SELECT EXISTS (SELECT 1 FROM outcomes WHERE (namespace, kind, key, id) = (?1, ?2, ?3, ?4)), \
          coalesce(?5 < unixepoch() * 1000, false)";
     let Some(effects) = effects else { return Ok(None) };
+
     for outcome in effects.stored_outcomes() {
         let select = query_as(OUTCOME).bind(namespace).bind(&*id.kind).bind(&*id.key).bind(&*outcome.id);
         match select.bind(columns::expiry(outcome.expiry).0).fetch_one(&mut *db).await? {
@@ -31,25 +33,29 @@ pub(super) async fn refusal(
             (false, false) => {}
         }
     }
+
     for (task, record) in &effects.attempts {
         if tasks::record(db, namespace, *task).await?.flatten().as_deref() != Some(record) {
             return Ok(Some(Written::Conflict));
         }
     }
-    messages::refusal(db, namespace, (shard, id), effects).await
+
+    messages::refusal(db, namespace, shard, id, effects).await
 }
 
-/// Comes after the change of the row, whose deletion has ended its life.
+/// Stores the effects of a commit. It must run after the change of the row, because deleting the row ends the object's life.
 pub(super) async fn apply(
     db: &mut SqliteConnection,
     namespace: &str,
     shard: u32,
     Commit { id, effects, .. }: &Commit,
 ) -> sqlx::Result<()> {
+    // Takes the object, the outcome's id and text, and then its expiry as a time or as milliseconds from now.
     const OUTCOME: &str = "INSERT INTO outcomes VALUES (?, ?, ?, ?, ?, coalesce(?, unixepoch() * 1000 + ?))";
     let Some(effects) = effects else { return Ok(()) };
+
     let life = entries::apply(db, namespace, id, effects).await?;
-    messages::apply(db, namespace, (shard, id), life, effects).await?;
+    messages::apply(db, namespace, shard, id, life, effects).await?;
     for outcome in effects.stored_outcomes() {
         let (at, kept) = columns::expiry(outcome.expiry);
         let insert = query(OUTCOME).bind(namespace).bind(&*id.kind).bind(&*id.key).bind(&*outcome.id);
@@ -61,7 +67,7 @@ pub(super) async fn apply(
 impl SqliteObjectStore {
     pub(super) async fn prepare_effects(&self) -> Result<(), Error> {
         let tables = include_str!("../../../migrations/objects/calls_0001.sql");
-        self.prepare_group(&self.effects, ("calls_versions", tables)).await
+        self.prepare_group(&self.effects, Group { versions: "calls_versions", tables }).await
     }
 
     /// Whether the tables are there. It asks the database, unless they were checked since the last failure.
@@ -69,7 +75,9 @@ impl SqliteObjectStore {
         if self.is_checked(&self.effects) {
             return Ok(true);
         }
-        let (stage, is_there) = (self.stage(), self.has_table("lives").await?);
+
+        let stage = self.failure_stage();
+        let is_there = self.has_table("lives").await?;
         if is_there && self.has_effects() {
             self.effects.checked_at.store(stage, Ordering::Release);
         } else if is_there {
@@ -78,7 +86,7 @@ impl SqliteObjectStore {
         Ok(is_there)
     }
 
-    /// The same for tables that were seen. Otherwise it says no, without asking.
+    /// As [`Self::look_for_effects`], but answers `false` without a query if this process has not seen the tables.
     pub(super) async fn can_use_effects(&self) -> Result<bool, Error> {
         Ok(self.has_effects() && self.look_for_effects().await?)
     }

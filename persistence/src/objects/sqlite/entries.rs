@@ -25,16 +25,22 @@ pub(super) async fn apply(
     id: &ObjectId,
     effects: &Effects,
 ) -> sqlx::Result<Option<Receipt>> {
+    // Begins the life ?4 of the object ?1 to ?3 unless it has one, and merges ?5 into the last numbers of its logs.
     const LIVE: &str = "INSERT INTO lives VALUES (?1, ?2, ?3, ?4, ?5) ON CONFLICT DO UPDATE SET logs = json_patch(logs, ?5) RETURNING life";
+    // PUT and DELETE take the life (?1) and the name of the log or map (?2). PUT then takes the place (?3), the receipt
+    // (?4) and the value (?5). DELETE takes a JSON array of places (?3).
     const PUT: &str = "INSERT INTO stored_entries VALUES (?1, ?4, octet_length(?5), ?2, ?3, ?5) \
          ON CONFLICT DO UPDATE SET bytes = excluded.bytes, value = excluded.value";
     const DELETE: &str =
         "DELETE FROM stored_entries WHERE life = ?1 AND name = ?2 AND place IN (SELECT value FROM json_each(?3))";
+
     if !effects.needs_life() {
         return Ok(life(db, namespace, id).await?.map(|(life, _)| life));
     }
+
     let live = query_scalar(LIVE).bind(namespace).bind(&*id.kind).bind(&*id.key).bind(effects.receipt);
     let life = live.bind(columns::logs(&effects.logs())).fetch_one(&mut *db).await?;
+
     for entries in &effects.entries {
         let statement = |sql| query(sql).bind(life).bind(&*entries.of.name);
         let mut deleted = Vec::new();
@@ -45,7 +51,7 @@ pub(super) async fn apply(
                 deleted.push(place.as_str());
             }
         }
-        // A trim deletes thousands, and each statement waits for the connection's thread.
+        // One statement deletes them all. Trimming a log deletes thousands, and each statement waits for SQLite's thread.
         if !deleted.is_empty() {
             statement(DELETE).bind(serde_json::Value::from(deleted).to_string()).execute(&mut *db).await?;
         }
@@ -54,6 +60,7 @@ pub(super) async fn apply(
 }
 
 async fn page(db: &mut SqliteConnection, namespace: &str, read: &PageRead) -> sqlx::Result<Page> {
+    // The life of the object ?1 to ?3, and the last number of its log ?4.
     const HEAD: &str = "SELECT life, coalesce((SELECT value FROM json_each(logs) WHERE key = ?4), 0) FROM lives \
          WHERE (namespace, kind, key) = (?1, ?2, ?3)";
     macro_rules! range {
@@ -67,13 +74,16 @@ async fn page(db: &mut SqliteConnection, namespace: &str, read: &PageRead) -> sq
             )
         };
     }
+
     let PageRead { id, of, places, reverse, limit, max_bytes, .. } = read;
     let head = query_as(HEAD).bind(namespace).bind(&*id.kind).bind(&*id.key).bind(&*of.name);
     let Some((life, last)) = head.fetch_optional(&mut *db).await? else { return Ok(Page::default()) };
+
     let (sizes, values) = match reverse {
         false => (range!("place, receipt, bytes", "ASC"), range!("value", "ASC")),
         true => (range!("place, receipt, bytes", "DESC"), range!("value", "DESC")),
     };
+    // Read the sizes first, so that only the values which fit are read.
     let sizes = query_as(sizes).bind(life).bind(&*of.name).bind(&places.start.0).bind(&places.end.0).bind(limit);
     let entry = |(place, receipt, bytes): (String, i64, u32)| Entry {
         place: Place(place),
@@ -82,15 +92,23 @@ async fn page(db: &mut SqliteConnection, namespace: &str, read: &PageRead) -> sq
         value: None,
     };
     let mut entries = Vec::from_iter(sizes.fetch_all(&mut *db).await?.into_iter().map(entry));
-    let totals = entries.iter().scan(0, |total, entry| {
-        *total += entry.bytes;
-        Some(*total)
-    });
-    let fitting = i64::try_from(totals.take_while(|total| total <= max_bytes).count()).unwrap_or(0);
+
+    let mut total_bytes = 0;
+    let mut fitting: i64 = 0;
+    for entry in &entries {
+        total_bytes += entry.bytes;
+        if total_bytes > *max_bytes {
+            break;
+        }
+        fitting += 1;
+    }
+
     let values =
         query_scalar(values).bind(life).bind(&*of.name).bind(&places.start.0).bind(&places.end.0).bind(fitting);
     let values: Vec<String> = values.fetch_all(db).await?;
-    entries.iter_mut().zip(values).for_each(|(entry, value)| entry.value = Some(value.into()));
+    for (entry, value) in entries.iter_mut().zip(values) {
+        entry.value = Some(value.into());
+    }
     Ok(Page { life, last, entries })
 }
 
@@ -103,6 +121,7 @@ async fn pages(db: &mut SqliteConnection, namespace: &str, reads: &[&PageRead]) 
     Ok(pages)
 }
 
+/// Removes entries and timers of ended lives, and then the lives of which nothing is left. Returns whether it removed any.
 async fn remove_ended(db: &mut SqliteConnection, limit: u32) -> sqlx::Result<bool> {
     const STEPS: [&str; 3] = [
         "DELETE FROM stored_entries WHERE rowid IN (SELECT e.rowid FROM ended_lives CROSS JOIN stored_entries e USING (life) LIMIT ?)",
@@ -110,6 +129,7 @@ async fn remove_ended(db: &mut SqliteConnection, limit: u32) -> sqlx::Result<boo
         "DELETE FROM ended_lives AS l WHERE life IN (SELECT life FROM ended_lives LIMIT ?) \
          AND NOT EXISTS (SELECT 1 FROM stored_entries WHERE life = l.life) AND NOT EXISTS (SELECT 1 FROM messages WHERE life = l.life)",
     ];
+
     let mut removed = 0;
     for step in STEPS {
         removed += query(step).bind(limit).execute(&mut *db).await?.rows_affected();
@@ -121,11 +141,15 @@ async fn remove_ended(db: &mut SqliteConnection, limit: u32) -> sqlx::Result<boo
 impl EntryStore for SqliteObjectStore {
     async fn pages(&self, namespace: &str, reads: &[&PageRead]) -> Result<Vec<Option<Page>>, Error> {
         self.prepare_effects().await?;
-        self.reader.transaction((namespace, reads), |db, it| Box::pin(pages(db, it.0, it.1))).await
+        self.reader
+            .transaction((namespace, reads), |db, (namespace, reads)| Box::pin(pages(db, namespace, reads)))
+            .await
     }
 
     async fn remove_ended_lives(&self, limit: u32) -> Result<bool, Error> {
-        Ok(self.can_use_effects().await?
-            && self.writer.transaction((), |db, ()| Box::pin(remove_ended(db, limit))).await?)
+        if !self.can_use_effects().await? {
+            return Ok(false);
+        }
+        self.writer.transaction((), |db, ()| Box::pin(remove_ended(db, limit))).await
     }
 }

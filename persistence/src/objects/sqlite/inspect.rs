@@ -17,11 +17,13 @@ impl Reader {
         if !file.is_file() {
             return Err(invalid(&"it is not a file"));
         }
+
         let options = SqliteConnectOptions::new().filename(file).busy_timeout(BUSY_TIMEOUT).read_only(true);
         let options = options.disable_statement_logging();
         let session =
             |_| Session { options: options.clone(), begin: "BEGIN", connection: Mutex::default(), failures: 0.into() };
         let reader = Self(std::array::from_fn(session));
+
         let ask = query_as("SELECT * FROM pragma_application_id, pragma_user_version");
         match reader.0[0].transaction((), |db, ()| Box::pin(ask.fetch_one(db))).await? {
             (APPLICATION_ID, FORMAT) => Ok(reader),

@@ -1,6 +1,9 @@
-//! Crash marks in SQLite.
+//! Crash marks and circuit breakers in SQLite. [`crate::objects::marks`] explains them.
+//!
+//! The table `begun_work` has a row for each scope from its `Begin` to its `End`. The table `crash_marks` has a row for each
+//! watched key, with the number of its marks.
 
-use super::{SqliteObjectStore, recorded};
+use super::{Group, SqliteObjectStore, recorded};
 use crate::objects::marks::{Cursor, Entry, MARKS_KEPT_MS, MAX_SURVEYED, MarkStore, MarkWrite, Marked, Scope, Survey};
 use crate::objects::messages::Routine;
 use crate::objects::{Error, columns};
@@ -19,6 +22,7 @@ async fn survey(db: &mut SqliteConnection, namespace: &str, scopes: &[&Scope]) -
          EXISTS (SELECT 1 FROM crash_marks WHERE (namespace, work, kind, shard) = (?1, ?2, ?3, ?4))";
     const MARKS: &str = "SELECT key, marks FROM crash_marks INDEXED BY crash_marks_marked \
          WHERE namespace = ?1 AND work = ?2 AND kind = ?3 AND shard = ?4 AND marks > 0 ORDER BY marks DESC LIMIT ?5";
+
     let mut surveys = Vec::new();
     for scope in scopes {
         let flags = scoped(FLAGS, namespace, scope).fetch_one(&mut *db).await?;
@@ -35,8 +39,13 @@ async fn survey(db: &mut SqliteConnection, namespace: &str, scopes: &[&Scope]) -
 
 async fn watch_alarms(
     db: &mut SqliteConnection,
-    &(namespace, scope, after, limit): &(&str, &Scope, Option<&Cursor>, u32),
+    namespace: &str,
+    scope: &Scope,
+    after: Option<&Cursor>,
+    limit: u32,
 ) -> sqlx::Result<Option<Cursor>> {
+    // `page` has the next ?7 alarms after the cursor, whose due time is ?5 and whose key is ?6. The time is bound as text,
+    // and `+ 0` makes it a number.
     macro_rules! with_page {
         ($sql:literal) => {
             concat!(
@@ -47,11 +56,15 @@ async fn watch_alarms(
             )
         };
     }
+    // Gives each key of the page a row with no marks, which expires ?8 ms after its alarm is due. A key that has a row
+    // keeps its marks.
     const WATCH: &str = with_page!(
         "INSERT INTO crash_marks SELECT ?1, ?2, ?3, ?4, key, 0, max(due, unixepoch() * 1000) + ?8 FROM page WHERE true \
          ON CONFLICT DO UPDATE SET expires_at = excluded.expires_at WHERE expires_at < excluded.expires_at"
     );
+    // The last alarm of the page, if the page is full.
     const LAST: &str = with_page!("SELECT CAST(due AS TEXT), key FROM page ORDER BY due, key LIMIT 1 OFFSET ?7 - 1");
+
     let (due, key) = after.map_or(("-1", ""), |it| (&it.due, &it.key));
     let page = |sql| scoped(sql, namespace, scope).bind(due).bind(key).bind(limit);
     page(WATCH).bind(MARKS_KEPT_MS).execute(&mut *db).await?;
@@ -62,23 +75,27 @@ async fn watch_alarms(
 async fn write(db: &mut SqliteConnection, namespace: &str, writes: &[&MarkWrite]) -> sqlx::Result<Vec<Marked>> {
     const BEGIN: &str = "INSERT OR IGNORE INTO begun_work VALUES (?1, ?2, ?3, ?4)";
     const END: &str = "DELETE FROM begun_work WHERE (namespace, work, kind, shard) = (?1, ?2, ?3, ?4)";
+    // Sets the marks of the key ?5 to ?6, and keeps its row for at least ?7 ms. A key that is not watched has no row.
     const MARK: &str = "UPDATE crash_marks SET marks = ?6, expires_at = max(expires_at, unixepoch() * 1000 + ?7) \
          WHERE (namespace, work, kind, shard, key) = (?1, ?2, ?3, ?4, ?5)";
     const FORGET: &str = "DELETE FROM crash_marks WHERE (namespace, work, kind, shard, key) = (?1, ?2, ?3, ?4, ?5)";
+
     let mut answers = Vec::new();
     for (scope, entry) in writes {
         if !scope.fence.is_confirmed_by(recorded(db, namespace, scope.fence.shard).await?.as_ref()) {
             answers.push(Marked::OtherFence);
             continue;
         }
+
         let statement = match entry {
             Entry::Begin => scoped(BEGIN, namespace, scope),
             Entry::End => scoped(END, namespace, scope),
             Entry::Mark(key, marks) => scoped(MARK, namespace, scope).bind(&**key).bind(marks).bind(MARKS_KEPT_MS),
             Entry::Forget(key) => scoped(FORGET, namespace, scope).bind(&**key),
         };
-        let is_missed = statement.execute(&mut *db).await?.rows_affected() == 0 && matches!(entry, Entry::Mark(..));
-        answers.push(if is_missed { Marked::NotWatched } else { Marked::Applied });
+        let changed_rows = statement.execute(&mut *db).await?.rows_affected();
+        let is_unwatched = changed_rows == 0 && matches!(entry, Entry::Mark(..));
+        answers.push(if is_unwatched { Marked::NotWatched } else { Marked::Applied });
     }
     Ok(answers)
 }
@@ -86,7 +103,7 @@ async fn write(db: &mut SqliteConnection, namespace: &str, writes: &[&MarkWrite]
 impl SqliteObjectStore {
     async fn prepare_marks(&self) -> Result<(), Error> {
         let tables = include_str!("../../../migrations/objects/marks_0001.sql");
-        self.prepare_group(&self.marks, ("crash_marks_versions", tables)).await
+        self.prepare_group(&self.marks, Group { versions: "crash_marks_versions", tables }).await
     }
 }
 
@@ -94,7 +111,9 @@ impl SqliteObjectStore {
 impl MarkStore for SqliteObjectStore {
     async fn survey(&self, namespace: &str, scopes: &[&Scope]) -> Result<Vec<Survey>, Error> {
         self.prepare_marks().await?;
-        self.reader.transaction((namespace, scopes), |db, it| Box::pin(survey(db, it.0, it.1))).await
+        self.reader
+            .transaction((namespace, scopes), |db, (namespace, scopes)| Box::pin(survey(db, namespace, scopes)))
+            .await
     }
 
     async fn watch_alarms(
@@ -105,12 +124,18 @@ impl MarkStore for SqliteObjectStore {
         limit: u32,
     ) -> Result<Option<Cursor>, Error> {
         self.prepare_marks().await?;
-        self.writer.transaction((namespace, scope, after, limit), |db, page| Box::pin(watch_alarms(db, page))).await
+        self.writer
+            .transaction((namespace, scope, after), |db, (namespace, scope, after)| {
+                Box::pin(watch_alarms(db, namespace, scope, *after, limit))
+            })
+            .await
     }
 
     async fn write_marks(&self, namespace: &str, writes: &[&MarkWrite]) -> Result<Vec<Marked>, Error> {
         self.prepare_marks().await?;
-        self.writer.transaction((namespace, writes), |db, it| Box::pin(write(db, it.0, it.1))).await
+        self.writer
+            .transaction((namespace, writes), |db, (namespace, writes)| Box::pin(write(db, namespace, writes)))
+            .await
     }
 
     async fn remove_expired_marks(&self, below: u32, limit: u32) -> Result<u64, Error> {
@@ -137,8 +162,9 @@ impl MarkStore for SqliteObjectStore {
         old: Option<&str>,
         new: &str,
     ) -> Result<bool, Error> {
-        let table = include_str!("../../../migrations/objects/breakers_0001.sql");
-        self.prepare_group(&self.breakers, ("breakers_versions", table)).await?;
+        let tables = include_str!("../../../migrations/objects/breakers_0001.sql");
+        self.prepare_group(&self.breakers, Group { versions: "breakers_versions", tables }).await?;
+
         let swap = query(columns::SWAP_BREAKER).bind(namespace).bind(&*routine.kind);
         let swap = swap.bind(routine.method.as_deref()).bind(new).bind(old);
         Ok(!self.writer.transaction((), |db, ()| Box::pin(swap.fetch_all(db))).await?.is_empty())

@@ -1,4 +1,7 @@
 //! Messages and timers in SQLite.
+//!
+//! Both are rows of the table `messages`. A message has a `number`, which orders it within its pair. A timer has its
+//! sender's `life` instead.
 
 use super::SqliteObjectStore;
 use crate::objects::effects::{Effects, Receipt};
@@ -35,10 +38,12 @@ macro_rules! waiting {
     };
 }
 
+/// A statement whose first six parameters are the namespace and a pair.
 fn about_pair<'a, T: for<'r> FromRow<'r, SqliteRow>>(
     sql: &'static str,
     namespace: &'a str,
-    (shard, from): (u32, &'a ObjectId),
+    shard: u32,
+    from: &'a ObjectId,
     to: &'a ObjectId,
 ) -> QueryAs<'a, Sqlite, T, SqliteArguments> {
     query_as(sql).bind(namespace).bind(shard).bind(&*from.kind).bind(&*from.key).bind(&*to.kind).bind(&*to.key)
@@ -48,11 +53,13 @@ fn about_pair<'a, T: for<'r> FromRow<'r, SqliteRow>>(
 pub(super) async fn refusal(
     db: &mut SqliteConnection,
     namespace: &str,
-    sender: (u32, &ObjectId),
+    shard: u32,
+    sender: &ObjectId,
     effects: &Effects,
 ) -> sqlx::Result<Option<Written>> {
     const IS_THERE: &str = "SELECT EXISTS (SELECT 1 FROM messages m WHERE id = ? \
          AND (life IS NULL OR EXISTS (SELECT 1 FROM lives WHERE life = m.life)))";
+    // How many messages the pair has, judged by its lowest and highest number.
     const BACKLOG: &str = concat!(
         "SELECT coalesce((SELECT max(number) FROM ",
         of_pair!(),
@@ -60,13 +67,18 @@ pub(super) async fn refusal(
         of_pair!(),
         ") + 1, 0)"
     );
+
     for id in &effects.consumes {
         if !query_scalar::<_, bool>(IS_THERE).bind(id).fetch_one(&mut *db).await? {
             return Ok(Some(Written::Conflict));
         }
     }
-    for (at, (send, nth)) in effects.counted_sends().enumerate().filter(|(_, (send, _))| !send.is_timer) {
-        let (backlog,): (u64,) = about_pair(BACKLOG, namespace, sender, &send.to).fetch_one(&mut *db).await?;
+
+    for (at, (send, nth)) in effects.counted_sends().enumerate() {
+        if send.is_timer {
+            continue;
+        }
+        let (backlog,): (u64,) = about_pair(BACKLOG, namespace, shard, sender, &send.to).fetch_one(&mut *db).await?;
         if backlog + u64::from(nth) > send.max_backlog.into() {
             return Ok(Some(Written::Backlog(at)));
         }
@@ -78,30 +90,44 @@ pub(super) async fn refusal(
 pub(super) async fn apply(
     db: &mut SqliteConnection,
     namespace: &str,
-    sender: (u32, &ObjectId),
+    shard: u32,
+    sender: &ObjectId,
     life: Option<Receipt>,
     effects: &Effects,
 ) -> sqlx::Result<()> {
+    // ?1 to ?6 are the pair, and ?7 to ?13 the next columns in the list. A message, which has no life (?11), gets the next
+    // number of its pair.
     const SEND: &str = concat!(
         "INSERT INTO messages (namespace, shard, kind, key, to_kind, to_key, id, method, args, due_at, life, name, trace, number) \
          VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8, ?9, ?10, ?11, ?12, ?13, iif(?11 IS NULL, 1 + coalesce((SELECT max(number) FROM ",
         of_pair!(),
         "), 0), NULL))"
     );
+
     for id in &effects.consumes {
         query("DELETE FROM messages WHERE id = ?").bind(id).execute(&mut *db).await?;
     }
+
     for (name, keeps_results) in effects.ended_names() {
-        let remove = match keeps_results {
-            true => "DELETE FROM messages WHERE life = ? AND name = ? AND (task IS NULL OR method GLOB 'task:*')",
-            false => "DELETE FROM messages WHERE life = ? AND name = ?",
+        let remove = if keeps_results {
+            "DELETE FROM messages WHERE life = ? AND name = ? AND (task IS NULL OR method GLOB 'task:*')"
+        } else {
+            "DELETE FROM messages WHERE life = ? AND name = ?"
         };
         query(remove).bind(life).bind(&**name).execute(&mut *db).await?;
     }
+
     for send in &effects.sends {
-        let insert = about_pair::<()>(SEND, namespace, sender, &send.to).bind(send.id).bind(&*send.method);
-        let insert = insert.bind(&*send.args).bind(send.due).bind(life.filter(|_| send.is_timer));
-        insert.bind(send.name.as_deref()).bind(send.trace.as_deref()).fetch_all(&mut *db).await?;
+        let timer_life = if send.is_timer { life } else { None };
+        let insert = about_pair::<()>(SEND, namespace, shard, sender, &send.to)
+            .bind(send.id)
+            .bind(&*send.method)
+            .bind(&*send.args)
+            .bind(send.due)
+            .bind(timer_life)
+            .bind(send.name.as_deref())
+            .bind(send.trace.as_deref());
+        insert.fetch_all(&mut *db).await?;
     }
     Ok(())
 }
@@ -112,15 +138,19 @@ async fn pairs(
     shards: &[(u32, Option<Pair>)],
     limit: u32,
 ) -> sqlx::Result<Vec<Pair>> {
+    // The next pair after the given one. The largest possible `number` skips all messages of that pair in the index.
     const NEXT: &str = "SELECT shard, kind, key, to_kind, to_key FROM messages INDEXED BY messages_pairs \
          WHERE number IS NOT NULL AND namespace = ?1 AND shard = ?2 \
          AND (kind, key, to_kind, to_key, number) > (?3, ?4, ?5, ?6, 9223372036854775807) ORDER BY kind, key, to_kind, to_key LIMIT 1";
-    let (mut found, nobody) = (Vec::new(), ObjectId { kind: "".into(), key: "".into() });
+    // Empty names sort before those of any object.
+    let nobody = ObjectId { kind: "".into(), key: "".into() };
+
+    let mut found = Vec::new();
     for (shard, after) in shards {
         let mut last =
             after.clone().unwrap_or_else(|| Pair { shard: *shard, from: nobody.clone(), to: nobody.clone() });
         for _ in 0..limit {
-            let next = about_pair(NEXT, namespace, (*shard, &last.from), &last.to).fetch_optional(&mut *db).await?;
+            let next = about_pair(NEXT, namespace, *shard, &last.from, &last.to).fetch_optional(&mut *db).await?;
             let Some(next) = next else { break };
             last = columns::pair(next);
             found.push(last.clone());
@@ -137,7 +167,7 @@ async fn first_messages(
     const FIRST: &str = waiting!(of_pair!(), " ORDER BY number LIMIT 1");
     let mut found = Vec::new();
     for Pair { shard, from, to } in pairs {
-        let row = about_pair(FIRST, namespace, (*shard, from), to).fetch_optional(&mut *db).await?;
+        let row = about_pair(FIRST, namespace, *shard, from, to).fetch_optional(&mut *db).await?;
         found.push(row.map(columns::waiting));
     }
     Ok(found)
@@ -160,7 +190,8 @@ pub(super) use select_by_id;
 pub(super) async fn by_id<T: for<'r> FromRow<'r, SqliteRow> + Send + Unpin>(
     db: &mut SqliteConnection,
     sql: &'static str,
-    &(namespace, reads): &(&str, &[&MessageRead]),
+    namespace: &str,
+    reads: &[&MessageRead],
 ) -> sqlx::Result<Vec<Option<T>>> {
     let mut found = Vec::new();
     for MessageRead { id, max_bytes } in reads {
@@ -171,23 +202,19 @@ pub(super) async fn by_id<T: for<'r> FromRow<'r, SqliteRow> + Send + Unpin>(
 }
 
 async fn note(db: &mut SqliteConnection, namespace: &str, notes: &[&(MessageId, Note)]) -> sqlx::Result<Vec<bool>> {
+    // ?3 to ?6 are the fields of `columns::NoteParameters`: the action, time, count and error.
     const CHANGE: &str = "UPDATE messages SET retry_at = CASE ?3 WHEN 'postpone' THEN ?4 WHEN 'retry' THEN due_at ELSE retry_at END, \
              failures = iif(?3 = 'postpone', ?5, failures), error = coalesce(?6, error), \
              marks = CASE ?3 WHEN 'marks' THEN ?5 WHEN 'retry' THEN min(marks, ?5) ELSE marks END \
          WHERE namespace = ?1 AND id = ?2";
+
     let mut answers = Vec::new();
     for (id, note) in notes {
-        let statement = match columns::note(note) {
-            _ if *note == Note::Discard => {
-                query("DELETE FROM messages WHERE namespace = ? AND id = ?").bind(namespace).bind(id)
-            }
-            (action, time, count, error) => query(CHANGE)
-                .bind(namespace)
-                .bind(id)
-                .bind(action)
-                .bind(time)
-                .bind(count)
-                .bind(error.map(Evidence::column)),
+        let statement = if *note == Note::Discard {
+            query("DELETE FROM messages WHERE namespace = ? AND id = ?").bind(namespace).bind(id)
+        } else {
+            let columns::NoteParameters { action, time, count, error } = columns::note(note);
+            query(CHANGE).bind(namespace).bind(id).bind(action).bind(time).bind(count).bind(error.map(Evidence::column))
         };
         answers.push(statement.execute(&mut *db).await?.rows_affected() > 0);
     }
@@ -203,7 +230,9 @@ impl SqliteObjectStore {
         if !self.can_use_effects().await? {
             return Ok(Vec::new());
         }
-        // As an argument, they may borrow.
+
+        // The statements borrow from the caller, so they must be the transaction's argument. That is passed by shared
+        // reference, and the mutex lets the work take them out.
         let read = self.reader.transaction(Mutex::new(statements), |db, statements| {
             Box::pin(async move {
                 let statements = std::mem::take(&mut *statements.lock().await);
@@ -235,22 +264,25 @@ impl MessageStore for SqliteObjectStore {
     }
 
     async fn pairs(&self, namespace: &str, shards: &[(u32, Option<Pair>)], limit: u32) -> Result<Vec<Pair>, Error> {
-        match self.can_use_effects().await? {
-            true => self.reader.transaction((namespace, shards), |db, it| Box::pin(pairs(db, it.0, it.1, limit))).await,
-            false => Ok(Vec::new()),
+        if !self.can_use_effects().await? {
+            return Ok(Vec::new());
         }
+        self.reader
+            .transaction((namespace, shards), |db, (namespace, shards)| Box::pin(pairs(db, namespace, shards, limit)))
+            .await
     }
 
     async fn first_messages(&self, namespace: &str, pairs: &[&Pair]) -> Result<Vec<Option<Waiting>>, Error> {
-        match self.can_use_effects().await? {
-            true => {
-                self.reader.transaction((namespace, pairs), |db, it| Box::pin(first_messages(db, it.0, it.1))).await
-            }
-            false => Ok(vec![None; pairs.len()]),
+        if !self.can_use_effects().await? {
+            return Ok(vec![None; pairs.len()]);
         }
+        self.reader
+            .transaction((namespace, pairs), |db, (namespace, pairs)| Box::pin(first_messages(db, namespace, pairs)))
+            .await
     }
 
     async fn successors(&self, namespace: &str, firsts: &[&(MessageId, u32)]) -> Result<Vec<Vec<MessageId>>, Error> {
+        // Up to ?3 successors of the message ?2. Each comes with ?4, the index of that message in `firsts`.
         const NEXT: &str = "SELECT ?4, m.id FROM messages f CROSS JOIN messages m USING (namespace, shard, kind, key, to_kind, to_key) \
              WHERE f.namespace = ?1 AND f.id = ?2 AND m.number > f.number ORDER BY m.number LIMIT ?3";
         let select = |(at, (id, most)): (u32, &&(MessageId, u32))| {
@@ -291,15 +323,17 @@ impl MessageStore for SqliteObjectStore {
     }
 
     async fn messages(&self, namespace: &str, reads: &[&MessageRead]) -> Result<Vec<Option<Message>>, Error> {
-        // Another process may have made the tables.
+        // This process may not have seen the tables yet, although the sender's process has made them.
         self.prepare_effects().await?;
-        let rows =
-            self.reader.transaction((namespace, reads), |db, it| Box::pin(by_id(db, select_by_id!(""), it))).await?;
+        let read = self.reader.transaction((namespace, reads), |db, (namespace, reads)| {
+            Box::pin(by_id(db, select_by_id!(""), namespace, reads))
+        });
+        let rows = read.await?;
         Ok(rows.into_iter().map(|row| Some(columns::message(row?).1)).collect())
     }
 
     async fn note(&self, namespace: &str, notes: &[&(MessageId, Note)]) -> Result<Vec<bool>, Error> {
         self.prepare_effects().await?;
-        self.writer.transaction((namespace, notes), |db, it| Box::pin(note(db, it.0, it.1))).await
+        self.writer.transaction((namespace, notes), |db, (namespace, notes)| Box::pin(note(db, namespace, notes))).await
     }
 }

@@ -1,4 +1,4 @@
-//! Tasks in SQLite.
+//! Tasks in SQLite. A task is a timer in the table `messages`, with its record in the column `task`.
 
 use super::SqliteObjectStore;
 use super::messages::{by_id, select_by_id};
@@ -11,7 +11,7 @@ use sqlx::sqlite::SqliteConnection;
 use sqlx::{query, query_scalar};
 use std::sync::atomic::Ordering;
 
-/// It has no version, because 0.1.3 refuses a newer one.
+/// Adds the column `task`. No schema version covers it, because 0.1.3 would refuse a newer version.
 async fn add_column(db: &mut SqliteConnection) -> sqlx::Result<()> {
     const IS_THERE: &str = "SELECT EXISTS (SELECT 1 FROM pragma_table_info('messages') WHERE name = 'task')";
     if !query_scalar::<_, bool>(IS_THERE).fetch_one(&mut *db).await? {
@@ -20,7 +20,7 @@ async fn add_column(db: &mut SqliteConnection) -> sqlx::Result<()> {
     Ok(())
 }
 
-/// `None` if the task is gone, and `Some(None)` if it has no record yet.
+/// The record of a task: `None` if the task is gone, and `Some(None)` if it has no record yet.
 pub(super) async fn record(
     db: &mut SqliteConnection,
     namespace: &str,
@@ -30,19 +30,22 @@ pub(super) async fn record(
     query_scalar(READ).bind(namespace).bind(id).fetch_optional(db).await
 }
 
-async fn swap(db: &mut SqliteConnection, &(namespace, swaps): &(&str, &[&TaskSwap])) -> sqlx::Result<Vec<Swapped>> {
+async fn swap(db: &mut SqliteConnection, namespace: &str, swaps: &[&TaskSwap]) -> sqlx::Result<Vec<Swapped>> {
     const RECORD: &str =
         "UPDATE messages SET task = ?, retry_at = ?, failures = ?, error = coalesce(?, error) WHERE id = ?";
     const FINISH: &str = "UPDATE messages SET id = ?, method = ?, args = ?, due_at = ?, task = '{}', \
         retry_at = NULL, failures = 0, error = NULL, marks = 0 WHERE id = ?";
+
     let mut answers = Vec::new();
     for TaskSwap { id, old, change, output } in swaps {
-        let (new, failures, error) = columns::recorded(change);
+        // A task that has the new record already fits too, so that a swap may be repeated.
+        let columns::RecordParameters { record: new, failures, error } = columns::recorded(change);
         let fits = |it: Option<String>| it.as_deref() == old.as_deref() || (new.is_some() && it.as_deref() == new);
         if !record(db, namespace, *id).await?.is_some_and(fits) {
             answers.push(Swapped::Conflict);
             continue;
         }
+
         if let Some(status) = output {
             super::outputs::set_status(db, *id, status).await?;
         }
@@ -64,7 +67,7 @@ async fn swap(db: &mut SqliteConnection, &(namespace, swaps): &(&str, &[&TaskSwa
 impl SqliteObjectStore {
     pub(super) async fn prepare_tasks(&self) -> Result<(), Error> {
         if !self.is_checked(&self.task_column) {
-            let stage = self.stage();
+            let stage = self.failure_stage();
             self.prepare_effects().await?;
             self.writer.transaction((), |db, ()| Box::pin(add_column(db))).await?;
             self.task_column.checked_at.store(stage, Ordering::Release);
@@ -79,12 +82,15 @@ impl TaskStore for SqliteObjectStore {
         const READ: &str = select_by_id!(", retry_at, task");
         self.prepare_tasks().await?;
         let reads = Vec::from_iter(reads.iter().map(|it| &it.0));
-        let rows = self.reader.transaction((namespace, &reads[..]), |db, it| Box::pin(by_id(db, READ, it))).await?;
+        let read = self
+            .reader
+            .transaction((namespace, &reads[..]), |db, (namespace, reads)| Box::pin(by_id(db, READ, namespace, reads)));
+        let rows = read.await?;
         Ok(rows.into_iter().map(|row| Some(columns::task(row?).1)).collect())
     }
 
     async fn swap_tasks(&self, namespace: &str, swaps: &[&TaskSwap]) -> Result<Vec<Swapped>, Error> {
         self.prepare_tasks().await?;
-        self.writer.transaction((namespace, swaps), |db, it| Box::pin(swap(db, it))).await
+        self.writer.transaction((namespace, swaps), |db, (namespace, swaps)| Box::pin(swap(db, namespace, swaps))).await
     }
 }

@@ -5,6 +5,7 @@ use super::Conversion;
 use crate::objects::Error;
 use sqlx::{Row, query};
 
+/// Conditions in SQL, each with the reason for refusing the conversion if it is false.
 const NEEDS: [(&str, &str); 3] = [
     ("current_setting('server_version_num')::int >= 140000", "partitions need PostgreSQL 14 or later"),
     (
@@ -18,6 +19,7 @@ const NEEDS: [(&str, &str); 3] = [
     ),
 ];
 
+/// The further conditions of a conversion for Citus.
 const CITUS_NEEDS: [(&str, &str); 5] = [
     (
         "EXISTS (SELECT FROM pg_extension WHERE extname = 'citus' AND split_part(extversion, '.', 1)::int >= 12)",
@@ -45,25 +47,31 @@ fn refusal(why: &str) -> Error {
 
 impl Conversion<'_> {
     pub(super) async fn check_needs(&mut self, without_citus: bool) -> Result<(), Error> {
-        for (condition, why) in NEEDS.iter().chain(CITUS_NEEDS.iter().filter(|_| !without_citus)) {
-            self.holds(condition).await?.then_some(()).ok_or_else(|| refusal(why))?;
+        let citus_needs: &[(&str, &str)] = if without_citus { &[] } else { &CITUS_NEEDS };
+        for (condition, why) in NEEDS.iter().chain(citus_needs) {
+            if !self.holds(condition).await? {
+                return Err(refusal(why));
+            }
         }
         Ok(())
     }
 
     pub(super) async fn check(&mut self, count: u32, without_citus: bool) -> Result<(), Error> {
         self.check_needs(without_citus).await?;
+
         for group in [&TABLES, &effects::TABLES.group, &marks::TABLES.group] {
             if group.stored_version(&self.server, &mut self.connection).await? > group.newest_usable {
                 return Err(refusal("a newer build has made these tables; use that"));
             }
         }
+
         if self.holds("to_regclass('leasehold_partitions.objects') IS NOT NULL").await?
             && self.holds("EXISTS (SELECT 1 FROM leasehold_partitions.objects LIMIT 1)").await?
         {
             return Err(refusal("the schema leasehold_partitions has objects already; drop or rename it"));
         }
         self.check_stopped().await?;
+
         let additions =
             self.texts(&include_str!("additions.sql").replace("{tables}", &partitions::TABLES.join(","))).await?;
         if !additions.is_empty() {
@@ -72,6 +80,7 @@ impl Conversion<'_> {
                 additions.join("; ")
             )));
         }
+
         if self.holds("to_regclass('namespaces') IS NOT NULL").await? {
             self.check_namespaces(count).await
         } else {
@@ -79,7 +88,8 @@ impl Conversion<'_> {
         }
     }
 
-    /// A URL may give its sessions another name. Those of an executor keep reading their fences.
+    /// Fails if a service is connected. Its sessions are recognized by their application name. A URL may set another
+    /// name, so they are also recognized by their last query, because an executor keeps reading its fences.
     pub(super) async fn check_stopped(&mut self) -> Result<(), Error> {
         const CLIENTS: &str = "SELECT DISTINCT coalesce(host(client_addr), 'an unknown address') FROM pg_stat_activity \
              WHERE datname = current_database() AND pid <> pg_backend_pid() AND application_name <> 'leasehold-operator' \
@@ -98,8 +108,10 @@ impl Conversion<'_> {
                 "the namespace {name:?} has objects and no shard count; start its service once"
             )));
         }
+
         for row in self.rows(query("SELECT namespace, shard_count FROM namespaces ORDER BY 1")).await? {
-            let (name, shards): (&str, i32) = (row.get(0), row.get(1));
+            let name: &str = row.get(0);
+            let shards: i32 = row.get(1);
             let how = if shards.unsigned_abs().is_multiple_of(count) { "evenly" } else { "unevenly" };
             (self.tell)(&format!("converting the namespace {name:?}, whose {shards} shards divide {how}"));
         }

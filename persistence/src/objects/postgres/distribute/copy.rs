@@ -1,4 +1,7 @@
-//! Copies the old tables into the partitions. Only keys pass through this process, one page at a time.
+//! Copies the old tables into the partitions, and compares the copies with them.
+//!
+//! A row's partition follows from its shard, and the shard from a hash of the key that SQL cannot compute. So this process
+//! reads the keys of one page of rows at a time, and tells the server where to copy each row.
 
 use super::Conversion;
 use crate::objects::Error;
@@ -9,16 +12,17 @@ use sqlx::{AssertSqlSafe, Row, query};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// The blocks of one page: 2 MiB.
+/// The disk blocks of one page of rows, which make 2 MiB.
 const BLOCKS: i64 = 256;
 const TELL_EVERY: Duration = Duration::from_secs(2);
 
 /// One old table, which the SQL calls `t`.
 struct Table {
     name: &'static str,
-    /// A row's shard, or else its object's key and shard count.
+    /// A query for three columns that locate a row: its shard if it has one, and otherwise its object's key and the
+    /// namespace's shard count.
     place: &'static str,
-    /// Which rows are kept. What is left of deleted objects is not.
+    /// The condition for the rows to copy. It leaves out what remains of deleted objects.
     kept: &'static str,
 }
 
@@ -41,19 +45,25 @@ const TABLES: [Table; 9] = [
     Table { name: "crash_marks", place: BY_SHARD, kept: "true" },
 ];
 
-/// Of a row that has its [`place`](Table::place) from the second column on. The checks ensure it for every object.
+/// The shard of a row that has the columns of [`Table::place`] after its first. The checks before a conversion ensure
+/// that every object has a shard.
 fn shard(row: &PgRow) -> Option<u32> {
     let number = |at| row.get::<Option<i32>, usize>(at).map(i32::unsigned_abs);
-    number(1).or_else(|| ShardCount::new(number(3)?).ok().map(|count| shard_of_key(row.get(2), count).0))
+    if let Some(shard) = number(1) {
+        return Some(shard);
+    }
+    let shard_count = ShardCount::new(number(3)?).ok()?;
+    Some(shard_of_key(row.get(2), shard_count).0)
 }
 
 impl Conversion<'_> {
     pub(super) async fn copy_and_compare(&mut self, count: u32) -> Result<(), Error> {
         self.execute("SET search_path = leasehold_unconverted, leasehold_objects").await?;
-        // VACUUM FULL or a restore has moved the rows to other blocks.
+        // The progress is noted by block. If VACUUM FULL or a restore has moved the rows since, the copy must start over.
         if self.holds("EXISTS (SELECT FROM progress WHERE file <> pg_relation_filenode(name::regclass))").await? {
             self.discard_copies().await?;
         }
+
         for table in &TABLES {
             self.copy(table, count).await?;
         }
@@ -69,10 +79,14 @@ impl Conversion<'_> {
     }
 
     async fn copy(&mut self, table: &Table, count: u32) -> Result<(), Error> {
+        // Notes that the copy of the table $1 has begun. Returns the first block to copy, and the number of all blocks.
         const RANGE: &str = "INSERT INTO progress VALUES ($1, pg_relation_filenode($1::regclass), 0) ON CONFLICT (name) \
              DO UPDATE SET name = $1 RETURNING next_block, pg_relation_size($1::regclass) / current_setting('block_size')::int";
         let range = self.rows(query(RANGE).bind(table.name)).await?.remove(0);
-        let (first, end, mut tell_at): (i64, i64, _) = (range.get(0), range.get(1), Instant::now());
+        let first: i64 = range.get(0);
+        let end: i64 = range.get(1);
+
+        let mut tell_at = Instant::now();
         for block in (first..end).step_by(BLOCKS as usize) {
             if Instant::now() >= tell_at {
                 (self.tell)(&format!("copying {}: {}%", table.name, 100 * block / end));
@@ -92,6 +106,7 @@ impl Conversion<'_> {
         let placed = |row: &PgRow| (row.get::<String, _>(0), (shard(row).unwrap_or(0) % count).cast_signed());
         let (rows, partitions): (Vec<_>, Vec<_>) =
             self.rows(query(AssertSqlSafe(read))).await?.iter().map(placed).unzip();
+
         let insert = format!(
             "INSERT INTO leasehold_partitions.{name} SELECT t.*, g.partition \
              FROM unnest($1::tid[], $2) AS g (place, partition), LATERAL (SELECT * FROM {name} WHERE ctid = g.place LIMIT 1) t"
@@ -101,7 +116,8 @@ impl Conversion<'_> {
         self.execute(&format!("UPDATE progress SET next_block = {next} WHERE name = '{name}'; COMMIT")).await
     }
 
-    /// The binary form of a row does not depend on a node's time zone.
+    /// Compares a table with its copy by the count and a checksum of their rows. The checksum is of a row's binary form,
+    /// which does not depend on a node's time zone.
     async fn compare(&mut self, Table { name, kept, .. }: &Table) -> Result<(), Error> {
         (self.tell)(&format!("comparing {name}"));
         let columns = format!(
@@ -112,6 +128,7 @@ impl Conversion<'_> {
              sum(('x' || left(md5(record_send(ROW({}))), 16))::bit(64)::bigint))",
             self.texts(&columns).await?.join(", ")
         );
+
         let old = self.texts(&format!("{summary} FROM {name} t WHERE {kept}")).await?.concat();
         let new = self.texts(&format!("{summary} FROM leasehold_partitions.{name}")).await?.concat();
         if old != new {

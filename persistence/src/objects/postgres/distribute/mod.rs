@@ -1,6 +1,6 @@
 //! Divides the tables of objects into partitions, while no service runs.
 //!
-//! | Step | If it is cut off there |
+//! | Step | If the conversion is interrupted in it |
 //! | --- | --- |
 //! | check, and build the empty tables | The database serves as before. The next run builds them anew. |
 //! | set the old tables aside | It is one transaction. After it, no executor can write. |
@@ -19,12 +19,12 @@ use sqlx::query::Query;
 use sqlx::{AssertSqlSafe, Postgres, Row, query, raw_sql};
 use std::time::Duration;
 
-/// Unless the user says otherwise.
+/// The number of partitions, unless the user says otherwise.
 pub const DEFAULT_PARTITIONS: u32 = 8;
-/// Each costs every executor a session.
+/// The most partitions. Every executor needs a session for each.
 pub const MAX_PARTITIONS: u32 = 128;
 
-/// A comparison reads a whole table.
+/// This is long, because one statement compares a whole table.
 const STATEMENT_TIMEOUT: Duration = Duration::from_secs(6 * 3600);
 const LOCK_TIMEOUT: Duration = Duration::from_secs(20);
 const PATIENT: Timeouts = Timeouts {
@@ -36,14 +36,14 @@ const PATIENT: Timeouts = Timeouts {
 };
 
 const GUARDS: &str = include_str!("guards.sql");
-/// It has a row if the database has [`GUARDS`].
+/// A query that returns a row if the database has [`GUARDS`].
 pub(super) const FIND_GUARDS: &str = "SELECT WHERE to_regclass('leasehold_partitions.rewrite_guard') IS NOT NULL";
 const PLACE_ON_CITUS: &str = concat!(include_str!("place_citus.sql"), include_str!("guards.sql"));
 
 /// What to make.
 #[derive(Debug, Clone, Copy)]
 pub struct Options {
-    /// `None`: as many as an earlier run has chosen, or [`DEFAULT_PARTITIONS`].
+    /// The number of partitions. `None` means as many as an earlier run has chosen, or else [`DEFAULT_PARTITIONS`].
     pub partitions: Option<u32>,
     /// Keeps all partitions on one plain PostgreSQL.
     pub without_citus: bool,
@@ -57,11 +57,13 @@ pub async fn run(url: &str, options: Options, tell: &(dyn Fn(&str) + Sync)) -> R
     let mut conversion = Conversion::connect(url, PATIENT, tell).await?;
     let layout = conversion.server.bounded(Layout::read(&mut conversion.connection)).await;
     let layout = layout.map_err(|failed| conversion.failure(&failed))?;
+
     let count = layout.map(|it| it.partitions).or(options.partitions).unwrap_or(DEFAULT_PARTITIONS);
+    if options.partitions.is_some_and(|wanted| wanted != count) {
+        return Err(Error::Invalid(format!("--partitions: the database has {count}, which cannot be changed")));
+    }
+
     match layout {
-        _ if options.partitions.is_some_and(|wanted| wanted != count) => {
-            return Err(Error::Invalid(format!("--partitions: the database has {count}, which cannot be changed")));
-        }
         Some(Layout { is_complete: true, .. }) => return conversion.repair(count).await.map(|()| count),
         Some(_) => tell("going on with an earlier conversion"),
         None => conversion.begin(count, options.without_citus).await?,
@@ -76,6 +78,7 @@ pub(super) async fn add_guards(url: &str) -> Result<(), Error> {
     Conversion::connect(url, TIMEOUTS, &|_| ()).await?.transact(GUARDS).await
 }
 
+/// The session in which a conversion runs. It holds an advisory lock, so that only one runs at a time.
 struct Conversion<'a> {
     server: Server,
     connection: PgConnection,
@@ -89,39 +92,53 @@ impl<'a> Conversion<'a> {
         let server = Server::new(url, None, setup)?;
         let mut connection = server.connect_first().await?.connection;
         server.set_up(&mut connection).await.map_err(|failed| server.refused(&failed))?;
-        let mut own = Self { server, connection, tell };
-        own.execute("SET client_min_messages = error; SET jit = off").await?;
-        let alone = own.execute("SELECT pg_advisory_lock(hashtextextended('leasehold objects distribute', 0))").await;
-        alone.map(|()| own).map_err(|why| Error::Unavailable(format!("another conversion may be running: {why}")))
+
+        let mut conversion = Self { server, connection, tell };
+        conversion.execute("SET client_min_messages = error; SET jit = off").await?;
+        conversion
+            .execute("SELECT pg_advisory_lock(hashtextextended('leasehold objects distribute', 0))")
+            .await
+            .map_err(|why| Error::Unavailable(format!("another conversion may be running: {why}")))?;
+        Ok(conversion)
     }
 
+    /// Checks the database, builds the empty partitions, and sets the old tables aside.
     async fn begin(&mut self, count: u32, without_citus: bool) -> Result<(), Error> {
         self.check(count, without_citus).await?;
+
+        // The partitions' tables are modelled on the old ones, so all of those must exist.
         (self.tell)(&format!("making the tables of {count} partitions"));
         TABLES.prepare(&self.server, &mut self.connection).await?;
         self.execute(&super::script()).await?;
+
         self.change_schema("DROP SCHEMA IF EXISTS leasehold_partitions CASCADE", count).await?;
         self.change_schema(include_str!("create.sql"), count).await?;
         let placement = if without_citus { include_str!("place_plain.sql") } else { PLACE_ON_CITUS };
         self.change_schema(placement, count).await?;
         let rest = concat!(include_str!("keys.sql"), include_str!("foreign_key.sql"), include_str!("run.sql"));
         self.change_schema(rest, count).await?;
+
         self.check_stopped().await?;
         self.change_schema(concat!(include_str!("set_aside.sql"), include_str!("grants.sql")), count).await
     }
 
-    /// A dump does not say that its tables were distributed, so its restore leaves them on the coordinator.
-    /// A conversion by 0.1.4 has made no guards.
+    /// Repairs a database on Citus whose conversion is complete. There are two cases:
+    ///
+    /// - 0.1.4 has converted it, and made no guards.
+    /// - It was restored from a dump. A dump does not say that tables were distributed, so they are on the coordinator.
     async fn repair(&mut self, count: u32) -> Result<(), Error> {
         const OBJECTS: &str = "'leasehold_partitions.objects'::regclass";
+        // Partitions on plain PostgreSQL need no repair.
         if self.holds(&format!("{OBJECTS} IN (SELECT partrelid FROM pg_partitioned_table)")).await? {
             return Ok(());
         }
+
         self.check_needs(false).await?;
         if self.holds(&format!("{OBJECTS} IN (SELECT logicalrelid FROM pg_dist_partition)")).await? {
             let has_guards = !self.rows(query(FIND_GUARDS)).await?.is_empty();
             return if has_guards { Ok(()) } else { self.transact(GUARDS).await };
         }
+
         self.check_stopped().await?;
         (self.tell)("moving the restored tables to the nodes");
         self.change_schema(&[PLACE_ON_CITUS, include_str!("foreign_key.sql")].concat(), count).await
@@ -137,11 +154,14 @@ impl<'a> Conversion<'a> {
         Ok(())
     }
 
-    /// For some changes of a schema, Citus must use one connection to each node.
+    /// Runs a script as one transaction.
     async fn transact(&mut self, script: &str) -> Result<(), Error> {
         let script = script.replace("{tables}", &format!("'{{{}}}'::text[]", partitions::TABLES.join(",")));
+        // For some changes of a schema, Citus must use only one connection to each node.
         self.execute("BEGIN; SET LOCAL citus.multi_shard_modify_mode = sequential").await?;
-        // Citus passes the whole text of some commands on to its nodes, so each is sent alone.
+
+        // Citus passes the whole text of some commands on to its nodes, so each is sent alone. A semicolon between two
+        // `$$` does not end a command.
         let mut command = String::new();
         for piece in script.split_inclusive(";\n") {
             command += piece;
@@ -162,10 +182,12 @@ impl<'a> Conversion<'a> {
         rows.map_err(|failed| self.failure(&failed))
     }
 
+    /// The first column of each row of a query.
     async fn texts(&mut self, sql: &str) -> Result<Vec<String>, Error> {
         Ok(self.rows(query(AssertSqlSafe(sql))).await?.iter().map(|row| row.get(0)).collect())
     }
 
+    /// Whether an SQL condition is true.
     async fn holds(&mut self, condition: &str) -> Result<bool, Error> {
         Ok(!self.texts(&format!("SELECT '' WHERE {condition}")).await?.is_empty())
     }
