@@ -5,9 +5,10 @@ import pg from "pg";
 
 const SCHEMA = `SELECT pg_advisory_xact_lock(7470);
   CREATE TABLE IF NOT EXISTS shard_owner (shard int PRIMARY KEY, epoch bigint NOT NULL, writer text NOT NULL)`;
+/** Records the shard's epoch ($2) and writer ($3), unless a later owner has recorded its own. */
 const ACQUIRE = `INSERT INTO shard_owner AS old VALUES ($1, $2, $3) ON CONFLICT (shard) DO UPDATE SET epoch = $2, writer = $3
   WHERE old.epoch < $2 OR (old.epoch = $2 AND old.writer = $3)`;
-/** The lock on the shard's row keeps a new owner's acquisition out until the commit. */
+/** Has a row only for the current owner. Its lock keeps a new owner from acquiring the shard until the commit. */
 const OWNER = "SELECT FROM shard_owner WHERE shard = $1 AND epoch = $2 AND writer = $3 FOR SHARE";
 
 /** Connects, and creates your `tables`. */
@@ -17,7 +18,9 @@ export async function openStorage(url: string, tables: string) {
   await pool.query(`${SCHEMA}; ${tables}`);
 
   async function fenced(lease: Lease, sql: string, values: unknown[]): Promise<void> {
-    if ((await pool.query(sql, [lease.shard, lease.epoch, lease.writer, ...values])).rowCount) return;
+    const { rowCount } = await pool.query(sql, [lease.shard, lease.epoch, lease.writer, ...values]);
+    if (rowCount) return;
+
     const { rows } = await pool.query("SELECT epoch FROM shard_owner WHERE shard = $1", [lease.shard]);
     throw new Fenced(rows[0].epoch);
   }

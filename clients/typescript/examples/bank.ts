@@ -89,6 +89,7 @@ app.get<Route>("/accounts/:key/ledger", ({ params, headers }, reply) => {
   return reply.type("text/event-stream").header("x-accel-buffering", "no").send(Readable.from(events()));
 });
 
+// Listen at the given address, or else where `up` or `dev` says.
 const [, host = process.env.HOST, port = process.env.PORT] = address?.match(/^\[?(.*?)\]?:(\d+)$/) ?? [];
 await app.listen({ host, port: Number(port) });
 await shards.runUntilSignal(app.server);

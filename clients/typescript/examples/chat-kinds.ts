@@ -19,7 +19,9 @@ const STRICT = { strict: true, strictValues: true };
 export const rooms = new Kind<object, { lines: Line; here: true }>("room", { initial: () => ({}), ...STRICT });
 export const users = new Kind("user", { initial: () => ({ postedAt: [] as number[] }), ...STRICT });
 
-/** A line passes through its user's object. It counts against the limit if and only if it reaches the room. */
+/**
+ * A line is posted through its user's object, so it counts against the rate limit if and only if it reaches the room.
+ */
 export const post = users.method("post", { args: [Name, Text] }, (user, room, text) => {
   const now = user.now().getTime();
   const recent = user.state.postedAt.filter((time) => time > now - RATE.withinMs);
@@ -30,7 +32,7 @@ export const post = users.method("post", { args: [Name, Text] }, (user, room, te
 
 const say = rooms.method("say", (room, line: Line) => room.log("lines").append(line));
 
-/** Each visit replaces the timer of that name, so only a user who stays away expires. */
+/** Marks a user as present. Each visit replaces that user's timer, so only a user who stays away expires. */
 export const visit = rooms.method("visit", { args: [Name] }, (room, user) => {
   room.map("here").put(user, true);
   room.schedule({ afterMs: PRESENT_MS, name: user }, expire, room.key, user);
@@ -38,7 +40,7 @@ export const visit = rooms.method("visit", { args: [Name] }, (room, user) => {
 
 const expire = rooms.method("expire", (room, user: string) => room.map("here").delete(user));
 
-/** Everybody in a room. One page may not have them all. */
+/** Lists everybody in a room. It reads page after page, because one page may not have them all. */
 export async function present(room: string): Promise<string[]> {
   const here = rooms.at(room).map("here");
   const names: string[] = [];

@@ -27,9 +27,11 @@ if (args.length !== 0 && args.length !== 3) {
   console.error("usage: chat [MANAGERS ADDRESS STORE]");
   process.exit(1);
 }
+
 const [managers = null, address, store] = args;
 const kinds = [rooms, users];
 const shards = await join(managers, { address, store, service: "chat", kinds, strictIdempotency: true });
+
 const page = readFileSync(new URL("chat.html", import.meta.url));
 const app = Fastify();
 new ShardMiddleware(shards).attach(app.server);
@@ -49,15 +51,20 @@ app.post<Route>("/rooms/:room/visits", async ({ params, query }) => {
 app.get<Route>("/rooms/:room/lines", { websocket: true }, async (socket, { params, query }) => {
   const closed = new AbortController();
   socket.on("close", () => closed.abort());
-  // An empty message tells the page that the connection works. Scripts cannot see pings.
-  const heartbeat = setInterval(() => socket.bufferedAmount === 0 && socket.send(""), HEARTBEAT_MS);
+
+  // An empty message tells the page that the connection works, because a page's scripts cannot see pings.
+  const heartbeat = setInterval(() => {
+    if (socket.bufferedAmount === 0) socket.send("");
+  }, HEARTBEAT_MS);
   socket.on("close", () => clearInterval(heartbeat));
+
   const lines = rooms.at(params.room).log("lines");
   try {
     for await (const line of lines.follow({ after: query.after, last: 100, signal: closed.signal })) {
       // Waiting keeps a slow browser from filling memory.
       await new Promise((sent) => socket.send(JSON.stringify(line), sent));
     }
+    // The loop ends when this process stops. The code 1012 tells the page to connect again.
     socket.close(1012);
   } catch (error) {
     console.error(`a follower failed: ${error}`);
@@ -65,6 +72,7 @@ app.get<Route>("/rooms/:room/lines", { websocket: true }, async (socket, { param
   }
 });
 
+// Listen at the given address, or else where `up` or `dev` says.
 const [, host = process.env.HOST, port = process.env.PORT] = address?.match(/^\[?(.*?)\]?:(\d+)$/) ?? [];
 await app.listen({ host, port: Number(port) });
 await shards.runUntilSignal(app.server);

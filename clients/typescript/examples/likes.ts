@@ -19,13 +19,16 @@ const SCHEMA = `SELECT pg_advisory_xact_lock(7470);
     position bigint NOT NULL DEFAULT 0);
   CREATE TABLE IF NOT EXISTS like_log (shard bigint, position bigint, epoch bigint, writer text, post text, fan text,
     PRIMARY KEY (shard, position))`;
+/** Records the shard count. It changes no row if another count is recorded. */
 const COUNT = `INSERT INTO like_cluster AS old VALUES ($1) ON CONFLICT (one) DO UPDATE SET one = true
   WHERE old.shard_count = $1`;
+/** Records the shard's epoch ($2) and writer ($3), unless a later owner has recorded its own. */
 const ACQUIRE = `INSERT INTO like_shard AS old VALUES ($1, $2, $3) ON CONFLICT (shard) DO UPDATE SET epoch = $2, writer = $3
   WHERE old.epoch < $2 OR (old.epoch = $2 AND old.writer = $3)`;
 /**
- * The shard's row is the fence, and it numbers the writes in the order of their commits. A sequence or a timestamp would
- * not do: a lower number could commit later, and catching up would skip it.
+ * Stores a like of the post $4 by the fan $5. Updating the shard's row fences the write, and numbers the writes in the
+ * order of their commits. With a sequence or a timestamp, a lower number could commit later, and catching up would skip
+ * it.
  */
 const ADD = `WITH next AS (UPDATE like_shard SET position = position + 1
     WHERE shard = $1 AND epoch = $2 AND writer = $3 RETURNING position)
@@ -77,7 +80,7 @@ async function like(lease: Lease, posts: Posts, post: string, fan: string): Prom
     await lease.write(() => fenced(ADD, lease, post, fan));
     posts.add(post, fan);
   } catch (error) {
-    // Classes 22 and 23 refuse the values, so no attempt can store them.
+    // PostgreSQL's error classes 22 and 23 refuse the values, so this like is certainly not stored.
     if (error instanceof pg.DatabaseError && /^2[23]/.test(error.code ?? "")) posts.markKnown(post, fan);
     else posts.unknown.set(post, (posts.unknown.get(post) ?? new Set<string>()).add(fan));
     throw error;
@@ -85,15 +88,17 @@ async function like(lease: Lease, posts: Posts, post: string, fan: string): Prom
 }
 
 /**
- * Writes unknown likes again. Reading the log would not do, because the first write may still land. Once the second is
- * stored, that changes nothing: liking twice is harmless. After a move, the fence refuses it.
+ * Writes the unknown likes of `post` again. Reading the log would not settle them, because the first write may still
+ * land. Once the second write is stored, a late first one changes nothing, since liking twice is harmless. After a
+ * move, the fence refuses it.
  */
 async function resolveUnknown(lease: Lease, posts: Posts, post: string): Promise<void> {
   for (const fan of [...(posts.unknown.get(post) ?? [])]) await like(lease, posts, post, fan);
 }
 
 async function catchUp(shard: number, posts: Posts): Promise<Posts> {
-  for (const { position, post, fan } of (await pool.query(READ, [shard, posts.position])).rows) {
+  const { rows } = await pool.query(READ, [shard, posts.position]);
+  for (const { position, post, fan } of rows) {
     posts.add(post, fan);
     posts.position = position;
   }
@@ -123,7 +128,8 @@ await pool.query(SCHEMA);
 const shardCount = (await pool.query("SELECT shard_count FROM like_cluster")).rows[0]?.shard_count;
 const identityFile = `${tmpdir()}/likes-${address}.identity`;
 const shards = await join(managers, { address, handler, shardCount, identityFile });
-if ((await pool.query(COUNT, [shards.shardCount])).rowCount === 0) {
+const counted = await pool.query(COUNT, [shards.shardCount]);
+if (counted.rowCount === 0) {
   throw new Error("the database belongs to a cluster with another shard count");
 }
 
@@ -135,6 +141,7 @@ async function answer(request: IncomingMessage, response: ServerResponse): Promi
   // A rollout waits for this before it stops the next process.
   if (route === "settled" && post === undefined) return response.writeHead(shards.settled ? 200 : 503).end();
   if (route !== "likes" || !post || more.length > 0) return response.writeHead(404).end();
+
   const { state, lease } = middleware.entry(request);
   if (method === "PUT" && fan) {
     // Resolving the whole shard first keeps unknown likes from piling up during an outage.
@@ -142,6 +149,7 @@ async function answer(request: IncomingMessage, response: ServerResponse): Promi
     await like(lease, state, post, fan);
     return response.end(`stored in ${lease}\n`);
   }
+
   if (method !== "GET" || fan !== undefined) return response.writeHead(405).end();
   await resolveUnknown(lease, state, post);
   const fans = [...(state.fans.get(post) ?? [])].sort();
@@ -154,7 +162,10 @@ const server = createServer((request, response) =>
   ),
 );
 middleware.attach(server);
+
 const colon = address.lastIndexOf(":");
-await once(server.listen(Number(address.slice(colon + 1)), address.slice(0, colon).replace(/[[\]]/g, "")), "listening");
+const host = address.slice(0, colon).replace(/[[\]]/g, "");
+const port = Number(address.slice(colon + 1));
+await once(server.listen(port, host), "listening");
 await shards.runUntilSignal(server); // drains while the server still answers, and then closes it
 await pool.end();

@@ -53,5 +53,6 @@ new WebSocketServer({ server, maxPayload: MAX_MESSAGE_BYTES }).on("connection", 
   }
 });
 
+// Listen at the given address, or else where `up` or `dev` says.
 const [, host = process.env.HOST, port = process.env.PORT] = address?.match(/^\[?(.*?)\]?:(\d+)$/) ?? [];
 await shards.runUntilSignal(server.listen(Number(port), host));

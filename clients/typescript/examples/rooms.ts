@@ -18,9 +18,13 @@ const SCHEMA = `SELECT pg_advisory_xact_lock(7470);
   CREATE TABLE IF NOT EXISTS room_shard (shard int PRIMARY KEY, epoch bigint NOT NULL, writer text NOT NULL);
   CREATE TABLE IF NOT EXISTS room_message (room text, number int, id text NOT NULL, body text NOT NULL,
     PRIMARY KEY (room, number), UNIQUE (room, id))`;
+/** Records the shard's epoch ($2) and writer ($3), unless a later owner has recorded its own. */
 const ACQUIRE = `INSERT INTO room_shard AS old VALUES ($1, $2, $3) ON CONFLICT (shard) DO UPDATE SET epoch = $2, writer = $3
   WHERE old.epoch < $2 OR (old.epoch = $2 AND old.writer = $3) RETURNING shard`;
-/** The lock on the shard's row keeps a new owner's acquisition out until the commit. A repeated id returns the first row. */
+/**
+ * Stores a message in the room $4, with the id $5 and the body $6. The lock on the shard's row keeps a new owner from
+ * acquiring the shard until the commit. A repeated id returns the row that was stored first.
+ */
 const STORE = `WITH owner AS (SELECT FROM room_shard WHERE shard = $1 AND epoch = $2 AND writer = $3 FOR UPDATE)
   INSERT INTO room_message SELECT $4, (SELECT coalesce(max(number), 0) + 1 FROM room_message WHERE room = $4), $5, $6
   FROM owner ON CONFLICT (room, id) DO UPDATE SET id = $5 RETURNING number, id, body`;
@@ -46,9 +50,11 @@ pool.on("error", (error) => console.error(`an idle connection to the database br
 
 /** Runs a statement with the lease's shard, epoch and writer as $1, $2 and $3. It returns no row if it is fenced. */
 async function fenced<Row extends object>(sql: string, lease: Lease, ...values: string[]): Promise<Row> {
-  const [row] = (await pool.query<Row>(sql, [lease.shard, lease.epoch, lease.writer, ...values])).rows;
-  if (row) return row;
-  throw new Fenced((await pool.query("SELECT epoch FROM room_shard WHERE shard = $1", [lease.shard])).rows[0].epoch);
+  const { rows } = await pool.query<Row>(sql, [lease.shard, lease.epoch, lease.writer, ...values]);
+  if (rows[0]) return rows[0];
+
+  const recorded = await pool.query("SELECT epoch FROM room_shard WHERE shard = $1", [lease.shard]);
+  throw new Fenced(recorded.rows[0].epoch);
 }
 
 /** A room that has connections. */
@@ -63,7 +69,7 @@ class Room {
     this.name = name;
   }
 
-  /** Stores one message at a time. Each connection waits for its own, which bounds the queue. */
+  /** Stores one message at a time. Each connection waits for its own message, which bounds the queue. */
   async post(lease: Lease, id: string, body: string): Promise<void> {
     const write = this.#writing.then(() => lease.write(() => fenced<Message>(STORE, lease, this.name, id, body)));
     this.#writing = Promise.allSettled([write]).then(() => undefined);
@@ -72,7 +78,7 @@ class Room {
     this.#events.emit("stored");
   }
 
-  /** Every message above `after`, in order. Only a reader that is behind needs the database. */
+  /** Yields every message with a number above `after`, in order. Only a reader that is behind needs the database. */
   async *messages(after: number, signal: AbortSignal): AsyncGenerator<Message> {
     while (!signal.aborted) {
       const next = this.#latest?.number === after + 1 ? [this.#latest] : undefined;
@@ -113,17 +119,21 @@ async function chat({ state: rooms, lease }: Entry<Rooms>, name: string, after: 
   const room = rooms.get(name) ?? new Room(name);
   rooms.set(name, room);
   room.connections++;
+
   const done = new AbortController();
   const close = (error: unknown): void => {
     if (socket.readyState !== socket.OPEN || lease.ending.aborted) return; // the middleware closes it with 1012
-    if (error instanceof SyntaxError) socket.close(CLOSE.invalid, "expected JSON with an id and a body");
-    else {
+    if (error instanceof SyntaxError) {
+      socket.close(CLOSE.invalid, "expected JSON with an id and a body");
+    } else {
       console.error(`room ${name}: ${error}`);
       socket.close(CLOSE.failed, "try again");
     }
   };
+
   socket.on("error", close);
   deliver(socket, room.messages(after, done.signal)).catch(close);
+
   try {
     for await (const [data] of on(socket, "message", { signal: lease.ending, close: ["close"], highWaterMark: 16 })) {
       lease.ending.throwIfAborted();
@@ -136,12 +146,14 @@ async function chat({ state: rooms, lease }: Entry<Rooms>, name: string, after: 
   } finally {
     done.abort();
     socket.resume(); // so that the client's close frame is read
-    if (--room.connections === 0) rooms.delete(name);
+    room.connections--;
+    if (room.connections === 0) rooms.delete(name);
   }
 }
 
 await pool.query(SCHEMA);
 const shards = await join(managers, { address, handler });
+
 const middleware = new ShardMiddleware(shards, { key: keyFromPath("/rooms/{key}") });
 const ROUTE = /^\/rooms\/[^/?]{1,200}(?:\?after=(\d{1,9}))?$/;
 
@@ -156,15 +168,22 @@ sockets.shouldHandle = ({ url = "" }) => ROUTE.test(url);
 sockets.on("connection", (socket, request) => {
   const { key } = middleware.entry(request);
   const after = Number(ROUTE.exec(request.url ?? "")?.[1] ?? 0);
-  // An empty message tells the page that the connection works. Scripts cannot see pings.
-  const heartbeat = setInterval(() => socket.bufferedAmount === 0 && socket.send(""), HEARTBEAT_MS);
+
+  // An empty message tells the page that the connection works, because a page's scripts cannot see pings.
+  const heartbeat = setInterval(() => {
+    if (socket.bufferedAmount === 0) socket.send("");
+  }, HEARTBEAT_MS);
   socket.on("close", () => clearInterval(heartbeat));
-  // The last write may outlast the connection, so the loop has an entry of its own.
+
+  // The last write may outlast the connection, and so the middleware's entry. So the loop enters the shard itself.
   shards
     .enter(key, (entry) => chat(entry, key, after, socket))
     .catch((error) => console.error(`room ${key}: ${error}`));
 });
+
 const colon = address.lastIndexOf(":");
-await once(server.listen(Number(address.slice(colon + 1)), address.slice(0, colon).replace(/[[\]]/g, "")), "listening");
+const host = address.slice(0, colon).replace(/[[\]]/g, "");
+const port = Number(address.slice(colon + 1));
+await once(server.listen(port, host), "listening");
 await shards.runUntilSignal(server);
 await pool.end();

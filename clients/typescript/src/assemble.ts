@@ -1,4 +1,8 @@
-/** Puts the core, objects and the public handles together. `join` and the testkit both begin here. */
+/**
+ * Builds an executor from its parts: the membership, the objects, and the handles that the service gets.
+ *
+ * Nothing here does I/O. `join` connects the result to a real holder, and the testkit connects it to a fake one.
+ */
 
 import { Admission } from "./core/admission.js";
 import type { Assignment } from "./core/assignment.js";
@@ -21,13 +25,14 @@ const hash = nativeXxh3() ?? xxh3;
 
 export interface Setup<S> {
   readonly name: string;
+  /** Whether `shard-manager up` or `dev` has started this process. */
   readonly hasUnit?: boolean;
   readonly handler: Handler<S> | undefined;
   readonly logger: Logger;
   readonly clock: Clock;
-  /** Set if there is a store. */
+  /** The settings of objects. They are present only if the executor has a store. */
   readonly objects?: ObjectsSetup;
-  /** They need `objects`. */
+  /** The kinds to serve. They are ignored without `objects`. */
   readonly kinds: readonly KindDefinition[];
 }
 
@@ -43,12 +48,16 @@ export interface Parts<S> {
 export function assemble<S>(setup: Setup<S>): Parts<S> {
   const { name, hasUnit, logger, clock } = setup;
   const handler = setup.handler ?? { onAssigned: () => undefined as S, onLost() {} };
+
+  // `newLease` runs only once a shard is assigned. By then `member` and `shards` exist.
   const newLease = (assignment: Assignment<S, Lease>): Lease => new ShardLease(assignment, member.table, shards);
   const member: Member<S, Lease> = new Member({ name, hasUnit, handler, logger, clock, newLease });
   const admission = new Admission(member, { hash, notMine });
+
   const objects = setup.objects && new ObjectsLayer(admission, setup.objects, (kind) => member.addKind(kind));
   if (objects) member.metrics = () => objects.metrics.text();
   for (const kind of setup.kinds) objects?.bind(kind);
+
   const shards: Shards<S> = new Shards(member, admission, objects);
   const secondConnection: LinkSetup["secondConnection"] =
     objects && ((socket, application) => new ObjectsLink(objects, logger, socket, application));

@@ -33,16 +33,19 @@ export async function connect(first?: unknown, second?: unknown): Promise<Client
   const { options, wire } = workerOptions(first, second);
   const definitions = definitionsIn(options.kinds);
   const { logger = console, kinds } = options;
+
   if (pretending.join) {
     const shards = await pretending.join({ kinds, logger });
     return clientOf(() => shards.leave());
   }
+
   const store = new Store(logger);
   const caller = new Caller(store, new Pacer());
   const link = new WorkerLink(store, logger, wire, options.joinTimeoutMs);
   for (const kind of definitions) {
     kind.bind({ caller, encoding: new Encoding(kind.options, new Warnings(logger, kind.name)) });
   }
+
   await link.start();
   return clientOf(() => link.close());
 }

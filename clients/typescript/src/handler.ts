@@ -36,7 +36,9 @@ export interface Lease {
   readonly epoch: bigint;
   /** The id of this executor's registration. Store it with the epoch. */
   readonly writer: string;
-  /** How long the shard stays yours without another word from the holder. In a hand-over, at most the rest of the grace. */
+  /**
+   * How long the shard stays yours if the lease is not renewed. In a hand-over, it is at most the rest of the grace.
+   */
   readonly validForMs: number;
   /** Aborts when a hand-over begins or the lease is over. Connections and loops must end then. */
   readonly ending: AbortSignal;
@@ -67,6 +69,6 @@ export interface Lease {
   giveBack(why: string): void;
   /** Adds a whole number to the shard's load. Each admitted call counts as 1 already. */
   addCost(cost: number): void;
-  /** `shard 3 at epoch 7` */
+  /** Names the lease for logs, as in `shard 3 at epoch 7`. */
   toString(): string;
 }

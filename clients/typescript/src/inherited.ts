@@ -3,7 +3,7 @@
 import { LeaseholdError } from "./core/errors.js";
 import { pretending } from "./pretending.js";
 
-/** The testkit needs no cluster, so an application that names none gets this one. */
+/** The options that an application inherits under the testkit, which needs no real cluster. */
 const PRETENDED = { managers: "pretended:7470", name: "test", store: "sqlite::memory:" };
 
 /** The options in `LEASEHOLD_JOIN`, under their names in the holder's protocol. */
@@ -14,11 +14,12 @@ export function inheritedOptions(): Record<string, unknown> {
     const advice = "start this program with `shard-manager up -- COMMAND` or `shard-manager dev -- COMMAND`";
     throw new LeaseholdError("INVALID_OPTION", `managers: expected host:port, or the option via; or ${advice}`);
   }
+
   let options: unknown;
   try {
     options = JSON.parse(text);
   } catch {
-    // The parser's message quotes the text.
+    // Drop the parser's message, because it quotes the text, which may hold a password.
     throw brokenVariable("it is not JSON");
   }
   if (typeof options !== "object" || !options || Array.isArray(options)) throw brokenVariable("expected a JSON object");
@@ -26,7 +27,7 @@ export function inheritedOptions(): Record<string, unknown> {
   return options as Record<string, unknown>;
 }
 
-/** `why` must not quote the variable, which may hold a password. */
+/** The error for an unusable `LEASEHOLD_JOIN`. `why` must not quote the variable, which may hold a password. */
 export function brokenVariable(why: string): LeaseholdError {
   return new LeaseholdError("INVALID_OPTION", `LEASEHOLD_JOIN: ${why}. Let shard-manager up or dev set this variable`);
 }

@@ -18,7 +18,7 @@ function find(name: string, from: string): string | undefined {
   }
 }
 
-/** A file in the package's `dist`, or else the bundle. */
+/** The path from which other files are found: a file in the package's `dist`, or else the bundle. */
 const installed = find("leasehold", here) ?? here;
 
 /** The packages of binaries for this platform, the best first. Those for musl are static, and run on any Linux. */
@@ -42,7 +42,9 @@ export function installAdvice(): string {
   return `Install the package ${binaryPackages()[0]} from the same release as leasehold, if it has one`;
 }
 
-/** A bundler would follow an `import`, and fail at the addon. */
+/**
+ * Loads the native hash, if it is installed. This avoids `import`, which a bundler would follow and fail at the addon.
+ */
 export function nativeXxh3(): ((key: string) => bigint) | undefined {
   const path = find("@node-rs/xxhash", installed);
   if (path === undefined) return undefined;

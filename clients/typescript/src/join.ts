@@ -1,4 +1,4 @@
-/** Joins a cluster. */
+/** The function `join`: it checks the options, builds an executor, connects it to a holder, and waits for its lease. */
 
 import { assemble } from "./assemble.js";
 import { bootClock } from "./core/clock.js";
@@ -34,26 +34,33 @@ export async function join<State>(first?: unknown, second?: unknown): Promise<Sh
   const { options, wire } = joinOptions<State>(first, second);
   const kinds = definitionsIn(options.kinds);
   if (pretending.join) return pretending.join(options);
+
   const { handler, logger = console, address = "" } = options;
   if (process.versions.bun) logger.warn(BUN_WARNING);
+
   const name = options.name ?? address.replace(/[[\]]/g, "").replaceAll(":", "-");
   const objects = options.store ? { ...options, wallClock: Date.now, steadyClock: () => performance.now() } : undefined;
   const parts = assemble({ name, hasUnit: Boolean(wire.unit), handler, logger, clock: bootClock, objects, kinds });
   const { member, shards, secondConnection } = parts;
+
   const reserved: (() => void)[] = [];
   const giveUpIdentity = (): void => {
     for (const giveUp of reserved) giveUp();
   };
+
   try {
-    // Under a unit the holder refuses a second worker, so that the unit hears of it.
+    // Two workers of `node:cluster` must not share an address or a name. Under a unit the holder refuses the second
+    // worker instead, so that the unit learns of it.
     if (!wire.unit) {
       if (address) reserved.push(await reserveAmongWorkers(`address: "${address}"`, member, options.joinTimeoutMs));
       reserved.push(await reserveAmongWorkers(`name: "${name}"`, member, options.joinTimeoutMs));
     }
+
     const installation = { packagedBinary, installAdvice };
     const running = new Link(member, { options, wire, inUserTerms, installation, secondConnection })
       .run()
       .catch((error) => logger.error(`leasehold: could not clean up after the holder: ${describe(error)}`));
+
     const ended = member.ended.promise.then((error) => error ?? new LeaseholdError("FAILED", "left while joining"));
     const failure = await Promise.race([member.joined.promise, ended]);
     if (failure) {
@@ -65,6 +72,7 @@ export async function join<State>(first?: unknown, second?: unknown): Promise<Sh
     parts.objects?.close();
     throw error;
   }
+
   void member.ended.promise.then((error) => {
     giveUpIdentity();
     if (error) logger.error(`leasehold: this process is no longer a member: ${error.message}`);

@@ -1,4 +1,4 @@
-/** An assignment as the service sees it. */
+/** The `Lease` that the service gets for an assignment. It shows only the public part of `Assignment`. */
 
 import type { Assignment } from "./core/assignment.js";
 import { checkCount, describe, Fenced } from "./core/errors.js";
@@ -61,6 +61,8 @@ export class ShardLease<S> implements Lease {
     while (stall.mustWait()) await stall.decided;
     const { over } = this;
     over.throwIfAborted();
+
+    // The process may stall during `work`, so the lease is checked again afterwards, once the holder has answered.
     let result: T;
     try {
       result = await unlessAborted(over, work(over));

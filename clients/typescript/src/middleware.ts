@@ -1,4 +1,4 @@
-/** The public face of `http/`: it takes `Shards`, and gives the middleware their membership. */
+/** The public `ShardMiddleware`. It connects the middleware in `http/` to an executor's `Shards`. */
 
 import type { IncomingMessage, Server } from "node:http";
 import type { Lease } from "./handler.js";
@@ -22,10 +22,15 @@ export class ShardMiddleware<State> {
   constructor(shards: Shards<State> | Promise<Shards<State>>, options: MiddlewareOptions = {}) {
     this.#middleware = new Middleware(options);
     const serve = (joined: Shards<State>): void => this.#middleware.onJoined(Shards.addMiddleware(joined));
-    if (shards instanceof Shards) serve(shards);
-    // The caller of `join` gets its failure. Requests then stay refused.
-    else if (shards instanceof Promise) shards.then(serve, () => {});
-    else throw new TypeError("shards: expected the result of join");
+
+    if (shards instanceof Shards) {
+      serve(shards);
+    } else if (shards instanceof Promise) {
+      // If joining fails, the caller of `join` gets the error, and requests stay refused.
+      shards.then(serve, () => {});
+    } else {
+      throw new TypeError("shards: expected the result of join");
+    }
   }
 
   /** Puts the middleware before all `request` and `upgrade` listeners of `server`, later ones too, and returns it. */

@@ -1,4 +1,7 @@
-/** The options of `join` and `connect`, and their names in the holder's protocol. */
+/**
+ * The options of `join` and `connect`. This checks them, merges them with those that `up` or `dev` has passed down, and
+ * translates their names for the holder's protocol.
+ */
 
 import { basename, extname, resolve } from "node:path";
 import { inspect } from "node:util";
@@ -153,18 +156,34 @@ export interface ConnectOptions
   secretFile?: string;
 }
 
-type Kind = readonly [expected: string, accepts: (value: unknown) => boolean];
+/** The values that an option takes. */
+interface OptionType {
+  /** Describes them in an error. */
+  readonly expected: string;
+  readonly accepts: (value: unknown) => boolean;
+}
+
 const isText = (value: unknown): boolean => typeof value === "string" && value !== "";
 const hasMethod = (value: unknown, name: string): boolean => typeof Object(value)[name] === "function";
-const TEXT: Kind = ["a string that is not empty", isText];
-const COUNT: Kind = ["a whole number, 0 or more", (value) => Number.isSafeInteger(value) && Number(value) >= 0];
-const FLAG: Kind = ["true or false", (value) => typeof value === "boolean"];
-const LIST: Kind = ["host:port, or several", (value) => [value].flat().length > 0 && [value].flat().every(isText)];
 
-const SHARED_KINDS: Record<Exclude<keyof ConnectOptions, "secretFile"> | "managers", Kind> = {
+const TEXT: OptionType = { expected: "a string that is not empty", accepts: isText };
+const COUNT: OptionType = {
+  expected: "a whole number, 0 or more",
+  accepts: (value) => Number.isSafeInteger(value) && Number(value) >= 0,
+};
+const FLAG: OptionType = { expected: "true or false", accepts: (value) => typeof value === "boolean" };
+const LIST: OptionType = {
+  expected: "host:port, or several",
+  accepts: (value) => [value].flat().length > 0 && [value].flat().every(isText),
+};
+
+const SHARED_OPTIONS: Record<Exclude<keyof ConnectOptions, "secretFile"> | "managers", OptionType> = {
   managers: LIST,
   via: LIST,
-  logger: ["an object with warn and error", (value) => hasMethod(value, "warn") && hasMethod(value, "error")],
+  logger: {
+    expected: "an object with warn and error",
+    accepts: (value) => hasMethod(value, "warn") && hasMethod(value, "error"),
+  },
   cluster: TEXT,
   joinTimeoutMs: COUNT,
   callTimeoutMs: COUNT,
@@ -177,11 +196,11 @@ const SHARED_KINDS: Record<Exclude<keyof ConnectOptions, "secretFile"> | "manage
   tlsServerName: TEXT,
   store: TEXT,
   namespace: TEXT,
-  kinds: ["an array of Kind", Array.isArray],
+  kinds: { expected: "an array of Kind", accepts: Array.isArray },
 };
-const WORKER_KINDS = { ...SHARED_KINDS, secretFile: TEXT };
-const KINDS: Record<Exclude<keyof JoinOptions<unknown>, "handler"> | "managers", Kind> = {
-  ...SHARED_KINDS,
+const WORKER_OPTIONS = { ...SHARED_OPTIONS, secretFile: TEXT };
+const JOIN_OPTIONS: Record<Exclude<keyof JoinOptions<unknown>, "handler"> | "managers", OptionType> = {
+  ...SHARED_OPTIONS,
   address: TEXT,
   name: TEXT,
   socket: TEXT,
@@ -211,7 +230,7 @@ const invalid = (message: string): LeaseholdError => new LeaseholdError("INVALID
 
 /** @internal */
 export interface Resolved<Options> {
-  /** The user's options, over those of `up` or `dev`. */
+  /** The user's options, with those of `up` or `dev` as defaults. */
   readonly options: Options;
   /** The options for `hello`. */
   readonly wire: Record<string, unknown>;
@@ -221,11 +240,14 @@ export interface Resolved<Options> {
 export function joinOptions<S>(first: unknown, second: unknown): Resolved<JoinOptions<S>> {
   const { managers, given } = splitArguments<JoinOptions<S>>("join", first, second, "{ address }");
   checkHandler(given.handler);
+
   const { handler, ...others } = given;
-  const own = translate(KINDS, managers, others);
+  const own = translate(JOIN_OPTIONS, managers, others);
   const inherited = own.managers || own.via ? {} : inheritedOptions();
-  const options = { ...userOptionsIn(inherited, KINDS), ...withoutUndefined(given) };
-  // A unit can also know a service by its kinds, so it must be able to tell this default from the user's word.
+  const options = { ...userOptionsIn(inherited, JOIN_OPTIONS), ...withoutUndefined(given) };
+
+  // A unit can also know a service by its kinds. So it gets the default name as `program`, to tell it from a `service`
+  // that the user has set.
   const defaults = { [inherited.unit ? "program" : "service"]: programName() };
   const wire: Record<string, unknown> = {
     ...defaults,
@@ -233,32 +255,39 @@ export function joinOptions<S>(first: unknown, second: unknown): Resolved<JoinOp
     ...inherited,
     ...own,
   };
-  // An older holder does not know this option.
+  // An older holder does not know this option, so send it only if it is on.
   if (!wire.strict_idempotency) delete wire.strict_idempotency;
+
   if (!wire.address && !wire.name) throw invalid("address: expected host:port, or a name if there are no callers");
   if (options.kinds?.length && !wire.store) throw invalid('store: kinds need this option, such as "sqlite:objects.db"');
   return { options, wire };
 }
 
-/** @internal The same for `connect`. */
+/** @internal Like `joinOptions`, for the arguments of `connect`. */
 export function workerOptions(first: unknown, second: unknown): Resolved<Partial<ConnectOptions>> {
   const { managers, given } = splitArguments<Partial<ConnectOptions>>("connect", first, second, "{ kinds, store }");
-  const own = translate(WORKER_KINDS, managers, given);
+
+  const own = translate(WORKER_OPTIONS, managers, given);
   const inherits = !own.managers && !own.via;
   const ofUnit = inherits ? inheritedOptions() : {};
-  const inherited = userOptionsIn(ofUnit, WORKER_KINDS);
-  // Both lead to the secret, so the user's choice replaces the other.
+  const inherited = userOptionsIn(ofUnit, WORKER_OPTIONS);
+
+  // `store` and `secretFile` are two ways to get the secret, so the one that the user has set replaces the inherited
+  // one.
   if (own.secret_file) delete inherited.store;
   if (own.store) delete inherited.secretFile;
-  const wire = { ...translate(WORKER_KINDS, inherited.managers, inherited), ...own };
-  // Only a unit sets these two.
+
+  const wire = { ...translate(WORKER_OPTIONS, inherited.managers, inherited), ...own };
+  // These two options have no names for users. Only a unit sets them.
   for (const name of ["calls_ca_file", "calls_server_name"]) if (ofUnit[name]) wire[name] = ofUnit[name];
+
   if (!inherits && !given.kinds) throw invalid("kinds: expected an array of Kind");
-  if (!wire.store === !wire.secret_file) throw invalid("store: expected either this option or secretFile");
+  const hasOneSourceOfSecret = Boolean(wire.store) !== Boolean(wire.secret_file);
+  if (!hasOneSourceOfSecret) throw invalid("store: expected either this option or secretFile");
   return { options: { ...inherited, ...withoutUndefined(given) }, wire };
 }
 
-/** The managers may be left out, and then the options too. */
+/** Tells the managers from the options. The caller may have left out the managers, or both. */
 function splitArguments<Options>(
   caller: string,
   first: unknown,
@@ -273,9 +302,9 @@ function splitArguments<Options>(
 }
 
 /** Those of the `inherited` options that are `known`, under the names that a user writes. */
-function userOptionsIn(inherited: Record<string, unknown>, known: Record<string, Kind>): Record<string, unknown> {
+function userOptionsIn(inherited: Record<string, unknown>, known: Record<string, OptionType>): Record<string, unknown> {
   const options: Record<string, unknown> = {};
-  for (const [name, [expected, accepts]] of Object.entries(known)) {
+  for (const [name, { expected, accepts }] of Object.entries(known)) {
     const value = inherited[wireName(name)] ?? undefined;
     if (value === undefined || LOCAL_OPTIONS.includes(name)) continue;
     if (!accepts(value)) throw brokenVariable(`${wireName(name)}: expected ${expected}`);
@@ -288,38 +317,40 @@ function withoutUndefined<Options extends object>(options: Options): Options {
   return Object.fromEntries(Object.entries(options).filter(([, value]) => value !== undefined)) as Options;
 }
 
+/** Checks the options, and returns those for the holder under their names in its protocol. */
 function translate(
-  known: Record<string, Kind>,
+  known: Record<string, OptionType>,
   managers: unknown,
   options: { store?: string },
 ): Record<string, unknown> {
   const wire: Record<string, unknown> = {};
   for (const [name, value] of Object.entries({ ...options, managers: managers ?? undefined })) {
-    const kind = Object.hasOwn(known, name) && known[name];
-    if (!kind) throw invalid(`${name}: there is no such option${suggestion(name, known)}`);
+    const type = Object.hasOwn(known, name) ? known[name] : undefined;
+    if (!type) throw invalid(`${name}: there is no such option${suggestion(name, known)}`);
     if (value === undefined) continue;
-    checkOption(name, kind, value);
+    checkOption(name, type, value);
     if (!LOCAL_OPTIONS.includes(name)) wire[wireName(name)] = Array.isArray(value) ? value.join(",") : value;
   }
   if (options.store) wire.store = withAbsolutePath(options.store);
   return wire;
 }
 
-/** A sidecar has another working directory. */
+/** Makes the path of an SQLite store absolute, because a holder that is a sidecar has another working directory. */
 function withAbsolutePath(store: string): string {
   const relative = /^sqlite:(?:\/\/)?([^/:].*)$/.exec(store)?.[1];
   return relative ? `sqlite:${resolve(relative)}` : store;
 }
 
-function checkOption(name: string, [expected, accepts]: Kind, value: unknown): void {
+function checkOption(name: string, { expected, accepts }: OptionType, value: unknown): void {
   if (accepts(value)) return;
-  // A store may hold a password.
+  // Do not quote a store's URL, which may hold a password.
   throw invalid(`${name}: ${name === "store" ? "the value" : inspect(value)} is not accepted; expected ${expected}`);
 }
 
 /** @internal */
 export function checkCacheOptions(options: CacheOptions): void {
-  for (const name of CACHE_OPTIONS) if (options[name] !== undefined) checkOption(name, KINDS[name], options[name]);
+  for (const name of CACHE_OPTIONS)
+    if (options[name] !== undefined) checkOption(name, JOIN_OPTIONS[name], options[name]);
 }
 
 /** @internal */
@@ -335,7 +366,7 @@ export function checkHandler(handler: unknown): void {
 export function inUserTerms(message: string): string {
   const userName = (word: string): string => {
     const plain = word.replace(/^cluster\./, "").replace(".", "_");
-    const names = Object.keys({ ...KINDS, ...WORKER_KINDS });
+    const names = Object.keys({ ...JOIN_OPTIONS, ...WORKER_OPTIONS });
     return names.find((name) => [plain, `${plain}_ms`].includes(wireName(name))) ?? word;
   };
   return message.replace(/"[^"]*"|(?<![\w/.-])[a-z]+(?:[._][a-z]+)+|^grace(?=:)/g, userName);

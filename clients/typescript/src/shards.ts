@@ -14,6 +14,7 @@ import type { KindOptions, Objects } from "./objects/definitions/api.js";
 import type { ObjectsLayer } from "./objects/layer.js";
 import { type Closable, runUntilSignal } from "./stopping.js";
 
+/** The line of the holder's metrics that counts hand-overs without a flush. */
 const UNFLUSHED = /^(leasehold_executor_unflushed_handovers_total(?:\{.*\})?) \d+$/m;
 
 /** One admitted call. A hand-over waits for it; a loss does not. */
@@ -153,7 +154,7 @@ export class Shards<State = unknown> implements AsyncDisposable {
   async metrics(): Promise<string> {
     const ofHolder = await this.#member.requests.metrics();
     const text = this.#objects?.metrics.addTo(ofHolder) ?? ofHolder;
-    // Only this executor knows whether a flush ended.
+    // Only this process knows whether a flush ended, so its count replaces the holder's.
     return text.replace(UNFLUSHED, (_, name) => `${name} ${this.#member.table.unflushed}`);
   }
 
@@ -164,9 +165,11 @@ export class Shards<State = unknown> implements AsyncDisposable {
    * @throws LeaseholdError early, with the server closed, if the executor cannot stay in the cluster.
    */
   runUntilSignal(server?: Closable): Promise<void> {
-    // Middleware ends subscriptions, so what is left is worth waiting for.
+    // The last requests may call objects, so the holder must stay until the server has closed.
     const served = new Deferred();
     if (server && this.#objects) this.#member.lastRequests = served.promise;
+
+    // The middleware ends streams and WebSockets, so the requests that remain will finish, and are worth waiting for.
     const lastRequestsMs = (): number => (this.#hasMiddleware ? this.#admission.graceMs : 0);
     return runUntilSignal(this, lastRequestsMs, server).finally(() => served.resolve());
   }
@@ -203,7 +206,7 @@ export class Shards<State = unknown> implements AsyncDisposable {
   async #run<T>(shard: number, work: (entry: Entry<State>) => Awaitable<T>, options?: EnterOptions): Promise<T> {
     const call = this.#admission.admit(shard) ?? (await this.#admission.admitLater(shard, options?.patienceMs));
     try {
-      // Only calls to objects ask whether a shard is held, and a context slows every promise down.
+      // `holding` slows every promise down. Only calls to objects need what it notes, so skip it if there can be none.
       return await (this.#objects?.makesCalls ? holding(() => work(call)) : work(call));
     } finally {
       call.release();

@@ -1,4 +1,9 @@
-/** Stops a service in the order that costs callers nothing: drain, redirect, close (P5, E5). */
+/**
+ * Stops a service in an order that costs callers nothing.
+ *
+ * First the shards are handed over while the server still serves. Then it redirects callers with a stale routing table
+ * for a moment. Only then is it closed.
+ */
 
 import { setTimeout as sleep } from "node:timers/promises";
 import { Deferred, within } from "./core/waiting.js";
@@ -32,6 +37,7 @@ export async function runUntilSignal(
   const signalled = new Deferred();
   const stop = (): void => signalled.resolve();
   for (const signal of SIGNALS) process.on(signal, stop);
+
   try {
     await Promise.race([signalled.promise, shards.ended()]);
     await shards.leave();

@@ -1,4 +1,7 @@
-/** Test a service without a manager, binary or database. The test plays the holder; the rest is the production code. */
+/**
+ * Tests a service without a manager, a binary or a database. The testkit plays the holder, and the rest is the
+ * production code.
+ */
 
 /// <reference lib="esnext.disposable" preserve="true" />
 
@@ -74,11 +77,16 @@ export class TestShards<State = undefined> {
   readonly #graceMs: number;
   readonly #timeoutMs: number;
   readonly #claimed = new Changes();
+  /** The latest lease of each shard that was ever assigned. */
   readonly #leases = new Map<number, Lease>();
   readonly #givenBack = new Map<Lease, string>();
+  /** The highest epoch of each shard that the executor has reported as fenced. */
   readonly #floors = new Map<number, bigint>();
+  /** The shards that the next answer lists as owned, with their epochs, and as leaving, with their time. */
   readonly #sets = { own: {} as Record<number, string>, leaving: {} as Record<number, number> };
+  /** The shards that the executor is told to prepare. */
   readonly #coming = new Set<number>();
+  /** The executor's latest claim. */
   #claim!: Claim & { line: number };
   #answers = 0;
   #writer = randomUUID();
@@ -98,11 +106,13 @@ export class TestShards<State = undefined> {
     if (!Number.isInteger(shardCount) || shardCount < 1 || shardCount > 65_536) {
       throw new RangeError(`shardCount: ${shardCount} is not accepted; expected 1 to 65536`);
     }
+
     const now = (): number => this.#holder.database.now;
     const objects = { ...options, wallClock: now, steadyClock: now };
     const clock = (): number => bootClock() + this.#sleptMs;
     const parts = assemble({ name: "test", handler, logger, clock, objects, kinds: definitionsIn(options.kinds) });
     const { member, shards } = parts;
+
     this.#holder = new TestHolder({
       objects: parts.objects as ObjectsLayer,
       shardOf: (key) => shards.shardOf(key),
@@ -116,10 +126,13 @@ export class TestShards<State = undefined> {
     this.#timeoutMs = timeoutMs;
     this.#quotas = new TestQuotas(bootClock, (reply) => member.receive(reply));
     this.shards = shards;
+
     member.shardCount = shardCount;
     member.requests.connect((line) => this.#receive(line));
     member.receive({ type: "hello", holder: "test", grace_ms: graceMs });
     this.#answer();
+
+    // When the service leaves, revoke every shard. A failure that no step has thrown then becomes the error of `leave`.
     member.leaveAsked.promise
       .then(() => Promise.all([...this.#leases.keys()].map((shard) => this.revoke(shard))))
       .then(
@@ -136,14 +149,20 @@ export class TestShards<State = undefined> {
     const earlier = this.#leases.get(shard);
     this.#checkAssignable(shard);
     if (earlier) await this.revoke(shard);
-    const above = [(earlier?.epoch ?? -1n) + 1n, this.#floors.get(shard) ?? 0n].reduce((a, b) => (a > b ? a : b));
-    this.#sets.own[shard] = String(above + 1n);
+
+    // The pretend other executor has had the epoch after the earlier one.
+    const othersEpoch = (earlier?.epoch ?? -1n) + 1n;
+    const floor = this.#floors.get(shard) ?? 0n;
+    const highestUsed = othersEpoch > floor ? othersEpoch : floor;
+    this.#sets.own[shard] = String(highestUsed + 1n);
     this.#coming.delete(shard);
     this.#answer();
+
     const assignment = this.#member.table.assignments.get(shard);
     if (!assignment) throw new Error(`shard ${shard} cannot be assigned: the process is frozen or has left`);
     const { lease } = assignment;
     this.#leases.set(shard, lease);
+
     await this.#until(`shard ${shard} to load`, () => assignment.admits || lease.ending.aborted);
     if (assignment.loaded) return lease;
     await this.revoke(shard);
@@ -162,6 +181,7 @@ export class TestShards<State = undefined> {
     if (shard in this.#sets.own) this.#sets.leaving[shard] = this.#graceMs;
     delete this.#sets.own[shard];
     this.#answer();
+
     const { assignments } = this.#member.table;
     await this.#until(`shard ${shard} to be released`, () => assignments.get(shard)?.lease !== lease);
     if (this.#leases.get(shard) === lease) delete this.#sets.leaving[shard];
@@ -192,6 +212,7 @@ export class TestShards<State = undefined> {
     this.callOff(shard);
     this.#coming.add(shard);
     this.#answer();
+
     const isPrepared = (): boolean => this.#claim.prepared.includes(shard);
     const hasFailed = (): boolean => shard in this.#claim.prepare_failed || !this.#coming.has(shard);
     await this.#until(`shard ${shard} to be prepared`, () => isPrepared() || hasFailed());
@@ -298,7 +319,7 @@ export class TestShards<State = undefined> {
     if (this.#leases.get(shard)?.ending.aborted === false) throw new Error(`shard ${shard} is assigned already`);
   }
 
-  /** Waits for a claim that has seen every answer so far, and then for one with which `isDone` holds. */
+  /** Waits until the executor's claim shows that it has applied every answer so far, and `isDone` is true. */
   async #until(what: string, isDone: () => boolean): Promise<void> {
     const answers = this.#answers;
     const deadline = bootClock() + this.#graceMs + this.#timeoutMs;
@@ -308,9 +329,12 @@ export class TestShards<State = undefined> {
     }
   }
 
-  /** Says the whole truth, in answer to a claim of this moment. */
+  /** Makes the executor send a claim, and answers it with all shards that it should have now. */
   #answer(): void {
-    if (this.#frozen || !this.#member.claim()) return;
+    if (this.#frozen) return;
+    const hasClaimed = this.#member.claim();
+    if (!hasClaimed) return;
+
     const answer: Answer = {
       type: "shards",
       answer: ++this.#answers,
@@ -328,9 +352,12 @@ export class TestShards<State = undefined> {
   }
 
   #receive(line: Outgoing): boolean {
-    if (line.type === "claim") this.#note(line);
-    else if (line.type === "settle") this.#quotas.settle(line.reservation, line.used);
-    else {
+    if (line.type === "claim") {
+      this.#note(line);
+    } else if (line.type === "settle") {
+      this.#quotas.settle(line.reservation, line.used);
+    } else {
+      // Answer later, because the sender begins to wait for the answer only after this returns.
       queueMicrotask(() => {
         if (line.type === "reserve") this.#quotas.reserve(line);
         else if (line.type === "locate") this.#member.receive(this.#locate(line.shard, line.line));
@@ -353,10 +380,12 @@ export class TestShards<State = undefined> {
     const lease = this.#leases.get(shard);
     if (this.#frozen) return at("SHARDING_NOT_READY", "executor test holds no live lease");
     if (!lease) return at("SHARD_UNASSIGNED", `shard ${shard} has no owner: the test has not assigned it`);
+
     const moving = at("HANDOFF_IN_PROGRESS", `shard ${shard} is being handed off: the test has not moved it yet`);
     const owner = (name: string, epoch: bigint) => ({ name, address: `${name}.invalid:1`, epoch: String(epoch) });
     if (shard in this.#sets.own) return { ...moving, owner: owner("test", lease.epoch) };
     if (shard in this.#sets.leaving) return moving;
+
     const other = { id: OTHER_ID, ...owner("other", lease.epoch + 1n) };
     const message = `shard ${shard} is owned by other at epoch ${other.epoch}; send the call to ${other.address}`;
     return { ...at("WRONG_OWNER", message), owner: other, revision: this.#answers };
@@ -387,6 +416,7 @@ export async function withoutManager<App>(
   options: { shardCount?: number; exactTime?: boolean } = {},
 ): Promise<TestApplication<App>> {
   if (pretending.join) throw new Error("withoutManager is starting another application; await that first");
+
   let joined: { test: TestShards<unknown>; loaded: Promise<void> } | undefined;
   pretending.join = async <State>(given: JoinOptions<State>): Promise<Shards<State>> => {
     if (joined) throw new Error("the application joins twice, and withoutManager has one pretend executor");
@@ -396,10 +426,12 @@ export async function withoutManager<App>(
     await joined.loaded;
     return test.shards;
   };
+
   try {
     const app = await start();
-    if (!joined)
+    if (!joined) {
       throw new Error("the application has not called join or connect; a module runs only at its first import");
+    }
     await joined.loaded;
     return { test: joined.test, app };
   } finally {

@@ -1,4 +1,4 @@
-/** Keeps a worker connected to a holder of its own, which joins nothing and only calls. */
+/** Keeps a worker connected to a holder of its own. That holder does not join the cluster, and only passes calls on. */
 
 import { randomUUID } from "node:crypto";
 import { ChildHolder } from "./core/child.js";
@@ -29,7 +29,7 @@ export class WorkerLink {
   readonly #started = new Deferred<Error | undefined>();
   #running: Promise<void> | undefined;
   #channel: Channel | undefined;
-  /** Runs from a missed deadline until the next line. An idle holder says nothing, so no other silence counts. */
+  /** Measures the holder's silence, but only after it has missed a deadline, because an idle holder sends nothing. */
   #silence: Silence | undefined;
   #hasConnected = false;
   #lastProblem: string | undefined;
@@ -45,7 +45,7 @@ export class WorkerLink {
     };
   }
 
-  /** Returns once a holder has answered. From then on, one that ends is replaced. */
+  /** Returns once a holder has answered. From then on, a holder that ends is replaced. */
   async start(): Promise<void> {
     this.#running = this.#run();
     const failure = await this.#started.promise;
@@ -65,10 +65,12 @@ export class WorkerLink {
   async #run(): Promise<void> {
     const deadline = performance.now() + this.#helloWithinMs;
     while (!this.#store.closed) {
-      const error = await this.#converse().catch((error: Error) => error);
+      const error = await this.#runConnection().catch((error: Error) => error);
       this.#store.disconnect();
       this.#endSilence();
       if (this.#store.closed) return;
+
+      // A holder that has just been started may not listen yet.
       const isStarting = (error as NodeJS.ErrnoException)?.syscall === "connect" && this.#holder.exit === undefined;
       if (isStarting && (this.#hasConnected || performance.now() < deadline)) await this.#wakeUp.next(FIRST_PAUSE_MS);
       else if (this.#hasConnected) await this.#pause(error);
@@ -77,13 +79,16 @@ export class WorkerLink {
   }
 
   /** Runs one connection to its end. */
-  async #converse(): Promise<Error | undefined> {
+  async #runConnection(): Promise<Error | undefined> {
     await this.#holder.start();
     if (this.#store.closed) return undefined;
+
     const endpoint: Endpoint = {
       connect: (write, features) => {
         this.#store.connect(write, features);
-        [this.#hasConnected, this.#lastProblem, this.#pauseMs] = [true, undefined, FIRST_PAUSE_MS];
+        this.#hasConnected = true;
+        this.#lastProblem = undefined;
+        this.#pauseMs = FIRST_PAUSE_MS;
         this.#started.resolve(undefined);
       },
       receive: (line) => {
@@ -91,13 +96,15 @@ export class WorkerLink {
         this.#store.receive(line as Answer | Failure);
       },
     };
+
     this.#channel = new Channel(this.#holder.socket, this.#hello, this.#helloWithinMs, endpoint);
     return this.#channel.closed;
   }
 
   #onSilent(): void {
     this.#endSilence();
-    if (!this.#holder.kill()) return;
+    const wasRunning = this.#holder.kill();
+    if (!wasRunning) return;
     this.#logger.warn(`leasehold: replacing a holder that was silent for over ${MAX_SILENCE_MS} ms`);
   }
 

@@ -1,4 +1,9 @@
-/** Admits calls to the shards of this executor, or says why not. It implements `Membership`. */
+/**
+ * Decides whether a call may run on a shard of this executor.
+ *
+ * A call is admitted only while its shard is loaded and the lease is valid. Otherwise the caller may wait a little, and
+ * then gets a refusal that says why, and names the owner if the holder knows one.
+ */
 
 import { randomBytes } from "node:crypto";
 import type { Assignment } from "./assignment.js";
@@ -11,9 +16,9 @@ import { currentScope, noteRefusal } from "./scope.js";
 import type { Logger } from "./service.js";
 import type { ShardTable } from "./table.js";
 
-/** How often a patient call asks the holder whether the shard has found another owner. */
+/** How often a waiting call asks the holder whether the shard has found another owner. */
 const ASK_AGAIN_MS = 20;
-/** With one shard to hit, all tries for a new key miss with a probability of e^-64. */
+/** Bounds the search of `newKey`. Even if only one shard is served here, all tries miss with a chance of e^-64. */
 const TRIES_PER_SHARD = 64;
 
 export interface AdmissionSetup {
@@ -58,24 +63,30 @@ export class Admission<S, L> implements Membership<S, L> {
     return assignment?.loaded && assignment;
   }
 
-  /** A scope that holds an entry may enter that shard again during its hand-over (F1). */
   admitting(shard: number): Assignment<S, L> | undefined {
     const table = this.#table;
     const assignment = table.assignments.get(shard);
     const scope = currentScope();
     if (!assignment?.loaded || scope?.barred) return undefined;
-    const isOpen = assignment.admits ? table.valid : scope?.holds(assignment) && assignment.check();
-    return isOpen ? assignment : undefined;
+
+    if (assignment.admits) return table.valid ? assignment : undefined;
+
+    // During a hand-over, only a request that is already inside the shard may enter it again.
+    if (scope?.holds(assignment) && assignment.check()) return assignment;
+    return undefined;
   }
 
   admitsAny(): boolean {
-    for (const { admits } of this.#table.assignments.values()) if (admits) return this.#table.valid;
+    for (const assignment of this.#table.assignments.values()) {
+      if (assignment.admits) return this.#table.valid;
+    }
     return false;
   }
 
   admit(shard: number): OpenCall<S, L> | undefined {
     const assignment = this.admitting(shard);
-    return assignment?.loaded && new Call(assignment, assignment.loaded.state, assignment.lease, currentScope());
+    if (!assignment?.loaded) return undefined;
+    return new Call(assignment, assignment.loaded.state, assignment.lease, currentScope());
   }
 
   async admitLater(shard: number, patienceMs = 0): Promise<OpenCall<S, L>> {
@@ -84,15 +95,21 @@ export class Admission<S, L> implements Membership<S, L> {
       throw this.#notMine(noSuchShard(shard, shardCount));
     }
     checkPatience(patienceMs);
+
     const deadline = table.clock() + patienceMs;
     for (;;) {
       while (stall.mustWait()) await stall.decided;
       if (currentScope()?.barred) throw this.#notMine(noShard("this request has been refused already"));
+
+      // The shard may finish loading while the holder is asked for its owner.
       const refusal = await this.#whyNotMine(shard);
       const loadedMeanwhile = this.admit(shard);
       if (loadedMeanwhile) return loadedMeanwhile;
+
+      // Waiting is useless if the shard has another owner, or is parked and gets none.
       const leftMs = deadline - table.clock();
-      if (refusal.owner || "parked" in refusal.details || leftMs <= 0) throw this.#noted(refusal);
+      if (refusal.owner || "parked" in refusal.details || leftMs <= 0) throw this.#notedError(refusal);
+
       await table.nextChange(shard, Math.min(leftMs, ASK_AGAIN_MS));
       const call = this.admit(shard);
       if (call) return call;
@@ -100,18 +117,19 @@ export class Admission<S, L> implements Membership<S, L> {
   }
 
   async refuse(shard: number): Promise<never> {
-    throw this.#noted(await this.#whyNotMine(shard));
+    throw this.#notedError(await this.#whyNotMine(shard));
   }
 
   nextChange(shard: number, ms: number): Promise<void> {
     return this.#table.nextChange(shard, ms);
   }
 
-  /** Makes a key on a shard that admits calls here (F8). */
+  /** Makes a random key whose shard admits calls here. Throws `NotMine` if there is no such shard. */
   newKey(): string {
     const { name, shardCount } = this.#member;
     const prefix = randomBytes(16).toString("hex");
     const tries = this.admitsAny() ? shardCount * TRIES_PER_SHARD : 0;
+
     for (let counter = 0; counter < tries; counter++) {
       const key = prefix + counter;
       const shard = this.shardOf(key);
@@ -119,7 +137,7 @@ export class Admission<S, L> implements Membership<S, L> {
       currentScope()?.noteNewKey(shard);
       return key;
     }
-    throw this.#noted(noShard(`executor ${name} serves no shard now`, name));
+    throw this.#notedError(noShard(`executor ${name} serves no shard now`, name));
   }
 
   async #whyNotMine(shard: number): Promise<Refusal> {
@@ -128,6 +146,7 @@ export class Admission<S, L> implements Membership<S, L> {
     if (assignment && !assignment.over.aborted && table.valid) {
       return handingOff(shard, assignment.loaded ? "its next owner has not taken over yet" : "it is loading here");
     }
+
     try {
       return located(name, shard, await requests.locate(shard));
     } catch (error) {
@@ -137,7 +156,7 @@ export class Admission<S, L> implements Membership<S, L> {
   }
 
   /** Makes the error for `refusal`, and notes it in the current scope. */
-  #noted(refusal: Refusal): ErrorWithResponse {
+  #notedError(refusal: Refusal): ErrorWithResponse {
     const error = this.#notMine(refusal);
     noteRefusal(error);
     return error;

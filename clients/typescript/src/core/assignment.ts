@@ -1,4 +1,10 @@
-/** The life of one assignment: load, serve, then hand over or lose. */
+/**
+ * One assignment of a shard to this executor: it loads, serves, and then is handed over or lost.
+ *
+ * Two executors must never work on a shard at once, so the steps have a fixed order. In a hand-over, new calls are
+ * refused, running calls and tasks end, `onRevoked` flushes, and only then is the shard released. A loss interrupts any
+ * of these steps and skips the flush, because the shard may have another owner already.
+ */
 
 import { inspect } from "node:util";
 import { Call } from "./call.js";
@@ -30,13 +36,14 @@ export interface Table<S, L> {
   release(shard: number): void;
 }
 
-/** Counts running calls or tasks, for one waiter. */
+/** Counts running calls or tasks. Only one caller at a time may wait in `idle`. */
 class Running {
   count = 0;
   #idle: Deferred | undefined;
 
   end(): void {
-    if (--this.count === 0) this.#idle?.resolve();
+    this.count--;
+    if (this.count === 0) this.#idle?.resolve();
   }
 
   async idle(): Promise<void> {
@@ -47,18 +54,25 @@ class Running {
   }
 }
 
-/** What is remembered of a shard's latest assignment, also after its end (E8). */
+/**
+ * What is remembered of a shard's latest assignment, also after its end.
+ *
+ * A shard is never loaded twice under one epoch. A write of the first assignment may still be in the network, and
+ * storage could not tell it from a write of the second.
+ */
 export interface Past {
   /** The highest epoch that must not be loaded. */
   floor: bigint;
+  /** Whether the assignment ended without an orderly hand-over. */
   lost: boolean;
+  /** Set if the service could not load the shard, or gave it back. */
   refusal?: { epoch: bigint; why: string };
 }
 
 export class Assignment<S, L> implements HeldShard {
   readonly shard: number;
   readonly epoch: bigint;
-  /** It is quicker to compare than `epoch`. */
+  /** The epoch as the holder sent it. It is quicker to compare with later answers than the `bigint` is. */
   readonly offered: WireInteger;
   /** The handle that the service gets. */
   readonly lease: L;
@@ -74,8 +88,9 @@ export class Assignment<S, L> implements HeldShard {
   /** Set from the end of the load until the shard is released. */
   loaded: { state: S } | undefined;
   admits = false;
+  /** The sum of the calls and costs of this assignment, which claims report to the holder. */
   cost = 0;
-  /** When the hand-over must have ended. */
+  /** When the hand-over must have ended. It is infinite until the shard is revoked. */
   deadline = Number.POSITIVE_INFINITY;
   readonly #table: Table<S, L>;
   readonly #watchers = new Set<Watcher>();
@@ -85,6 +100,7 @@ export class Assignment<S, L> implements HeldShard {
   #timers: NodeJS.Timeout[] = [];
   /** The deadline for which the timers are set. */
   #timedDeadline = Number.POSITIVE_INFINITY;
+  /** What `#serve` is waiting for. The log names it if a hand-over ends without its flush. */
   #stage: "new" | "onAssigned" | "a call" | "a task" | "onRevoked" = "new";
 
   constructor(table: Table<S, L>, shard: number, offered: WireInteger, prepared: { state: S } | undefined) {
@@ -94,13 +110,16 @@ export class Assignment<S, L> implements HeldShard {
     this.#table = table;
     this.past = { floor: this.epoch, lost: false };
     this.lease = table.newLease(this);
-    // The service's code runs only once the whole answer is applied.
+
+    // Start in a microtask, so that the service's code runs only after the holder's whole answer has been applied.
     this.#serving = Promise.resolve().then(() => this.#serve(prepared));
   }
 
   check(): boolean {
     if (this.over.aborted) return false;
+
     const now = this.#table.clock();
+    // If both the grace and the lease are over, the one that ended first is the cause.
     if (now >= this.deadline && this.deadline <= this.#table.validUntil) this.end("GRACE_OVER");
     else if (now >= this.#table.validUntil) this.end("LEASE_ENDED");
     return !this.over.aborted;
@@ -110,7 +129,9 @@ export class Assignment<S, L> implements HeldShard {
     return this.#isRevoked && this.#stage === "a call" && this.#calls.count > 0;
   }
 
-  /** Whether it can go on after a stall. */
+  /**
+   * Whether the assignment can go on after a stall. A hand-over or a spawned task cannot be paused, so it cannot then.
+   */
   get mayResume(): boolean {
     return !this.over.aborted && !this.#isRevoked && this.#tasks.count === 0;
   }
@@ -123,16 +144,21 @@ export class Assignment<S, L> implements HeldShard {
     if (!this.loaded) this.end("MOVED_WHILE_LOADING");
   }
 
-  /** Tells the work of a revoked shard, and sets its timers. Returns whether there was anything to do. */
+  /**
+   * Tells the work on a revoked shard to end, and sets the timers that enforce it. Returns `false` if the lease is
+   * over, or if this was done already for the present deadline.
+   */
   beginHandOver(): boolean {
     if (this.deadline >= this.#timedDeadline || !this.check()) return false;
     this.#timedDeadline = this.deadline;
+
     const leftMs = Math.max(0, this.deadline - this.#table.clock());
     this.#timers.forEach(clearTimeout);
     this.#timers = [
       setTimeout(() => this.#abortTasks(), Math.max(0, leftMs - this.#table.graceMs / 2)),
       setTimeout(() => this.end("GRACE_OVER"), leftMs),
     ];
+
     for (const watcher of this.#watchers) this.#tellHandOver(watcher);
     this.#ending.abort();
     return true;
@@ -156,10 +182,12 @@ export class Assignment<S, L> implements HeldShard {
   }
 
   watch(watcher: Watcher): void {
-    if (this.check()) {
-      this.#watchers.add(watcher);
-      if (this.ending.aborted) this.#tellHandOver(watcher);
-    } else watcher.onLeaseOver();
+    if (!this.check()) {
+      watcher.onLeaseOver();
+      return;
+    }
+    this.#watchers.add(watcher);
+    if (this.ending.aborted) this.#tellHandOver(watcher);
   }
 
   unwatch(watcher: Watcher): void {
@@ -172,6 +200,7 @@ export class Assignment<S, L> implements HeldShard {
 
   #tellHandOver(watcher: Watcher): void {
     const { graceMs, handler, clock } = this.#table;
+    // Requests must end before the deadline, to leave time for the flush and the release.
     const reservedMs = handler.onRevoked ? graceMs / 4 : Math.min(graceMs / 4, RELEASE_MARGIN_MS);
     watcher.onHandOver(Math.max(0, this.deadline - reservedMs - clock()));
   }
@@ -180,6 +209,7 @@ export class Assignment<S, L> implements HeldShard {
     return this.deadline < Number.POSITIVE_INFINITY;
   }
 
+  /** Asks for an orderly hand-over. The next claim reports the shard as refused, with `why`. */
   giveBack(why: string): void {
     if (!this.check() || this.#isRevoked) return;
     this.past.refusal = { epoch: this.epoch, why };
@@ -188,6 +218,9 @@ export class Assignment<S, L> implements HeldShard {
     this.#table.changed(this.shard);
   }
 
+  /**
+   * Ends the lease because storage has recorded another owner. Only an epoch above the recorded one is loaded later.
+   */
   fence(error: Fenced, why: Outcome = "FENCED"): void {
     if (error.recorded > this.past.floor) this.past.floor = error.recorded;
     if (this.over.aborted) return;
@@ -199,15 +232,18 @@ export class Assignment<S, L> implements HeldShard {
   /** Ends the lease. The first cause counts. */
   end(why: Outcome, cause?: unknown): void {
     if (this.over.aborted) return;
+
     const reason = new LeaseOver(why, cause);
     if (isLoss(why) && this.loaded && this.#isRevoked) {
       this.#table.unflushed++;
       const detail = `${reason.message}; it was waiting for ${this.#stage}`;
       this.#log("error", `a hand-over ended without its flush, and buffered writes may be lost: ${detail}`);
     }
+
     this.admits = false;
     this.past.lost ||= isLoss(why);
     this.#timers.forEach(clearTimeout);
+
     unscoped(() => {
       this.#over.abort(reason);
       for (const watcher of this.#watchers) watcher.onLeaseOver();
@@ -223,6 +259,7 @@ export class Assignment<S, L> implements HeldShard {
       this.#log("warn", "a task was spawned too late in the hand-over, and does not run");
       return;
     }
+
     this.#tasks.count++;
     Promise.resolve()
       .then(() => this.check() && task(this.stopTasks))
@@ -248,12 +285,18 @@ export class Assignment<S, L> implements HeldShard {
     return error instanceof LeaseOver || (error instanceof Error && error.name === "AbortError");
   }
 
-  /** Returns only after the last call, task and callback other than `onLost`. */
+  /**
+   * Loads the shard, serves it until `ending`, waits for its calls and tasks, and flushes it.
+   *
+   * It returns only after the last call, task and callback other than `onLost`.
+   */
   async #serve(prepared: { state: S } | undefined): Promise<void> {
     while (this.#table.stall.mustWait()) await this.#table.stall.decided;
     if (!this.check()) return;
+
     const loaded = await this.#load(prepared);
     while (this.#table.stall.mustWait()) await this.#table.stall.decided;
+
     if (loaded && this.check()) {
       this.loaded = loaded;
       this.admits = true;
@@ -263,11 +306,15 @@ export class Assignment<S, L> implements HeldShard {
       await this.#calls.idle();
       this.#stage = "a task";
     }
+
+    // Check the count again after the `await`, because another task may have been spawned meanwhile.
     do await this.#tasks.idle();
     while (this.#tasks.count > 0);
+
     if (loaded && this.check()) await this.#flush(loaded.state);
   }
 
+  /** Runs `onPromoted` or `onAssigned`. If that throws, it refuses the shard and returns nothing. */
   async #load(prepared: { state: S } | undefined): Promise<{ state: S } | undefined> {
     const { handler } = this.#table;
     this.#stage = "onAssigned";
@@ -290,7 +337,7 @@ export class Assignment<S, L> implements HeldShard {
     this.#stage = "onRevoked";
     try {
       await this.#table.handler.onRevoked?.(this.lease, state);
-      // A flush that outlasted the lease is no hand-over.
+      // If the lease ended during the flush, `check` records a loss, and the hand-over does not count as orderly.
       if (this.check()) this.end("HANDED_OVER");
     } catch (error) {
       if (this.check() || !this.#isInterruption(error)) this.#log("error", `onRevoked failed: ${inspect(error)}`);
@@ -299,19 +346,25 @@ export class Assignment<S, L> implements HeldShard {
     }
   }
 
-  /** Releases the shard once the service's code is done with it, or the grace has passed (E1, E2). */
+  /**
+   * Releases the shard once the service's code is done with it, or the grace has passed. The next owner waits for that.
+   *
+   * A loss is announced at once, without waiting for running calls.
+   */
   async #finish(why: Outcome): Promise<void> {
     const leftMs = Math.min(this.deadline - this.#table.clock(), this.#table.graceMs);
-    const notice = isLoss(why) && this.#stage !== "new" ? this.#announce(why) : undefined;
+    const notice = isLoss(why) && this.#stage !== "new" ? this.#announceLoss(why) : undefined;
     const done = await within(Math.max(leftMs, LOST_NOTICE_MS), Promise.all([this.#serving, notice]));
     if (!done) this.#log("warn", "a call, task or callback outlasted the grace; the shard is released anyway");
+
     this.loaded = undefined;
     this.#table.release(this.shard);
     this.finished.resolve();
   }
 
-  async #announce(why: Lost): Promise<void> {
+  async #announceLoss(why: Lost): Promise<void> {
     try {
+      // Let the synchronous code that ended the lease finish before the service's callback runs.
       await Promise.resolve();
       await this.#table.handler.onLost(this.lease, why);
     } catch (error) {

@@ -1,4 +1,6 @@
-/** The holder that this package starts beside the application. */
+/**
+ * Starts and stops a holder (`shard-executor hold`) as a child of this process, with its socket in a private folder.
+ */
 
 import { type ChildProcess, spawn } from "node:child_process";
 import { once } from "node:events";
@@ -15,13 +17,19 @@ const STOP_WITHIN_MS = 5000;
 /** Knows where the package's binaries are installed. */
 export interface Installation {
   packagedBinary(name: string): string | undefined;
-  /** What to tell a user who has none. */
+  /** What to tell a user whose installation lacks the binaries. */
   installAdvice(): string;
 }
 
+/** The open descriptor of each `.alive` file, by the path of its identity file. */
 const aliveFiles = new Map<string, number>();
 
-/** The holder locks this file, which only a unit makes. Never close it: a free lock proves this process's end. */
+/**
+ * Opens the `.alive` file that a unit makes beside the identity file, to become the holder's standard input.
+ *
+ * The holder locks the file, and the lock lasts while any process has this descriptor open. Never close it: a restarted
+ * unit takes a free lock as proof that this process has ended.
+ */
 function openAliveFile(identityFile: string): number | "ignore" {
   try {
     const file = aliveFiles.get(identityFile) ?? openSync(`${identityFile}.alive`, "r");
@@ -59,10 +67,13 @@ export class ChildHolder {
       throw new LeaseholdError("NO_EXECUTOR", "cannot start shard-executor: Windows has none. Use WSL or a container");
     }
     this.#restoreFolder();
+
     const { packagedBinary, installAdvice } = this.#installation;
     const program = process.env.LEASEHOLD_EXECUTOR?.trim() || packagedBinary("shard-executor") || "shard-executor";
     const args = ["hold", "--child", "--socket", this.socket];
+
     try {
+      // A detached holder outlives a kill of this process group, and can still hand the shards over.
       const child = spawn(program, args, { detached: true, stdio: [this.#stdin, "ignore", "inherit"] });
       if (child.pid !== undefined) this.#process = child;
       await once(child, "spawn");
@@ -75,7 +86,7 @@ export class ChildHolder {
     }
   }
 
-  /** Returns whether a holder was running. */
+  /** Kills the holder, and returns whether one was running. */
   kill(): boolean {
     return this.#process?.kill("SIGKILL") ?? false;
   }
@@ -92,7 +103,10 @@ export class ChildHolder {
     rmSync(dirname(this.socket), { recursive: true, force: true });
   }
 
-  /** A holder removes its folder when it ends. Another user may have taken the name since. */
+  /**
+   * Makes the socket's folder again, because a holder removes it when it ends. Throws if another user has taken its
+   * name in the meantime.
+   */
   #restoreFolder(): void {
     const folder = dirname(this.socket);
     mkdirSync(folder, { recursive: true, mode: 0o700 });

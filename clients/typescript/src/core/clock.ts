@@ -1,4 +1,8 @@
-/** A clock that runs on while the machine sleeps. */
+/**
+ * A monotonic clock that keeps running while the machine sleeps.
+ *
+ * Leases run out during sleep too, but `performance.now()` stands still then, and would show an ended lease as valid.
+ */
 
 import { uptime } from "node:os";
 
@@ -17,6 +21,7 @@ export function sleepAwareClock(steady: Clock, wall: Clock, sinceBoot: Clock): C
   const bootOffset = sinceBoot() - steady();
   let wallOffset = wall() - steady();
   let slept = 0;
+
   return () => {
     const wallNow = wall();
     const now = steady();

@@ -1,4 +1,4 @@
-/** One connection to a holder, as lines. */
+/** One connection to a holder's Unix socket. Both sides send one JSON message in each line. */
 
 import { createConnection, type Socket } from "node:net";
 import { LeaseholdError } from "./errors.js";
@@ -14,6 +14,7 @@ export class Connection<Line = Incoming> {
   readonly closed = new Deferred<Error | undefined>();
   readonly #receive: (message: Line) => void;
   readonly #maxLineBytes: number;
+  /** The chunks of a line whose end has not arrived yet. */
   #partial: Buffer[] = [];
   #partialBytes = 0;
 
@@ -40,20 +41,26 @@ export class Connection<Line = Incoming> {
     return true;
   }
 
+  /** Delivers each line that `chunk` completes, and keeps the rest. */
   #read(chunk: Buffer): void {
-    const end = chunk.lastIndexOf(NEWLINE);
+    const lastNewline = chunk.lastIndexOf(NEWLINE);
+
     // A socket's chunk is far shorter than the limit, so only its first line can be too long.
-    if (this.#partialBytes + (end < 0 ? chunk.length : chunk.indexOf(NEWLINE)) > this.#maxLineBytes)
-      throw new LeaseholdError("BAD_LINE", "the holder's line is too long");
-    if (end >= 0) {
+    const firstLineBytes = this.#partialBytes + (lastNewline < 0 ? chunk.length : chunk.indexOf(NEWLINE));
+    if (firstLineBytes > this.#maxLineBytes) throw new LeaseholdError("BAD_LINE", "the holder's line is too long");
+
+    if (lastNewline >= 0) {
       const whole = this.#partialBytes > 0 ? Buffer.concat([...this.#partial, chunk]) : chunk;
-      const lines = whole.toString("utf8", 0, this.#partialBytes + end).split("\n");
+      const lines = whole.toString("utf8", 0, this.#partialBytes + lastNewline).split("\n");
       this.#partial = [];
       this.#partialBytes = 0;
-      for (const line of lines) if (!this.socket.destroyed) this.#receive(decode(line));
+      for (const line of lines) {
+        if (!this.socket.destroyed) this.#receive(decode(line));
+      }
     }
-    if (end + 1 === chunk.length) return;
-    this.#partial.push(chunk.subarray(end + 1));
-    this.#partialBytes += chunk.length - end - 1;
+
+    if (lastNewline + 1 === chunk.length) return;
+    this.#partial.push(chunk.subarray(lastNewline + 1));
+    this.#partialBytes += chunk.length - lastNewline - 1;
   }
 }

@@ -15,7 +15,7 @@ export class LeaseholdError extends Error {
   override name = "LeaseholdError";
   /** A code of docs/reference/holder.md, such as `INVALID_OPTION` or `UNREACHABLE`, or `NO_EXECUTOR` if no holder can be started. */
   readonly code: string;
-  /** Set if waiting helps. */
+  /** How long to wait before a retry. It is set only if waiting helps. */
   readonly retryAfterMs: number | undefined;
 
   /** @param retryAfterMs How long to wait, if waiting helps. */
@@ -98,8 +98,10 @@ export class Fenced extends Error {
 }
 
 /**
- * @internal A library may throw the errors of its own copy of this package. This makes `instanceof` accept the classes
- * that other copies have under these names. The user's subclasses keep the usual test.
+ * @internal Makes `instanceof` accept the classes that other copies of this package have under the same names.
+ *
+ * An application may have several copies installed, and a library may throw the errors of its own copy. The user's
+ * subclasses keep the usual test.
  */
 export function shareWithCopies(classes: Record<string, { prototype: object }>): void {
   for (const [name, type] of Object.entries(classes)) {
@@ -117,7 +119,7 @@ shareWithCopies({ LeaseholdError, QuotaError, LeaseOver, Fenced });
 
 const MAX_REASON_LENGTH = 500;
 
-/** @internal Whatever was thrown, as a reason for the manager. */
+/** @internal Turns whatever was thrown into a short text, for a log or for the manager. */
 export function describe(error: unknown): string {
   const text = error instanceof Error ? error.message || String(error) : error;
   return (typeof text === "string" && text ? text : inspect(text)).slice(0, MAX_REASON_LENGTH);

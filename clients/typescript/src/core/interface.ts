@@ -1,6 +1,8 @@
 /**
- * All that objects and the HTTP middleware know of the membership. `S` is the service's state for a shard, and `L` is
- * its handle for a lease. The core passes both on and never looks into them.
+ * The interfaces through which objects and the HTTP middleware use the membership. They know nothing else of it.
+ *
+ * `S` is the service's state for a shard, and `L` is its handle for a lease. The core passes both on and never looks
+ * into them. A "stall" is a time in which the event loop was blocked.
  */
 
 import type { Scope } from "./scope.js";
@@ -12,7 +14,7 @@ export const NOT_JOINED = "none";
 
 /** This executor's place in the cluster. */
 export interface Membership<S = unknown, L = unknown> {
-  /** The id by which gateways name this executor, or `NOT_JOINED`. Holders before 0.1.2 do not say it. */
+  /** The id by which gateways name this executor, or `NOT_JOINED`. It is `undefined` with a holder before 0.1.2. */
   readonly id: string | undefined;
   /** How long a hand-over may take. */
   readonly graceMs: number;
@@ -30,7 +32,10 @@ export interface Membership<S = unknown, L = unknown> {
   admitsAny(): boolean;
   /** Admits a call of the current scope, if that needs no waiting. */
   admit(shard: number): OpenCall<S, L> | undefined;
-  /** Follows an `admit` that failed. Waits `patienceMs` for a shard without another owner, then throws `NotMine`. */
+  /**
+   * Call this after `admit` has failed. It waits up to `patienceMs` for the shard to be served here, unless the shard
+   * has another owner, and then throws `NotMine`.
+   */
   admitLater(shard: number, patienceMs?: number): Promise<OpenCall<S, L>>;
   /** Finds out why the shard is not served here, and throws that as `NotMine`. */
   refuse(shard: number): Promise<never>;
@@ -48,7 +53,7 @@ export interface HeldShard {
   readonly offered: WireInteger;
   /** True from the load until a hand-over or a loss. It does not read the clock. */
   readonly admits: boolean;
-  /** Whether its hand-over still waits for calls, so that one more would not run beside the flush. */
+  /** Whether the hand-over is still waiting for calls. One more call would then end before the flush begins. */
   readonly awaitsCalls: boolean;
   /** Aborts when a hand-over begins or the lease is over. */
   readonly ending: AbortSignal;
@@ -56,13 +61,18 @@ export interface HeldShard {
   readonly stopTasks: AbortSignal;
   /** Aborts when the lease is over. Its reason is a `LeaseOver`. */
   readonly over: AbortSignal;
-  /** Reads the clock, ends the lease if its time is over, and says whether it still holds. Wait out a stall first. */
+  /**
+   * Says whether the lease is still valid, and ends it if the clock is past its deadline. Code that can wait uses
+   * {@link StallWait} first.
+   */
   check(): boolean;
   /** Makes a hand-over wait until `endCall`. The caller has checked that the shard admits it. */
   beginCall(): void;
   /** Ends what `beginCall` began. */
   endCall(): void;
-  /** Like `beginCall`, and the call counts as load. `scope` has then entered the shard, and cannot be refused. */
+  /**
+   * Like `beginCall`, and also counts the call as load. The request of `scope` can then not be refused as "not run".
+   */
   enter(scope: Scope | undefined): OpenCall;
   /** Adds to the shard's load. */
   addCost(cost: number): void;
@@ -70,7 +80,7 @@ export interface HeldShard {
   watch(watcher: Watcher): void;
   /** Ends what `watch` began. */
   unwatch(watcher: Watcher): void;
-  /** `shard 3 at epoch 7` */
+  /** Names the assignment for logs, as in `shard 3 at epoch 7`. */
   toString(): string;
 }
 
@@ -95,11 +105,17 @@ export interface Watcher {
 }
 
 /**
- * An executor that wakes past its deadline asks its holder whether its shards go on. Until the answer, nothing is
- * admitted, and `check` loses its shard. Code that can wait does this first: `while (mustWait()) await decided`.
+ * Lets work wait after a stall.
+ *
+ * An executor that wakes past its lease's deadline asks its holder whether it may keep its shards. Until the answer,
+ * nothing is admitted, and a call of `HeldShard.check` loses that shard. So code that can wait does this first: `while
+ * (stall.mustWait()) await stall.decided`.
  */
 export interface StallWait {
-  /** Fulfilled when each shard either goes on or is lost. Another waiter may stall the process again. */
+  /**
+   * Fulfilled when each shard is either kept or lost. Call `mustWait` again afterwards, because code that woke earlier
+   * may have caused another stall.
+   */
   readonly decided: Promise<void>;
   /** Reads the clock, and says whether the holder's answer is awaited. */
   mustWait(): boolean;
@@ -111,7 +127,7 @@ export interface StallWait {
 export interface SecondConnection {
   /** Connects unless it is connected. It is called at each answer of a holder that has joined. */
   open(): void;
-  /** An answer that is about to be applied has this `drop`. */
+  /** Gets the number of the holder's latest order to drop the cache, before the answer that carries it is applied. */
   onDrop(drop: number): void;
   /** The process has left, and its last requests may still make calls until `close`. */
   onLeft(): void;

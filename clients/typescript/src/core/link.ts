@@ -1,4 +1,9 @@
-/** Keeps an executor connected to a holder until it has left or cannot stay. */
+/**
+ * Keeps an executor connected to a holder until it has left the cluster or cannot stay in it.
+ *
+ * The link does the I/O for `Member`. It starts the holder unless that is a sidecar, connects again after a break, and
+ * limits how long joining and leaving may take. It also has the timer that notices the end of the lease.
+ */
 
 import { randomUUID } from "node:crypto";
 import { ChildHolder, type Installation } from "./child.js";
@@ -11,7 +16,8 @@ import { LATE_MS } from "./stall.js";
 import { Changes, MAX_DELAY_MS } from "./waiting.js";
 import { type Incoming, VERSION } from "./wire.js";
 
-const FINAL = ["UNSUPPORTED_VERSION", "INVALID_OPTION", "REJECTED", "FAILED"];
+/** The holder's errors that another connection would not mend. */
+const FINAL_ERRORS = ["UNSUPPORTED_VERSION", "INVALID_OPTION", "REJECTED", "FAILED"];
 const FIRST_PAUSE_MS = 10;
 const MAX_PAUSE_MS = 2000;
 /** How often the socket of a holder that is starting is tried. */
@@ -20,7 +26,7 @@ const STARTING_PAUSE_MS = 10;
 const JOIN_MARGIN_MS = 5000;
 /** How long leaving may take beyond the drain and the grace. */
 const LEAVE_MARGIN_MS = 25_000;
-/** The holder lets tasks run for so many times the drain, plus the grace. */
+/** When the executor leaves, the holder lets tasks run for this multiple of the drain time, plus the grace. */
 const DRAINS_FOR_TASKS = 1.5;
 const REJOIN_AFTER_MS = 5000;
 /** How long the connection stays open after leaving, so that refused calls still name the new owners. */
@@ -55,13 +61,15 @@ export class Link<S, L> {
   #watchdog: NodeJS.Timeout | undefined;
   #silence: Silence | undefined;
   #lastProblem = "it does not answer";
+  /** Whether a holder has refused a connection because it serves another application. */
   #busy = false;
   #pauseMs = FIRST_PAUSE_MS;
   #greeted = false;
   #joined = false;
   /** Whether the last holder has said that it left the cluster. */
   #left = false;
-  #outcome: { error?: LeaseholdError } | undefined;
+  /** Set once the link has ended for good, with the error if there was one. */
+  #ending: { error?: LeaseholdError } | undefined;
 
   constructor(member: Member<S, L>, { options, wire, inUserTerms, installation, secondConnection }: LinkSetup) {
     this.#member = member;
@@ -73,45 +81,51 @@ export class Link<S, L> {
     this.#second = secondConnection?.(this.#holder.socket, this.#application);
   }
 
-  /** Returns when the membership is over and nothing of it is left. */
+  /** Returns when the membership is over, and the holder has ended if it is a child. */
   async run(): Promise<void> {
     this.#limitJoining();
     void this.#member.joined.promise.then(() => this.#onJoined());
     void this.#member.leaveAsked.promise.then(() => this.#onLeave());
-    while (!this.#outcome) {
-      const error = await this.#converse().catch((error: Error) => error);
-      if (!this.#outcome) await this.#recover(error);
+
+    while (!this.#ending) {
+      const error = await this.#runConnection().catch((error: Error) => error);
+      if (!this.#ending) await this.#recover(error);
     }
     if (this.#holder instanceof ChildHolder) await this.#holder.stop();
   }
 
   /** Runs one connection to its end. */
-  async #converse(): Promise<Error | undefined> {
+  async #runConnection(): Promise<Error | undefined> {
     if (this.#holder instanceof ChildHolder) {
       if (this.#holder.exit) this.#silence?.reset();
       await this.#holder.start();
     }
-    if (this.#outcome) return undefined;
-    const silence = setTimeout(() => connection.socket.destroy(new Error("it does not answer")), HELLO_WITHIN_MS);
+    if (this.#ending) return undefined;
+
+    const helloTimer = setTimeout(() => connection.socket.destroy(new Error("it does not answer")), HELLO_WITHIN_MS);
     const connection = new Connection(this.#holder.socket, (message) => {
-      clearTimeout(silence);
+      clearTimeout(helloTimer);
       this.#silence?.reset();
       this.#receive(connection, message);
     });
     this.#connection = connection;
     connection.socket.on("drain", () => this.#member.claimSoon());
+
     const { pid } = process;
     connection.write({ type: "hello", version: VERSION, application: this.#application, pid, options: this.#wire });
+
     const error = await connection.closed.promise;
-    clearTimeout(silence);
+    clearTimeout(helloTimer);
     this.#member.requests.disconnect();
     return error;
   }
 
   #receive(connection: Connection, message: Incoming): void {
+    // An error that answers no request is about the connection itself. Throwing it closes the connection.
     if (message.type === "error" && message.to === undefined) {
       throw new LeaseholdError(message.code, this.#inUserTerms(message.message));
     }
+
     if (message.type === "hello") {
       if (this.#wire.strict_idempotency && !message.features?.includes("strict_idempotency")) {
         throw new LeaseholdError(
@@ -123,10 +137,12 @@ export class Link<S, L> {
       this.#left = false;
       this.#member.requests.connect((line) => connection.write(line));
     }
+
     if (message.type === "shards" && message.drop) this.#second?.onDrop(message.drop);
     this.#member.receive(message);
-    if (message.type !== "shards" || this.#outcome) return;
-    this.#watch();
+    if (message.type !== "shards" || this.#ending) return;
+
+    this.#watchDeadline();
     if (message.ready) this.#pauseMs = FIRST_PAUSE_MS;
     this.#left = message.left ?? false;
     if (message.shard_count && !this.#left) this.#second?.open();
@@ -134,47 +150,55 @@ export class Link<S, L> {
     else if (this.#left) connection.socket.destroy();
   }
 
-  /** Decides what follows a connection: the end, or a pause and another. */
+  /** Decides what follows a closed connection: it ends the link, or pauses before the next connection. */
   async #recover(error: Error | undefined): Promise<void> {
     const { logger, valid } = this.#member.table;
-    const isFinal = (code: string): boolean => FINAL.includes(code) || (!this.#joined && code !== "BUSY");
+    const isFinal = (code: string): boolean => FINAL_ERRORS.includes(code) || (!this.#joined && code !== "BUSY");
     if (error instanceof LeaseholdError && isFinal(error.code)) return this.#end(error);
     if (error && (await this.#isStarting(error))) return;
+
     const exit = this.#holder instanceof ChildHolder ? this.#holder.exit : undefined;
     if (exit && !this.#greeted) {
       return this.#end(new LeaseholdError("FAILED", `the holder ended at its start (${exit}); see its output above`));
     }
+
     const ending = exit && `it ended with ${exit}`;
     const problem = this.#left ? "it was stopped" : describe(ending ?? error ?? "it closed the connection");
     if (this.#member.leaving && !valid) {
       return this.#end(new LeaseholdError("UNREACHABLE", `could not hand over without the holder: ${problem}`));
     }
+
     if (this.#joined && problem !== this.#lastProblem) logger.warn(`leasehold: no holder, trying again: ${problem}`);
     this.#lastProblem = problem;
-    // A busy holder closes the connection at once, so its word may be lost to a failed write.
+    // Remember a `BUSY` from any attempt. A busy holder closes the connection at once, so on other attempts a failed
+    // write may hide its error.
     this.#busy ||= error instanceof LeaseholdError && error.code === "BUSY";
+
     const justLeft = this.#left && !error;
     await this.#wakeUp.next(justLeft ? REJOIN_AFTER_MS : this.#pauseMs);
     this.#pauseMs = Math.min(this.#pauseMs * 2, MAX_PAUSE_MS);
   }
 
-  /** Whether our own holder is running and does not listen yet. Waits a moment for it. */
+  /** Waits a moment if our child holder did not take the connection. Returns whether it is still starting. */
   async #isStarting(error: NodeJS.ErrnoException): Promise<boolean> {
     if (!(this.#holder instanceof ChildHolder) || error.syscall !== "connect") return false;
     await this.#wakeUp.next(STARTING_PAUSE_MS);
     return this.#holder.exit === undefined;
   }
 
-  #watch(): void {
+  /** Ends the lease if its deadline has passed, and sets the timer for the next check. */
+  #watchDeadline(): void {
     const { table, stall } = this.#member;
     clearTimeout(this.#watchdog);
     stall.notice();
     this.#member.expire();
+
     const leftMs = table.validUntil - table.clock();
-    // It runs well before the deadline, so that a stall which ends just after the deadline makes it late.
+    // The timer is due well before the deadline. A stall that ends just after the deadline then makes the timer late,
+    // and so is recognised as a stall.
     const pauseMs = Math.max(1, Math.min(leftMs, Math.max(leftMs / 2, LATE_MS), WATCH_EVERY_MS));
     stall.watchDue = Number.isFinite(leftMs) ? table.clock() + pauseMs : Number.POSITIVE_INFINITY;
-    if (Number.isFinite(leftMs)) this.#watchdog = setTimeout(() => this.#watch(), pauseMs);
+    if (Number.isFinite(leftMs)) this.#watchdog = setTimeout(() => this.#watchDeadline(), pauseMs);
   }
 
   #limitJoining(): void {
@@ -191,13 +215,13 @@ export class Link<S, L> {
 
   #onJoined(): void {
     this.#joined = true;
-    if (!this.#outcome) this.#silence = new Silence(() => this.#onSilent());
+    if (!this.#ending) this.#silence = new Silence(() => this.#onSilent());
     // A later holder must not join a cluster in which keys have other shards.
     this.#wire.shard_count = this.#member.shardCount;
     if (!this.#member.leaving) clearTimeout(this.#limit);
   }
 
-  /** A new holder costs every shard, so a frozen one is killed only once they are lost anyway. */
+  /** Kills a child holder that has frozen. Replacing it loses every shard, so this waits until the lease has ended. */
   #onSilent(): void {
     const { logger, valid } = this.#member.table;
     if (valid || !(this.#holder instanceof ChildHolder)) return;
@@ -206,7 +230,7 @@ export class Link<S, L> {
   }
 
   #onLeave(): void {
-    if (this.#outcome) return;
+    if (this.#ending) return;
     const { table } = this.#member;
     const ms = DRAINS_FOR_TASKS * (this.#options.stopDrainMs ?? 10_000) + table.graceMs + LEAVE_MARGIN_MS;
     this.#setLimit(ms, () => this.#end(new LeaseholdError("FAILED", `the holder did not leave within ${ms} ms`)));
@@ -220,13 +244,15 @@ export class Link<S, L> {
   }
 
   #end(error?: LeaseholdError): void {
-    if (this.#outcome) return;
-    this.#outcome = { error };
+    if (this.#ending) return;
+    this.#ending = { error };
     clearTimeout(this.#limit);
     clearTimeout(this.#watchdog);
     this.#silence?.stop();
     void this.#member.end(error);
     this.#wakeUp.notify();
+
+    // After an orderly leave, the server's last requests may still call objects, so the connections stay open for them.
     const { lastRequests } = this.#member;
     if (error || lastRequests === undefined) this.#close(error);
     else {

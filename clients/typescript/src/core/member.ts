@@ -1,4 +1,10 @@
-/** The executor's side of the protocol, without I/O. A connection drives it, or the testkit does. */
+/**
+ * The executor's side of the protocol with its holder, without I/O. `Link` drives it, or the testkit does.
+ *
+ * The executor sends a claim, which lists everything that it has. The holder answers with the shards that it should
+ * have, and with how long that answer is valid. Each answer leads to the next claim, and so the lease is renewed.
+ * docs/reference/holder.md describes the protocol.
+ */
 
 import { LeaseholdError } from "./errors.js";
 import { NOT_JOINED } from "./interface.js";
@@ -10,11 +16,11 @@ import { ShardTable, type TableSetup } from "./table.js";
 import { Deferred } from "./waiting.js";
 import type { Answer, Claim, Hello, Incoming } from "./wire.js";
 
-/** The send times that are kept while the holder answers no claim. */
+/** The most claims whose send times are kept while the holder does not answer. */
 const MAX_UNANSWERED = 256;
-/** Changes are gathered in one claim for a millisecond per so many shards. */
+/** A claim lists every shard, so it is delayed to gather changes: by one millisecond for each this many shards. */
 const SHARDS_PER_MS = 200;
-/** The same after an answer. The holder then waits for a claim, and each step of a drain with it. */
+/** The delay is shorter after an answer, because the holder then waits for the claim, and so does a drain. */
 const AWAITED_SHARDS_PER_MS = 4000;
 const SEND_METRICS_MS = 500;
 
@@ -38,12 +44,13 @@ export class Member<S, L> {
   lastRequests: Promise<unknown> | undefined;
   /** Fulfilled, with the error if there is one, when the membership has ended for good. */
   readonly ended = new Deferred<LeaseholdError | undefined>();
-  /** The id by which gateways name this executor. Holders before 0.1.2 do not say it. */
+  /** The id by which gateways name this executor. It is `undefined` with a holder before 0.1.2. */
   id: string | undefined = NOT_JOINED;
   shardCount = 0;
   holderReady = false;
   settled = false;
   leaving = false;
+  /** Why the service cannot serve, if it has said so. The executor gets no shards while this is set. */
   unfit: string | undefined;
   /** The metrics of objects that only this process knows, as OpenMetrics text. */
   metrics: () => string = () => "";
@@ -51,10 +58,13 @@ export class Member<S, L> {
   readonly #hasUnit: boolean;
   /** The names of the declared kinds, by which a unit knows the service. */
   #kinds: readonly string[] | undefined;
+  /** The id of the holder that greeted last. */
   #holder: string | undefined;
+  /** The number of the last answer that was applied. */
   #seen = 0;
+  /** When each recent claim was sent. An answer is valid from the send time of its claim. */
   #sent: { line: number; at: number }[] = [];
-  /** When the claim was sent that the holder answered last. */
+  /** The send time of the last claim that the holder has answered. */
   #renewedAt = Number.NEGATIVE_INFINITY;
   #claimDue = false;
   #over = false;
@@ -74,10 +84,16 @@ export class Member<S, L> {
     else this.requests.receive(message);
   }
 
-  /** Reads the clock. When the last answer's time is over, every slot is lost. So is every shard, or the holder is asked. */
+  /**
+   * Acts on the lease's deadline, if the clock has passed it.
+   *
+   * Every slot of a quota is then lost. Every shard is lost too, unless this process was stalled: in that case the
+   * holder is first asked which shards it may keep.
+   */
   expire(): void {
     const { table, stall } = this;
     if (table.valid || table.validUntil === Number.NEGATIVE_INFINITY || stall.asking) return;
+
     if (table.assignments.size > 0 && this.requests.connected && stall.mayAsk(this.#renewedAt)) {
       stall.begin(() => {
         table.logger.warn(
@@ -87,7 +103,9 @@ export class Member<S, L> {
       });
       table.loseAll((assignment) => assignment.mayResume);
       this.claimSoon(AWAITED_SHARDS_PER_MS);
-    } else table.loseAll();
+    } else {
+      table.loseAll();
+    }
     this.reservations.loseSlots();
   }
 
@@ -99,10 +117,11 @@ export class Member<S, L> {
     else setTimeout(() => this.claim(), delayMs);
   }
 
-  /** Sends the whole state. Returns whether it could. */
+  /** Sends a claim with the executor's whole state. Returns whether it was sent. */
   claim(): boolean {
     this.#claimDue = false;
     if (this.#over || !this.requests.connected) return false;
+
     const claim: Claim = {
       type: "claim",
       seen: this.#seen,
@@ -114,13 +133,16 @@ export class Member<S, L> {
       leave: this.leaving || undefined,
       resume: this.stall.asking || undefined,
     };
+
     const at = this.table.clock();
     const line = this.requests.send(claim);
     if (line !== undefined && this.#sent.length < MAX_UNANSWERED) this.#sent.push({ line, at });
     return line !== undefined;
   }
 
-  /** The holder keeps them for the unit, so that a scrape never waits for this process. */
+  /**
+   * The metrics for the next claim, if they are due. The holder keeps them, so a scrape never waits for this process.
+   */
   #dueMetrics(): string | undefined {
     const { table } = this;
     if (!this.#hasUnit || table.clock() < this.#metricsAt + SEND_METRICS_MS) return undefined;
@@ -140,7 +162,7 @@ export class Member<S, L> {
     this.claimSoon();
   }
 
-  /** Ends the membership, once what is left has been told of its loss. */
+  /** Ends the membership. The remaining shards are lost, and `ended` is fulfilled once they are all released. */
   async end(error?: LeaseholdError): Promise<void> {
     if (this.#over) return;
     this.#loseShards();
@@ -156,6 +178,7 @@ export class Member<S, L> {
   }
 
   #greet({ holder, grace_ms: graceMs, resumes = false }: Hello): void {
+    // A new holder knows nothing of the shards and reservations that the earlier one granted.
     if (holder !== this.#holder) {
       this.#loseShards();
       this.table.forgetSets();
@@ -171,37 +194,50 @@ export class Member<S, L> {
 
   #apply(answer: Answer): void {
     if (this.#over || answer.answer <= this.#seen) return;
-    // A line whose time was not kept counts from an earlier one's, which is safe.
+
+    // If the answered claim's send time was not kept, use that of an earlier claim. This only shortens the lease.
     const sent = this.#sent.findLast(({ line }) => line <= answer.to);
     if (!sent) throw new LeaseholdError("BAD_LINE", `the holder answered line ${answer.to}, which is no open claim`);
     this.#sent = this.#sent.filter(({ line }) => line >= sent.line);
-    // Only `resumed` revives what ran out before the answer was read.
+
+    // If the lease ran out before this answer was read, the answer must not extend it. After a stall, only the shards
+    // that the answer lists in `resumed` are kept.
     this.expire();
     if (this.stall.asking && !this.#resume(answer, sent.at)) return;
+
     this.#renewedAt = sent.at;
     this.#seen = answer.answer;
     this.shardCount ||= answer.shard_count ?? 0;
     this.id = answer.member ?? (answer.shard_count ? undefined : NOT_JOINED);
     this.holderReady = answer.ready ?? false;
     this.settled ||= answer.settled ?? false;
+
     this.table.apply(answer, sent.at);
     this.reservations.lose(answer.lost_reservations ?? []);
+
     if ((this.holderReady || this.#hasUnit) && this.table.valid) this.joined.resolve();
     this.claimSoon(AWAITED_SHARDS_PER_MS);
   }
 
-  /** Loses the assignments that do not go on after a stall. Returns whether the answer has decided on all. */
+  /**
+   * Applies the holder's decision after a stall: the shards that it does not resume are lost. Returns `false` if the
+   * executor must wait for another answer.
+   */
   #resume(answer: Answer, sentAt: number): boolean {
+    // An answer without `resumed` is from before the question.
     if (!answer.resumed && !answer.left) return false;
+
     const { table } = this;
     const resumed = new Set(answer.resumed);
     table.loseAll((assignment) => assignment.mayResume && resumed.has(assignment.shard));
+
     const goingOn = [...table.assignments.values()].filter(({ mayResume }) => mayResume).length;
     if (goingOn > 0 && table.clock() >= sentAt + answer.valid_ms) {
-      // After a further stall the answer has run out too.
+      // A further stall has outlasted this answer too, so ask again.
       this.claimSoon();
       return false;
     }
+
     table.logger.warn(`leasehold: the event loop was blocked past the lease's deadline; ${goingOn} shards go on`);
     this.stall.end();
     return true;

@@ -1,4 +1,9 @@
-/** The shards that this executor loads ahead of a move, without an epoch (P4). */
+/**
+ * Loads shards ahead of a move, so that the move itself is short.
+ *
+ * The present owner still serves such a shard, so `onPrepare` gets no epoch and only reads. If the shard is then
+ * assigned here, `onPromoted` gets the prepared state.
+ */
 
 import { describe } from "./errors.js";
 import type { Callbacks, Logger } from "./service.js";
@@ -22,13 +27,16 @@ export class Preparing<S, L> {
     this.#onFinished = onFinished;
   }
 
-  /** Prepares `coming`, and drops the other preparations unless they are to be promoted. */
+  /**
+   * Starts to prepare the `coming` shards. Drops other preparations, except those of shards that are now owned here.
+   */
   follow(coming: readonly number[], isOwned: (shard: number) => boolean = () => false): void {
     for (const [shard, job] of this.#jobs) {
       if (coming.includes(shard) || isOwned(shard)) continue;
       this.#jobs.delete(shard);
       job.unwanted.abort();
     }
+
     for (const shard of coming) {
       if (this.#jobs.has(shard) || isOwned(shard)) continue;
       const job = { unwanted: new AbortController() };
@@ -37,7 +45,7 @@ export class Preparing<S, L> {
     }
   }
 
-  /** The state of `shard`, if it is prepared. A preparation that still runs is ended: nothing waits for one. */
+  /** Removes the preparation of `shard`, and returns its state. An unfinished one is aborted, and never waited for. */
   take(shard: number): { state: S } | undefined {
     const job = this.#jobs.get(shard);
     this.#jobs.delete(shard);

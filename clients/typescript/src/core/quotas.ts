@@ -1,4 +1,9 @@
-/** Reservations from the limits that the manager defines for the whole cluster. */
+/**
+ * Reserves parts of quotas, the limits that the manager defines for the whole cluster.
+ *
+ * The holder grants each reservation. It is either slots, which limit concurrency and are lost with the lease, or an
+ * amount of a rate or a budget. Each claim lists the open reservations, and the holder ends the others as spent.
+ */
 
 import { setTimeout as sleep } from "node:timers/promises";
 import { checkCount, QuotaError } from "./errors.js";
@@ -10,7 +15,7 @@ import { unlessAborted } from "./waiting.js";
 
 const MAX_OPEN = 65_536;
 const NO_LEASE = "this process holds no live lease";
-/** A task asks again after these refusals, this often. */
+/** After a refusal with one of these codes, a task asks again every `RETRY_MS`. */
 const TRANSIENT = ["SHARDING_NOT_READY", "OVERLOADED"];
 const RETRY_MS = 250;
 
@@ -35,7 +40,7 @@ export interface Quotas {
   reserve(name: string, amount?: number, options?: ReserveOptions): Promise<Reservation>;
 }
 
-/** End it with `used`, `cancel`, `release` or `using`. The first of them counts. */
+/** A granted part of a quota. End it with `used`, `cancel`, `release` or `using`. The first of them counts. */
 export interface Reservation extends Disposable {
   /** Aborts when the slots may belong to another executor. Its reason is a `QuotaError`. */
   readonly lost: AbortSignal;
@@ -49,10 +54,10 @@ export interface Reservation extends Disposable {
   release(): void;
 }
 
-interface Open {
+interface OpenReservation {
   readonly lost: AbortController;
   kind: "waiting" | "slots" | "amount";
-  /** That of the task which holds it. */
+  /** The stopwatch of the task that holds the reservation, if a task does. */
   stopwatch?: Stopwatch;
 }
 
@@ -65,7 +70,7 @@ interface Wanted extends ReserveOptions {
 export class Reservations implements Quotas {
   readonly #requests: Requests;
   readonly #isValid: () => boolean;
-  readonly #open = new Map<number, Open>();
+  readonly #open = new Map<number, OpenReservation>();
 
   constructor(requests: Requests, isValid: () => boolean) {
     this.#requests = requests;
@@ -76,15 +81,20 @@ export class Reservations implements Quotas {
     if (typeof name !== "string" || name.length > 1024) throw new TypeError("name: expected the name of a quota");
     checkCount("amount", amount);
     if (timeoutMs !== undefined) checkCount("timeoutMs", timeoutMs);
-    const [wanted, stopwatch] = [{ name, amount, timeoutMs, signal }, currentStopwatch()];
+
+    const wanted = { name, amount, timeoutMs, signal };
+    const stopwatch = currentStopwatch();
     if (!stopwatch) return this.#ask(wanted);
-    // Two tasks that each hold what the other wants must time out.
+
+    // A task that holds a reservation waits with its timeout running. Otherwise two tasks that each hold what the other
+    // wants would wait for ever.
     if (stopwatch.reservations > 0) return this.#reserveInTask(wanted, stopwatch);
+
     stopwatch.quotaWaits++;
     return stopwatch.pausedFor(this.#reserveInTask(wanted, stopwatch)).finally(() => stopwatch.quotaWaits--);
   }
 
-  /** It waits through an outage, until its own deadline or the end of the attempt. */
+  /** Asks again through an outage, until the caller's own timeout or the end of the task's attempt. */
   async #reserveInTask(wanted: Wanted, stopwatch: Stopwatch): Promise<Reservation> {
     const deadline = performance.now() + (wanted.timeoutMs ?? Number.POSITIVE_INFINITY);
     const leftMs = (): number => Math.max(0, Math.ceil(deadline - performance.now()));
@@ -105,6 +115,7 @@ export class Reservations implements Quotas {
     for (const it of signals) it.throwIfAborted();
     if (this.#open.size >= MAX_OPEN) throw new QuotaError("OVERLOADED", `${MAX_OPEN} reservations are open`, 200);
     if (!this.#isValid()) throw new QuotaError("SHARDING_NOT_READY", NO_LEASE, 50);
+
     const id = this.#requests.send({
       type: "reserve",
       quota: name,
@@ -113,7 +124,8 @@ export class Reservations implements Quotas {
       task: stopwatch && true,
     });
     if (id === undefined) throw new QuotaError("SHARDING_NOT_READY", "the holder cannot be reached", 50);
-    const open: Open = { lost: new AbortController(), kind: "waiting" };
+
+    const open: OpenReservation = { lost: new AbortController(), kind: "waiting" };
     this.#open.set(id, open);
     try {
       const pending = this.#requests.response(id, timeoutMs === undefined ? undefined : timeoutMs + ASK_WITHIN_MS);
@@ -125,12 +137,14 @@ export class Reservations implements Quotas {
       if (stopwatch) stopwatch.reservations++;
       return this.#reservation(id, open);
     } catch (error) {
+      // The holder may have granted the reservation, or may yet do so. Return it unused.
       this.#stopWaiting(id);
       this.#settle(id, 0);
       throw error;
     }
   }
 
+  /** The ids of the reservations that are held or waited for. */
   open(): number[] {
     return [...this.#open.keys()];
   }
@@ -144,7 +158,7 @@ export class Reservations implements Quotas {
     }
   }
 
-  /** What was granted of a rate or a capacity outlives the lease. */
+  /** Loses the slots and the waiting requests. A granted amount of a rate or a budget outlives the lease. */
   loseSlots(): void {
     this.lose(this.open().filter((id) => this.#open.get(id)?.kind !== "amount"));
   }
@@ -154,18 +168,19 @@ export class Reservations implements Quotas {
     this.#open.clear();
   }
 
+  /** Fails the request for this reservation, if it is still waiting for the holder. */
   #stopWaiting(id: number): void {
     this.#requests.receive({ ...notReady(NO_LEASE), to: id });
   }
 
-  /** If the line cannot be sent, the next claim ends the reservation as spent. */
+  /** Ends a reservation. If the holder cannot be told now, the next claim omits it, which counts it as spent. */
   #settle(id: number, used?: number): void {
     const stopwatch = this.#open.get(id)?.stopwatch;
     if (stopwatch) stopwatch.reservations--;
     if (this.#open.delete(id)) this.#requests.send({ type: "settle", reservation: id, used });
   }
 
-  #reservation(id: number, open: Open): Reservation {
+  #reservation(id: number, open: OpenReservation): Reservation {
     const lost = (): AbortSignal => {
       if (open.kind === "slots" && !this.#isValid()) this.lose([id]);
       return open.lost.signal;

@@ -2,7 +2,7 @@
 
 import type { Location } from "./wire.js";
 
-/** @internal */
+/** @internal The `shard` of a refusal that is about no particular shard. */
 export const NO_SHARD = -1;
 
 /** The executor that owns a shard. */
@@ -52,16 +52,18 @@ export function handingOff(shard: number, why: string): Refusal {
   return { shard, reason: "HANDOFF_IN_PROGRESS", message, details: { shard: String(shard), why } };
 }
 
-/** The refusal that follows from the holder's routing table. */
+/** Builds the refusal for `shard` from `location`, the holder's answer to where that shard is. */
 export function located(executor: string, shard: number, location: Location): Refusal {
   const { reason, message } = location;
   const owner = ownerIn(location);
+
   if (reason === "WRONG_OWNER" && owner) {
     const details: Record<string, string> = { shard: String(shard), owner: owner.name, address: owner.address };
     if (location.owner?.id !== undefined) details.owner_id = location.owner.id;
     if (location.revision !== undefined) details.revision = String(location.revision);
     return { shard, reason, message, details, owner };
   }
+
   if (reason === "SHARDING_NOT_READY") return notReady(executor, shard, message);
   const why = message.replace(/^.*?: /, "");
   const details = { shard: String(shard), why, ...(location.parked && { parked: "true" }) };

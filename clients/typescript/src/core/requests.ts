@@ -4,10 +4,10 @@ import { LeaseholdError } from "./errors.js";
 import { Deferred, within } from "./waiting.js";
 import type { Claim, Failure, Location, Outgoing, Reply, Request } from "./wire.js";
 
-/** How long the holder may take to answer from its memory. */
+/** How long the holder may take for a request that it answers from its memory. */
 export const ASK_WITHIN_MS = 1000;
 
-/** Sends a line, or returns `false` if too much is unsent. */
+/** Sends a line. It returns `false` and drops the line if too much earlier output is still unsent. */
 export type Write = (line: Outgoing) => boolean;
 type Response = Reply | Failure;
 
@@ -34,7 +34,7 @@ export class Requests {
     for (const to of this.#pending.keys()) this.receive({ ...notReady("the connection to the holder broke"), to });
   }
 
-  /** Returns the line's number, if it was sent. */
+  /** Sends `message`, and returns the number of its line, or nothing if it could not be sent. */
   send(message: Claim | Request): number | undefined {
     const line = ++this.#line;
     return this.#write?.({ ...message, line }) ? line : undefined;
@@ -54,7 +54,7 @@ export class Requests {
     return response ?? notReady("the holder does not answer");
   }
 
-  /** Callers that ask for the same shard at the same time share one request. */
+  /** Asks where `shard` is. Callers that ask for the same shard at the same time share one request. */
   locate(shard: number): Promise<Location> {
     let location = this.#locating.get(shard);
     if (!location) {

@@ -1,43 +1,57 @@
-/** What one caller's request has entered. Whoever serves it opens a scope, which follows its asynchronous work. */
+/**
+ * Tracks what each request has done, across its asynchronous work.
+ *
+ * A refusal (`NotMine`) promises the caller that nothing ran, so that it may repeat the request elsewhere. That is true
+ * only if the request has entered no shard. So the code that serves a request opens a `Scope`, and an
+ * `AsyncLocalStorage` carries it to every entry and call of that request.
+ *
+ * The same storage says whether the running code is inside a turn, a task, or work that a hand-over waits for.
+ */
 
 import { AsyncLocalStorage } from "node:async_hooks";
 import type { ErrorWithResponse } from "./errors.js";
 import type { Awaitable } from "./service.js";
 import type { Stopwatch } from "./stopwatch.js";
 
-/** How long the work of a refused request stays out. A timer or a pooled connection may keep its scope for ever. */
+/**
+ * How long the leftover work of a refused request is kept from entering shards. The bar must end, because a timer or a
+ * pooled connection may keep that request's scope for ever.
+ */
 const BARRED_MS = 30_000;
 
 interface Context {
   readonly scope: Scope | undefined;
-  /** Set while the block of a turn runs. */
+  /** While the block of a turn runs, the assignment of that turn's shard. */
   blockAssignment?: object;
-  /** Set in a task, and in a method that a task has called. */
+  /** The stopwatch of the running task, or of a method that a task has called. */
   readonly stopwatch?: Stopwatch;
-  /** Set in a task: the shared context that it would have without its stopwatch. */
+  /** In a task, which of the shared contexts below it counts as. It needs a context of its own for its stopwatch. */
   readonly base?: Context;
 }
 
-/** Requests and turns share one storage, because each further one slows every promise down. */
+/** Requests and turns share one `AsyncLocalStorage`, because each further one slows every promise down. */
 const contexts = new AsyncLocalStorage<Context>();
 
 /** The context of callbacks, tasks and alarms, once a request has been served. */
 const BACKGROUND: Context = { scope: undefined };
-/** The same, for work that a hand-over waits for. */
+/** The context of background work that a hand-over waits for. */
 const HOLDING: Context = { scope: undefined };
-/** Such work without a context. It may belong to a request that has lost its own. */
+/** The context of work that a hand-over waits for, and whose origin is unknown. It may belong to a request. */
 const STRAY_HOLDING: Context = { scope: undefined };
 
 /**
- * When this process last did each thing, in steps of `tick`. The callback of a shared connection runs without a context,
- * or in that of the request that opened it, so a request's own scope may have missed what was done for it.
+ * When this process last entered a shard, and when it last refused one. `tick` is a counter that orders these events.
+ *
+ * A request's scope can miss what is done for the request, because the callback of a shared connection runs without a
+ * context, or in that of the request that opened the connection. An entry is "stray" if it was made in the scope of a
+ * finished request, or in no scope and not by background work. `strayEntries` has the last one for each shard.
  */
 const latest = { tick: 0, entry: 0, refusal: 0, strayEntries: new Map<number, number>() };
 
 let callers = 0;
 
 export class Scope {
-  /** Once it is true, the request cannot be refused. */
+  /** Whether the request has entered a shard or made a call. From then on it cannot be refused as "not run". */
   entered = false;
   /** The last `NotMine` that was thrown at the request. */
   refusal: ErrorWithResponse | undefined;
@@ -51,9 +65,10 @@ export class Scope {
   #entries: Map<object, number> | undefined;
   readonly #context: Context = { scope: this };
   #barredUntil: number | undefined;
+  /** The tick at which the application got the request. */
   #began = Number.POSITIVE_INFINITY;
 
-  /** The application gets the request now. */
+  /** Notes that the application gets the request now. */
   begin(): void {
     this.#began = ++latest.tick;
     callers++;
@@ -63,10 +78,17 @@ export class Scope {
     return this.#began !== Number.POSITIVE_INFINITY;
   }
 
-  /** F1: whether work outside this scope may have entered a shard for the request, which is now refused `shard`. */
+  /**
+   * Whether work outside this scope may have entered a shard for this request. If so, a refusal of `shard` cannot
+   * promise that nothing ran.
+   */
   mayHaveEnteredElsewhere(shard: number): boolean {
+    // If even the refusal was thrown outside this scope, any entry since the request began may have been its own.
     const isRefusedElsewhere = !this.refusal && latest.refusal > this.#began;
-    return (isRefusedElsewhere ? latest.entry : (latest.strayEntries.get(shard) ?? 0)) > this.#began;
+    if (isRefusedElsewhere) return latest.entry > this.#began;
+
+    const lastStrayEntry = latest.strayEntries.get(shard) ?? 0;
+    return lastStrayEntry > this.#began;
   }
 
   run<T>(work: () => T): T {
@@ -104,7 +126,7 @@ export class Scope {
     else this.#entries.delete(assignment);
   }
 
-  /** The caller is told that nothing ran, so work that is still under way must not enter. */
+  /** Keeps the request's remaining work from entering shards, because its caller is being told that nothing ran. */
   bar(): void {
     this.#barredUntil = performance.now() + BARRED_MS;
   }
@@ -118,12 +140,15 @@ export function currentScope(): Scope | undefined {
   return contexts.getStore()?.scope;
 }
 
-/** Notes that somebody waits for this process, unless the running code is itself part of a turn, an entry or an alarm. */
+/**
+ * Notes that a caller is waiting for this process. Outside a request, code in a turn, an entry or an alarm is no
+ * caller.
+ */
 export function noteCaller(): void {
   if (currentScope() || !(holdsShard() || blockAssignment())) callers++;
 }
 
-/** It rises while callers are active. */
+/** A count that rises while callers are active. The scheduler watches it, to let callers go before background work. */
 export function callerCount(): number {
   return callers;
 }
@@ -131,12 +156,15 @@ export function callerCount(): number {
 /** Notes that `shard` has admitted a call of `scope`. */
 export function noteEntry(shard: number, scope: Scope | undefined): void {
   noteCaller();
+  // Until the first request, nothing reads `latest`.
   if (latest.tick === 0) return;
+
   latest.entry = ++latest.tick;
-  if (scope ? scope.isOver : !isBackground(contexts.getStore())) latest.strayEntries.set(shard, latest.entry);
+  const isStray = scope ? scope.isOver : !isBackground(contexts.getStore());
+  if (isStray) latest.strayEntries.set(shard, latest.entry);
 }
 
-/** Notes that `scope` has begun work in some other process, so that it cannot be refused either. */
+/** Notes that the request of `scope` has called a method, perhaps in another process. It then counts as entered. */
 export function noteCall(scope: Scope | undefined): void {
   noteCaller();
   if (scope) scope.entered = true;
@@ -155,12 +183,13 @@ export function noteRefusal(refusal: ErrorWithResponse): void {
   if (latest.tick > 0) latest.refusal = ++latest.tick;
 }
 
-/** Runs a turn's block. The work that it starts counts as inside the turn until the block ends (K9). */
+/** Runs a turn's block. Work that the block starts counts as inside the turn, but only until the block ends. */
 export function inBlock<T>(assignment: object, block: () => Awaitable<T>): T | Promise<T> {
   const context: Context = { scope: currentScope(), blockAssignment: assignment, stopwatch: currentStopwatch() };
   const end = (): void => {
     context.blockAssignment = undefined;
   };
+
   let running: Promise<T> | undefined;
   try {
     const value = contexts.run(context, block);
@@ -177,7 +206,7 @@ export function blockAssignment(): object | undefined {
   return contexts.getStore()?.blockAssignment;
 }
 
-/** Runs work that a hand-over waits for. A request's scope counts its entries itself. */
+/** Runs `work`, and marks it as work that a hand-over waits for. A request or a turn is known as such already. */
 export function holding<T>(work: () => T): T {
   const context = contexts.getStore();
   if (context?.scope || context?.blockAssignment) return work();
@@ -191,7 +220,7 @@ export function holdsShard(): boolean {
   return (context?.base ?? context) === HOLDING || context === STRAY_HOLDING || Boolean(context?.scope?.holdsAny);
 }
 
-/** Callbacks and tasks belong to no request or turn, even if one caused them. */
+/** Runs `work` as background work, which belongs to no request or turn, even if one caused it. */
 export function unscoped<T>(work: () => T): T {
   // A process without requests does not pay for the storage.
   return latest.tick > 0 || contexts.getStore() ? contexts.run(BACKGROUND, work) : work();
@@ -207,7 +236,7 @@ export function currentStopwatch(): Stopwatch | undefined {
   return stopwatch?.isOver ? undefined : stopwatch;
 }
 
-/** Waits for Leasehold. */
+/** Awaits something for which Leasehold is responsible. The running task's timeout pauses meanwhile. */
 export function heldBack<T>(wait: Promise<T>): Promise<T> {
   return currentStopwatch()?.pausedFor(wait) ?? wait;
 }

@@ -1,4 +1,6 @@
-/** What the core needs of the service. The public `Handler` and `Lease` fill it in. */
+/**
+ * What the core needs of the service: its callbacks and a logger. The public `Handler` is an instance of `Callbacks`.
+ */
 
 import type { Lost } from "./errors.js";
 

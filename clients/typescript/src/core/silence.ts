@@ -1,10 +1,10 @@
-/** Measures how long a holder says nothing while this process runs. */
+/** Notices a frozen holder, by measuring how long it has sent nothing while this process was running. */
 
 const CHECK_EVERY_MS = 250;
-/** A holder answers a claim within a second. */
+/** A working holder answers each claim within a second, so one that is silent for this long is frozen. */
 export const MAX_SILENCE_MS = 5000;
 
-/** It counts timer runs and reads no clock, so a pause of this process, or of the machine, counts as one check. */
+/** Counts timer runs and reads no clock, so that a pause of this process or of the machine counts as one check. */
 export class Silence {
   readonly #timer: NodeJS.Timeout;
   #checks = 0;
@@ -12,7 +12,8 @@ export class Silence {
   /** Calls `onSilent` at each check after `MAX_SILENCE_MS`, until `reset`. */
   constructor(onSilent: () => void) {
     const check = (): void => {
-      if (++this.#checks * CHECK_EVERY_MS >= MAX_SILENCE_MS) onSilent();
+      this.#checks++;
+      if (this.#checks * CHECK_EVERY_MS >= MAX_SILENCE_MS) onSilent();
     };
     this.#timer = setInterval(check, CHECK_EVERY_MS).unref();
   }

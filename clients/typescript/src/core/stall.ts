@@ -1,4 +1,10 @@
-/** An executor that wakes past its deadline asks its holder whether its assignments go on (W13). */
+/**
+ * Keeps a stall, a time in which the event loop was blocked, from costing the executor its shards.
+ *
+ * The holder may have kept the shards while this process could not renew its lease. So an executor that wakes past its
+ * deadline asks the holder which shards it still has, and work waits for the answer. Without an answer within a second,
+ * all shards are lost.
+ */
 
 import type { Clock } from "./clock.js";
 import type { StallWait } from "./interface.js";
@@ -7,18 +13,22 @@ import { Deferred } from "./waiting.js";
 
 /** A timer that runs this late shows a stall. */
 export const LATE_MS = 50;
-/** The holder has a second for its answer. That is counted in timer runs, so a further stall does not use it up. */
+/**
+ * The holder has a second for its answer. The second is counted in timer runs, so a further stall does not use it up.
+ */
 const WAIT_TICKS = 10;
 const TICK_MS = 100;
 
-/** While it is `asking`, the deadline stays in the past. */
 export class Stall implements StallWait {
+  /** Whether the holder supports the question. Holders before 0.1.3 do not. */
   holderAnswers = false;
+  /** Whether the holder's answer is awaited. Meanwhile the lease counts as not valid. */
   asking = false;
   /** When the timer that watches the deadline is due. */
   watchDue = Number.POSITIVE_INFINITY;
   readonly #clock: Clock;
   readonly #checkDeadline: () => void;
+  /** When the last stall was noticed. */
   #wokeAt = Number.NEGATIVE_INFINITY;
   #decided = new Deferred();
   #timer: NodeJS.Timeout | undefined;
@@ -48,17 +58,28 @@ export class Stall implements StallWait {
     if (now > this.watchDue + LATE_MS) this.#wokeAt = now;
   }
 
-  /** Whether a stall since the last answered claim explains the deadline. Else the loss must not wait (E2). */
+  /**
+   * Whether the holder may be asked, which needs a stall since the lease was last renewed.
+   *
+   * If the deadline passed while this process was running, the holder has failed or lost its own lease. The shards may
+   * then have another owner, so their work must stop at once.
+   */
   mayAsk(renewedAt: number): boolean {
     this.notice();
     return this.holderAnswers && this.#wokeAt > renewedAt;
   }
 
+  /** Begins to wait for the holder's answer, and calls `giveUp` if none comes in time. */
   begin(giveUp: () => void): void {
-    let ticks = 0;
     this.asking = true;
     this.#decided = new Deferred();
-    this.#timer = unscoped(() => setInterval(() => ++ticks >= WAIT_TICKS && giveUp(), TICK_MS));
+
+    let ticks = 0;
+    const tick = (): void => {
+      ticks++;
+      if (ticks >= WAIT_TICKS) giveUp();
+    };
+    this.#timer = unscoped(() => setInterval(tick, TICK_MS));
   }
 
   end(): void {

@@ -1,8 +1,8 @@
 /**
- * Measures the time that a task uses itself, which is what its timeout limits (J12).
+ * Measures the time that a task uses itself. Only that time counts towards its timeout.
  *
  * A stopwatch runs while its work computes, or waits for something of its own. It stands still while the work waits for
- * Leasehold, and while other work keeps it from running. A method that a task has called has one too.
+ * Leasehold, and while other work keeps it from running. A method that a task has called has a stopwatch too.
  */
 
 /** What a stopwatch knows of the attempt that it measures. */
@@ -13,12 +13,13 @@ export interface TimedAttempt {
 }
 
 export class Stopwatch {
-  /** A method has none. */
+  /** The attempt that is measured. It is `undefined` on the stopwatch of a method. */
   readonly attempt: TimedAttempt | undefined;
   isOver = false;
   hasLostSlots = false;
-  /** How many reservations the work holds, and for how many it waits with the stopwatch paused. */
+  /** How many reservations the work holds. */
   reservations = 0;
+  /** For how many reservations the work is waiting with the stopwatch paused. */
   quotaWaits = 0;
   readonly #lag: (time: number) => number;
   #unreportedMs = 0;
@@ -34,7 +35,7 @@ export class Stopwatch {
     this.#countedLag = lag(this.#countedAt);
   }
 
-  /** The time that it has counted since the last call. */
+  /** Returns the whole milliseconds that were counted since the last call. */
   takeMs(): number {
     this.#count();
     const ms = Math.floor(this.#unreportedMs);
@@ -42,7 +43,7 @@ export class Stopwatch {
     return ms;
   }
 
-  /** Waits for Leasehold. */
+  /** Awaits `wait`, and does not count that time. */
   async pausedFor<T>(wait: Promise<T>): Promise<T> {
     this.#count();
     this.#pauses++;
@@ -54,15 +55,20 @@ export class Stopwatch {
     }
   }
 
-  /** The work itself blocks the event loop from now on, or has stopped doing so. */
+  /** Notes that the measured work begins, or stops, to run on the event loop. */
   setComputing(isComputing: boolean): void {
     this.#count();
     this.#isComputing = isComputing;
   }
 
+  /**
+   * Counts the time since the last count. While the work waits for something of its own, the event loop's lag is left
+   * out.
+   */
   #count(): void {
     const time = performance.now();
-    const [passed, lag] = [time - this.#countedAt, this.#lag(time)];
+    const passed = time - this.#countedAt;
+    const lag = this.#lag(time);
     if (this.#isComputing) this.#unreportedMs += passed;
     else if (this.#pauses === 0) this.#unreportedMs += Math.max(0, passed - (lag - this.#countedLag));
     this.#countedAt = time;

@@ -1,4 +1,10 @@
-/** The assignments of one executor. It applies the holder's sets, and says what to claim. */
+/**
+ * The table of this executor's assignments.
+ *
+ * Each answer of the holder lists the shards that the executor should own, and those that are leaving. The table
+ * compares these lists with its assignments, and begins the loads, hand-overs and losses that follow. It also builds
+ * the part of each claim that is about shards.
+ */
 
 import { inspect } from "node:util";
 import { Assignment, type Past, type Table } from "./assignment.js";
@@ -12,7 +18,7 @@ import { Changes } from "./waiting.js";
 import { type Answer, type Holdings, MAX_U32 } from "./wire.js";
 
 const SAMPLE_EVERY_MS = 1000;
-/** The length of all reasons for refusals in one claim, so that it fits a line. */
+/** The most characters of all reasons for refusals in one claim, so that the claim fits into a line. */
 const MAX_REASONS_LENGTH = 500_000;
 /**
  * The most loads and hand-overs that begin in one turn of the event loop. Thousands at once would delay the next claim
@@ -35,19 +41,25 @@ export class ShardTable<S, L> implements Table<S, L> {
   readonly stall: StallWait;
   /** The assignments that are not yet released. */
   readonly assignments = new Map<number, Assignment<S, L>>();
-  /** The shards of which the next claim may say something new. It looks at no others. */
+  /** The shards that may have changed since the last claim. The next claim updates only these. */
   readonly unclaimed = new Set<number>();
+  /** The lease's deadline, on `clock`. */
   validUntil = Number.NEGATIVE_INFINITY;
   graceMs = 0;
+  /** The id of this executor's registration, which the service stores with each epoch. */
   writer = "";
+  /** How many writes to storage have failed in a row. */
   failedWrites = 0;
+  /** How many hand-overs have ended without their flush. */
   unflushed = 0;
   readonly #newLease: TableSetup<S, L>["newLease"];
   readonly #claimSoon: () => void;
   readonly #preparing: Preparing<S, L>;
   readonly #past = new Map<number, Past>();
   readonly #changes = new Map<number, Changes>();
+  /** The lists of the last answer: the epoch of each owned shard, and the time that is left for each leaving one. */
   #sets: Pick<Answer, "own" | "leaving"> = {};
+  /** How many shards the last answer listed. */
   #listed = 0;
   #batchDue: NodeJS.Immediate | undefined;
   readonly #numbers = { have: new ShardNumbers(), calls: new ShardNumbers(), load: new ShardNumbers() };
@@ -84,12 +96,14 @@ export class ShardTable<S, L> implements Table<S, L> {
     this.#listed = owned + Object.keys(leaving).length;
     this.writer = answer.writer ?? this.writer;
     this.validUntil = sentAt + answer.valid_ms;
+
     const { valid } = this;
-    let known = 0;
+    // Compare each assignment with the answer. Most are unchanged.
+    let ownedAndAssigned = 0;
     this.assignments.forEach((assignment, shard) => {
       const epoch = own[shard];
       const leftMs = leaving[shard];
-      if (epoch !== undefined) known++;
+      if (epoch !== undefined) ownedAndAssigned++;
       if (valid && assignment.admits && epoch === assignment.offered && leftMs === undefined) return;
       const cause = why[shard];
       this.unclaimed.add(shard);
@@ -98,9 +112,12 @@ export class ShardTable<S, L> implements Table<S, L> {
       else if (BigInt(epoch) !== assignment.epoch) assignment.end(isLoss(cause) ? cause : "EPOCH_CHANGED");
       else assignment.check();
     });
-    const offers = known === owned ? [] : shardsIn(own).filter((shard) => !this.assignments.has(shard));
+
+    // The offers are the owned shards that have no assignment yet. Usually there are none, and the search is skipped.
+    const offers = ownedAndAssigned === owned ? [] : shardsIn(own).filter((shard) => !this.assignments.has(shard));
     const going = shardsIn(leaving);
     for (const shard of [...offers, ...going]) this.unclaimed.add(shard);
+
     clearImmediate(this.#batchDue);
     this.#beginBatch(this.#steps(going, offers));
     this.#preparing.follow(valid ? (answer.prepare ?? []) : [], (shard) => valid && shard in own);
@@ -109,7 +126,7 @@ export class ShardTable<S, L> implements Table<S, L> {
   /** Ends the lease. Every shard is lost, including those being handed over, unless `keeps` says otherwise. */
   loseAll(keeps: (assignment: Assignment<S, L>) => boolean = () => false): void {
     const { validUntil } = this;
-    // First, because the listeners of a loss may read the clock again.
+    // Mark the lease as over before any assignment ends, because the listeners of a loss may check the lease.
     this.validUntil = Number.NEGATIVE_INFINITY;
     for (const assignment of this.assignments.values()) {
       if (keeps(assignment)) continue;
@@ -142,6 +159,7 @@ export class ShardTable<S, L> implements Table<S, L> {
     return changes.next(ms);
   }
 
+  /** Builds the part of the next claim that is about shards. */
   holdings(): Holdings {
     this.#sampleLoad();
     const holdings: Holdings = {
@@ -153,38 +171,56 @@ export class ShardTable<S, L> implements Table<S, L> {
       prepare_failed: {},
       failed_writes: Math.min(this.failedWrites, MAX_U32),
     };
+
     for (const shard of this.unclaimed) {
       const assignment = this.assignments.get(shard);
       holdings.have.set(shard, assignment?.epoch);
       holdings.calls.set(shard, assignment?.cost || undefined);
       if (!assignment?.admits) holdings.load.set(shard, undefined);
-      const objects = this.#reportObjection(shard, holdings);
+      // A shard stays in `unclaimed` while it loads or has an objection, because each claim must repeat those.
+      const hasObjection = this.#reportObjection(shard, holdings);
       if (assignment && !assignment.loaded) holdings.loading.push(shard);
-      else if (!objects) this.unclaimed.delete(shard);
+      else if (!hasObjection) this.unclaimed.delete(shard);
     }
     this.#preparing.report(holdings);
     return holdings;
   }
 
-  /** Begins the hand-overs and loads that the last answer asks for, and pauses after each. */
+  /**
+   * Begins the hand-overs and loads that the last answer asks for. It yields after each, so that they can run in
+   * batches.
+   */
   *#steps(going: number[], offers: number[]): Generator<void> {
-    for (const shard of going) if (this.assignments.get(shard)?.beginHandOver()) yield;
-    for (const shard of offers) if (this.#assign(shard)) yield;
+    for (const shard of going) {
+      const hasBegun = this.assignments.get(shard)?.beginHandOver();
+      if (hasBegun) yield;
+    }
+    for (const shard of offers) {
+      const hasBegun = this.#assign(shard);
+      if (hasBegun) yield;
+    }
   }
 
   #beginBatch(steps: Generator<void>): void {
-    for (let count = 0; count < BATCH_SHARDS; count++) if (steps.next().done) return;
+    for (let count = 0; count < BATCH_SHARDS; count++) {
+      const step = steps.next();
+      if (step.done) return;
+    }
     this.#batchDue = setImmediate(() => {
       this.#beginBatch(steps);
       this.#claimSoon();
     });
   }
 
-  /** Starts an assignment if the shard is offered above its floor, and its last one has finished. */
+  /**
+   * Starts an assignment if `shard` is offered under a new epoch, and its last assignment has been released. Returns
+   * whether it did.
+   */
   #assign(shard: number): boolean {
     const offered = this.#sets.own?.[shard];
     if (offered === undefined || this.assignments.has(shard) || !this.valid) return false;
     if (BigInt(offered) <= (this.#past.get(shard)?.floor ?? -1n)) return false;
+
     const assignment = new Assignment(this, shard, offered, this.#preparing.take(shard));
     this.assignments.set(shard, assignment);
     this.unclaimed.add(shard);
@@ -192,25 +228,36 @@ export class ShardTable<S, L> implements Table<S, L> {
     return true;
   }
 
-  /** Adds a shard that the holder still lists, although it was refused or must not be loaded again. Says if it did. */
+  /**
+   * Adds an objection to the claim, if the holder still lists a shard that this executor has refused, has lost, or must
+   * not load under the offered epoch. Returns whether it added one.
+   */
   #reportObjection(shard: number, holdings: Holdings): boolean {
     const { own = {}, leaving = {} } = this.#sets;
     const past = this.#past.get(shard);
     if (!past || !(shard in own || shard in leaving)) return false;
+
     const { floor, lost, refusal } = past;
     const offered = own[shard] === undefined ? undefined : BigInt(own[shard]);
+
     if (refusal && (offered ?? refusal.epoch) === refusal.epoch) {
       const why = refusal.why.slice(0, Math.ceil(MAX_REASONS_LENGTH / this.#listed));
       holdings.refuse[shard] = { epoch: refusal.epoch, why };
-    } else if (lost || (offered !== undefined && offered <= floor && !this.assignments.has(shard))) {
+      return true;
+    }
+
+    const isEpochUsed = offered !== undefined && offered <= floor && !this.assignments.has(shard);
+    if (lost || isEpochUsed) {
       holdings.fenced[shard] = floor;
-    } else return false;
-    return true;
+      return true;
+    }
+    return false;
   }
 
   #sampleLoad(): void {
     if (!this.handler.load || this.clock() < this.#sampledAt + SAMPLE_EVERY_MS) return;
     this.#sampledAt = this.clock();
+
     for (const [shard, assignment] of this.assignments) {
       if (!assignment.loaded || !assignment.admits || !this.valid) continue;
       try {

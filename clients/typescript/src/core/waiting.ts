@@ -13,7 +13,7 @@ export class Deferred<T = void> {
   });
 }
 
-/** A controller whose signal may have a listener for each connection. */
+/** Makes a controller whose signal takes any number of listeners without a warning, such as one for each connection. */
 export function sharedController(): AbortController {
   const controller = new AbortController();
   setMaxListeners(0, controller.signal);
@@ -40,7 +40,7 @@ export function within<T>(ms: number, work: Promise<T>): Promise<T | undefined> 
   });
 }
 
-/** Lets callers wait for the next change, and keeps nothing of those that gave up. */
+/** Lets callers wait for the next change, with a timeout. A waiter that has timed out leaves nothing in memory. */
 export class Changes {
   readonly #waiters = new Set<() => void>();
 

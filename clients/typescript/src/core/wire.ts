@@ -1,4 +1,8 @@
-/** The lines of docs/reference/holder.md. Epochs may exceed 2^53, so they never pass through a `number`. */
+/**
+ * The messages between an executor and its holder, as docs/reference/holder.md defines them, and their encoding.
+ *
+ * Epochs may exceed 2^53, so a long integer is never parsed as a `number`.
+ */
 
 import { replaceLongIntegers } from "./long-integers.js";
 import { ShardNumbers } from "./shard-numbers.js";
@@ -7,7 +11,7 @@ export const VERSION = 1;
 export const MAX_LINE_BYTES = 8 * 1024 * 1024;
 export const MAX_U32 = 2 ** 32 - 1;
 
-/** A string if it has more digits than a `number` is sure to keep. */
+/** An integer from the holder. It is a string if it has more digits than a `number` is sure to keep. */
 export type WireInteger = number | string;
 type ByShard<T> = Record<number, T>;
 

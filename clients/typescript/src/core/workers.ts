@@ -1,4 +1,9 @@
-/** Each worker of `node:cluster` is an executor of its own, so no two may share a name or an address. */
+/**
+ * Keeps two workers of `node:cluster` from joining under the same name or address, since each is an executor.
+ *
+ * A worker takes a lock on its name and on its address before it joins. During a reload, the new worker waits for the
+ * lock until the old one has left.
+ */
 
 import cluster from "node:cluster";
 import { createHash } from "node:crypto";
@@ -15,8 +20,8 @@ const ANSWER_WITHIN_MS = 1000;
 const POLL_MS = 50;
 
 /**
- * Keeps `identity` from this worker's siblings until the returned function is called or the process ends.
- * Waits for a sibling that has it and leaves.
+ * Locks `identity` against this worker's siblings, until the returned function is called or the process ends. If a
+ * sibling has the lock and is leaving, this waits for it.
  */
 export async function reserveAmongWorkers<S, L>(
   identity: string,
@@ -25,13 +30,16 @@ export async function reserveAmongWorkers<S, L>(
 ): Promise<() => void> {
   // Only Linux has sockets without a file. Elsewhere the manager refuses the second worker, but later.
   if (!cluster.isWorker || process.platform !== "linux") return () => {};
+
   const path = `\0leasehold-${process.ppid}-${createHash("sha256").update(identity).digest("hex")}`;
   const began = performance.now();
   let leaving = false;
+
   for (let attempt = 0; ; attempt++) {
     const unlock = await tryLock(path, member);
     if (unlock) return unlock;
     if (attempt === 0) member.table.logger.warn(`leasehold: waiting for an earlier process to leave (${identity})`);
+
     const waitedMs = performance.now() - began;
     if (waitedMs >= joinTimeoutMs || (!leaving && waitedMs >= OVERLAP_MS + pm2StopDelayMs())) {
       const advice = leaving
@@ -39,12 +47,16 @@ export async function reserveAmongWorkers<S, L>(
         : "Each worker of node:cluster is a member: give each its own port, address and name";
       throw new LeaseholdError("INVALID_OPTION", `${identity} belongs to another worker. ${advice}`);
     }
+
     leaving ||= await isLeaving(path);
     await sleep(POLL_MS);
   }
 }
 
-/** The lock is a listening socket. It answers a connection only while its executor leaves. */
+/**
+ * Takes the lock, which is a listening socket, and returns the function that frees it. Returns nothing if a sibling has
+ * it. To a sibling that connects, the socket says whether this executor is leaving.
+ */
 async function tryLock(path: string, member: { leaving: boolean }): Promise<(() => void) | undefined> {
   const lock = createServer((socket) => {
     // The sibling may have stopped waiting for the answer.
@@ -66,7 +78,10 @@ function isLeaving(path: string): Promise<boolean> {
   return new Promise((resolve) => socket.on("close", () => resolve(socket.bytesRead > 0)));
 }
 
-/** `pm2 reload` stops the old worker when the new one listens, or after this time. pm2 exports each of its options. */
+/**
+ * How long `pm2 reload` may wait for the new worker to listen before it stops the old one. pm2 puts each of its options
+ * into the environment.
+ */
 function pm2StopDelayMs(): number {
   const { env } = process;
   if (env.pm_id === undefined) return 0;

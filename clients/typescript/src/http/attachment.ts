@@ -1,8 +1,11 @@
-/** A value of ours on an object of Node.js. A `WeakMap` or `defineProperty` would cost more for each request. */
+/**
+ * Attaches a value to an object of Node.js, such as a request, under a private symbol. A `WeakMap` or `defineProperty`
+ * would cost more for each request.
+ */
 export class Attachment<T> {
   readonly #property = Symbol("leasehold");
 
-  /** Inside a function, the value stays out of logs that print the object. */
+  /** Stores the value inside a closure, so that it stays out of logs that print `owner`. */
   set(owner: object, value: T): void {
     // Do not inline this: V8 allocates a function literal in the old generation if it is assigned to a property.
     const get = (): T => value;

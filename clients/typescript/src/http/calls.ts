@@ -1,4 +1,9 @@
-/** The reserved path, at which other processes reach this executor's objects. The holder checks the proof (M4). */
+/**
+ * Serves the reserved path at which other processes call and read this executor's objects.
+ *
+ * Each such request carries a proof that its sender knows the secret of calls. This module only reads the request. The
+ * holder checks the proof.
+ */
 
 import { isUtf8 } from "node:buffer";
 import type { IncomingMessage } from "node:http";
@@ -17,7 +22,8 @@ export function isCall({ method, url = "" }: IncomingMessage): boolean {
 }
 
 /**
- * Reads the body itself, before any framework or body parser gets the request. Gives nothing if the caller has gone.
+ * Answers a request at the reserved path. It reads the body itself, before any framework or body parser gets the
+ * request. It returns nothing if the caller has gone.
  * @param askForBody Sends `100 Continue`, if the caller waits for that.
  */
 export async function answerCall(
@@ -29,11 +35,13 @@ export async function answerCall(
   if (typeof proof !== "string") return refusal(403, "the request has no Leasehold-Proof");
   const tooLong = (): Problem => refusal(413, `the body has more than ${MAX_BODY_BYTES} bytes`);
   if (Number(request.headers["content-length"]) > MAX_BODY_BYTES) return tooLong();
+
   askForBody();
   const body = await readBody(request);
   if (body === "gone") return undefined;
   if (body === "too long") return tooLong();
   if (!isUtf8(body)) return refusal(400, "the body is not UTF-8");
+
   const served = await server.serve(proof, body.toString());
   return response(served.status, served.body);
 }

@@ -1,4 +1,13 @@
-/** The rules for one request, plain or upgraded: what its answer may promise, and how long it keeps its entry. */
+/**
+ * The rules that the middleware applies to one request and its answer, whether plain or upgraded.
+ *
+ * A request with a key holds an "entry" in that key's shard, and a hand-over waits for the entry. The exchange releases
+ * it once the answer has ended and the listeners' promises have settled. If the shard goes first, the request is "cut":
+ * its caller gets an unknown outcome or a broken connection. The exchange also checks that a refusal from the
+ * application is true, because a caller repeats a refused request elsewhere.
+ *
+ * A "subscription" is a request that waits for news: a WebSocket, an event stream or a long poll.
+ */
 
 import type { IncomingMessage } from "node:http";
 import { inspect } from "node:util";
@@ -29,7 +38,7 @@ export interface KeyedEntry<S, L> {
 
 /** The executor as it was when a request arrived. */
 export interface Receiver {
-  /** Absent if the holder does not say it. */
+  /** The executor's id. It is `undefined` if the holder is too old to report it. */
   readonly memberId: string | undefined;
   readonly graceMs: number;
   readonly logger: Logger;
@@ -46,11 +55,13 @@ export abstract class Exchange<S, L> implements Watcher, Guarded {
   /** Whether the middleware has ended the request, so that the application must get no more input. */
   protected isCut = false;
   #call: OpenCall<S, L> | undefined;
-  /** Set with `#call`. */
+  /** It is set together with `#call`. */
   #stall: StallWait | undefined;
   #key = "";
   #released = false;
-  /** What the entry waits for: the answer, and each promise that a listener has returned. */
+  /**
+   * How many things the entry still waits for: the answer, held output, and each promise that a listener has returned.
+   */
   #pending = 1;
   #answered = false;
   #timers: NodeJS.Timeout[] = [];
@@ -68,10 +79,13 @@ export abstract class Exchange<S, L> implements Watcher, Guarded {
   /** Ends the request if it is a subscription, in the way that makes its client connect again. */
   protected abstract endSubscription(): void;
 
-  /** What ends the connection properly from where the output stands now, if anything does. */
-  protected abstract lastWords(unknown: Problem): string | Buffer | undefined;
+  /**
+   * The bytes that would end the connection properly at this point if the shard were lost, or nothing if there are
+   * none. `unknown` is the response that reports an unknown outcome.
+   */
+  protected abstract outputOnLoss(unknown: Problem): string | Buffer | undefined;
 
-  /** Set while the request holds its entry. */
+  /** The means to wait after a stall. It is set only while the request holds its entry. */
   protected get stall(): StallWait | undefined {
     return this.#released ? undefined : this.#stall;
   }
@@ -108,11 +122,16 @@ export abstract class Exchange<S, L> implements Watcher, Guarded {
 
   mayGoOn(): boolean {
     const held = this.#call?.held;
-    // Fastify cannot wait. What its handler sends is held back.
+
+    // After a stall, Fastify cannot wait for the holder's answer. So its handler runs, and its output is held back.
     if (held && this.#stall?.mustWait() && !held.over.aborted) return !this.isCut;
+
     this.checkLease();
-    // Without its entry, a request does not hold up the flush.
-    return !this.isCut && (!held || !this.#released || (held.admits && held.check()));
+    if (this.isCut) return false;
+    if (!held || !this.#released) return true;
+
+    // The entry is released, so a flush would not wait for this request. It may go on only while no hand-over has begun.
+    return held.admits && held.check();
   }
 
   entry(): KeyedEntry<S, L> | undefined {
@@ -132,6 +151,7 @@ export abstract class Exchange<S, L> implements Watcher, Guarded {
       .finally(() => this.#settle());
   }
 
+  /** Answers a request whose listener, or the middleware itself, has thrown `error`. */
   fail(error: unknown): void {
     if (error instanceof InvalidKey) {
       this.answer(error.problem);
@@ -141,13 +161,16 @@ export abstract class Exchange<S, L> implements Watcher, Guarded {
       this.answer(this.substitute(error.status, (name) => error.headers[name], error) ?? error);
       return;
     }
+
     this.checkOutput();
     if (isFailure(error)) {
       this.answer(this.#report(error));
       return;
     }
-    const wasTold = error instanceof LeaseOver || (error instanceof Error && error.name === "AbortError");
-    if (!(wasTold && this.isEnding)) this.log("error", `failed: ${inspect(error)}`);
+
+    // A handler that stops because its shard is going has not failed, so that is not logged.
+    const isInterruption = error instanceof LeaseOver || (error instanceof Error && error.name === "AbortError");
+    if (!(isInterruption && this.isEnding)) this.log("error", `failed: ${inspect(error)}`);
     this.answer(FAILED);
   }
 
@@ -156,7 +179,7 @@ export abstract class Exchange<S, L> implements Watcher, Guarded {
     this.endSubscription();
   }
 
-  /** A subscription ends at once, and anything else when its time is over (F5). */
+  /** Ends a subscription at once. Any other request gets `leftMs` to finish, and is then cut. */
   onHandOver(leftMs: number): void {
     this.isEnding = true;
     this.after(leftMs, () => {
@@ -177,10 +200,16 @@ export abstract class Exchange<S, L> implements Watcher, Guarded {
 
   /** Reads the clock. If the lease is over, the request is cut when this returns. */
   protected checkLease(): void {
-    if (!this.#released && this.#call?.held.check() === false && !this.#released) this.onLeaseOver();
+    if (this.#released) return;
+    const isOver = this.#call?.held.check() === false;
+    // If `check` has just ended the lease, it has called `onLeaseOver` already, which released the entry.
+    if (isOver && !this.#released) this.onLeaseOver();
   }
 
-  /** Comes before any output. Like `checkLease`, but after a stall the output waits for the holder's answer. */
+  /**
+   * Call this before any output. It is like `checkLease`, but after a stall it holds the output until the holder
+   * answers.
+   */
   protected checkOutput(): void {
     const { stall } = this;
     if (!stall?.mustWait() || this.#released) this.checkLease();
@@ -188,7 +217,7 @@ export abstract class Exchange<S, L> implements Watcher, Guarded {
   }
 
   #holdOutput(stall: StallWait): void {
-    this.#heldOutput = new HeldOutput(this.request.socket, this.lastWords(outcomeUnknown(LEASE_ENDED)));
+    this.#heldOutput = new HeldOutput(this.request.socket, this.outputOnLoss(outcomeUnknown(LEASE_ENDED)));
     this.#pending++;
     stall.whenDecided(() => {
       this.checkLease();
@@ -198,22 +227,31 @@ export abstract class Exchange<S, L> implements Watcher, Guarded {
     });
   }
 
-  /** What to send instead of an answer with this status and these headers. A refusal must be true (F1). */
+  /**
+   * Checks the status and headers that the application is about to send. Returns the response to send in their place,
+   * or nothing if they may pass.
+   *
+   * A refusal tells the caller that nothing ran. If the request may have entered a shard, it becomes a 500.
+   */
   protected substitute(
     status: number,
     header: (name: string) => unknown,
     refusal = this.scope.refusal,
   ): Problem | undefined {
+    // A framework has caught an `ObjectError`, and answers with its status. Send the error's own response.
     const failure = this.scope.failures?.get(header(ERROR_HEADER));
     if (isFailure(failure) && failure.status === status) return this.#report(failure);
+
     const shard = header(SHARD_HEADER);
     if (shard === undefined || (status !== 421 && status !== 503)) return undefined;
+
     const { entered, newKeyShards } = this.scope;
     if (entered || this.scope.mayHaveEnteredElsewhere(Number(shard))) {
       const when = entered ? "after it had entered a shard" : "while work without its async context entered a shard";
       this.log("error", `was refused shard ${shard} ${when}, so it fails with 500`);
       return FAILED;
     }
+
     this.scope.bar();
     if (newKeyShards?.has(Number(shard))) return notMine(noShard(`shard ${shard} of a new key has moved`));
     // Express and Fastify send the status and headers of an error, but with a body of their own.
@@ -230,8 +268,9 @@ export abstract class Exchange<S, L> implements Watcher, Guarded {
   /** The application is done with its answer or its connection. */
   protected answered(): void {
     if (this.#answered) return;
-    this.#answered = this.scope.isOver = true;
-    // A listener may have passed the request to Express only later.
+    this.#answered = true;
+    this.scope.isOver = true;
+    // A listener may have passed the request to Express asynchronously, after `begin` looked for it.
     guardExpress(this.request);
     this.#settle();
   }
@@ -253,7 +292,7 @@ export abstract class Exchange<S, L> implements Watcher, Guarded {
   }
 
   protected log(level: keyof Logger, message: string): void {
-    // A query may hold secrets.
+    // Leave out the query, which may hold secrets.
     const { method, url = "" } = this.request;
     this.receiver.logger[level](`leasehold: ${method} ${url.replace(/\?.*/, "")} ${message}`);
   }
@@ -266,7 +305,12 @@ export abstract class Exchange<S, L> implements Watcher, Guarded {
   }
 
   #settle(): void {
-    // Libraries such as Socket.IO pass on what they have read a tick later.
-    if (--this.#pending === 0 && this.holdsEntry) setImmediate(() => this.#pending === 0 && this.release());
+    this.#pending--;
+    if (this.#pending !== 0 || !this.holdsEntry) return;
+
+    // Wait one more iteration, because libraries such as Socket.IO pass on what they have read a tick later.
+    setImmediate(() => {
+      if (this.#pending === 0) this.release();
+    });
   }
 }

@@ -1,6 +1,9 @@
 /**
- * F5: keeps a route from beginning after its request was cut, however slow the middleware before it is. Neither Express
- * nor Fastify has a hook that can be added from beneath it.
+ * Keeps a route of Express or Fastify from beginning after its request was cut.
+ *
+ * The shard may go while a slow middleware runs, and the route behind it must then not run. Neither framework has a
+ * hook that can be added from outside. So this wraps the method by which Express calls each handler, and overrides the
+ * property that Fastify reads before each.
  */
 
 import { type IncomingMessage, ServerResponse } from "node:http";
@@ -39,11 +42,15 @@ export function guardExpress(request: IncomingMessage): void {
   const { app } = request as { app?: ExpressApp };
   if (typeof app !== "function" || seenApps.has(app)) return;
   seenApps.add(app);
+
   // In Express 4, reading `router` throws.
   const { stack } = ("lazyrouter" in app ? (app as ExpressApp)._router : (app as ExpressApp).router) ?? {};
+
+  // All layers of one copy of Express share a prototype, so it is wrapped once.
   const layers: Record<string, Method> | undefined = stack?.[0] && Object.getPrototypeOf(stack[0]);
   if (!layers || guardedLayers.has(layers)) return;
   guardedLayers.add(layers);
+
   for (const name of LAYER_METHODS) {
     const handle = layers[name];
     if (handle) layers[name] = guardedStep(handle);
@@ -54,7 +61,8 @@ function guardedStep(handle: Method): Method {
   return function (this: unknown, ...args) {
     const guarded = guards.get(args[0]);
     if (!guarded) return handle.apply(this, args);
-    // The callback of a shared connection may have called `next`, in another context.
+
+    // Restore the request's scope, because `next` may have been called in another, by a shared connection's callback.
     let result: unknown;
     guarded.whenDecided(() => {
       if (guarded.mayGoOn()) result = guarded.scope.resume(() => handle.apply(this, args));
@@ -63,7 +71,7 @@ function guardedStep(handle: Method): Method {
   };
 }
 
-/** `writableEnded`, without the check that `guardFastify` adds. */
+/** The true value of `writableEnded`, without the check that `guardFastify` adds. */
 export function hasEnded(response: ServerResponse): boolean {
   return Reflect.get(ServerResponse.prototype, "writableEnded", response);
 }

@@ -1,4 +1,4 @@
-/** What a gateway's headers tell the middleware. The application does not see them. */
+/** Reads the headers that a gateway adds for the middleware, and hides them from the application. */
 
 import type { IncomingMessage } from "node:http";
 
@@ -12,18 +12,20 @@ export interface GatewayHeaders {
   readonly member: string | string[] | undefined;
   /** Whether the body waits for `100 Continue`. */
   readonly expects: boolean;
-  /** Whether only the gateway asked for that. */
+  /** Whether the gateway added that expectation, and the caller did not ask for it. */
   readonly isExpectAdded: boolean;
 }
 
-/** Reads these headers, and removes them from `request` (F7, F10). */
+/** Reads the gateway's headers, and removes them from `request`. */
 export function takeGatewayHeaders(request: IncomingMessage): GatewayHeaders {
   const { headers } = request;
   const isExpectAdded = headers[EXPECT_HEADER] === "added";
   const taken = { member: headers[MEMBER_HEADER], expects: "expect" in headers, isExpectAdded };
   if (taken.member === undefined && !(EXPECT_HEADER in headers)) return taken;
+
   const hidden = isExpectAdded ? [...OWN_HEADERS, "expect"] : OWN_HEADERS;
   for (const name of hidden) if (name in headers) delete headers[name];
+
   const { rawHeaders } = request;
   request.rawHeaders = [];
   for (let at = 0; at < rawHeaders.length; at += 2) {
@@ -35,13 +37,17 @@ export function takeGatewayHeaders(request: IncomingMessage): GatewayHeaders {
   return taken;
 }
 
-/** Node.js would expect the raw headers to have their first length. Few applications ask for this, so it is made on first use. */
+/**
+ * Replaces Node.js's `headersDistinct`, which would expect `rawHeaders` to have its original length. Few applications
+ * read it, so it is built on first use.
+ */
 const DISTINCT: PropertyDescriptor & ThisType<IncomingMessage> = {
   configurable: true,
   get() {
     const fields: Record<string, string[]> = Object.create(null);
     for (let at = 0; at < this.rawHeaders.length; at += 2) {
-      const [name = "", value = ""] = [this.rawHeaders[at]?.toLowerCase(), this.rawHeaders[at + 1]];
+      const name = this.rawHeaders[at]?.toLowerCase() ?? "";
+      const value = this.rawHeaders[at + 1] ?? "";
       fields[name] ??= [];
       fields[name].push(value);
     }

@@ -1,24 +1,28 @@
-/** Holds back a request's input and output while the holder is asked whether its shard goes on (W13). */
+/**
+ * Holds back a request's input and output after a stall, until the holder has said whether its shard is still ours.
+ *
+ * If the shard is kept, the request goes on as if nothing had happened. If it is lost, the held output is dropped.
+ */
 
 import type { Duplex } from "node:stream";
 import type { StallWait } from "../core/interface.js";
 import { intercept, type Method } from "./intercept.js";
 
-/** A request with more input events than this in that second does not wait, and so costs its shard. */
+/** The most input events of one request that are held. A further one is delivered at once, which loses the shard. */
 const MAX_HELD_EVENTS = 4096;
 
 /** Keeps what is written in the socket's own buffer, so the application sees only a slow caller. */
 export class HeldOutput {
   readonly #socket: Duplex;
-  readonly #lastWords: string | Buffer | undefined;
+  readonly #outputOnLoss: string | Buffer | undefined;
   readonly #original: Record<"_write" | "_writev", Method>;
-  /** A stream begins its next write only when this one has ended. */
+  /** The write that is held. There is only one, because a stream begins its next write when the last has ended. */
   #held: (() => void) | undefined;
 
-  /** `lastWords` are sent instead of the output if the shard is lost. */
-  constructor(socket: Duplex, lastWords: string | Buffer | undefined) {
+  /** `outputOnLoss` is sent instead of the held output if the shard is lost. */
+  constructor(socket: Duplex, outputOnLoss: string | Buffer | undefined) {
     this.#socket = socket;
-    this.#lastWords = lastWords;
+    this.#outputOnLoss = outputOnLoss;
     const hold = (name: "_write" | "_writev"): Method =>
       intercept(socket, name, (...args) => {
         this.#held = () => this.#original[name](...args);
@@ -33,22 +37,24 @@ export class HeldOutput {
 
   drop(): void {
     const socket = this.#socket;
-    if (this.#lastWords === undefined || socket.destroyed) socket.destroy();
-    else this.#original._write(Buffer.from(this.#lastWords), "buffer", () => socket.destroy());
+    if (this.#outputOnLoss === undefined || socket.destroyed) socket.destroy();
+    else this.#original._write(Buffer.from(this.#outputOnLoss), "buffer", () => socket.destroy());
   }
 }
 
-/** Delivers the events of one emitter in their order. */
+/** Holds the events of one emitter, and delivers them later in their order. */
 export class HeldInput {
   #count = 0;
 
-  /** Whether events wait, so that all later ones must. */
+  /** Whether any event is held. Later events must then be held too, to keep their order. */
   get isWaiting(): boolean {
     return this.#count > 0;
   }
 
-  /** Returns whether it took the event. It then calls `deliver` again after the holder's answer. */
-  holds(stall: StallWait | undefined, deliver: () => unknown): boolean {
+  /**
+   * Holds an event if the holder's answer is awaited, and calls `deliver` after the answer. Returns whether it held it.
+   */
+  tryHold(stall: StallWait | undefined, deliver: () => unknown): boolean {
     if (!stall?.mustWait() || this.#count >= MAX_HELD_EVENTS) return false;
     this.#count++;
     void stall.decided.then(() => {

@@ -11,7 +11,7 @@ export function intercept<T>(target: T, name: keyof T, replacement: Method): Met
   return original;
 }
 
-/** Calls the callback of a `write` or `end` that is not passed on. */
+/** Calls the callback among the arguments of a `write` or `end` whose output is dropped or delayed. */
 export function callBack(args: unknown[], error?: Error): void {
   const callback = args.at(-1);
   if (typeof callback === "function") process.nextTick(callback, error);
@@ -20,15 +20,16 @@ export function callBack(args: unknown[], error?: Error): void {
 const observed = new WeakSet<object>();
 
 /**
- * Shows `observe` what the present listeners of `event` return, which `emit` drops. Calling them directly instead would
- * bypass tracing libraries, which replace `emit`.
+ * Wraps the present listeners of `event`, so that `observe` gets what they return, which `emit` drops. Calling the
+ * listeners directly instead would bypass tracing libraries, which replace `emit`.
  */
 export function observeListeners(emitter: EventEmitter, event: string, observe: Method): void {
   const listeners = emitter.rawListeners(event) as Method[];
   if (listeners.every((listener) => observed.has(listener))) return;
+
   const wrap = (inner: Method & { listener?: Method }): Method => {
     const wrapper: Method = (...args) => {
-      // A listener that `once` has wrapped would look for itself in vain.
+      // A listener from `once` tries to remove itself, but cannot find itself behind this wrapper. So remove it here.
       if (inner.listener) emitter.off(event, wrapper);
       observe(inner.apply(emitter, args), ...args);
     };
@@ -36,6 +37,7 @@ export function observeListeners(emitter: EventEmitter, event: string, observe: 
     // By this property `off` and `listeners` find the application's function.
     return Object.assign(wrapper, { listener: inner.listener ?? inner });
   };
+
   emitter.removeAllListeners(event);
   for (const listener of listeners) emitter.on(event, observed.has(listener) ? listener : wrap(listener));
 }

@@ -1,4 +1,9 @@
-/** Reads a request's key as the gateway's `route.key` does. `tests/key-vectors.json` has the cases. */
+/**
+ * Finds a request's key in a header, the path, the query or a cookie.
+ *
+ * The gateway routes by the key that its `route.key` finds, so these functions must find the same one.
+ * `tests/key-vectors.json` has the cases that both must pass.
+ */
 
 import { isUtf8 } from "node:buffer";
 import type { IncomingMessage } from "node:http";
@@ -50,6 +55,7 @@ export function keyFromPath(pattern: string): KeyFunction {
   if (wanted[0] !== "" || index < 0 || index !== wanted.lastIndexOf("{key}")) {
     throw new TypeError(`pattern: ${inspect(pattern)} is not accepted; expected a path such as /rooms/{key}`);
   }
+
   const isWild = (part: string | undefined): boolean => part === "*" || part === "{key}";
   const matches = (part: string, segment: string | undefined): boolean =>
     segment !== undefined &&
@@ -59,8 +65,10 @@ export function keyFromPath(pattern: string): KeyFunction {
     if (!wanted.every((part, at) => matches(part, found[at]))) return undefined;
     return takesRest ? found.slice(index).join("/") : found[index];
   };
+
   return ({ url = "", originalUrl = url }: IncomingMessage & { originalUrl?: string }) => {
-    // A pattern that begins with a wildcard would also match the mount's path.
+    // Express strips the mount's path from `url`, and keeps it in `originalUrl`. A pattern that begins with a wildcard
+    // would also match the mount's path, so it tries `url` first.
     const segment = isWild(wanted[1])
       ? segmentIn(url) || segmentIn(originalUrl)
       : segmentIn(originalUrl) || segmentIn(url);
@@ -104,12 +112,14 @@ function checkName(name: unknown, form: RegExp, what: string): void {
   throw new TypeError(`name: ${inspect(name)} is not accepted; expected the name of ${what}`);
 }
 
-/** A line that is repeated unchanged counts once, because a proxy may add what its caller has sent too. */
+/**
+ * All values of a header. A value that is repeated counts once, because a proxy may add what its caller has sent too.
+ */
 function headerValues({ rawHeaders }: IncomingMessage, name: string): string[] {
   return [...new Set(rawHeaders.filter((_, at) => at % 2 === 1 && rawHeaders[at - 1]?.toLowerCase() === name))];
 }
 
-/** Decodes percent signs into one character for each byte, which is how Node.js gives a head. */
+/** Decodes percent escapes into one character for each byte, the form in which Node.js gives headers and URLs. */
 function unescaped(text: string): string {
   return text.replace(/%([\da-f]{2})/gi, (_, hex) => String.fromCharCode(Number.parseInt(hex, 16)));
 }
@@ -118,7 +128,10 @@ function bytesOf(text: string): Buffer {
   return Buffer.from(text, "latin1");
 }
 
-/** An empty value is no key. Beside another it is an error, because frameworks differ in which one they take. */
+/**
+ * Decodes the key among `values`. An empty value alone is no key. Several values are an error, even if one is empty,
+ * because frameworks differ in which one they take.
+ */
 function oneKey(field: string, values: string[]): string | undefined {
   const [value = "", ...others] = values;
   if (!values.some(Boolean)) return undefined;

@@ -1,4 +1,9 @@
-/** Stands between an HTTP server and its listeners, so it serves every framework and WebSocket library alike. */
+/**
+ * Enters each request's shard before the application sees the request.
+ *
+ * It replaces the `emit` of the HTTP server, and so stands between the server and all its listeners. That way it works
+ * with every framework and WebSocket library. For each request it opens an `Exchange`, which then guards the answer.
+ */
 
 import type { EventEmitter } from "node:events";
 import { IncomingMessage, Server, ServerResponse } from "node:http";
@@ -22,7 +27,10 @@ import { UpgradeExchange } from "./upgrade.js";
 import { deferContinue } from "./uploads.js";
 
 const PROBE_PATH = "/.well-known/leasehold-member";
-/** A gateway asks again by itself. It must hear a refusal before its deadline, and while it holds back a long body. */
+/**
+ * The longest wait of a request from a gateway. A gateway retries by itself, so it must get a refusal before its own
+ * deadline, and while it still holds back a long body.
+ */
 const MAX_GATEWAY_PATIENCE_MS = 500;
 const BEFORE_JOINING: Receiver = { memberId: NOT_JOINED, graceMs: 10_000, logger: console };
 const OPTION_TYPES: Record<string, string> = { key: "function", patienceMs: "number", isLongPoll: "function" };
@@ -54,7 +62,7 @@ export class Middleware<S, L> {
   readonly #options: MiddlewareOptions;
   readonly #exchanges = new Attachment<Exchange<S, L>>();
   #membership: Membership<S, L> | undefined;
-  /** Set if the executor has a store. */
+  /** Serves other processes' calls to objects. It is set if the executor has a store. */
   #calls: CallServer | undefined;
 
   constructor(options: MiddlewareOptions) {
@@ -74,27 +82,47 @@ export class Middleware<S, L> {
     }
     if (attached.has(server)) throw new TypeError("server: it has a ShardMiddleware already");
     attached.add(server);
+
     const open = new InFlight<Exchange<S, L>>();
-    const passOn = (request: IncomingMessage, response: ServerResponse): void => {
-      if (this.#exchanges.get(request)?.scope.entered) response.writeContinue();
-      else deferContinue(request, response);
-      server.emit("request", request, response);
-    };
+    this.#interceptRequests(server, open);
+
+    const close: Method = intercept(server, "close", (...args) => {
+      const result = close(...args);
+      for (const exchange of open.values()) exchange.onServerClosing();
+      return result;
+    });
+
+    // Without a listener, Node.js would ask for the body before the request can be refused.
+    server.on("checkContinue", (request, response) => {
+      if (server.listenerCount("checkContinue") === 1) this.#emitAsRequest(server, request, response);
+    });
+  }
+
+  /** Replaces `server.emit`, so that each new request gets an exchange, which stays in `open` until it has closed. */
+  #interceptRequests(server: Server, open: InFlight<Exchange<S, L>>): void {
     const emit: Method = intercept(server, "emit", (...args) => {
       const [event, request, output] = args as [string, unknown, ServerResponse | Duplex];
       const isRequest = event === "request" || event === "checkContinue" || event === "upgrade";
       if (!isRequest || !(request instanceof IncomingMessage)) return emit(...args);
+
       observeListeners(server, event, this.#observe);
+      // A `checkContinue` event is emitted again as `request`, and has its exchange by then.
       if (this.#exchanges.get(request)) return emit(...args);
+
       const exchange = this.#open(request, output);
       keepUntilClosed(open, exchange, output);
       const gateway = takeGatewayHeaders(request);
+
       const callListeners = (): void => {
-        // The application's own `checkContinue` listeners hear only of a caller's `Expect`.
-        if (event === "checkContinue" && gateway.isExpectAdded) passOn(request, output as ServerResponse);
+        // The application's own `checkContinue` listeners must not see an `Expect` that the gateway added.
+        const isGatewayExpect = event === "checkContinue" && gateway.isExpectAdded;
+        if (isGatewayExpect) this.#emitAsRequest(server, request, output as ServerResponse);
         else emit(...args);
       };
-      const askForBody = (): void => void (event === "checkContinue" && (output as ServerResponse).writeContinue());
+      const askForBody = (): void => {
+        if (event === "checkContinue") (output as ServerResponse).writeContinue();
+      };
+
       const serving = exchange.scope.run(() =>
         event !== "upgrade" && this.#isForObjects(request)
           ? this.#serveCall(exchange, gateway, askForBody)
@@ -103,15 +131,16 @@ export class Middleware<S, L> {
       serving.catch((error) => exchange.fail(error));
       return true;
     });
-    const close: Method = intercept(server, "close", (...args) => {
-      const result = close(...args);
-      for (const exchange of open.values()) exchange.onServerClosing();
-      return result;
-    });
-    // Without a listener, Node.js would ask for the body before the request can be refused.
-    server.on("checkContinue", (request, response) => {
-      if (server.listenerCount("checkContinue") === 1) passOn(request, response);
-    });
+  }
+
+  /**
+   * Passes a request with `Expect: 100-continue` to the ordinary listeners. If it can still be refused, its body is
+   * asked for only when the application begins to read it.
+   */
+  #emitAsRequest(server: Server, request: IncomingMessage, response: ServerResponse): void {
+    if (this.#exchanges.get(request)?.scope.entered) response.writeContinue();
+    else deferContinue(request, response);
+    server.emit("request", request, response);
   }
 
   entry(request: IncomingMessage | { raw: IncomingMessage }): KeyedEntry<S, L> {
@@ -137,41 +166,52 @@ export class Middleware<S, L> {
     return exchange;
   }
 
-  /** Before it has joined, an executor may yet turn out to have a store. */
+  /**
+   * Whether this is a call to objects that the middleware answers. Before joining, it must assume that there is a
+   * store.
+   */
   #isForObjects(request: IncomingMessage): boolean {
     return isCall(request) && (this.#calls !== undefined || !this.#membership);
   }
 
   async #serveCall(exchange: Exchange<S, L>, gateway: GatewayHeaders, askForBody: () => void): Promise<void> {
     const { request, receiver } = exchange;
-    const own = checkMember(request, gateway, receiver.memberId);
-    if (own) return exchange.answer(own);
+    const memberAnswer = checkMember(request, gateway, receiver.memberId);
+    if (memberAnswer) return exchange.answer(memberAnswer);
+
     if (!this.#calls) throw notMine(noShard("this process has not joined yet"));
     const response = await answerCall(request, this.#calls, askForBody);
     if (response) exchange.answer(response);
   }
 
+  /** Checks an ordinary request, enters its key's shard, and passes it to the application's listeners. */
   async #serve(exchange: Exchange<S, L>, gateway: GatewayHeaders, callListeners: () => void): Promise<void> {
     const { request, receiver } = exchange;
     const isFromGateway = gateway.member !== undefined;
     const isKeylessUpload = isFromGateway && gateway.expects && !request.headers["leasehold-key"];
-    const own = checkMember(request, gateway, receiver.memberId);
-    if (own) return exchange.answer(own);
+    const memberAnswer = checkMember(request, gateway, receiver.memberId);
+    if (memberAnswer) return exchange.answer(memberAnswer);
+
     const membership = this.#membership;
-    // A gateway can send a long body elsewhere only before it is read, so do not let `newKey` refuse it later.
+    // A gateway can send a long body elsewhere only before it is read. So if no shard is served here, refuse an upload
+    // without a key now, and not when its handler calls `newKey`.
     if (isKeylessUpload && membership && !membership.admitsAny())
       throw notMine(noShard("this process serves no shard now"));
+
     const key = this.#key(request);
-    // F9: the application must not get a request with two keys, of which a check may have seen the other.
+    // The key that the gateway routed by must be the key that the service reads. Otherwise an access check may have
+    // seen one key while the application uses the other.
     if (isFromGateway && key !== undefined && (gatewayKey(request) ?? key) !== key) {
       throw new InvalidKey(
         "leasehold-key: it differs from the key that the service reads; " +
           "check the gateway's route.key and route.trust_key_header",
       );
     }
+
     exchange.isLongPoll = request.method === "GET" && Boolean(this.#options.isLongPoll?.(request));
     if (key === undefined) return exchange.begin(callListeners);
     if (!membership) throw notMine(noShard("this process has not joined yet"));
+
     const shard = membership.shardOf(key);
     const { patienceMs = 2000 } = this.#options;
     const waitMs = isFromGateway ? Math.min(patienceMs, MAX_GATEWAY_PATIENCE_MS) : patienceMs;
@@ -188,7 +228,10 @@ export class Middleware<S, L> {
   }
 }
 
-/** The answer to a probe, or to a request that is meant for another member (F7). */
+/**
+ * Answers a gateway's probe, or a request that is meant for another member, as happens when an address is reused. It
+ * returns nothing for any other request.
+ */
 function checkMember(request: IncomingMessage, { member: meant }: GatewayHeaders, id?: string): Problem | undefined {
   if (meant === undefined) return undefined;
   if (id === NOT_JOINED || (id !== undefined && id !== meant)) {
@@ -203,7 +246,7 @@ function keepUntilClosed<S, L>(open: InFlight<Exchange<S, L>>, exchange: Exchang
     open.set(id, exchange);
     output.on("close", () => open.take(id));
   };
-  // A pipelined response that never gets its turn is never closed.
+  // A pipelined response that never gets the socket is never closed, so keep it only once it has the socket.
   if (output instanceof ServerResponse && !output.socket) output.once("socket", keep);
   else keep();
 }

@@ -1,4 +1,9 @@
-/** A request that is answered through a `ServerResponse`. */
+/**
+ * The exchange of an ordinary HTTP request, which is answered through a `ServerResponse`.
+ *
+ * It intercepts the response's output and the request's input. So it can check the lease before each, replace an answer
+ * whose head has not been sent, and break one whose head has.
+ */
 
 import type { IncomingMessage, ServerResponse } from "node:http";
 import { type Problem, rawResponse } from "../responses/problem.js";
@@ -10,7 +15,7 @@ import { callBack, intercept, type Method } from "./intercept.js";
 
 /** An upload has stalled after so many checks in a row without progress. A blocked event loop costs only one. */
 const STALL_CHECKS = 4;
-/** These throw once the head is sent, which the application has no reason to expect. */
+/** These methods throw once the head is sent. After the middleware has answered, the application still calls them. */
 const HEADER_SETTERS = ["setHeader", "setHeaders", "appendHeader", "removeHeader"];
 /** The application's headers that a browser needs to read an answer of the middleware. */
 const CORS_HEADER = /^(access-control-|vary$)/;
@@ -18,7 +23,11 @@ const CORS_HEADER = /^(access-control-|vary$)/;
 export class PlainExchange<S, L> extends Exchange<S, L> {
   readonly #response: ServerResponse;
   readonly #original: Record<"writeHead" | "write" | "end" | "destroy" | "emit", Method>;
-  /** An event stream is `ending` from the middleware's call of `end` until that has passed any compression. */
+  /**
+   * What becomes of the application's output. It is `unchecked` until its status has been checked, and then `passing`.
+   * It is `dropped` once the middleware has answered. An event stream that the middleware ends is `ending` until that
+   * `end` has passed through any compression middleware.
+   */
   #output: "unchecked" | "passing" | "ending" | "dropped" = "unchecked";
   #isEventStream = false;
   readonly #heldInput = new HeldInput();
@@ -26,6 +35,7 @@ export class PlainExchange<S, L> extends Exchange<S, L> {
   constructor(request: IncomingMessage, response: ServerResponse, receiver: Receiver) {
     super(request, receiver);
     this.#response = response;
+
     this.#original = {
       writeHead: intercept(response, "writeHead", (...args) => this.#writeHead(args)),
       write: intercept(response, "write", (...args) => this.#write(args)),
@@ -47,6 +57,7 @@ export class PlainExchange<S, L> extends Exchange<S, L> {
   answer(problem: Problem): void {
     const response = this.#response;
     if (this.#output === "dropped" || this.#output === "ending" || hasEnded(response)) return;
+
     if (response.headersSent) this.#break();
     else this.#send(problem);
     this.#output = "dropped";
@@ -73,10 +84,12 @@ export class PlainExchange<S, L> extends Exchange<S, L> {
       this.#output = "ending";
       response.end();
       setImmediate(() => this.release());
-    } else if (this.isLongPoll && !response.headersSent) this.cut("it is a long poll, and must go to another process");
+    } else if (this.isLongPoll && !response.headersSent) {
+      this.cut("it is a long poll, and must go to another process");
+    }
   }
 
-  protected lastWords(unknown: Problem): string | undefined {
+  protected outputOnLoss(unknown: Problem): string | undefined {
     const response = this.#response;
     if (response.headersSent || !response.socket) return undefined;
     const headers = { ...unknown.headers };
@@ -91,11 +104,14 @@ export class PlainExchange<S, L> extends Exchange<S, L> {
     const response = this.#response;
     const reason = typeof rest[0] === "string" ? rest[0] : undefined;
     setHeaders(response, reason === undefined ? (rest[1] ?? rest[0]) : rest[1]);
-    // If `write` or `end` has called this, it has checked already and cannot be stopped.
+
+    // `write` and `end` call this too. They have checked the output already, and cannot be stopped from here.
     if (this.#output === "unchecked") this.#check(Number(status));
     if (this.#output === "dropped") return response;
-    this.#mark();
+
+    this.#setMemberHeader();
     this.#original.writeHead(status, reason);
+
     const type = String(response.getHeader("content-type"));
     this.#isEventStream = this.request.method === "GET" && /^text\/event-stream/i.test(type);
     if (this.isEnding) process.nextTick(() => this.endSubscription());
@@ -118,7 +134,7 @@ export class PlainExchange<S, L> extends Exchange<S, L> {
     return this.#response;
   }
 
-  /** Runs before anything of the application is sent, and may answer in its place. */
+  /** Runs before any output of the application is sent, and may answer in its place. */
   #check(status: number): void {
     this.checkOutput();
     if (this.#output !== "unchecked") return;
@@ -127,7 +143,7 @@ export class PlainExchange<S, L> extends Exchange<S, L> {
     else this.#output = "passing";
   }
 
-  #mark(): void {
+  #setMemberHeader(): void {
     const { memberId } = this.receiver;
     if (memberId === undefined) this.#response.removeHeader(MEMBER_HEADER);
     else this.#response.setHeader(MEMBER_HEADER, memberId);
@@ -138,39 +154,52 @@ export class PlainExchange<S, L> extends Exchange<S, L> {
     for (const name of response.getHeaderNames()) if (!CORS_HEADER.test(name)) response.removeHeader(name);
     setHeaders(response, headers);
     if (body) response.setHeader("content-length", Buffer.byteLength(body));
-    // The handler runs on. If it fails, Express destroys the socket, which must not carry another request by then.
+
+    // The handler of a cut request runs on. If it fails, Express destroys the socket, which must not carry another
+    // request by then.
     if (this.isCut) {
       response.setHeader("connection", "close");
       response.once("close", () => this.request.destroy(aborted()));
     }
-    this.#mark();
+
+    this.#setMemberHeader();
     response.statusMessage = "";
     this.#original.writeHead(status);
     this.#original.end(body);
   }
 
+  /** Breaks an answer that has begun, so that the caller cannot take it for complete. */
   #break(): void {
     const { httpVersion, socket } = this.request;
-    // In HTTP/1.0 an orderly close is a clean end. Only plain TCP can be reset.
+    // In HTTP/1.0 an orderly close looks like the end of the body, so reset the connection. Only plain TCP can be
+    // reset.
     if (httpVersion === "1.0" && socket.remotePort && !("encrypted" in socket)) socket.resetAndDestroy();
     this.#original.destroy();
   }
 
-  /** A body parser starts the endpoint at the body's end, so a request that was cut must not come to one. */
+  /**
+   * Delivers an event of the request. A body parser starts the route at the body's `end`, so a request that was cut
+   * gets an error in place of that event.
+   */
   #emit(args: unknown[]): unknown {
     const [event] = args;
     const isInput = event === "data" || event === "end";
     const again = (): unknown => this.#emit(args);
-    if ((isInput || this.#heldInput.isWaiting) && this.#heldInput.holds(this.stall, again)) return true;
+    const keepsOrder = isInput || this.#heldInput.isWaiting;
+    if (keepsOrder && this.#heldInput.tryHold(this.stall, again)) return true;
     if (!isInput) return this.#original.emit(...args);
+
     this.checkLease();
     if (!this.isCut) return this.#original.emit(...args);
-    return event === "end" && this.request.listenerCount("error") > 0 && this.#original.emit("error", aborted());
+    if (event === "end" && this.request.listenerCount("error") > 0) return this.#original.emit("error", aborted());
+    return false;
   }
 
+  /** During a hand-over, cuts the request if the application waits for its body and no bytes arrive. */
   #watchUpload(): void {
     const { request } = this;
-    let [bytes, stalls] = [request.socket.bytesRead, 0];
+    let bytes = request.socket.bytesRead;
+    let stalls = 0;
     const timer = this.after(this.silenceMs / STALL_CHECKS, () => {
       if (request.complete || hasEnded(this.#response)) return;
       const isAwaited = request.readableLength === 0 && (request.readableFlowing || request.listenerCount("readable"));
@@ -181,7 +210,10 @@ export class PlainExchange<S, L> extends Exchange<S, L> {
     });
   }
 
-  /** A handler runs on when its caller has gone, and may never call `end`. It keeps the entry for the grace at most. */
+  /**
+   * Handles a caller that has gone. Its handler runs on and may never call `end`, so the entry lasts for the grace at
+   * most.
+   */
   #onClose(): void {
     const { headersSent } = this.#response;
     if (hasEnded(this.#response)) return;
@@ -192,7 +224,7 @@ export class PlainExchange<S, L> extends Exchange<S, L> {
   }
 }
 
-/** What Node.js reports for a caller that has gone. */
+/** Makes the error that Node.js reports for a caller that has gone. */
 function aborted(): Error {
   return Object.assign(new Error("aborted"), { code: "ECONNRESET" });
 }
@@ -207,6 +239,7 @@ function setHeaders(response: ServerResponse, headers: unknown): void {
     else response.setHeader(name, value);
     seen.add(lowerCase);
   };
+
   if (!Array.isArray(headers)) for (const name of Object.keys(headers)) set(name, Reflect.get(headers, name));
   else if (Array.isArray(headers[0])) for (const [name, value] of headers) set(name, value);
   else for (let at = 0; at < headers.length; at += 2) set(headers[at], headers[at + 1]);

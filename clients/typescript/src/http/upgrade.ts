@@ -1,4 +1,9 @@
-/** A request that is answered on its socket: a WebSocket's handshake, and then its connection. */
+/**
+ * The exchange of an `upgrade` request, which is answered on its socket: a WebSocket's handshake, then its connection.
+ *
+ * It collects the head that the application writes, and checks it before it is sent. An open WebSocket keeps its entry.
+ * When its shard moves, it is closed with a code that tells the client to connect again.
+ */
 
 import type { EventEmitter } from "node:events";
 import type { IncomingMessage } from "node:http";
@@ -9,6 +14,7 @@ import { MEMBER_HEADER } from "./gateway-headers.js";
 import { HeldInput } from "./held.js";
 import { callBack, intercept, type Method, observeListeners } from "./intercept.js";
 
+/** The close codes of the WebSocket protocol. */
 const INTERNAL_ERROR = 1011;
 const SERVICE_RESTART = 1012;
 const MAX_HEAD_BYTES = 128 * 1024;
@@ -22,7 +28,7 @@ interface WebSocket extends EventEmitter {
 export class UpgradeExchange<S, L> extends Exchange<S, L> {
   readonly #socket: Duplex;
   readonly #original: Record<"write" | "end", Method>;
-  /** `other` is any answer of the application that opens no WebSocket. */
+  /** The stage `other` means that the application has sent an answer that opens no WebSocket. */
   #stage: "handshake" | "open" | "closing" | "other" | "dropped" = "handshake";
   /** What the application has written of its head, one character for each byte. */
   #head = "";
@@ -38,10 +44,10 @@ export class UpgradeExchange<S, L> extends Exchange<S, L> {
         return socket;
       }),
     };
-    // Node.js has removed its own listener, and a caller that has gone needs no answer.
+    // Node.js has removed its own error listener from an upgraded socket, so an error would end the process.
     socket.on("error", () => socket.destroy());
     socket.on("close", () => {
-      // `ws` may still have messages to deliver.
+      // With `ws`, the exchange ends at the WebSocket's own `close`, because it may still have messages to deliver.
       if (!this.#webSocket) this.answered();
       this.after(receiver.graceMs, () => this.release());
     });
@@ -52,7 +58,7 @@ export class UpgradeExchange<S, L> extends Exchange<S, L> {
     else if (this.#stage === "other") this.#socket.destroy();
     else if (this.#stage === "handshake") {
       this.#stage = "dropped";
-      this.#original.end(this.#marked(rawResponse(problem)), () => this.#socket.destroy());
+      this.#original.end(this.#withMemberHeader(rawResponse(problem)), () => this.#socket.destroy());
       this.#dropInput();
     }
   }
@@ -61,12 +67,13 @@ export class UpgradeExchange<S, L> extends Exchange<S, L> {
     if (this.#stage === "open") this.#close(SERVICE_RESTART);
   }
 
-  protected lastWords(unknown: Problem): string | Buffer | undefined {
-    if (this.#stage === "handshake") return this.#marked(rawResponse(unknown));
+  protected outputOnLoss(unknown: Problem): string | Buffer | undefined {
+    if (this.#stage === "handshake") return this.#withMemberHeader(rawResponse(unknown));
     return this.#stage === "open" ? closeFrame(SERVICE_RESTART) : undefined;
   }
 
   #output(method: "write" | "end", args: unknown[]): unknown {
+    // The check may answer in the application's place, which changes the stage.
     if (this.#stage === "handshake") this.checkOutput();
     if (this.#stage === "handshake") return this.#collectHead(method, args);
     if (this.#stage !== "dropped") return this.#original[method](...args);
@@ -74,6 +81,7 @@ export class UpgradeExchange<S, L> extends Exchange<S, L> {
     return false;
   }
 
+  /** Buffers the application's output until the head is complete. Then it checks the head, and sends it. */
   #collectHead(method: "write" | "end", args: unknown[]): unknown {
     this.#head += bytesOf(args).toString("latin1");
     const length = this.#head.indexOf("\r\n\r\n");
@@ -81,41 +89,45 @@ export class UpgradeExchange<S, L> extends Exchange<S, L> {
       callBack(args);
       return true;
     }
+
     const head = this.#head.slice(0, Math.max(length, 0));
     const status = Number(head.split(" ", 2)[1]);
-    const substitute = this.substitute(status, (name) => field(name).exec(head)?.[1]);
+    const substitute = this.substitute(status, (name) => headerPattern(name).exec(head)?.[1]);
     if (substitute) {
       this.answer(substitute);
       return this.#output(method, args);
     }
+
     this.#stage = status === 101 && this.request.headers.upgrade?.toLowerCase() === "websocket" ? "open" : "other";
     if (this.#stage === "open") process.nextTick(() => this.#onOpen());
     else if (method === "end") this.answered();
+
     const callback = args.find((arg) => typeof arg === "function");
-    return this.#original[method](this.#marked(this.#head), "latin1", callback);
+    return this.#original[method](this.#withMemberHeader(this.#head), "latin1", callback);
   }
 
-  #marked(response: string): string {
+  #withMemberHeader(response: string): string {
     const { memberId } = this.receiver;
     const length = response.indexOf("\r\n\r\n");
     if (length < 0) return response;
     const mark = memberId === undefined ? "" : `\r\n${MEMBER_HEADER}: ${memberId}`;
-    return response.slice(0, length).replace(field(MEMBER_HEADER), "") + mark + response.slice(length);
+    return response.slice(0, length).replace(headerPattern(MEMBER_HEADER), "") + mark + response.slice(length);
   }
 
-  /** Runs when the library has taken the socket, before it has read from it. */
+  /** Runs when the WebSocket library has taken the socket, and before it has read from it. */
   #onOpen(): void {
     this.#webSocket = webSocketOn(this.#socket);
     if (this.#webSocket && (this.holdsEntry || this.isCut)) this.#guard(this.#webSocket);
     if (this.isEnding) this.endSubscription();
   }
 
-  /** Delivers messages only under the entry, and keeps it until their listeners are done. */
+  /** Delivers messages only while the request holds its entry, and keeps the entry until their listeners are done. */
   #guard(webSocket: WebSocket): void {
     const heldInput = new HeldInput();
     const deliver: Method = (event, ...args) => {
       if (event !== "message" && event !== "close") return emit(event, ...args);
-      if (heldInput.holds(this.stall, () => deliver(event, ...args))) return true;
+      if (heldInput.tryHold(this.stall, () => deliver(event, ...args))) return true;
+
       this.checkLease();
       if (event === "message" && !this.holdsEntry) return false;
       if (event === "close") this.answered();
@@ -123,6 +135,7 @@ export class UpgradeExchange<S, L> extends Exchange<S, L> {
       return this.scope.run(() => emit(event, ...args));
     };
     const emit: Method = intercept(webSocket, "emit", deliver);
+
     const send: Method = intercept(webSocket, "send", (...args) => {
       this.checkOutput();
       return send(...args);
@@ -134,11 +147,13 @@ export class UpgradeExchange<S, L> extends Exchange<S, L> {
     const webSocket = webSocketOn(socket);
     this.#stage = webSocket ? "closing" : "dropped";
     if (socket.destroyed) return;
+
     if (webSocket) webSocket.close(code);
     else {
       this.#original.end(closeFrame(code));
       this.#dropInput();
     }
+
     const silence = setTimeout(() => socket.destroy(), this.silenceMs);
     socket.once("close", () => clearTimeout(silence));
   }
@@ -149,7 +164,10 @@ export class UpgradeExchange<S, L> extends Exchange<S, L> {
   }
 }
 
-/** `ws` keeps its connection on the socket. Libraries that are built on it offer no common way to get it. */
+/**
+ * Finds the connection of the package `ws` on its socket. Libraries that are built on `ws` have no common way to get
+ * it.
+ */
 function webSocketOn(socket: Duplex): WebSocket | undefined {
   const symbol = Object.getOwnPropertySymbols(socket).find(({ description }) => description === "websocket");
   return symbol && Reflect.get(socket, symbol);
@@ -159,7 +177,7 @@ function closeFrame(code: number): Buffer {
   return Buffer.from([0x88, 2, code >> 8, code & 0xff]);
 }
 
-function field(name: string): RegExp {
+function headerPattern(name: string): RegExp {
   return new RegExp(`\r\n${name}:[ \t]*(.*)`, "gi");
 }
 

@@ -24,7 +24,7 @@ export function continueOnRead<S extends HttpServer>(server: S): S {
   return server;
 }
 
-/** @internal */
+/** @internal Sends `100 Continue` when the application begins to read the body. */
 export function deferContinue(request: IncomingMessage, response: ServerResponse): void {
   // Every way to consume a stream calls `_read`.
   const read = request._read;

@@ -1,4 +1,8 @@
-/** One connection to a holder that carries the lines about objects. */
+/**
+ * One connection to a holder that carries the lines about objects.
+ *
+ * The lines of one iteration of the event loop are written together. If too much is unsent, requests are refused.
+ */
 
 import { Connection } from "../core/connection.js";
 import { LeaseholdError } from "../core/errors.js";
@@ -8,6 +12,7 @@ import type { Feature, Greeting, Incoming, Outgoing } from "./wire.js";
 
 const MAX_LINE_BYTES = 32 * 1024 * 1024;
 const MAX_UNSENT_LENGTH = 256 * 1024 * 1024;
+/** The lines that are sent even when too much is unsent, because they are not repeated if they are refused. */
 const NOTICES = new Set<Outgoing["type"]>([
   "alarms",
   "alarm_done",
@@ -34,23 +39,26 @@ export class Channel {
   /** The lines of this iteration of the event loop. They are written together. */
   #batch = "";
 
-  /** `hello` has the fields of that line beside its type and version. */
+  /** `hello` has the fields of the first line, apart from its type and version. */
   constructor(path: string, hello: object, helloWithinMs: number, endpoint: Endpoint) {
-    const silence = setTimeout(() => this.close(new Error("it does not answer")), helloWithinMs);
+    const helloTimer = setTimeout(() => this.close(new Error("it does not answer")), helloWithinMs);
     const receive = (line: Incoming): void => {
       if (line.type === "error" && line.to === undefined) throw new LeaseholdError(line.code, line.message);
       if (line.type === "hello") {
-        clearTimeout(silence);
+        clearTimeout(helloTimer);
         endpoint.connect((outgoing) => this.#write(outgoing), line.features ?? []);
-      } else endpoint.receive(line);
+      } else {
+        endpoint.receive(line);
+      }
     };
+
     this.#connection = new Connection(path, receive, MAX_LINE_BYTES);
     this.#connection.write({ type: "hello", version: VERSION, ...hello });
-    this.closed = this.#connection.closed.promise.finally(() => clearTimeout(silence));
+    this.closed = this.#connection.closed.promise.finally(() => clearTimeout(helloTimer));
   }
 
   close(error?: Error): void {
-    // The last lines may answer runs whose hand-over has just ended.
+    // Send the last lines first. They may answer runs whose hand-over has just ended.
     this.#flush();
     this.#connection.socket.destroy(error);
   }
@@ -58,6 +66,7 @@ export class Channel {
   #write(line: Outgoing): boolean {
     const unsent = this.#batch.length + this.#connection.socket.writableLength;
     if (unsent > MAX_UNSENT_LENGTH && !NOTICES.has(line.type)) return false;
+
     if (this.#batch === "") setImmediate(() => this.#flush());
     this.#batch += `${stringify(line)}\n`;
     return true;
@@ -70,12 +79,16 @@ export class Channel {
   }
 }
 
-/** `JSON.stringify` is faster, and does unless an integer is too long for a `number`. */
+/**
+ * Encodes a line. `JSON.stringify` is faster than `encode`, so it is used unless the line has an integer that is too
+ * long for a `number`.
+ */
 function stringify(line: Outgoing): string {
   if (line.type === "long_turns") {
     const turns = line.turns.map((turn) => encode({ ...turn, epoch: BigInt(turn.epoch) }));
     return `{"type":"long_turns","line":${line.line},"turns":[${turns.join(",")}]}`;
   }
+
   if (!("epoch" in line)) return JSON.stringify(line);
   const version = line.type === "commit" ? line.version : undefined;
   if (typeof line.epoch !== "string" && typeof version !== "string") return JSON.stringify(line);

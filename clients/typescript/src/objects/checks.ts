@@ -41,7 +41,10 @@ function keyFault(key: unknown, maxBytes: number): string | undefined {
   return key.isWellFormed() ? undefined : "it has a lone surrogate";
 }
 
-/** A misspelt option is refused, because the request would be applied twice. */
+/**
+ * Returns the checked idempotency key. Unknown options are refused: with a misspelt one, a retry would be applied
+ * twice.
+ */
 export function idempotencyKeyIn(options: OpenOptions | undefined): string | undefined {
   if (options === undefined) return undefined;
   checkOptionNames(options, ["idempotencyKey"]);
@@ -62,7 +65,7 @@ export function checkSignal(options: { signal?: AbortSignal }): void {
   }
 }
 
-/** Returns a checked copy. */
+/** Checks the options of a call, and returns a copy of them. */
 export function callOptionsIn(options: CallOptions): CallOptions {
   checkOptionNames(options, ["idempotencyKey", "timeoutMs"]);
   const { idempotencyKey, timeoutMs = 1 } = options;
@@ -71,6 +74,7 @@ export function callOptionsIn(options: CallOptions): CallOptions {
   } catch (error) {
     throw asNotRun(error);
   }
+
   if (Number.isInteger(timeoutMs) && timeoutMs >= 1 && timeoutMs <= MAX_TIMEOUT_MS) return { ...options };
   const expected = `a whole number from 1 to ${MAX_TIMEOUT_MS}`;
   throw new RangeError(`timeoutMs: ${inspect(timeoutMs)} is not accepted; expected ${expected}`);
@@ -81,14 +85,16 @@ export function timerTime(when: TimerOptions, now: number): number {
   checkOptionNames(when, ["at", "afterMs", "name"]);
   const { at, afterMs, name } = when;
   if (name !== undefined) checkKey("name", name);
+
   if (afterMs === undefined && types.isDate(at) && isStorableTime(at.getTime())) return at.getTime();
+
   const time = typeof afterMs === "number" ? Math.ceil(now + afterMs) : Number.NaN;
   if (at === undefined && isStorableTime(time)) return time;
   const expected = "either at, a Date, or afterMs, a number, for a time in the years 1970 to 9999";
   throw new ObjectError("INVALID_FIELD", `when: ${inspect(when)} is not accepted; expected ${expected}`);
 }
 
-/** The same for a task, which needs no time. */
+/** Like `timerTime`, for a task. It returns nothing if `when` has no time, because a task needs none. */
 export function taskTime(when: TimerOptions, now: number): number | undefined {
   checkOptionNames(when, ["at", "afterMs", "name"]);
   if (when.at !== undefined || when.afterMs !== undefined) return timerTime(when, now);
@@ -104,18 +110,22 @@ export function checkMethod(name: string, settings: MethodSettings, body: unknow
   if (typeof mustExist !== "boolean") refuse("mustExist", mustExist, "true or false");
 }
 
-/** It leaves out `then` and `onFailure`, which depend on the kind. */
+/** Checks a task's definition, except for `then` and `onFailure`. `TaskFunction` checks those against the kind. */
 export function checkTask(name: string, settings: TaskSettings, body: unknown): void {
   const { args = [], tries = 1, timeoutMs = 1, limit = 1, output, keepOutputMs } = settings ?? {};
   const expected = `{ ${TASK_OPTIONS.join(", ")} }`;
   checkSignature("task", name, args, body);
+
   if (typeof settings !== "object" || !settings) refuse("options", settings, expected);
   for (const option of Object.keys(settings)) if (!TASK_OPTIONS.includes(option)) refuse("options", option, expected);
+
   checkUpTo("tries", tries, MAX_TRIES);
   checkUpTo("timeoutMs", timeoutMs, MAX_TASK_TIMEOUT_MS);
   checkUpTo("limit", limit, MAX_TASK_LIMIT);
+
   if (output !== undefined && output !== true && !isSchema(output))
     refuse("output", output, "a Standard Schema, or true");
+
   if (keepOutputMs === undefined) return;
   if (!output) refuse("keepOutputMs", keepOutputMs, "it only with the option output");
   checkUpTo("keepOutputMs", keepOutputMs, MAX_KEEP_OUTPUT_MS, MIN_KEEP_OUTPUT_MS);
@@ -141,6 +151,7 @@ export function checkKind<T>(kind: string, options: KindOptions<T>): void {
     storeInitial,
     ...others
   } = options ?? {};
+
   if (typeof kind !== "string" || !NAME.test(kind)) refuse("kind", kind, A_NAME);
   for (const name of Object.keys(others)) {
     refuse(
@@ -149,6 +160,7 @@ export function checkKind<T>(kind: string, options: KindOptions<T>): void {
       "initial, codec, parse, migrate, strict, strictValues, entries, storeInitial, onAlarm or maxAlarms",
     );
   }
+
   if (typeof initial !== "function") refuse("initial", initial, "a function, such as () => ({})");
   for (const [name, value] of Object.entries({ onAlarm, parse, migrate })) {
     if (value !== undefined && typeof value !== "function") refuse(name, value, "a function");
@@ -157,10 +169,12 @@ export function checkKind<T>(kind: string, options: KindOptions<T>): void {
     if (value !== undefined && typeof value !== "boolean") refuse(name, value, "true or false");
   }
   checkEntryOptions(entries);
+
   if (parse && codec) refuse("parse", parse, "either parse or codec");
   if (codec !== undefined && (typeof codec?.encode !== "function" || typeof codec.decode !== "function")) {
     refuse("codec", codec, "an object with encode and decode");
   }
+
   checkUpTo("maxAlarms", maxAlarms, MAX_ALARMS);
 }
 
@@ -173,12 +187,14 @@ function checkEntryOptions(entries: unknown): void {
   if (typeof entries !== "object" || !entries || Symbol.iterator in entries) {
     refuse("entries", entries, "an object with the names of logs and maps as its keys");
   }
+
   const isHook = ([name, hook]: [string, unknown]): boolean =>
     (name === "parse" || name === "migrate") && (hook === undefined || typeof hook === "function");
   for (const [name, options] of Object.entries(entries)) {
     if (!NAME.test(name)) refuse("entries", name, A_NAME);
-    if (typeof options === "object" && options && !isSchema(options) && Object.entries(options).every(isHook)) continue;
-    refuse(`entries.${name}`, options, "{ parse, migrate }, each a function");
+    const isValid =
+      typeof options === "object" && options && !isSchema(options) && Object.entries(options).every(isHook);
+    if (!isValid) refuse(`entries.${name}`, options, "{ parse, migrate }, each a function");
   }
 }
 

@@ -12,7 +12,10 @@ const RETRY_AFTER_MS = 1000;
 const FIELD =
   /^(key|idempotencyKey|state|result|alarm|entry|log|map|method|number|after|before|limit|last|name|when|task|id|output)(?=:)/;
 
-/** The status, and the text for callers. A message may quote the database's address or a state, so only a 400 or a 422 sends it. */
+/**
+ * The HTTP status of each code, and the text for callers. An error's own message may quote the database's address or a
+ * state, so only a 400 or a 422 sends it.
+ */
 const RESPONSES = {
   INVALID_FIELD: [400, "a key is not accepted"],
   INVALID_ARGUMENT: [400, "an argument is not accepted"],
@@ -36,7 +39,10 @@ const RESPONSES = {
   OUTCOME_UNKNOWN: [504, "its commit got no answer"],
 } as const;
 
-/** These codes have classes of their own. In `ObjectErrorCode` they would break an exhaustive `switch`. */
+/**
+ * Adds two codes that have classes of their own. They are not in `ObjectErrorCode`, where they would break users'
+ * exhaustive `switch` statements.
+ */
 const ALL_RESPONSES = {
   ...RESPONSES,
   NOT_FOUND: [404, "the object does not exist"],
@@ -74,7 +80,8 @@ export class ObjectError extends LeaseholdError {
 
   /** The headers of the HTTP response. */
   get headers(): Record<string, string> {
-    // A framework reads them when it answers, also for an error that the route itself has made.
+    // A framework reads the headers when it answers with this error. Note the error now, because the route may have
+    // made it itself, and then nothing has noted it yet.
     noted(this);
     return { ...this.problem.headers, [ERROR_HEADER]: this.reason };
   }
@@ -222,14 +229,20 @@ export class CursorLost extends ObjectError {
 
 shareWithCopies({ ObjectError, OutcomeUnknown, Rejected, MethodError, NotRun, NotFound, AttemptEnded, CursorLost });
 
-/** @internal Lets the middleware send the error's own response, even if a framework catches the error. */
+/**
+ * @internal Notes `error` in the request's scope, and returns it. The middleware can then send the error's own
+ * response, even if a framework catches the error.
+ */
 export function noted(error: unknown): unknown {
   const scope = currentScope();
-  if (scope && error instanceof ObjectError) scope.failures = (scope.failures ?? new Map()).set(error.reason, error);
+  if (scope && error instanceof ObjectError) {
+    scope.failures ??= new Map();
+    scope.failures.set(error.reason, error);
+  }
   return error;
 }
 
-/** @internal A call or a read with a bad key or name was never sent. */
+/** @internal Turns the error for a bad key or name into a `NotRun`, since such a call or read was never sent. */
 export function asNotRun(error: unknown): unknown {
   const isBadField = error instanceof ObjectError && error.reason === "INVALID_FIELD" && !(error instanceof NotRun);
   return isBadField ? new NotRun("INVALID_FIELD", error.message) : error;

@@ -1,4 +1,8 @@
-/** The objects of one executor, as the rest of the package sees them. An executor without a store has none. */
+/**
+ * The objects of one executor, as the rest of the package sees them. An executor without a store has no such layer.
+ *
+ * It builds the parts that own and call objects, and passes each line from the holder to the part that handles it.
+ */
 
 import { describe, LeaseholdError } from "../core/errors.js";
 import type { Membership } from "../core/interface.js";
@@ -35,7 +39,7 @@ export class ObjectsLayer implements Endpoint {
   readonly #caller: Caller;
   readonly #kinds = new Set<string>();
   readonly #onDeclared: (kind: string) => void;
-  /** The number of the latest drop of the cache. */
+  /** The number of the holder's latest order to drop the cache that has been carried out. */
   #dropped = 0;
 
   constructor(membership: Membership, setup: ObjectsSetup, onDeclared: (kind: string) => void) {
@@ -62,8 +66,10 @@ export class ObjectsLayer implements Endpoint {
     if (this.#kinds.has(kind)) {
       throw new LeaseholdError("INVALID_OPTION", `kind: "${kind}" is declared already; keep the first call's result`);
     }
+
     this.#kinds.add(kind);
     this.#onDeclared(kind);
+
     if (options.onAlarm) this.#alarms.subscribe(kind, options.onAlarm.bind(options), options.maxAlarms);
     const local = new LocalKind(this.#context, kind, options);
     this.#runs.serve(definition, local);
@@ -89,7 +95,7 @@ export class ObjectsLayer implements Endpoint {
   }
 
   connect(write: Write, features: readonly Feature[]): void {
-    // Another holder numbers its drops anew.
+    // A new holder numbers its orders to drop the cache from the start.
     this.#dropped = 0;
     this.store.connect(write, features);
     this.#alarms.onConnected();
@@ -105,13 +111,18 @@ export class ObjectsLayer implements Endpoint {
     this.stopwatches.forgetAll();
   }
 
-  /** No connection will follow. */
+  /** Closes the layer for good. No further connection will follow. */
   close(): void {
     this.store.close();
     this.disconnect();
   }
 
-  /** After a stall, the lease may be renewed before `drop_cache` is read. Nothing stale must be served between the two. */
+  /**
+   * Drops the cache now if the holder has ordered that, as the lease's renewal shows.
+   *
+   * After a stall, the renewal may be read before the `drop_cache` line on the other connection. No stale row must be
+   * served between the two.
+   */
   catchUpWith(drop: number): void {
     if (drop > this.#dropped) this.#dropCache(drop);
   }
@@ -122,16 +133,34 @@ export class ObjectsLayer implements Endpoint {
   }
 
   receive(line: Exclude<Incoming, Greeting>): void {
-    if (line.type === "run") this.#runs.onRun(line);
-    else if (line.type === "operation") this.#runs.onOperation(line);
-    else if (line.type === "peek") onPeek(this.#context, line);
-    else if (line.type === "withdraw") this.#runs.onWithdraw(line.run);
-    else if (line.type === "attempt") this.#tasks.onAttempt(line);
-    else if (line.type === "stop_attempt") this.#tasks.onStop(line);
-    else if (line.type === "alarm") this.#alarms.onDue(line);
-    else if (line.type === "drop_cache") {
-      this.#dropCache(line.drop);
-      this.store.tell({ type: "cache_dropped", drop: line.drop });
-    } else this.store.receive(line);
+    switch (line.type) {
+      case "run":
+        this.#runs.onRun(line);
+        break;
+      case "operation":
+        this.#runs.onOperation(line);
+        break;
+      case "peek":
+        onPeek(this.#context, line);
+        break;
+      case "withdraw":
+        this.#runs.onWithdraw(line.run);
+        break;
+      case "attempt":
+        this.#tasks.onAttempt(line);
+        break;
+      case "stop_attempt":
+        this.#tasks.onStop(line);
+        break;
+      case "alarm":
+        this.#alarms.onDue(line);
+        break;
+      case "drop_cache":
+        this.#dropCache(line.drop);
+        this.store.tell({ type: "cache_dropped", drop: line.drop });
+        break;
+      default:
+        this.store.receive(line);
+    }
   }
 }

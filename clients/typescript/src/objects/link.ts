@@ -1,4 +1,8 @@
-/** Keeps the second connection to the holder, so that no claim waits behind a large state. */
+/**
+ * Keeps up the second connection to the holder, which carries the lines about objects.
+ *
+ * It is separate from the first, so that a renewal of the lease never waits behind a large state.
+ */
 
 import { HELLO_WITHIN_MS } from "../core/connection.js";
 import { describe } from "../core/errors.js";
@@ -25,7 +29,10 @@ export class ObjectsLink implements SecondConnection {
     this.#application = application;
   }
 
-  /** Connects unless it is connected. Each answer of a holder that has joined calls it, which repeats a failed attempt. */
+  /**
+   * Connects unless it is connected. It is called at each answer of a holder that has joined, so a failed try is
+   * repeated.
+   */
   open(): void {
     if (this.#channel || this.#objects.store.closed) return;
     const hello = { application: this.#application, channel: "objects", ...ABILITIES };
@@ -52,8 +59,10 @@ export class ObjectsLink implements SecondConnection {
       this.#lastProblem = undefined;
       setTimeout(() => this.open(), RECONNECT_AFTER_MS).unref();
     }
+
     this.#channel = undefined;
     this.#objects.disconnect();
+
     if (!error || store.closed || describe(error) === this.#lastProblem) return;
     this.#lastProblem = describe(error);
     this.#logger.warn(`leasehold: no connection to the holder for objects, trying again: ${this.#lastProblem}`);

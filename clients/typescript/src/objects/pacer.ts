@@ -1,4 +1,8 @@
-/** Spreads the work of many watchers and attempts over iterations of the event loop (K8). */
+/**
+ * Spreads the work of many watchers and attempts over iterations of the event loop.
+ *
+ * One commit or one reconnection can wake thousands of them at once, and together they would block the event loop.
+ */
 
 import { setImmediate as nextIteration } from "node:timers/promises";
 import { unscoped } from "../core/scope.js";
@@ -10,7 +14,9 @@ export class Pacer {
   #waiting: (() => void)[] = [];
   #running = false;
 
-  /** Lets callers go on in order of arrival. A slice also counts what they do before they wait for I/O. */
+  /**
+   * Lets waiters go on in their order of arrival. What they then do, until they wait for I/O, counts towards the slice.
+   */
   wait(): Promise<void> {
     return new Promise((resolve) => {
       this.#waiting.push(resolve);
@@ -28,7 +34,7 @@ export class Pacer {
           sliceEnd = performance.now() + SLICE_MS;
         }
         wake();
-        // Lets that watcher run before the clock is read again.
+        // Let the woken waiter run before the clock is read again.
         await Promise.resolve();
       }
     }

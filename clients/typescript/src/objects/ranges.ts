@@ -51,7 +51,7 @@ export function keysRange(options: KeysOptions): Pick<Keys, "after" | "limit"> {
 }
 
 function bounds(collection: Collection, name: string, { after, before }: RangeOptions<Position>): Range {
-  // Every key comes after the empty string.
+  // The empty string is no valid key, but every key comes after it, so it means no bound.
   const from = collection === "map" && after === "" ? undefined : after;
   return { [collection]: name, after: bound(collection, "after", from), before: bound(collection, "before", before) };
 }
@@ -62,7 +62,7 @@ function bound(collection: Collection, field: "after" | "before", value: Positio
     checkKey(field, value);
     return value;
   }
-  // `log.last - 100` may be negative.
+  // A bound such as `log.last - 100` may be negative, and then counts as 0.
   const number = Number.isInteger(value) ? Math.max(0, Number(value)) : value;
   checkWhole(field, number, 0);
   return number;

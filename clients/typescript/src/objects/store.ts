@@ -1,4 +1,9 @@
-/** Asks the holder for work on objects, and matches its answers. A connection drives it, or the testkit does. */
+/**
+ * Sends requests about objects to the holder, and matches its answers with them.
+ *
+ * The holder does the database work, and finds the owners of other objects. This side limits how many requests are
+ * under way, and fails those that get no answer. A `Channel` carries the lines, or the testkit does.
+ */
 
 import { heldBack, unscoped } from "../core/scope.js";
 import type { Logger } from "../core/service.js";
@@ -22,16 +27,18 @@ const ANSWER_MARGIN_MS = 2000;
 const LONG_POLL_MS = 20_000;
 const TICK_MS = 100;
 const MAX_UNDER_WAY = 16_384;
-/** Calls and reads leave room for the loads and commits that they wait for. */
+/** The lower limit for calls and reads, which leaves room for the loads and commits that they wait for. */
 const MAX_UNDER_WAY_FOR_CALLS = 12_288;
 
-/** Sends a line, or returns `false` if too much is unsent. A notice is always taken. */
+/** Sends a line, or returns `false` if too much earlier output is unsent. A notice is never refused. */
 export type Write = (line: Outgoing) => boolean;
 
 interface Pending {
   readonly type: Question["type"];
+  /** Whether `endPolls` fails the request. */
   readonly endsAtStop: boolean;
   readonly withinMs: number;
+  /** The value of `#ticks` after which the request is overdue. */
   readonly lastTick: number;
   resolve(answer: Answer): void;
   reject(error: unknown): void;
@@ -39,15 +46,17 @@ interface Pending {
 
 export class Store {
   readonly timeoutMs: number;
-  /** No connection will follow. */
+  /** Whether the store is closed for good, so that no connection will follow. */
   closed = false;
-  /** Followers and watchers must end, so that their streams let the server stop. */
+  /** Whether this process has left. Followers and watchers must then end, so that their streams let the server stop. */
   hasLeft = false;
-  /** It is told when the holder has missed the deadline of a request. */
+  /** Called when the holder has missed the deadline of a request. */
   onOverdue: (() => void) | undefined;
   readonly #logger: Logger;
   readonly #pending = new InFlight<Pending>();
-  /** They wait without a deadline, so they must not take the places of other requests. */
+  /**
+   * The calls and emits of attempts. They wait without a deadline, so they must not use up the limit of other requests.
+   */
   readonly #attemptCalls = new InFlight<Pending>();
   readonly #reconnected = new Changes();
   #waiting = 0;
@@ -86,12 +95,14 @@ export class Store {
 
   endPolls(): void {
     this.hasLeft = true;
-    for (const { endsAtStop, type, reject } of this.#pending.values())
+    for (const { endsAtStop, type, reject } of this.#pending.values()) {
       if (endsAtStop) reject(unanswered(type, "this process has left"));
+    }
   }
 
   close(): void {
-    this.closed = this.hasLeft = true;
+    this.hasLeft = true;
+    this.closed = true;
     this.disconnect();
     this.#reconnected.notify();
   }
@@ -106,24 +117,28 @@ export class Store {
   }
 
   /**
-   * Sends `question` now or never, so that a check of the lease just before still holds.
-   * @param abandon Gives up a read, also at the holder.
+   * Sends `question` at once or fails. It never waits to send, so a check of the lease just before the call still holds.
+   * @param abandon Aborting it gives up a read, and tells the holder so.
    */
   ask<Q extends Question>(question: Q, abandon?: AbortSignal): Promise<Answers[Q["type"]]> {
     abandon?.throwIfAborted();
+
     const line = ++this.#line;
     const asked = new Promise<Answer>((resolve, reject) => {
       this.#send(question, line);
+
       const withinMs = this.#timeoutOf(question) + ANSWER_MARGIN_MS;
       const lastTick = this.#ticks + Math.ceil(withinMs / TICK_MS);
-      // The first read of an output may wait long for its owner too.
+      // The first read of an output is no long poll, but may also wait long for its owner.
       const endsAtStop = isPoll(question) || "output" in question;
       const pending = { type: question.type, endsAtStop, withinMs, lastTick, resolve, reject };
       this.#requestsLike(question).set(line, pending);
       this.#timer ??= unscoped(() => setInterval(() => this.#tick(), TICK_MS).unref());
     }) as Promise<Answers[Q["type"]]>;
+
     const answer = isPoll(question) ? asked : heldBack(asked);
     if (!abandon) return answer;
+
     const giveUp = (): void => {
       this.#pending.get(line)?.reject(abandon.reason);
       if (this.#pending.take(line)) this.tell({ type: "abandon", request: line });
@@ -132,7 +147,7 @@ export class Store {
     return answer.finally(() => abandon.removeEventListener("abort", giveUp));
   }
 
-  /** Without a connection it is dropped: the next connection begins the alarms and runs anew. */
+  /** Sends a line that gets no answer. Without a connection it is dropped: the next one begins alarms and runs anew. */
   tell(notice: Notice | Emit): void {
     this.#write?.(notice.type === "emit" ? notice : { line: ++this.#line, ...notice });
   }
@@ -149,9 +164,10 @@ export class Store {
     if (!this.#write) throw new ObjectError("STORE_UNAVAILABLE", "the holder cannot be reached");
     const missing = featuresFor(question).find((feature) => !this.#features.includes(feature));
     if (missing) throw new NotRun("UNSUPPORTED", `the holder lacks the feature "${missing}"; upgrade shard-executor`);
+
     const isLocal = "epoch" in question;
     const max = isLocal || question.type === "attempt_call" ? MAX_UNDER_WAY : MAX_UNDER_WAY_FOR_CALLS;
-    // An attempt waits for one `emit` at most.
+    // An `emit` needs no limit here, because each attempt waits for one at most.
     const hasRoom = question.type === "emit" || this.#requestsLike(question).size < max;
     if (hasRoom && this.#write({ line, ...question })) return;
     if (isLocal) throw new ObjectError("OVERLOADED", "too many loads and commits wait for the database");
@@ -176,13 +192,17 @@ export class Store {
       reject(unanswered(type, `the holder did not answer within ${withinMs} ms`));
       this.onOverdue?.();
     }
+
     if (this.#pending.size > 0) return;
     clearInterval(this.#timer);
     this.#timer = undefined;
   }
 }
 
-/** M11: an older holder would ignore the fields that it does not know. */
+/**
+ * The features that the holder needs for `question`. An older holder would silently ignore fields that it does not
+ * know.
+ */
 function featuresFor(question: Question): Feature[] {
   const { type } = question;
   if (type === "load" || type === "result") return [];
@@ -193,6 +213,7 @@ function featuresFor(question: Question): Feature[] {
   if (type === "keys") return ["keys"];
   if (type === "emit" || "output" in question) return ["outputs"];
   if (type !== "commit") return ["follow"];
+
   const features: Feature[] = question.entries ? ["entries"] : [];
   if (question.sends || question.cancels) features.push("messages");
   if (question.sends?.some(({ task }) => task)) features.push("tasks");
@@ -212,6 +233,7 @@ function isReading(type: Question["type"]): boolean {
   return type === "read" || type === "page" || type === "follow" || type === "keys";
 }
 
+/** The error to throw when the holder has failed a request of this `type`. */
 function errorIn({ code, message }: Failure, type: Question["type"]): ObjectError {
   if (isCursorLoss(code)) return new CursorLost(code, message);
   if (type === "follow" && code === "NOT_FOUND") return new NotFound(message);
@@ -220,6 +242,7 @@ function errorIn({ code, message }: Failure, type: Question["type"]): ObjectErro
   return type === "call" || isReading(type) ? new NotRun(code, message) : new ObjectError(code, message);
 }
 
+/** The error for a request that got no answer. If the request could have changed something, its outcome is unknown. */
 function unanswered(type: Question["type"], why: string): ObjectError {
   if (isOfAttempt(type)) return new AttemptEnded(why);
   if (type === "commit" || type === "operate" || type === "call" || type === "serve") return new OutcomeUnknown(why);

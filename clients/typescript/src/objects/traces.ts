@@ -1,6 +1,8 @@
 /**
- * Spans for calls, runs and attempts, if the application has registered OpenTelemetry (M12). All copies of `@opentelemetry/api`
- * 1.x share their providers through one global, so this needs no import, and works in a bundle.
+ * Makes spans for calls, runs and attempts, if the application has registered OpenTelemetry.
+ *
+ * All copies of `@opentelemetry/api` 1.x share their providers through one global. This module reads that global, so it
+ * needs no import, and works in a bundle. The interfaces below are the parts of that API that it uses.
  */
 
 import type { AttemptLine, RunLine, Verdict } from "./wire.js";
@@ -46,7 +48,7 @@ function api(): Api | undefined {
   return (globalThis as { [API]?: Api })[API];
 }
 
-/** For the messages of a turn that `open` began. */
+/** The `traceparent` of the active span. The messages of a turn that `open` began carry it. */
 export function currentTraceparent(): string | undefined {
   const span = api()?.context?.active().getValue(SPAN) as Parent | undefined;
   return span && traceparentOf(span);
@@ -56,6 +58,7 @@ export function currentTraceparent(): string | undefined {
 export function traceCall<T>(target: Target, call: (traceparent?: string) => Promise<T>): Promise<T> {
   const tracer = api()?.trace?.getTracer("leasehold");
   if (!tracer) return call();
+
   const span = start(tracer, "call", target, KINDS.client, api()?.context?.active() ?? ROOT);
   return call(traceparentOf(span))
     .catch((error: Error) => {
@@ -77,6 +80,7 @@ export function traceRun(line: RunLine): RunTrace | undefined {
 export function traceAttempt({ kind, key, task, count, trace }: AttemptLine): RunTrace | undefined {
   const tracer = api()?.trace?.getTracer("leasehold");
   if (!tracer) return undefined;
+
   const attributes = {
     "leasehold.kind": kind,
     "leasehold.key": key,
@@ -102,7 +106,7 @@ export class RunTrace {
     this.#what = what;
   }
 
-  /** That of the present step. */
+  /** The `traceparent` of the present step. */
   get traceparent(): string | undefined {
     return traceparentOf(this.#step ?? this.#span);
   }
@@ -154,5 +158,5 @@ function contextOf(values: ReadonlyMap<symbol, unknown>): Context {
   };
 }
 
-/** A run belongs to its caller's trace, and not to whatever happens to be active when its line is read. */
+/** The empty context. Runs start from it, so that they join their caller's trace and not whatever is active here. */
 const ROOT = contextOf(new Map());

@@ -1,4 +1,4 @@
-/** The lines of the second connection, from "Objects" in docs/reference/holder.md. */
+/** The messages on the second connection to the holder, as "Objects" in docs/reference/holder.md defines them. */
 
 import type { Failure, Hello, WireInteger } from "../core/wire.js";
 
@@ -34,11 +34,14 @@ export interface Target {
   kind: string;
   key: string;
   timeout_ms: number;
-  /** The attempt that asks. The holder adds a method's time to its own, and notes an outage. */
+  /**
+   * The number of the attempt that asks, if a task does. The holder then counts the called method's time towards that
+   * attempt, and notes an outage.
+   */
   attempt?: number;
 }
 
-/** A state has one of the two: JSON text, or Base64. */
+/** A state has one of these two fields: `json` with JSON text, or `bytes` with Base64. */
 export interface WireState {
   json?: string;
   bytes?: string;
@@ -50,13 +53,13 @@ export type Position = number | string;
 /** JSON text, or `null` for an entry that is deleted. */
 export type EntryChange = [Position, string | null];
 
-/** It has either `log` or `map`. */
+/** The changes of one log or map. It has either the field `log` or `map`, with the name. */
 export interface EntryChanges extends Partial<Record<Collection, string>> {
   last?: number;
   changes: EntryChange[];
 }
 
-/** It has either `log` or `map`, and either `only` or a `limit`. */
+/** A selection of entries. It has either the field `log` or `map`, and either `only` or a `limit`. */
 export interface Range extends Partial<Record<Collection, string>> {
   only?: Position;
   after?: Position;
@@ -70,6 +73,7 @@ export interface EntriesQuery extends Range {
   keys_only?: true;
 }
 
+/** A message, a timer or a task that a commit stores. */
 export interface Send {
   kind: string;
   key: string;
@@ -78,10 +82,11 @@ export interface Send {
   at?: number;
   name?: string;
   trace?: string;
+  /** Set if a message or a timer began the turn. The holder then allows a longer backlog. */
   spare?: true;
-  /** `method` is the name of a task. */
+  /** Set if this starts a task. `method` is then the task's name. */
   task?: true;
-  /** That of a task with an output. The holder draws all others. */
+  /** The id of a task that has an output. The holder chooses the ids of other tasks. */
   id?: string;
 }
 
@@ -117,6 +122,7 @@ export interface Call extends Target {
   type: "call";
   method: string;
   args: string;
+  /** Set if the caller holds a shard itself, so that a leaving shard still admits the call. */
   idempotency_key?: string;
   holds?: true;
   trace?: string;
@@ -132,7 +138,10 @@ export type Reading = Read | Follow | (Target & Range & { type: "page" });
 export type Serve = { type: "serve"; proof: string; body: string };
 export type Keys = Omit<Target, "key"> & { type: "keys"; after?: string; limit: number };
 export type AttemptCall = { type: "attempt_call"; attempt: number; method: string; args: string; trace?: string };
-/** It is answered only if it has a `line`, and then once the holder's buffer has room. */
+/**
+ * Items of a task's output. This is answered only if it has a `line` number, and then once the holder's buffer has
+ * room.
+ */
 export type Emit = { type: "emit"; attempt: number; items: string[] };
 export type Question = LocalQuestion | Call | Reading | Serve | Keys | AttemptCall | Emit;
 
@@ -180,7 +189,7 @@ export type Notice =
 export interface LongTurn extends Address {
   ms: number;
   waiting: number;
-  /** A block has none. */
+  /** The method that runs. It is absent for a block of `open`. */
   method?: string;
 }
 export interface AlarmOutcome extends Evidence {
@@ -221,20 +230,21 @@ export interface RunLine extends Address {
   run: number;
   method: string;
   args: string;
+  /** Whether the outcome must be committed even if nothing changed, as it must for an idempotency key. */
   keep?: boolean;
   message?: boolean;
   due?: number;
   holds?: boolean;
-  /** Whether a task has called it. */
+  /** Whether a task has made this call, so that its time must be measured. */
   timed?: boolean;
   trace?: string;
-  /** The pair's next messages, which may share this one's commit. */
+  /** The next messages from the same sender to this object, which may share this one's commit. */
   successors?: { method: string; args: string; trace?: string }[];
 }
 
 export interface AttemptLine {
   type: "attempt";
-  /** Its number on this connection. */
+  /** The attempt's number on this connection. */
   attempt: number;
   kind: string;
   key: string;
@@ -242,7 +252,7 @@ export interface AttemptLine {
   args: string;
   id: string;
   name?: string | null;
-  /** Its number among the attempts of its task. */
+  /** The attempt's number among the attempts of its task. */
   count: number;
   trace?: string;
 }

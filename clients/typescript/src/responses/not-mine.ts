@@ -12,7 +12,9 @@ const RETRY_AFTER_MS = 50;
 export class NotMine extends Error {
   /** The name of the class. */
   override name = "NotMine";
-  /** -1 if `newKey` found no shard. */
+  /**
+   * The shard that is not served. It is -1 if the refusal is about no particular shard, as when `newKey` finds none.
+   */
   readonly shard: number;
   /** `WRONG_OWNER` (421), `HANDOFF_IN_PROGRESS`, `SHARD_UNASSIGNED`, `SHARDING_NOT_READY` (503) or `INVALID_FIELD` (400). */
   readonly reason: string;

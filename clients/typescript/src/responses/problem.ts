@@ -29,7 +29,7 @@ export function respond({ status, headers, body }: Problem, response: ServerResp
 }
 
 export function refuseUpgrade(refusal: Problem, socket: Duplex): void {
-  // A caller that has gone needs no answer.
+  // Ignore errors of the socket: a caller that has gone needs no answer.
   socket.on("error", () => socket.destroy());
   socket.end(rawResponse(refusal), () => socket.destroy());
 }

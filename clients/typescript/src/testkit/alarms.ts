@@ -1,4 +1,6 @@
-/** The testkit's alarms. Each is sent when it is due and its shard is here, until a commit clears it. */
+/**
+ * The testkit's alarms. Each is sent to the executor when it is due and its shard is served, until a commit clears it.
+ */
 
 import type { HeldShard } from "../core/interface.js";
 import type { Commit } from "../objects/wire.js";
@@ -17,7 +19,7 @@ export class Alarms {
   readonly #setup: Setup;
   readonly #stored = new Map<string, Alarm>();
   readonly #running = new Map<string, Alarm>();
-  /** How many more may run, by kind. */
+  /** How many more alarms may run at a time, by kind. */
   readonly #slots = new Map<string, number>();
 
   constructor(setup: Setup) {
@@ -35,10 +37,12 @@ export class Alarms {
   apply(commit: Commit): void {
     const { kind, key, alarm: at } = commit;
     if (at === undefined && !commit.delete) return;
+
     const id = idOf(commit);
     const earlier = this.#stored.get(id);
     if (earlier) this.timetable.remove(earlier);
     this.#stored.delete(id);
+
     if (typeof at !== "number") return;
     const alarm = { kind, key, at };
     this.#stored.set(id, alarm);

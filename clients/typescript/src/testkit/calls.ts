@@ -1,4 +1,4 @@
-/** Carries out the calls of the code under test: one effect each, through moves and unknown commits. */
+/** Carries out calls of methods as a real holder would: each takes effect once, through moves and unknown commits. */
 
 import { setTimeout as sleep } from "node:timers/promises";
 import type { HeldShard } from "../core/interface.js";
@@ -9,22 +9,22 @@ import { idOf } from "./database.js";
 import { isPassing, type Job, type Running } from "./runner.js";
 import type { Setup } from "./setup.js";
 
-/** How often a call looks for its shard, or for the end of its twin. */
+/** How often a call checks whether its shard has come, or an earlier call with its idempotency key has ended. */
 export const TRY_AGAIN_MS = 5;
-/** The call of an attempt is repeated after these, with a pause in real time. */
+/** After these codes, the call of an attempt is repeated, with a pause in real time. */
 const OUTAGES = ["OUTCOME_UNKNOWN", "OVERLOADED", "STORE_UNAVAILABLE", "UNREACHABLE"];
 const OUTAGE_PAUSE_MS = 50;
 
 /** An attempt of a task, as its calls see it. */
 export interface CallingAttempt {
   hasEnded: boolean;
-  /** Its calls that have no answer, each with its latest run. */
+  /** The attempt's calls that have no answer yet, each with its latest run. */
   readonly calls: Map<Job, Running | undefined>;
 }
 
 export class Calls {
   readonly #setup: Setup;
-  /** The idempotency keys that have a run. */
+  /** The idempotency keys of the calls that are running. */
   readonly #running = new Set<string>();
   /** The methods for which a reused key has been logged. */
   readonly #warned = new Set<string>();
@@ -39,6 +39,7 @@ export class Calls {
     const { kind, key, method, args, holds, trace, idempotency_key } = call;
     const id = idempotency_key && idOf(call, method, idempotency_key);
     const deadline = performance.now() + call.timeout_ms;
+
     let committed: string | undefined;
     const job: Job = {
       line: { kind, key, method, args, holds, trace, keep: Boolean(id) },
@@ -48,15 +49,23 @@ export class Calls {
         if (id) database.keep(id, outcome, args);
       },
     };
+
+    // The verdict of a commit whose outcome was unknown, if there has been one.
     let unknown: Verdict | undefined;
     for (; ; await sleep(TRY_AGAIN_MS)) {
       const outcome = id ? database.result(id) : committed;
-      if (outcome !== undefined) return (id && this.#checkReuse(call, id)) || { outcome };
-      const hasTwin = id !== undefined && this.#running.has(id);
-      if (performance.now() >= deadline || objects.store.closed)
-        return unknown ?? (hasTwin ? UNKNOWN : unreachable(key));
+      if (outcome !== undefined) {
+        const refusal = id ? this.#checkReuse(call, id) : undefined;
+        return refusal ?? { outcome };
+      }
+
+      const isDuplicateRunning = id !== undefined && this.#running.has(id);
+      if (performance.now() >= deadline || objects.store.closed) {
+        return unknown ?? (isDuplicateRunning ? UNKNOWN : unreachable(key));
+      }
       const held = heldFor(key);
-      if (!held || hasTwin) continue;
+      if (!held || isDuplicateRunning) continue;
+
       const verdict = await this.#run(job, held, id, deadline);
       if (isPassing(verdict)) continue;
       if ("outcome" in verdict || verdict === UNKNOWN) return verdict;
@@ -67,7 +76,11 @@ export class Calls {
     }
   }
 
-  /** J2. It has no deadline, so it waits for its shard without a timer, which would keep the test's process alive. */
+  /**
+   * Carries out a call of an attempt, which commits only while that attempt is the current one.
+   *
+   * The call has no deadline. So it waits for its shard without a timer, which would keep the test's process alive.
+   */
   async callFrom(attempt: CallingAttempt, line: Job["line"]): Promise<Verdict> {
     const { heldFor, runner, wake } = this.#setup;
     let answer: Verdict | undefined;
@@ -78,6 +91,7 @@ export class Calls {
         answer = { outcome };
       },
     };
+
     while (!answer && !attempt.hasEnded) {
       const held = heldFor(line.key);
       const running = held?.admits ? runner.start(job, held) : undefined;
@@ -87,12 +101,13 @@ export class Calls {
       if ("code" in verdict && OUTAGES.includes(verdict.code)) await sleep(OUTAGE_PAUSE_MS);
       else if ("outcome" in verdict || !attempt.hasEnded) answer = verdict;
     }
+
     attempt.calls.delete(job);
     wake();
     return answer ?? ATTEMPT_ENDED;
   }
 
-  /** A shard may have come, or an attempt ended. */
+  /** Wakes the calls of attempts, because a shard may have come or an attempt may have ended. */
   wake(): void {
     this.#nextChange.resolve();
     this.#nextChange = new Deferred();
@@ -102,6 +117,7 @@ export class Calls {
   #checkReuse({ kind, key, method, args }: Call, id: string): Verdict | undefined {
     const { database, logger, strictIdempotency } = this.#setup;
     if (canonical(JSON.parse(database.argumentsOf(id) ?? args)) === canonical(JSON.parse(args))) return undefined;
+
     const name = `${kind}.${method}`;
     const message = `${name} of ${JSON.stringify(key)}: the idempotency key was used before with other arguments`;
     if (strictIdempotency) return { code: "INVALID_ARGUMENT", message };
@@ -112,14 +128,17 @@ export class Calls {
     return undefined;
   }
 
+  /** Runs the call once. At the deadline it withdraws the run, which works only if the method has not begun. */
   async #run(job: Job, held: HeldShard, id: string | undefined, deadline: number): Promise<Verdict> {
     const running = this.#setup.runner.start(job, held);
     if (id) {
       this.#running.add(id);
       void running.verdict.then(() => this.#running.delete(id));
     }
+
     const verdict = await within(deadline - performance.now(), running.verdict);
     if (verdict) return verdict;
+
     running.withdraw();
     const last = (await within(TRY_AGAIN_MS, running.verdict)) ?? UNKNOWN;
     return "code" in last && last.code === "WITHDRAWN" ? WAITED : last;

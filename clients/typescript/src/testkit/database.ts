@@ -52,7 +52,7 @@ export class TestDatabase {
     return stored && stored.until > this.now ? stored.result : undefined;
   }
 
-  /** Those of the call whose outcome is kept under `id`. */
+  /** The arguments of the call whose outcome is kept under `id`. */
   argumentsOf(id: string): string | undefined {
     return this.#results.get(id)?.args;
   }
@@ -66,16 +66,18 @@ export class TestDatabase {
     return { at: this.now + pauseMs, pauseMs };
   }
 
-  /** Returns the new version. */
+  /** Applies a commit, and returns the row's new version. */
   apply(line: Commit): number {
     const { json, bytes, alarm, entries, idempotency_key, result } = line;
     if (idempotency_key) this.keep(idOf(line, idempotency_key), result);
     if (line.delete) this.#rows.delete(idOf(line));
+
     const row = this.row(line) ?? this.#newRow(line);
     if (json !== undefined || bytes !== undefined) row.state = { json, bytes };
     else if (alarm === undefined && !entries && !line.outputs) return row.version;
     if (alarm !== undefined) row.alarm = alarm ?? undefined;
     for (const change of entries ?? []) row.entries.apply(change);
+
     this.#rows.set(idOf(line), row);
     return ++row.version;
   }

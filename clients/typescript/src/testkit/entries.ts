@@ -23,9 +23,11 @@ export class TestEntries {
     const { only, after, before, reverse, limit = 1, changes, keys_only } = query;
     const stored = this.#collections.get(idOf(query)) ?? new Map<Position, string>();
     const entries = changes ? applyTo(new Map(stored), changes) : stored;
+
     const isWanted = (position: Position): boolean =>
       (after === undefined || compare(position, after) > 0) && (before === undefined || compare(position, before) < 0);
     const positions = only === undefined ? [...entries.keys()].filter(isWanted).sort(compare) : [only];
+
     const page: EntryChange[] = [];
     let bytes = 0;
     for (const position of reverse ? positions.reverse() : positions) {
@@ -50,7 +52,7 @@ function applyTo(entries: Map<Position, string>, changes: readonly EntryChange[]
   return entries;
 }
 
-/** The database orders keys by their bytes in UTF-8, and JavaScript by UTF-16. */
+/** Compares positions as the database does. It orders keys by their bytes in UTF-8, whereas JavaScript uses UTF-16. */
 export function compare(a: Position, b: Position): number {
   return typeof a === "number" ? a - Number(b) : Buffer.compare(Buffer.from(a), Buffer.from(String(b)));
 }

@@ -1,4 +1,8 @@
-/** The testkit's end of the connection for objects. It answers the holder's lines from memory. */
+/**
+ * The testkit's fake holder for objects. It answers the executor's lines from a database in memory.
+ *
+ * Its clock stands still until the test moves it. Messages, tasks and alarms run when they are due on that clock.
+ */
 
 import { setImmediate as nextIteration, setTimeout as sleep } from "node:timers/promises";
 import { LeaseholdError } from "../core/errors.js";
@@ -26,7 +30,7 @@ interface Patience {
 
 export class TestHolder {
   readonly database = new TestDatabase();
-  /** For each of the next commits that end as unknown, whether it lands. */
+  /** For each of the next commits that must end as unknown, whether it is stored all the same. */
   readonly failures: boolean[] = [];
   readonly tasks: Tasks;
   readonly #objects: ObjectsLayer;
@@ -40,7 +44,7 @@ export class TestHolder {
   readonly #longPolls = new Map<number, Reading>();
   readonly #changed = new Changes();
   #isWaking = false;
-  /** The first that no step of the test has thrown yet. */
+  /** The first failure that no step of the test has thrown yet. */
   #failure: LeaseholdError | undefined;
 
   constructor(options: HolderOptions) {
@@ -49,6 +53,7 @@ export class TestHolder {
       this.#failure ??= new LeaseholdError("FAILED", why);
     };
     const setup = { ...options, database: this.database, runner: new Runner(objects), wake: () => this.wake(), fail };
+
     this.#objects = objects;
     this.#heldFor = options.heldFor;
     this.#exactTime = options.exactTime;
@@ -57,6 +62,7 @@ export class TestHolder {
     this.#outbox = new Outbox(setup);
     this.#alarms = new Alarms(setup);
     this.tasks = new Tasks(setup, this.#outbox, this.#calls);
+
     const write = (line: Outgoing): boolean => {
       unscoped(() => setImmediate(() => (line.type === "emit" ? this.#emit(line, line.line) : this.#receive(line))));
       return true;
@@ -64,7 +70,9 @@ export class TestHolder {
     objects.connect(write, ["entries", "calls", "messages", "follow", "tasks", "keys", "outputs"]);
   }
 
-  /** A row or a shard has changed, or work has ended. So other work may be due, or a long poll over. */
+  /**
+   * Notes that a row or a shard has changed, or work has ended. Soon after, it starts due work and answers long polls.
+   */
   wake(): void {
     this.#changed.notify();
     if (this.#isWaking) return;
@@ -84,27 +92,35 @@ export class TestHolder {
     if (withAlarms) this.#alarms.startDue();
   }
 
-  /** Moves the clock from one due time to the next, so that each sees its own. It stops at a failure. */
+  /**
+   * Moves the clock by `ms`, from one due time to the next, so that each piece of work sees its own time. It stops at a
+   * failure.
+   */
   async advance(ms: number, patience: Patience): Promise<void> {
     const { database, tasks } = this;
-    const [target, deadline] = [database.now + ms, performance.now() + patience.timeoutMs];
-    // The lines that the test has just caused come first.
+    const target = database.now + ms;
+    const deadline = performance.now() + patience.timeoutMs;
+    // Let the lines that the test has just caused arrive first.
     await nextIteration();
+
     for (;;) {
       this.startDue(patience.alarms);
       if (!patience.tasks) {
-        // Functions get their chance to begin before the clock moves on.
+        // Let the functions of tasks begin before the clock moves on.
         await nextIteration();
         this.startDue(patience.alarms);
       }
+
       const unfinished = this.#unfinished(patience);
       if (performance.now() >= deadline) throw new Error(`gave up waiting for ${unfinished ?? "the clock"}`);
       if (unfinished) {
         await this.#changed.next(100);
         continue;
       }
+
       if (this.#failure) throw this.#takeFailure();
       if (database.now >= target) return this.#objects.cache.trim();
+
       const times = [this.#outbox.timetable, this.#alarms.timetable, tasks].map((part) => part.nextTime());
       const step = Math.min(target, ...times) - database.now;
       database.now += step;
@@ -112,18 +128,19 @@ export class TestHolder {
     }
   }
 
+  /** Describes the work that the step must still wait for, if there is any. */
   #unfinished({ alarms, tasks }: Patience): string | undefined {
     const endless = "does not return, or keeps setting something that is due";
     if (this.#outbox.isBusy) return `the messages: a method ${endless}`;
     if (alarms && this.#alarms.isBusy) return `the alarms: onAlarm ${endless}`;
-    // A function may wait for the very message that has failed.
+    // After a failure, do not wait for tasks: one may be waiting for the very message that has failed.
     if (this.#failure) return undefined;
     const running = tasks && this.tasks.running();
     if (running) return `${running}; if the test keeps it waiting, pass { waitForTasks: false }`;
     return this.tasks.isBusy ? "a slot: the function of a task ignores its signal" : undefined;
   }
 
-  /** Returns the failure that no step has thrown. */
+  /** Stops everything, and returns the failure that no step has thrown, if there is one. */
   close(): LeaseholdError | undefined {
     this.tasks.interrupt();
     this.#objects.close();
@@ -144,22 +161,50 @@ export class TestHolder {
 
   #receive(line: Exclude<Outgoing, Emit>): void {
     const to = line.line;
-    if (line.type === "cache_dropped" || line.type === "long_turns" || line.type === "peeked") return;
-    // Its timeouts go by the clock that the test moves.
-    if (line.type === "time_used") return;
-    if (line.type === "alarms") this.#alarms.addSlots(line.kind, line.max);
-    else if (line.type === "alarm_done") this.#alarms.onDone(line);
-    else if (line.type === "task") this.tasks.define(line);
-    else if (line.type === "attempt_done") this.tasks.onDone(line.attempt, line);
-    else if (line.type === "attempt_call") void this.#answerCall(this.tasks.call(line), to);
-    else if (line.type === "keys") this.#objects.receive({ type: "keys", to, keys: this.database.keys(line) });
-    else if (line.type === "ran") this.#runner.onRan(line.run, line);
-    else if (line.type === "abandon") this.#longPolls.delete(line.request);
-    else if (line.type === "call") void this.#answerCall(this.#calls.call(line), to);
-    // The pretend cluster has no other process, and no secret that one could prove.
-    else if (line.type === "serve") this.#objects.receive({ type: "served", to, status: 403, body: "" });
-    else if ("epoch" in line) this.#objects.receive(this.#answer(line, to));
-    else void this.#read(line, to);
+
+    switch (line.type) {
+      case "cache_dropped":
+      case "long_turns":
+      case "peeked":
+        break;
+      case "time_used":
+        // Here the timeouts of tasks go by the clock that the test moves.
+        break;
+      case "alarms":
+        this.#alarms.addSlots(line.kind, line.max);
+        break;
+      case "alarm_done":
+        this.#alarms.onDone(line);
+        break;
+      case "task":
+        this.tasks.define(line);
+        break;
+      case "attempt_done":
+        this.tasks.onDone(line.attempt, line);
+        break;
+      case "attempt_call":
+        void this.#answerCall(this.tasks.call(line), to);
+        break;
+      case "keys":
+        this.#objects.receive({ type: "keys", to, keys: this.database.keys(line) });
+        break;
+      case "ran":
+        this.#runner.onRan(line.run, line);
+        break;
+      case "abandon":
+        this.#longPolls.delete(line.request);
+        break;
+      case "call":
+        void this.#answerCall(this.#calls.call(line), to);
+        break;
+      case "serve":
+        // The pretend cluster has no other process, and no secret that one could prove.
+        this.#objects.receive({ type: "served", to, status: 403, body: "" });
+        break;
+      default:
+        if ("epoch" in line) this.#objects.receive(this.#answer(line, to));
+        else void this.#read(line, to);
+    }
   }
 
   async #answerCall(call: Promise<Verdict>, to: number): Promise<void> {
@@ -172,7 +217,7 @@ export class TestHolder {
   async #read(line: Reading, to: number): Promise<void> {
     const deadline = performance.now() + line.timeout_ms;
     this.#longPolls.set(to, line);
-    // A long poll waits for its shard as for a change, so that it keeps no test alive.
+    // A long poll whose shard is missing is left to `wake`. A timer would keep the test's process alive.
     if (!this.#heldFor(line.key) && ("seen" in line || "wait" in line)) return;
     while (this.#longPolls.has(to) && !this.#objects.store.closed) {
       if (this.#heldFor(line.key)) return this.#answerReading(line, to);
@@ -196,6 +241,7 @@ export class TestHolder {
     if (held?.offered !== line.epoch || held.over.aborted) {
       return { type: "error", to, code: "TURN_CANCELLED", message: `the lease of epoch ${line.epoch} is over` };
     }
+
     if (line.type === "commit") return this.#commit(line, to);
     if (line.type === "result") {
       return { type: "result", to, result: this.database.result(idOf(line, line.idempotency_key)) };
@@ -210,6 +256,7 @@ export class TestHolder {
     const fail = (code: string, message: string): Failure => ({ type: "error", to, code, message });
     const version = this.database.row(line)?.version ?? 0;
     if (line.version !== version) return fail("VERSION_CONFLICT", `the row has version ${version}`);
+
     const jobs = line.runs?.map(({ run }) => this.#runner.job(run)) ?? [];
     if (jobs.some((job) => !job?.isWanted())) {
       return fail("VERSION_CONFLICT", "its timer was cancelled, or its attempt has ended");
@@ -217,14 +264,17 @@ export class TestHolder {
     if (jobs.length > 1 && this.tasks.callsEndedBy(line).some((call) => jobs.includes(call))) {
       return fail("VERSION_CONFLICT", "an attempt's call shares the commit that ends the attempt");
     }
+
     const full = this.#outbox.overflowOf(line);
     if (full) return fail("BACKLOG_FULL", `too many messages wait for ${full.kind} ${JSON.stringify(full.key)}`);
+
     if (this.failures.length === 0) return { type: "committed", to, version: this.#apply(line) };
-    if (this.failures.shift()) this.#apply(line);
+    const isStored = this.failures.shift();
+    if (isStored) this.#apply(line);
     return fail("OUTCOME_UNKNOWN", "the test has failed this commit");
   }
 
-  /** Returns the new version. */
+  /** Applies a commit to the database and to all waiting work, and returns the row's new version. */
   #apply(line: Commit): number {
     for (const { run, outcome } of line.runs ?? []) this.#runner.job(run)?.onCommitted(outcome);
     const version = this.database.apply(line);

@@ -3,25 +3,30 @@
 import type { Commit, Send } from "../objects/wire.js";
 import { idOf, type Name } from "./database.js";
 
-/** Work by the object that has set it, and by its name, if it has one. */
+/** An index of timers or tasks, by the object that has set each, and by its name if it has one. */
 export class Names<T extends { readonly sender: Name; readonly send: Send }> {
   readonly #objects = new Map<string, Map<string | undefined, Set<T>>>();
 
   add(work: T): void {
-    const [id, { name }] = [idOf(work.sender), work.send];
+    const id = idOf(work.sender);
+    const { name } = work.send;
     const names = this.#objects.get(id) ?? new Map<string | undefined, Set<T>>();
-    this.#objects.set(id, names.set(name, (names.get(name) ?? new Set()).add(work)));
+    const withName = names.get(name) ?? new Set<T>();
+    withName.add(work);
+    names.set(name, withName);
+    this.#objects.set(id, names);
   }
 
   remove(work: T): void {
-    const [id, { name }] = [idOf(work.sender), work.send];
+    const id = idOf(work.sender);
+    const { name } = work.send;
     const names = this.#objects.get(id);
     names?.get(name)?.delete(work);
     if (names?.get(name)?.size === 0) names.delete(name);
     if (names?.size === 0) this.#objects.delete(id);
   }
 
-  /** What it deletes, cancels or replaces. */
+  /** The work that `commit` ends: by deleting its object, by cancelling its name, or by using that name again. */
   endedBy(commit: Commit): T[] {
     const { sends = [], cancels = [] } = commit;
     const names = this.#objects.get(idOf(commit));

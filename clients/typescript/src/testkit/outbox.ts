@@ -1,4 +1,8 @@
-/** The testkit's messages and timers. Each runs when it is due, and its sender's and receiver's shards are here. */
+/**
+ * The testkit's messages and timers. Each runs when it is due, and the shards of its sender and receiver are served.
+ *
+ * The messages of one "pair", a sender and a receiver, run in order.
+ */
 
 import type { HeldShard } from "../core/interface.js";
 import type { Commit, Outcome, Send, Verdict } from "../objects/wire.js";
@@ -11,7 +15,7 @@ import { Timetable } from "./timetable.js";
 const MAX_BACKLOG = 1000;
 const MAX_SPARE_BACKLOG = 10_000;
 const MAX_FOR_ONE_RECEIVER = 128;
-/** The pause when the receiver has too much to do. That is no failure. */
+/** The pause before a message is tried again at a receiver that is overloaded. That does not count as a failure. */
 const BUSY_PAUSE_MS = 1000;
 
 interface Message {
@@ -23,7 +27,7 @@ interface Message {
 }
 
 export class Outbox {
-  /** The first message of each pair, and all timers, unless they run. */
+  /** The first message of each pair, and all timers, except those that are running. */
   readonly timetable = new Timetable<Message>((message) => this.#obstacleOf(message));
   readonly #setup: Setup;
   readonly #pairs = new Map<string, Message[]>();
@@ -53,25 +57,38 @@ export class Outbox {
 
   apply(commit: Commit): void {
     const { kind, key, sends = [], cancels = [] } = commit;
-    // A new task does not replace the end of an earlier one.
+    // The `then` or `onFailure` of an ended task waits here as a timer. A new task of the same name does not replace
+    // it.
     const spared = new Set(sends.filter(({ task }) => task).map(({ name }) => name));
     for (const name of cancels) spared.delete(name);
+
     for (const timer of this.#timers.endedBy(commit)) {
       if (timer.send.task && spared.has(timer.send.name)) continue;
       this.#remove(timer);
       timer.running?.withdraw();
     }
+
     for (const send of sends) if (!send.task) this.add({ kind, key }, send);
   }
 
-  /** With `task`, it is the `then` or the `onFailure` of one. */
+  /** Adds a message or a timer. If `send.task` is set, it is the `then` or the `onFailure` of a task that has ended. */
   add(sender: Name, send: Send): void {
     const message = { sender, send };
     const pair = idOf(sender, idOf(send));
-    if (send.at !== undefined || !this.#pairs.has(pair)) this.timetable.add(message, send.at ?? 0);
-    if (send.at !== undefined) this.#timers.add(message);
-    else if (this.#pairs.has(pair)) this.#pairs.get(pair)?.push(message);
-    else this.#pairs.set(pair, [message]);
+
+    if (send.at !== undefined) {
+      this.timetable.add(message, send.at);
+      this.#timers.add(message);
+      return;
+    }
+
+    const queue = this.#pairs.get(pair);
+    if (queue) {
+      queue.push(message);
+    } else {
+      this.timetable.add(message, 0);
+      this.#pairs.set(pair, [message]);
+    }
   }
 
   startDue(): void {
@@ -85,6 +102,7 @@ export class Outbox {
       this.#timers.remove(message);
       return;
     }
+
     const pair = idOf(message.sender, idOf(message.send));
     const queue = this.#pairs.get(pair) ?? [];
     queue.shift();
@@ -105,15 +123,17 @@ export class Outbox {
       isWanted: () => !message.isGone,
       onCommitted: (outcome) => this.#consume(message, JSON.parse(outcome)),
     };
+
     const receiver = idOf(message.send);
     const deliveries = this.#running.get(receiver) ?? new Set();
     this.#running.set(receiver, deliveries.add(message));
     message.running = runner.start(job, heldFor(key) as HeldShard);
     const verdict = await message.running.verdict;
+
     message.running = undefined;
     deliveries.delete(message);
     if (deliveries.size === 0) this.#running.delete(receiver);
-    if (!message.isGone) this.timetable.add(message, this.#judge(message, verdict));
+    if (!message.isGone) this.timetable.add(message, this.#retryTime(message, verdict));
     wake();
   }
 
@@ -123,12 +143,13 @@ export class Outbox {
     this.#setup.logger.warn(`leasehold: ${describe(message)} was rejected: ${outcome.rejected.message}`);
   }
 
-  /** Returns when a message that has not taken effect is tried again. */
-  #judge(message: Message, verdict: Verdict): number {
+  /** When to try a message again that has not taken effect. If its method has failed, this also fails the test. */
+  #retryTime(message: Message, verdict: Verdict): number {
     const { database, exactTime, fail } = this.#setup;
     const code = "code" in verdict ? verdict.code : undefined;
     if (code === "OVERLOADED") return database.now + BUSY_PAUSE_MS;
     if (isPassing(verdict) || (code === "OUTCOME_UNKNOWN" && !exactTime)) return message.send.at ?? 0;
+
     if (code !== "OUTCOME_UNKNOWN") {
       const error = "code" in verdict ? { name: code, message: verdict.message } : JSON.parse(verdict.outcome).error;
       fail(`${describe(message)} failed: ${error.name}: ${messageWithCauses(error)}`);

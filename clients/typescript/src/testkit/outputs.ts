@@ -9,7 +9,7 @@ import { MAX_PAGE_ENTRIES } from "./entries.js";
 export class TestOutput {
   /** How many events come before the first item of the latest attempt. */
   attemptStart = 0;
-  /** On the testkit's clock. */
+  /** When the output expires, on the testkit's clock. */
   expiry = Number.POSITIVE_INFINITY;
   readonly id: string;
   /** The name of its task's definition. */
@@ -28,7 +28,9 @@ export class TestOutput {
   }
 
   begin(attempt: number): void {
-    if (attempt > 1) this.attemptStart = this.#events.push([0, JSON.stringify({ type: "restart", attempt })]);
+    if (attempt <= 1) return;
+    this.#events.push([0, JSON.stringify({ type: "restart", attempt })]);
+    this.attemptStart = this.#events.length;
   }
 
   add(item: string): void {
@@ -40,7 +42,7 @@ export class TestOutput {
     this.expiry = now + this.#keepMs;
   }
 
-  /** A cursor is `POSITION-LIFE-ID`. A reader behind the end gets the end again. */
+  /** The events after `position`. A cursor is `POSITION-LIFE-ID`. A reader that is past the end gets the end again. */
   page(position: number, life: number): { cursor: string; entries: FollowedEntry[] } {
     const from = Number.isFinite(this.expiry) ? Math.min(position, this.length - 1) : position;
     const cursorAfter = (count: number): string => `${from + count}-${life}-${this.id}`;
@@ -66,7 +68,7 @@ export class TestOutputs {
   }
 }
 
-/** Gives nothing if a long poll must go on waiting. */
+/** Answers a reader of an output. It returns nothing if a long poll must go on waiting. */
 export function answerOutputReader(
   line: FollowOutput,
   row: Row | undefined,
@@ -80,15 +82,19 @@ export function answerOutputReader(
     if (!row || output?.definition !== line.task) return notFound;
     return { type: "appended", to, ...output.page(output.attemptStart, row.life) };
   }
+
   const [, position, life, id] = /^(\d+)-(\d+)-([1-9]\d*)$/.exec(line.cursor) ?? [];
   if (id === undefined) return fail("INVALID_FIELD", "after: it is not a cursor of an output");
-  if ("id" in line.output && line.output.id !== id)
+  if ("id" in line.output && line.output.id !== id) {
     return fail("INVALID_FIELD", "after: it is a cursor of another task");
+  }
   if (row?.life !== Number(life)) return fail("OBJECT_DELETED", "the cursor's object was deleted");
+
   const output = row.outputs.find({ id }, now);
   if (!output) return fail("LOG_TRIMMED", "the cursor's output has expired");
   if (output.definition !== line.task) return notFound;
   if (Number(position) > output.length) return fail("LOG_REWOUND", "the output ends before the cursor");
+
   const page = output.page(Number(position), row.life);
   return page.entries.length === 0 && line.wait ? undefined : { type: "appended", to, ...page };
 }

@@ -75,15 +75,19 @@ export class TestQuotas {
     this.#serve();
   }
 
+  /** Answers the waiting reservations in their order. One that must wait holds up the later ones for its quota. */
   #serve(): void {
     const blocked = new Set<string>();
     for (const [id, { request, until }] of this.#waiting) {
-      const reply = this.#decide(request, blocked.has(request.quota), this.#clock() >= until);
+      const reply = this.#decide(request, { isBehind: blocked.has(request.quota), isLate: this.#clock() >= until });
       if (reply) {
         this.#waiting.delete(id);
         this.#reply(reply);
-      } else blocked.add(request.quota);
+      } else {
+        blocked.add(request.quota);
+      }
     }
+
     clearTimeout(this.#timer);
     if (this.#waiting.size > 0) this.#timer = setTimeout(() => this.#serve(), RETRY_MS);
   }
@@ -95,25 +99,30 @@ export class TestQuotas {
     return "capacity" in account.quota && spent + amount > account.quota.capacity;
   }
 
-  #decide(request: Reserve, behind: boolean, late: boolean): Reply | Failure | undefined {
+  /** Grants or refuses a reservation, or returns nothing if it must wait on. */
+  #decide(request: Reserve, { isBehind, isLate }: { isBehind: boolean; isLate: boolean }): Reply | Failure | undefined {
     const { line: to, quota: name, amount } = request;
     const account = this.#accounts.get(name);
     if (!account) return { type: "error", to, code: "QUOTA_UNKNOWN", message: `there is no quota ${name}` };
     const { quota } = account;
     const limit = limitOf(quota);
     if (amount > limit) return { type: "error", to, code: "QUOTA_TOO_LARGE", message: `${name} has only ${limit}` };
+
     const now = this.#clock();
     if ("perSecond" in quota) {
       account.taken = Math.max(0, account.taken - ((now - account.refilledAt) / 1000) * quota.perSecond);
     }
     account.refilledAt = now;
-    if (!behind && account.taken + amount <= limit) {
+
+    if (!isBehind && account.taken + amount <= limit) {
       account.taken += amount;
       this.#granted.set(to, { account, amount });
       return { type: "reserved", to, slots: "concurrency" in quota };
     }
+
+    // A task without a timeout would wait for ever for a budget that is spent.
     const isHopeless = request.task && request.wait_ms === undefined && this.#isSpent(account, amount);
-    if (!late && !isHopeless && quota.whenExhausted !== "reject") return undefined;
+    if (!isLate && !isHopeless && quota.whenExhausted !== "reject") return undefined;
     return { type: "error", to, code: "QUOTA_EXHAUSTED", message: `${name} is exhausted`, retry_after_ms: 1000 };
   }
 }

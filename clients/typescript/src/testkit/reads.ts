@@ -6,7 +6,7 @@ import type { Row, TestDatabase } from "./database.js";
 import { MAX_PAGE_ENTRIES } from "./entries.js";
 import { answerOutputReader } from "./outputs.js";
 
-/** Gives nothing if a long poll must go on waiting. */
+/** Answers a read, a page or a follower. It returns nothing if a long poll must go on waiting. */
 export function answerReading(line: Reading, database: TestDatabase, to: number): Answer | Failure | undefined {
   const row = database.row(line);
   if ("output" in line) return answerOutputReader(line, row, database.now, to);
@@ -16,11 +16,15 @@ export function answerReading(line: Reading, database: TestDatabase, to: number)
   return tag === line.seen ? undefined : { type: "state", to, tag, ...row?.state };
 }
 
-/** A cursor is `NUMBER-LIFE`, as the holder's begins. The life 0 fits any: the follower has only a number, or no entry yet. */
+/**
+ * Answers a follower of a log. A cursor is `NUMBER-LIFE`, like the beginning of a real holder's cursor. The life 0 fits
+ * any object: the follower has only a number, or the object was not stored yet.
+ */
 function answerFollower(line: FollowLog, row: Row | undefined, to: number): Answer | Failure | undefined {
   const { log, cursor } = line;
   const fail = (code: string, message: string): Failure => ({ type: "error", to, code, message });
   const last = row?.entries.logs.get(log) ?? 0;
+
   let after = 0;
   if (cursor === undefined) {
     const reverse = line.last ? true : undefined;
@@ -36,6 +40,7 @@ function answerFollower(line: FollowLog, row: Row | undefined, to: number): Answ
       return fail("LOG_TRIMMED", `the entries after ${after} were deleted`);
     }
   }
+
   const found = row?.entries.select({ log, after, limit: MAX_PAGE_ENTRIES }) ?? [];
   if (found.length === 0 && line.wait) return undefined;
   const cursorAt = (number: number): string => `${number}-${row?.life ?? 0}`;

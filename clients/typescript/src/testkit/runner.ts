@@ -5,14 +5,15 @@ import { Deferred } from "../core/waiting.js";
 import type { Endpoint } from "../objects/channel.js";
 import type { RunLine, Verdict, WireError } from "../objects/wire.js";
 
-/** After these nothing was stored, and a call or a message is simply tried again. */
+/** After these codes nothing was stored, and a call or a message is simply tried again. */
 const PASSING = ["NOT_MINE", "TURN_CANCELLED", "VERSION_CONFLICT"];
 
+/** A call or a message for the executor to run. */
 export interface Job {
   readonly line: Omit<RunLine, "type" | "run" | "epoch">;
-  /** Whether a commit may still complete it. */
+  /** Whether a commit may still complete the job. */
   isWanted(): boolean;
-  /** A commit has completed it. */
+  /** Called when a commit has completed the job. */
   onCommitted(outcome: string): void;
 }
 

@@ -19,13 +19,13 @@ export interface HolderOptions {
 export interface Setup extends HolderOptions {
   readonly database: TestDatabase;
   readonly runner: Runner;
-  /** Something has ended or changed, so other work may be due. */
+  /** Notes that something has ended or changed, so that other work may be due. */
   readonly wake: () => void;
   /** Fails the test. */
   readonly fail: (why: string) => void;
 }
 
-/** Names the shard of `key`, unless it is held and is not leaving. */
+/** Names the shard of `key` as an obstacle for a timetable, unless the shard admits calls. */
 export function missingShard({ heldFor, shardOf }: Setup, key: string): string | undefined {
   return heldFor(key)?.admits ? undefined : `shard ${shardOf(key)}`;
 }

@@ -1,4 +1,6 @@
-/** The testkit's tasks (J1-J6). It begins their attempts, counts their tries, and sends their ends as timers. */
+/**
+ * The testkit's tasks. It begins their attempts, counts their tries, and sends their `then` or `onFailure` as a timer.
+ */
 
 import { randomInt } from "node:crypto";
 import { escapesToMarks, marksToEscapes } from "../objects/values/bytes.js";
@@ -20,8 +22,8 @@ interface StoredTask {
   readonly sender: Name;
   readonly send: Send;
   readonly id: string;
-  /** The key of its definition. */
-  readonly routine: string;
+  /** The key of the task's definition in `#definitions`. */
+  readonly definitionKey: string;
   readonly output: TestOutput | undefined;
   attempts: number;
   usedTries: number;
@@ -36,7 +38,7 @@ interface Attempt extends CallingAttempt {
   readonly number: number;
   readonly task: StoredTask;
   readonly definition: Definition;
-  /** On the testkit's clock. */
+  /** When the attempt times out, on the testkit's clock. */
   deadline: number;
 }
 
@@ -47,9 +49,11 @@ export class Tasks {
   readonly #timetable = new Timetable<StoredTask>((task) => this.#obstacleOf(task));
   readonly #names = new Names<StoredTask>();
   readonly #definitions = new Map<string, Definition>();
-  /** Every attempt that has a slot. It is also in one of the next two. */
+  /** Every attempt that has a slot. Each is also in either `#current` or `#signalled`. */
   readonly #attempts = new Map<number, Attempt>();
+  /** The running attempt of each task. */
   readonly #current = new Map<StoredTask, Attempt>();
+  /** The attempts that were told to stop and have not returned yet, each with the timer that frees its slot anyway. */
   readonly #signalled = new Map<Attempt, NodeJS.Timeout>();
   #numbers = 0;
 
@@ -67,7 +71,7 @@ export class Tasks {
     return this.#names.endedBy(commit).flatMap((task) => [...(this.#current.get(task)?.calls.keys() ?? [])]);
   }
 
-  /** The database has the commit already. */
+  /** Cancels and starts the tasks of a commit, which the database must have applied already. */
   apply(commit: Commit): void {
     const { database } = this.#setup;
     for (const task of this.#names.endedBy(commit)) {
@@ -77,15 +81,20 @@ export class Tasks {
       if (attempt) this.#stop(attempt, "replaced");
       task.output?.end(database.now, "cancelled");
     }
-    const outputs = new Map(commit.outputs?.map((output) => [output.id, database.row(commit)?.outputs.add(output)]));
+
+    const outputs = new Map<string, TestOutput | undefined>();
+    for (const output of commit.outputs ?? []) outputs.set(output.id, database.row(commit)?.outputs.add(output));
+
     for (const send of commit.sends?.filter(({ task }) => task) ?? []) {
-      const [id, routine] = [send.id ?? String(randomInt(1, 2 ** 48)), `${send.kind}/${send.method}`];
-      const task = { sender: send, send, id, routine, output: outputs.get(id), attempts: 0, usedTries: 0 };
+      const id = send.id ?? String(randomInt(1, 2 ** 48));
+      const definitionKey = `${send.kind}/${send.method}`;
+      const task = { sender: send, send, id, definitionKey, output: outputs.get(id), attempts: 0, usedTries: 0 };
       outputs.delete(id);
       this.#names.add(task);
       this.#timetable.add(task, send.at ?? database.now);
     }
-    // The commit that starts their tasks has also cancelled or replaced them.
+
+    // An output that is left over belongs to a task that this same commit has cancelled or replaced.
     for (const output of outputs.values()) output?.end(database.now, "cancelled");
   }
 
@@ -101,7 +110,7 @@ export class Tasks {
 
   /** Whether a task waits for a slot that is about to be free. */
   get isBusy(): boolean {
-    return [...this.#signalled.keys()].some(({ task }) => this.#timetable.waitsFor(task.routine));
+    return [...this.#signalled.keys()].some(({ task }) => this.#timetable.waitsFor(task.definitionKey));
   }
 
   /** Describes a task whose function can end without a further step of the test. */
@@ -119,8 +128,9 @@ export class Tasks {
   onClockMoved(ms: number): void {
     const heldBack = this.#heldBack();
     for (const attempt of this.#current.values()) {
-      if (heldBack.has(attempt)) attempt.deadline += ms;
-      else if (attempt.deadline <= this.#setup.database.now) {
+      if (heldBack.has(attempt)) {
+        attempt.deadline += ms;
+      } else if (attempt.deadline <= this.#setup.database.now) {
         this.#stop(attempt, "timeout");
         this.#useTry(attempt, "Timeout", `it has not ended within ${attempt.definition.timeout_ms} ms`);
       }
@@ -131,16 +141,21 @@ export class Tasks {
     const { database, objects } = this.#setup;
     this.#timetable.startDue(database.now, (task) => {
       const { kind, key, method, args, name, trace } = task.send;
-      const definition = this.#definitions.get(task.routine) as Definition;
-      const [number, deadline] = [++this.#numbers, database.now + definition.timeout_ms];
+      const definition = this.#definitions.get(task.definitionKey) as Definition;
+
+      const number = ++this.#numbers;
+      const deadline = database.now + definition.timeout_ms;
       const attempt = { number, task, definition, deadline, hasEnded: false, calls: new Map() };
       this.#attempts.set(number, attempt);
       this.#current.set(task, attempt);
       definition.usedSlots++;
-      const which = { attempt: number, id: task.id, count: ++task.attempts };
+
+      task.attempts++;
       task.output?.begin(task.attempts);
       if (task.output) this.#setup.wake();
-      objects.receive({ type: "attempt", ...which, kind, key, task: method, args, name, trace });
+
+      const identity = { attempt: number, id: task.id, count: task.attempts };
+      objects.receive({ type: "attempt", ...identity, kind, key, task: method, args, name, trace });
     });
   }
 
@@ -165,12 +180,12 @@ export class Tasks {
     if (!attempt) return;
     if (!attempt.hasEnded) {
       this.#end(attempt);
-      this.#judge(attempt, verdict);
+      this.#applyVerdict(attempt, verdict);
     }
     this.#freeSlot(attempt);
   }
 
-  #judge(attempt: Attempt, verdict: Verdict): void {
+  #applyVerdict(attempt: Attempt, verdict: Verdict): void {
     const { task } = attempt;
     if ("code" in verdict) {
       this.#setup.fail(`${describe(task)} cannot begin: ${verdict.code}: ${verdict.message}`);
@@ -189,7 +204,8 @@ export class Tasks {
   }
 
   #useTry(attempt: Attempt, error: string, message: string): void {
-    if (++attempt.task.usedTries < attempt.definition.tries) this.#backOff(attempt.task);
+    attempt.task.usedTries++;
+    if (attempt.task.usedTries < attempt.definition.tries) this.#backOff(attempt.task);
     else this.#giveUp(attempt, error, message, null);
   }
 
@@ -233,6 +249,7 @@ export class Tasks {
     this.#setup.wake();
   }
 
+  /** The attempts that wait for a quota or for their object's owner. Their timeouts pause meanwhile. */
   #heldBack(): Set<Attempt> {
     const waiting = this.#setup.objects.stopwatches.waitingForQuotas();
     return new Set([...this.#current.values()].filter((it) => waiting.has(it.number) || this.#waitsForOwner(it)));
@@ -242,10 +259,10 @@ export class Tasks {
     return calls.size > 0 && missingShard(this.#setup, task.send.key) !== undefined;
   }
 
-  #obstacleOf({ routine, send }: StoredTask): string | undefined {
-    const definition = this.#definitions.get(routine);
+  #obstacleOf({ definitionKey, send }: StoredTask): string | undefined {
+    const definition = this.#definitions.get(definitionKey);
     const hasSlot = definition && definition.usedSlots < definition.limit && this.#attempts.size < MAX_ATTEMPTS;
-    return missingShard(this.#setup, send.key) ?? (hasSlot ? undefined : routine);
+    return missingShard(this.#setup, send.key) ?? (hasSlot ? undefined : definitionKey);
   }
 }
 

@@ -1,9 +1,13 @@
-/** Finds the work that may begin, without looking at all the work that waits. */
+/**
+ * Finds the work that may begin, without looking at all the work that waits.
+ *
+ * Work first waits for its time. If an obstacle then keeps it from beginning, such as a missing shard, it waits in the
+ * queue of that obstacle. Only the head of such a queue is tried.
+ */
 
-/** Work waits for its time, and then in one queue for each obstacle. Only the head of such a queue is tried. */
 export class Timetable<T> {
   readonly #obstacleOf: (work: T) => string | undefined;
-  /** In the order of their times. */
+  /** The work that waits for its time, ordered by time. */
   readonly #timed: { time: number; queue: Set<T> }[] = [];
   readonly #blocked = new Map<string, Set<T>>();
   readonly #queueOf = new Map<T, Set<T>>();
@@ -13,7 +17,7 @@ export class Timetable<T> {
     this.#obstacleOf = obstacleOf;
   }
 
-  /** Replaces its earlier time. */
+  /** Adds `work` for `time`. If it was added before, this replaces its earlier time. */
   add(work: T, time: number): void {
     this.remove(work);
     this.#queueOf.set(work, this.#queueAt(time).add(work));
@@ -41,22 +45,29 @@ export class Timetable<T> {
       }
       if (queue.size === 0) this.#blocked.delete(obstacle);
     }
-    while (this.nextTime() <= now) for (const work of this.#timed.shift()?.queue ?? []) this.#startOrBlock(work, start);
+
+    while (this.nextTime() <= now) {
+      const due = this.#timed.shift()?.queue ?? [];
+      for (const work of due) this.#startOrBlock(work, start);
+    }
   }
 
   #startOrBlock(work: T, start: (work: T) => void): void {
     const obstacle = this.#obstacleOf(work);
     this.remove(work);
-    if (obstacle === undefined) start(work);
-    else {
+    if (obstacle === undefined) {
+      start(work);
+    } else {
       const queue = (this.#blocked.get(obstacle) ?? new Set()).add(work);
       this.#blocked.set(obstacle, queue);
       this.#queueOf.set(work, queue);
     }
   }
 
+  /** Finds the queue for `time` by binary search, or inserts one. */
   #queueAt(time: number): Set<T> {
-    let [low, high] = [0, this.#timed.length];
+    let low = 0;
+    let high = this.#timed.length;
     while (low < high) {
       const middle = (low + high) >> 1;
       const found = this.#timed[middle];
@@ -64,6 +75,7 @@ export class Timetable<T> {
       if (found && found.time < time) low = middle + 1;
       else high = middle;
     }
+
     const queue = new Set<T>();
     this.#timed.splice(low, 0, { time, queue });
     return queue;

@@ -1,4 +1,8 @@
-/** Reaches objects wherever they are. The holder finds the owner and repeats; this only asks it. Workers have one too. */
+/**
+ * Calls and reads objects wherever they are, for an executor or a worker.
+ *
+ * Each request goes to this process's holder, which finds the key's owner and retries through moves.
+ */
 
 import { describe } from "../../core/errors.js";
 import { blockAssignment, currentScope, currentStopwatch, holdsShard, noteCall } from "../../core/scope.js";
@@ -28,7 +32,7 @@ export class Caller {
     this.pacer = pacer;
   }
 
-  /** `method` is a name if this process has no definition of it. */
+  /** Calls a method, and returns its result. `method` is only a name if this process has no definition of it. */
   async call(
     kind: string,
     key: string,
@@ -43,11 +47,13 @@ export class Caller {
       const text =
         definition?.encodeArguments(args, definition.kind.binding.encoding.warnings) ??
         encodeArguments(`${kind}.${name}`, args);
+
       const line: Call = { type: "call", kind, key, method: name, args: text, timeout_ms: timeoutMs };
       if (idempotencyKey) line.idempotency_key = idempotencyKey;
       if (holdsShard()) line.holds = true;
       const attempt = currentStopwatch()?.attempt;
       if (attempt) line.attempt = attempt.number;
+
       enterCall();
       return await traceCall(line, async (trace) => {
         line.trace = trace;
@@ -69,11 +75,13 @@ export class Caller {
     }
   }
 
-  /** Sends a read, and sends it again if the connection breaks in time. */
+  /** Sends a read. If the connection to the holder breaks, it sends the read again until its timeout. */
   async read<Q extends Reading | Keys>(question: Q, abandon?: AbortSignal): Promise<Answers[Q["type"]]> {
     const deadline = performance.now() + question.timeout_ms;
     const attempt = currentStopwatch()?.attempt?.number;
-    for (let leftMs = question.timeout_ms; ; ) {
+
+    let leftMs = question.timeout_ms;
+    for (;;) {
       if (!this.store.connected) leftMs = await this.#reconnect(leftMs);
       try {
         return await this.store.ask({ ...question, timeout_ms: leftMs, attempt }, abandon);
@@ -84,7 +92,7 @@ export class Caller {
     }
   }
 
-  /** Returns what is left of `timeoutMs`. */
+  /** Waits until the holder is connected again, and returns what is left of `timeoutMs`. */
   async #reconnect(timeoutMs: number): Promise<number> {
     const deadline = performance.now() + timeoutMs;
     await this.store.reconnection(timeoutMs);
@@ -93,7 +101,12 @@ export class Caller {
   }
 }
 
-/** M3: a turn must not wait for another, and a request that has made a call cannot be refused any more. */
+/**
+ * Checks that the running code may make a call, and notes that it has.
+ *
+ * A turn must not call, because two turns could wait for each other. A request that has made a call cannot be refused
+ * as "not run" afterwards.
+ */
 export function enterCall(): void {
   if (blockAssignment()) {
     throw new ObjectError("NESTED_TURN", "call was used inside a turn, where it could wait for ever; use turn.send");
@@ -103,6 +116,7 @@ export function enterCall(): void {
   noteCall(scope);
 }
 
+/** Returns the result in the answer to a call, or throws the error or rejection in it. */
 export function resultOf(
   { kind, method: name }: Pick<Call, "kind" | "method">,
   answer: Answers["call"],
@@ -116,6 +130,7 @@ export function resultOf(
     const message = `${kind}.${name} has run, but its result is not accepted here: ${describe(cause)}`;
     throw new ObjectError("INVALID_RESULT", message, { cause });
   }
+
   if ("error" in outcome) throw new MethodError(outcome.error.name, outcome.error.message);
   const { code, message } = outcome.rejected;
   throw code === NOT_FOUND_CODE ? new NotFound(message) : new Rejected(message, { code });

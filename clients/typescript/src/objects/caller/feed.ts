@@ -1,4 +1,9 @@
-/** Follows logs and outputs. Followers at the same cursor share one request, and its decoded entries (M7). */
+/**
+ * Follows logs and task outputs from any process.
+ *
+ * Many followers of one log, such as the browsers in a chat room, must not each ask the owner. So they share a "feed".
+ * Followers at the same cursor share one request, and the "page" of decoded entries that answers it.
+ */
 
 import { unscoped } from "../../core/scope.js";
 import { NotRun } from "../errors.js";
@@ -9,9 +14,12 @@ import { poll, Subscriber } from "./polling.js";
 /** A feed keeps its latest answers for followers that are a little behind. */
 const MAX_KEPT_PAGES = 32;
 const MAX_KEPT_LENGTH = 4 * 1024 * 1024;
-/** A follower lets the others run after so many entries of one page. */
+/** A follower lets other work run after this many entries of one page. */
 const ENTRIES_PER_SLICE = 64;
-/** The end of a cursor that names neither a life of its object nor a commit. */
+/**
+ * A cursor has three parts: an entry's number, the object's life (from its creation to its deletion), and a commit.
+ * With this ending, the last two match anything.
+ */
 const ANY_LIFE = "-0-0";
 
 /** A log or an output, and how its entries become events. */
@@ -20,7 +28,7 @@ interface Source<Event = unknown> {
   readonly id: string;
   readonly start: Follow;
   decode(entry: FollowedEntry): Event;
-  /** A log has no last event. */
+  /** Whether no event follows this one. Only an output has a last event. */
   isLast?(event: Event): boolean;
 }
 
@@ -36,6 +44,7 @@ interface Page {
   readonly cursor: string;
   readonly entries: readonly unknown[];
   readonly isLast: boolean;
+  /** The length of the entries' text. */
   readonly length: number;
 }
 
@@ -47,14 +56,16 @@ export class Feeds {
     this.#caller = caller;
   }
 
-  /** Makes a follower's first request, and throws its error. The result is for `follow`, and needs no clean-up. */
+  /** Makes a follower's first request, and throws if that fails. Pass the result to `follow`, or just drop it. */
   async askFirst({ signal, ...source }: Subscription): Promise<SharedRequest | undefined> {
     if (signal?.aborted) return undefined;
     const request = (this.#feeds.get(source.id) ?? new Feed(this.#caller, source)).first(source.start);
     const follower = new Subscriber(signal, () => request.leave(follower));
     if (!request.ending) await request.waitAs(follower);
     if (follower.stopped) return undefined;
+
     follower.stop();
+    // This throws the request's error, if it has one.
     request.page();
     return request;
   }
@@ -64,15 +75,18 @@ export class Feeds {
     first?: SharedRequest,
   ): AsyncGenerator<Event, void, undefined> {
     if (signal?.aborted) return;
+
     const { id, start } = source;
     const feed = this.#feeds.get(id) ?? new Feed(this.#caller, source);
     this.#feeds.set(id, feed);
     feed.followers++;
+
     let request = first ?? feed.first(start);
     const follower = new Subscriber(signal, () => {
       request.leave(follower);
       if (--feed.followers === 0) this.#feeds.delete(id);
     });
+
     try {
       for (;;) {
         if (!request.ending) await request.waitAs(follower);
@@ -80,11 +94,13 @@ export class Feeds {
         const page = request.page();
         if (!page && throwOnStop) throw new NotRun("UNREACHABLE", "this process is stopping; go on at another one");
         if (!page) return;
+
         for (const [at, entry] of page.entries.entries()) {
           if (at % ENTRIES_PER_SLICE === 0) await this.#caller.pacer.wait();
           if (follower.stopped) return;
           yield entry as Event;
         }
+
         if (follower.stopped || page.isLast) return;
         request = feed.after(page.cursor);
       }
@@ -99,10 +115,14 @@ class Feed {
   followers = 0;
   readonly #caller: Caller;
   readonly #source: Source;
-  /** The first requests that have not left this process yet. Sharing an older one would give an older start. */
+  /**
+   * The first requests that have not been sent yet. A follower shares only those, because one that was sent earlier
+   * might start at an earlier entry than this follower asked for.
+   */
   readonly #starting = new Map<string, SharedRequest>();
-  /** By cursor. */
+  /** The requests that wait for entries, by their cursors. */
   readonly #waiting = new Map<string, SharedRequest>();
+  /** The latest answered requests, by their cursors, oldest first. */
   readonly #answered = new Map<string, SharedRequest>();
   #keptLength = 0;
 
@@ -111,21 +131,24 @@ class Feed {
     this.#source = source;
   }
 
-  /** It does not wait for an entry, and is not repeated, so that a follower learns at once what is wrong. */
+  /** A follower's first request. It does not wait for an entry and is not repeated, so that an error shows at once. */
   first(start: Follow): SharedRequest {
     const id = `${start.timeout_ms} ${start.last} ${start.cursor}`;
     let request = this.#starting.get(id);
     if (request && !request.abandoned) return request;
+
     if (this.#starting.size === 0) setImmediate(() => this.#starting.clear());
     request = new SharedRequest(async (abandon) => pageOf(await this.#caller.read(start, abandon), this.#source));
-    // The name of an output may mean a newer task by the next read.
+    // Only logs share a first request. The name of an output may mean a newer task by the next read.
     if ("log" in start) this.#starting.set(id, request);
     return request;
   }
 
+  /** The request for the entries after `cursor`. It waits until there are some. */
   after(cursor: string): SharedRequest {
     const known = this.#answered.get(cursor) ?? this.#waiting.get(cursor);
     if (known && !known.abandoned) return known;
+
     const request: SharedRequest = new SharedRequest(async (abandon) => {
       try {
         const answer = await poll(
@@ -144,10 +167,12 @@ class Feed {
     return request;
   }
 
+  /** Keeps an answered request for slower followers, and drops the oldest ones beyond the limits. */
   #keep(cursor: string, request: SharedRequest, { length }: Page): void {
     request.length = length;
     this.#answered.set(cursor, request);
     this.#keptLength += length;
+
     for (const [oldCursor, old] of this.#answered) {
       if (old === request || (this.#answered.size <= MAX_KEPT_PAGES && this.#keptLength <= MAX_KEPT_LENGTH)) return;
       this.#answered.delete(oldCursor);
@@ -156,10 +181,10 @@ class Feed {
   }
 }
 
-/** It is abandoned when the last follower that waits for it stops. */
+/** One request that several followers wait for. It is abandoned when the last of them stops. */
 export class SharedRequest {
   ending: { page: Page | undefined } | { error: unknown } | undefined;
-  /** That of its entries' text. */
+  /** The length of its entries' text, once the feed keeps it. */
   length = 0;
   readonly #waiting = new Set<Subscriber>();
   readonly #abandon = new AbortController();
@@ -175,7 +200,7 @@ export class SharedRequest {
     return this.#abandon.signal.aborted;
   }
 
-  /** There is none if the process has left. */
+  /** Returns the page, or throws the request's error. There is no page if this process has left. */
   page(): Page | undefined {
     if (this.ending && "error" in this.ending) throw this.ending.error;
     return this.ending?.page;
@@ -197,16 +222,16 @@ export class SharedRequest {
   }
 }
 
-/** The cursor that has only an entry's number. */
+/** Makes a cursor from an entry's number alone. */
 export function cursorAfter(number: number): string {
   return `${number}${ANY_LIFE}`;
 }
 
 /** Whether a later request for `cursor` may get `page` too. */
 function staysValid(cursor: string, page: Page): boolean {
-  // An object without entries has the same cursor in each of its lives.
+  // Such a cursor does not tell an object from a new one that was made after its deletion.
   if (cursor.startsWith("0-") || cursor.endsWith(ANY_LIFE)) return false;
-  // An operator may retry a task that has ended as failed.
+  // An empty page is soon out of date. So may an output's end be, because an operator can retry a failed task.
   return page.cursor !== cursor && !page.isLast;
 }
 

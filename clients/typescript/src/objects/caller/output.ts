@@ -1,4 +1,4 @@
-/** Reads a task's output from any process, as a follower reads a log (J13). */
+/** Describes a task's output as a subscription, so that any process can follow it like a log. */
 
 import { noteCaller } from "../../core/scope.js";
 import { callOptionsIn, checkKey, checkOptionNames, checkSignal } from "../checks.js";
@@ -21,6 +21,7 @@ export function outputSubscription(
   const { timeoutMs = DEFAULT_TIMEOUT_MS } = callOptionsIn({ timeoutMs: options.timeoutMs });
   const output = outputIn(options);
   const cursor = (options.after ?? "") === "" ? undefined : checkKey("after", options.after);
+
   noteCaller();
   return {
     feeds: task.kind.binding.caller.feeds,
@@ -41,7 +42,7 @@ function outputIn({ id, name }: OutputOptions): FollowOutput["output"] {
   throw new NotRun("INVALID_FIELD", "id: it is not a task's id; expected the string that start has returned");
 }
 
-/** Only items have numbers. */
+/** Decodes an entry of an output. An item has a number above 0. Any other entry is a restart or the end. */
 function eventOf(task: TaskFunction, [cursor, number, text]: FollowedEntry): OutputEvent {
   if (number > 0) return { type: "item", cursor, value: task.decodeItem(text) };
   const { type, attempt, status, failure } = JSON.parse(text);

@@ -1,4 +1,6 @@
-/** What followers and remote watchers have in common: long polls that they share, and a wait that their signal ends. */
+/**
+ * What followers and remote watchers have in common: a long poll that is repeated, and a wait that a signal can end.
+ */
 
 import { setTimeout as sleep } from "node:timers/promises";
 import { hasCode } from "../errors.js";
@@ -7,7 +9,7 @@ import type { Caller } from "./caller.js";
 
 const ASK_AGAIN_AFTER_MS = 200;
 
-/** Asks until there is an answer or a lasting error. Gives nothing once `abandon` aborts, or the process has left. */
+/** Asks until there is an answer or a lasting error. Returns nothing once `abandon` aborts, or the process has left. */
 export async function poll<Q extends Reading>(
   caller: Caller,
   question: Q,
@@ -40,7 +42,7 @@ export class Subscriber {
     signal?.addEventListener("abort", this.stop);
   }
 
-  /** Until `wake` or `stop`. */
+  /** Waits until `wake` or `stop` is called. */
   wait(): Promise<void> {
     return new Promise((resolve) => {
       this.#wake = resolve;

@@ -1,4 +1,4 @@
-/** One object as any process sees it: through its owner, and without holding a shard (M7). */
+/** One object as any process sees it. Its state and entries are read through its owner, without holding a shard. */
 
 import { noteCaller } from "../../core/scope.js";
 import { MAX_U32 } from "../../core/wire.js";
@@ -52,7 +52,10 @@ export class RemoteObject<T, E = AnyEntries> {
     });
   }
 
-  /** The same from the owner's memory, which spares the database. It has every commit, but not what SQL has changed by hand. */
+  /**
+   * Like `read`, but from the owner's memory, which spares the database. It shows every commit, but no change that was
+   * made by SQL.
+   */
   async readCached(): Promise<T> {
     try {
       const { caller, encoding, local } = this.#kind.binding;
@@ -60,7 +63,7 @@ export class RemoteObject<T, E = AnyEntries> {
       const row = local && peek(local.context, target.kind, target.key);
       return encoding.decode(row ? row.state : stateIn(await caller.read({ type: "read", cached: true, ...target })));
     } catch (error) {
-      // A row that cannot be decoded may have been repaired.
+      // The cached row cannot be decoded. It may have been repaired in the database since, so read it there.
       if (hasCode(error, "INVALID_STATE")) return this.read();
       throw noted(asNotRun(error));
     }
@@ -105,6 +108,7 @@ export class RemoteObject<T, E = AnyEntries> {
         const values = encoding.entries(name);
         return entries.map(([position, text]) => [position as P, values.decode(encoded("json", text ?? "null")) as V]);
       });
+
     return {
       get: async (position) => (await read(() => oneEntry(collection, name, position)))[0]?.[1],
       page: (options: PageOptions<P> = {}) => read(() => pageRange(collection, name, options)),
@@ -115,6 +119,7 @@ export class RemoteObject<T, E = AnyEntries> {
     const start = this.#start(log, options);
     const { signal, throwOnStop = false } = options;
     if (typeof throwOnStop !== "boolean") throw new TypeError("throwOnStop: expected true or false");
+
     const { caller, encoding } = this.#kind.binding;
     const values = encoding.entries(log);
     return {
@@ -130,14 +135,18 @@ export class RemoteObject<T, E = AnyEntries> {
   #start(log: string, options: FollowNumberOptions): Follow {
     checkSignal(options);
     checkOptionNames(options, ["after", "last", "signal", "throwOnStop"]);
+
     const { after, last } = options;
     const start: Follow = { type: "follow", ...this.#target(), log: checkName("log", log) };
     if (last !== undefined) checkWhole("last", last, 0, MAX_U32);
     if (typeof after === "number") {
       checkWhole("after", after, 0);
       start.cursor = cursorAfter(after);
-    } else if ((after ?? "") === "") start.last = last;
-    else start.cursor = checkKey("after", after);
+    } else if ((after ?? "") === "") {
+      start.last = last;
+    } else {
+      start.cursor = checkKey("after", after);
+    }
     return start;
   }
 

@@ -1,4 +1,9 @@
-/** Watches states from any process. All watchers of an object share one loop of long polls (M7). */
+/**
+ * Watches the states of objects from any process.
+ *
+ * All watchers of one object share one loop of long polls. The loop keeps only the latest state, so a slow watcher
+ * skips states and holds nobody up.
+ */
 
 import { unscoped } from "../../core/scope.js";
 import type { WatchOptions } from "../definitions/api.js";
@@ -13,22 +18,25 @@ interface Seen {
   shared?: { readonly state: unknown };
 }
 
+/** The loop of long polls for one object, and the watchers that share it. */
 class Watched {
   readonly watchers = new Set<Subscriber>();
   readonly abandon = new AbortController();
   latest: Seen | undefined;
-  /** Without an error, the process has left. */
+  /** Set once the loop has ended. If it has no error, this process has left or the last watcher has stopped. */
   ending: { error?: unknown } | undefined;
 
   async run(caller: Caller, read: Read): Promise<void> {
     const { signal } = this.abandon;
     try {
       let answer: Answers["read"] | undefined = await caller.read(read, signal);
-      for (; answer; answer = await poll(caller, { ...read, seen: answer.tag }, signal)) {
+      while (answer) {
         const state = stateIn(answer);
-        if (this.latest && isSame(state, this.latest.state)) continue;
-        this.latest = { state };
-        this.#wake();
+        if (!this.latest || !isSame(state, this.latest.state)) {
+          this.latest = { state };
+          this.#wake();
+        }
+        answer = await poll(caller, { ...read, seen: answer.tag }, signal);
       }
       this.ending = {};
     } catch (error) {
@@ -52,17 +60,21 @@ export class RemoteStates {
 
   async *watch<T>(read: Read, encoding: Encoding<T>, options: WatchOptions): AsyncGenerator<T, void, undefined> {
     if (options.signal?.aborted) return;
+
     const id = `${read.kind} ${read.key}`;
     const watched = this.#join(id, read);
     const watcher = new Subscriber(options.signal, () => this.#leave(id, watched, watcher));
     watched.watchers.add(watcher);
+
     let shown: Seen | undefined;
     try {
       while (!watcher.stopped && !watched.ending) {
         if (watched.latest === shown) await watcher.wait();
         await this.#caller.pacer.wait();
+
         const { latest } = watched;
         if (watcher.stopped || !latest || latest === shown) continue;
+
         shown = latest;
         if (options.shared) latest.shared ??= { state: encoding.decode(latest.state) };
         yield options.shared ? (latest.shared?.state as T) : encoding.decode(latest.state);

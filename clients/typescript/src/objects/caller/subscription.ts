@@ -3,7 +3,7 @@
 import { asNotRun, noted } from "../errors.js";
 import type { SharedRequest, Subscription } from "./feed.js";
 
-/** Does nothing until the loop begins. */
+/** Follows lazily: nothing is checked or sent until the first event is asked for. */
 export async function* follow<Event>(
   subscribe: () => Subscription<Event>,
   first?: SharedRequest,
@@ -16,7 +16,7 @@ export async function* follow<Event>(
   }
 }
 
-/** Makes the first read at once. */
+/** Makes the first read at once, so that its error is thrown here, and then returns the follower. */
 export async function startFollowing<Event>(
   subscribe: () => Subscription<Event>,
 ): Promise<AsyncGenerator<Event, void, undefined>> {

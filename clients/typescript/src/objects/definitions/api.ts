@@ -163,7 +163,7 @@ export interface KeysOptions {
 export interface FollowOptions {
   /** The cursor of the last entry that the follower has. `null` and `""` count as none. */
   after?: string | null;
-  /** Without a cursor, begins with the last so many entries; 0 gives only new ones. Default: from the oldest. */
+  /** Without a cursor, begins with this many of the latest entries; 0 gives only new ones. Default: from the oldest. */
   last?: number;
   /** Ends the iteration without an error, also while it waits for an entry. */
   signal?: AbortSignal;

@@ -1,4 +1,9 @@
-/** What the service has defined: kinds, methods and tasks. A definition knows nothing of a cluster until it is bound. */
+/**
+ * The internal form of what the service has defined: kinds, methods and tasks.
+ *
+ * Services define these when a module is loaded, before they have joined. So a definition knows nothing of a cluster
+ * until `join` or `connect` gives it a `Binding`.
+ */
 
 import { types } from "node:util";
 import { describe, LeaseholdError } from "../../core/errors.js";
@@ -19,13 +24,13 @@ import type { OutputTaskOptions } from "./output.js";
 
 const MAX_ARGUMENT_BYTES = 1024 * 1024;
 
-/** A kind in one executor or worker. */
+/** What connects a kind to one executor or worker. */
 export interface Binding<T> {
   readonly caller: Caller;
   readonly encoding: Encoding<T>;
-  /** A worker has none. */
+  /** The kind's objects in this executor. A worker has none. */
   readonly local?: LocalKind<T>;
-  /** An executor gets each task, also one that is defined later. */
+  /** Makes the executor run a task. It is called for each task, also one that is defined after joining. */
   readonly serveTask?: (task: TaskFunction) => void;
 }
 
@@ -33,7 +38,9 @@ export class KindDefinition<T = unknown> {
   readonly name: string;
   readonly options: KindOptions<T>;
   readonly methods = new Map<string, MethodDefinition>();
-  /** Queues `objects migrate` like a method. `MethodRun` does the work. */
+  /**
+   * A stand-in method, so that `objects migrate` queues like any call. Its body is empty: `MethodRun` does the work.
+   */
   readonly migration: MethodDefinition;
   readonly #tasks = new Map<string, TaskFunction>();
   #bindings: Binding<T>[] = [];
@@ -67,7 +74,10 @@ export class KindDefinition<T = unknown> {
     this.#bindings = [...this.#bindings.filter(isOpen), binding];
   }
 
-  /** The latest that is open. After the last has closed, it still gives the errors of a process that has left. */
+  /**
+   * The latest binding that is open. If all have closed, it is the last one, whose calls fail because the process has
+   * left.
+   */
   get binding(): Binding<T> {
     const binding = this.#bindings.findLast(isOpen) ?? this.#bindings.at(-1);
     if (binding) return binding;
@@ -84,7 +94,7 @@ function definedTwice(what: string, { fullName }: Signature): LeaseholdError {
   return new LeaseholdError("INVALID_OPTION", `${what}: "${fullName}" is defined already`);
 }
 
-/** It gets a turn or a task, and then the arguments. */
+/** The function of a method or a task. It gets the turn or the task, and then the arguments. */
 export type Body = (...args: unknown[]) => unknown;
 
 export interface MethodSettings {
@@ -95,11 +105,11 @@ export interface MethodSettings {
 
 export type TaskSettings = Partial<OutputTaskOptions> & Pick<MethodSettings, "args">;
 
-/** What methods and tasks share: a name, a body, and the checks of its arguments (M14). */
+/** What methods and tasks share: a name, a body, and the checks of the arguments. */
 export abstract class Signature {
   readonly kind: KindDefinition;
   readonly name: string;
-  /** `room.say` */
+  /** The kind's name and its own, as in `room.say`. */
   readonly fullName: string;
   readonly body: Body;
   readonly argumentSchemas: readonly Schema[] | undefined;
@@ -126,10 +136,14 @@ export abstract class Signature {
     }
   }
 
-  /** A sender checks what its receiver will. A bad message would hold up its pair for ever. */
+  /**
+   * Encodes the arguments, and checks them as their receiver will. A message that its receiver refuses would hold up
+   * all later messages between the same two objects for ever.
+   */
   encodeArguments(args: readonly unknown[], warnings: Warnings): string {
     const text = encodeArguments(this.fullName, args);
     if (!this.argumentSchemas) return text;
+
     const read = this.decodeArguments(text);
     try {
       for (const [at, written] of (parseWithBytes(text) as unknown[]).entries()) {
@@ -141,7 +155,9 @@ export abstract class Signature {
     return text;
   }
 
-  /** The schema gets the value as it will arrive, so that nothing is stored that its reader refuses. */
+  /**
+   * Encodes a result or an item. The schema checks it as it will arrive, so nothing is stored that its reader refuses.
+   */
   protected encodeChecked(
     name: "result" | "item",
     value: unknown,
@@ -150,6 +166,7 @@ export abstract class Signature {
   ): string {
     const text = encodeValue(name, value);
     if (!schema) return text;
+
     try {
       this.#checkReadBack(`the ${name}`, parseWithBytes(text), validate(name, schema, parseWithBytes(text)), warnings);
     } catch (cause) {
@@ -187,7 +204,7 @@ export class MethodDefinition extends Signature {
 }
 
 export class TaskFunction extends Signature {
-  /** It tells the holder of this task. */
+  /** The line that announces this task to the holder. */
   readonly line: TaskLine;
   readonly #then: MethodDefinition | undefined;
   readonly #item: Schema | undefined;
@@ -197,8 +214,18 @@ export class TaskFunction extends Signature {
     const { tries = 5, timeoutMs = 300_000, limit = 256, output, keepOutputMs = 3_600_000 } = settings;
     this.#item = output === true ? undefined : output;
     this.#then = this.#receiver("then", settings.then);
-    const receivers = { then: this.#then?.name, on_failure: this.#receiver("onFailure", settings.onFailure)?.name };
-    this.line = { type: "task", kind: kind.name, task: name, tries, timeout_ms: timeoutMs, limit, ...receivers };
+    const onFailure = this.#receiver("onFailure", settings.onFailure);
+
+    this.line = {
+      type: "task",
+      kind: kind.name,
+      task: name,
+      tries,
+      timeout_ms: timeoutMs,
+      limit,
+      then: this.#then?.name,
+      on_failure: onFailure?.name,
+    };
     if (output) this.line.keep_output_ms = keepOutputMs;
   }
 
@@ -221,15 +248,20 @@ export class TaskFunction extends Signature {
     }
   }
 
-  /** It is checked as the argument of `then`, which would otherwise fail for ever. Nobody else reads it. */
+  /**
+   * Encodes the task's result as the argument of `then`, and checks it, because a refused one would fail for ever.
+   * Without `then`, nobody reads the result.
+   */
   encodeResult(value: unknown, warnings: Warnings): string {
     try {
+      // `slice` removes the brackets of the list of arguments.
       return this.#then?.encodeArguments([value ?? null], warnings).slice(1, -1) ?? "null";
     } catch (cause) {
       throw new ObjectError("INVALID_STATE", `result: it cannot be sent to ${describe(cause)}`, { cause });
     }
   }
 
+  /** Checks the option `then` or `onFailure`, and returns its method. */
   #receiver(option: string, method: unknown): MethodDefinition | undefined {
     if (method === undefined) return undefined;
     if (!(method instanceof Method)) refuse(option, method, "what kind.method returns");
@@ -242,6 +274,7 @@ export class TaskFunction extends Signature {
 
 export function encodeArguments(method: string, args: readonly unknown[]): string {
   try {
+    // Arguments that are `undefined` at the end are left out, since JSON cannot carry them.
     const given = args.slice(0, args.findLastIndex((value) => value !== undefined) + 1);
     const text = `[${given.map((value, at) => toJsonWithBytes(`argument ${at + 1}`, value)).join(",")}]`;
     const size = Buffer.byteLength(text);

@@ -141,7 +141,7 @@ export function watchEncoded<T>(
   options: Omit<WatchOptions, "shared"> = {},
 ): AsyncGenerator<string | Uint8Array, void, undefined> {
   const local = objects instanceof Kind ? localOf(objects) : objects;
-  // It is no method, because services implement the interface in their tests.
+  // This is a function and no method of `Objects`, because services implement that interface in their tests.
   if (!(local instanceof LocalKind)) throw new TypeError("objects: expected what shards.objects returns, or a Kind");
   return local.watchEncoded(key, options);
 }

@@ -109,12 +109,12 @@ export class TaskDefinition<Args extends unknown[] = any, T = any> {
     return new TaskDefinition(this.#function, { ...this.#when, ...when });
   }
 
-  /** @internal Only `OutputTaskDefinition` shows it. */
+  /** @internal Only the type `OutputTaskDefinition` makes this method public. */
   output(key: string, options: OutputOptions): AsyncGenerator<OutputEvent, void, undefined> {
     return follow(() => outputSubscription(this.#function, key, options));
   }
 
-  /** @internal Only `OutputTaskDefinition` shows it. */
+  /** @internal Only the type `OutputTaskDefinition` makes this method public. */
   openOutput(key: string, options: OutputOptions): Promise<AsyncGenerator<OutputEvent, void, undefined>> {
     return startFollowing(() => outputSubscription(this.#function, key, options));
   }

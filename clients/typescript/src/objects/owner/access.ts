@@ -1,4 +1,9 @@
-/** One turn, read, alarm or operation at work on an object. A hand-over waits for it, and cancels it when its time is over (K3). */
+/**
+ * One use of an object: a turn, a read, an alarm or an operator's change.
+ *
+ * An access keeps its object in memory, and makes a hand-over wait. It also has a place in the object's queue while it
+ * needs the turn. It is cancelled when the shard goes and its time is over, and then it never commits.
+ */
 
 import { currentScope, unscoped } from "../../core/scope.js";
 import { ObjectError } from "../errors.js";
@@ -9,26 +14,32 @@ import type { Job } from "./scheduler.js";
 
 /** A turn that has run this long is logged when another has to wait for it. */
 const LONG_TURN_MS = 10_000;
-/** A turn that has waited for this part of the store's timeout fails with a request. Those who came just after it do too. */
+/**
+ * When a load or commit fails because the database is away, the turns that have waited for this fraction of the store's
+ * timeout fail too. It is below 1, to include the turns that arrived just after that request was sent.
+ */
 const WAITED_ENOUGH = 0.9;
 
 export class Access {
   readonly object: CachedObject;
   readonly scope = currentScope();
-  /** Set if it is the turn of a method. */
+  /** The run of a method, if this access is for one. */
   readonly run: MethodRun | undefined;
-  /** When it is cancelled. If its request holds the shard, `hand-over` means `half the grace`. */
+  /**
+   * When the access is cancelled. If its request is already inside the shard, `hand-over` counts as `half the grace`.
+   */
   until: "hand-over" | "half the grace" | "the lease's end" = "hand-over";
-  /** When it got the turn. Infinite while it does not have it. */
+  /** When the access got the turn, or infinity while it does not have the turn. */
   began = Infinity;
-  /** Whether it has sent a write. A hand-over or a loss then does not cancel it. */
+  /** Whether the access has sent a commit. A hand-over or a loss then does not cancel it. */
   hasSent = false;
   #cancelled: ObjectError | undefined;
   #controller: AbortController | undefined;
   #stopWaiting: ((error: ObjectError) => void) | undefined;
   #onTurn: (() => void) | undefined;
+  /** Whether the present turn has been logged as too long. */
   #isLogged = false;
-  /** When it joined the queue. */
+  /** When the access joined the queue. */
   #arrived = 0;
 
   /** `end` must follow. */
@@ -40,7 +51,7 @@ export class Access {
     object.shard.held.beginCall();
   }
 
-  /** It is made on first use, because that is slow. */
+  /** Aborts when the access is cancelled. The signal is made on first use, because making one is slow. */
   get signal(): AbortSignal {
     this.object.shard.held.check();
     this.#controller ??= new AbortController();
@@ -49,8 +60,9 @@ export class Access {
   }
 
   cancelIfOver(): void {
-    // Checking the lease may end it, which calls this again.
+    // `#mayGoOn` may end the lease, which calls this method again. So read `#cancelled` only after it.
     if (this.#mayGoOn() || this.#cancelled) return;
+
     const { held } = this.object.shard;
     const why = held.over.aborted ? held.over.reason.message : "the shard is being handed over";
     this.#cancelled = new ObjectError("TURN_CANCELLED", `the turn was cancelled in ${held}: ${why}`);
@@ -78,18 +90,25 @@ export class Access {
   }
 
   /**
-   * Waits until background work may ask for the turn. A message also waits for the key's earlier ones, whose batch may
-   * run it meanwhile. The row is loaded first, so that the work can begin when it is admitted.
+   * Waits until the scheduler lets a message, timer or alarm ask for the turn.
+   *
+   * A message first waits for the key's earlier messages, whose batch may run it meanwhile. The row is loaded before
+   * the job is admitted, so that the work can begin at once then.
    */
   async waitInBackground(job: Job): Promise<void> {
     const { object, run } = this;
-    if (run) object.backlog ??= [];
-    const earlier = run && object.backlog && this.#join(object.backlog);
+    let earlier: Promise<void> | undefined;
+    if (run) {
+      object.backlog ??= [];
+      earlier = this.#join(object.backlog);
+    }
+
     if (!object.row) {
       run?.trace?.step("load");
       await this.wait(object.load());
       if (run?.stage === "waiting" && object.shard.context.scheduler.hasWaitingJobs) run.trace?.step("wait");
     }
+
     if (earlier !== undefined) await this.wait(earlier);
     if (run?.stage !== "answered") await this.wait(job.admission());
   }
@@ -97,7 +116,8 @@ export class Access {
   /** Waits for the object's turn, and for its row. */
   takeTurn(): Row | Promise<Row> {
     const waiting = this.#joinQueue();
-    return waiting?.then(() => this.rowAfterWaiting()) ?? this.#begin(this.#arrived);
+    if (waiting === undefined) return this.#begin(this.#arrived);
+    return waiting.then(() => this.rowAfterWaiting());
   }
 
   /** Waits for the object's turn, and loads nothing. */
@@ -106,7 +126,7 @@ export class Access {
     this.began = this.object.shard.context.steadyClock();
   }
 
-  /** The row for the holder of the turn, once it has waited for other turns or for a commit that was refused. */
+  /** The row for the access that has the turn, after it has waited for other turns or for a commit that was refused. */
   rowAfterWaiting(): Row | Promise<Row> {
     this.#failIfDatabaseIsAway(this.#arrived);
     return this.#begin(this.object.shard.context.steadyClock());
@@ -118,7 +138,9 @@ export class Access {
     this.#leave(this.object.queue);
   }
 
-  /** Once it is sent, a commit is awaited whatever becomes of the shard. */
+  /**
+   * Commits `change`, unless the access is cancelled first. Once sent, the commit is awaited even if the shard goes.
+   */
   commit(change: Change, next: Row): Promise<void> {
     const { store, stall } = this.object.shard.context;
     const send = (): Promise<void> => {
@@ -139,7 +161,7 @@ export class Access {
     object.shard.held.endCall();
   }
 
-  /** Returns nothing if the turn is free. */
+  /** Joins the queue for the object's turn, and waits for the turn. Returns nothing if the turn is free. */
   #joinQueue(): Promise<void> | undefined {
     const { queue, shard } = this.object;
     const [first] = queue;
@@ -149,9 +171,11 @@ export class Access {
     return turn === undefined ? undefined : this.wait(turn);
   }
 
-  /** Waits until it is the first of `queue`. Returns nothing if it is. */
+  /** Joins `queue`, and waits until this access is its first. Returns nothing if the queue was empty. */
   #join(queue: Access[]): Promise<void> | undefined {
-    if (queue.push(this) === 1) return undefined;
+    queue.push(this);
+    if (queue.length === 1) return undefined;
+
     this.object.shard.context.metrics.waitingTurns++;
     return new Promise((resolve) => {
       this.#onTurn = resolve;
@@ -162,6 +186,7 @@ export class Access {
     const place = queue.indexOf(this);
     if (place < 0) return;
     queue.splice(place, 1);
+
     const [first] = queue;
     if (!first) return;
     this.object.shard.context.metrics.waitingTurns--;
@@ -173,6 +198,7 @@ export class Access {
     const ms = shard.context.steadyClock() - this.began;
     if (ms < LONG_TURN_MS || this.#isLogged) return;
     this.#isLogged = true;
+
     const what = `a turn holds up others, and has run for ${Math.floor(ms / 1000)} s; give its waits a timeout`;
     shard.context.logger.warn(`leasehold: ${address.kind} ${JSON.stringify(address.key)}: ${what}`);
   }
@@ -181,6 +207,7 @@ export class Access {
     const { failedAt = arrived, shard } = this.object;
     const waitedMs = failedAt - arrived;
     if (waitedMs < WAITED_ENOUGH * shard.context.store.timeoutMs) return;
+
     const why = `the database is away, and the turn has waited for ${Math.round(waitedMs)} ms; it has not run, so try again`;
     const { kind, key } = this.object.address;
     throw new ObjectError("STORE_UNAVAILABLE", `${kind} ${JSON.stringify(key)}: ${why}`);

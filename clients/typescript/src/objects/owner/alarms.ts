@@ -1,4 +1,9 @@
-/** Runs the alarms that the holder reports as due (K7). */
+/**
+ * Runs the alarms that the holder reports as due.
+ *
+ * The holder finds due alarms in the database. For each, this checks that the alarm is still set, calls `onAlarm`
+ * outside a turn, and clears the alarm unless a turn has set it again. Then it reports the outcome to the holder.
+ */
 
 import { inspect } from "node:util";
 import type { HeldShard } from "../../core/interface.js";
@@ -12,7 +17,9 @@ import type { OwnerContext } from "./context.js";
 import { evidenceOf } from "./evidence.js";
 import type { Job } from "./scheduler.js";
 
-/** An alarm may arrive before its shard is loaded here. After this long it is given back, and comes again. */
+/**
+ * An alarm may arrive before its shard is loaded here. After this long it is given back, and the holder sends it again.
+ */
 const SHARD_WITHIN_MS = 1000;
 const MAX_ERROR_LENGTH = 1000;
 
@@ -27,7 +34,7 @@ interface Progress {
 export class Alarms {
   readonly #context: OwnerContext;
   readonly #kinds = new Map<string, { callback: Callback; max: number }>();
-  /** A new connection repeats the alarms that still run. */
+  /** The alarms that are running. After a new connection the holder sends them again, and they must not run twice. */
   readonly #running = new Set<string>();
 
   constructor(context: OwnerContext) {
@@ -48,6 +55,7 @@ export class Alarms {
     const id = `${kind} ${epoch} ${key}`;
     if (this.#running.has(id)) return;
     this.#running.add(id);
+
     void unscoped(() => this.#attempt(due)).then((outcome) => {
       this.#running.delete(id);
       this.#context.store.tell({ type: "alarm_done", kind, key, epoch, ...outcome });
@@ -60,18 +68,21 @@ export class Alarms {
     const held = await this.#heldFor(due);
     while (held && stall.mustWait()) await stall.decided;
     if (!callback || !held?.admits) return { finished: false };
+
     const access = new Access(this.#context.objectsOf(held).object(due.kind, due.key));
     const progress: Progress = { called: false, returned: false };
     const job = scheduler.job(`alarms of ${due.kind}`, due.alarm);
+
     try {
       await run(access, job, due, callback, progress);
       return { finished: progress.returned };
     } catch (error) {
-      const stays = held.check() && held.admits;
-      if (stays || !(error instanceof NotMine || hasCode(error, "TURN_CANCELLED"))) {
+      const isShardServed = held.check() && held.admits;
+      // An alarm that was only interrupted by its shard's move has not failed.
+      if (isShardServed || !(error instanceof NotMine || hasCode(error, "TURN_CANCELLED"))) {
         logger.error(`leasehold: the alarm of ${due.kind} ${JSON.stringify(due.key)} failed: ${inspect(error)}`);
       }
-      return stays
+      return isShardServed
         ? { finished: progress.called, failed: true, error: summaryOf(error), ...evidenceOf(error) }
         : { finished: progress.returned };
     } finally {
@@ -80,6 +91,7 @@ export class Alarms {
     }
   }
 
+  /** The assignment for which the alarm was sent. It waits a little if that is not loaded yet. */
   async #heldFor({ key, epoch }: DueAlarm): Promise<HeldShard | undefined> {
     const { membership } = this.#context;
     const shard = membership.shardOf(key);
@@ -92,6 +104,7 @@ export class Alarms {
   }
 }
 
+/** Runs one alarm. `progress` tells the caller how far it came, also if it throws. */
 async function run(
   access: Access,
   job: Job,
@@ -101,15 +114,26 @@ async function run(
 ): Promise<void> {
   const { object } = access;
   await access.waitInBackground(job);
-  // The alarm may have been cleared since the holder read it, or the row repaired since it was cached.
-  if ((await access.takeTurn()).alarm !== alarm && (await access.wait(object.load())).alarm !== alarm) return;
+
+  // The alarm may have been cleared since the holder read it. Or the cached row is stale because it was repaired in the
+  // database, so load it again before giving up.
+  const cached = await access.takeTurn();
+  if (cached.alarm !== alarm) {
+    const loaded = await access.wait(object.load());
+    if (loaded.alarm !== alarm) return;
+  }
   access.check();
+
+  // The callback runs outside the turn, so that it can open turns of its own.
   object.alarmAssigned = false;
   access.leaveTurn();
   access.until = "half the grace";
   progress.called = true;
-  await access.wait(Promise.resolve(job.run(true, () => holding(() => callback(key, access.signal)))));
+  const running = job.run(true, () => holding(() => callback(key, access.signal)));
+  await access.wait(Promise.resolve(running));
   progress.returned = true;
+
+  // Clear the alarm, unless a turn has set it meanwhile.
   access.until = "the lease's end";
   const row = await access.takeTurn();
   if (row.alarm === alarm && !object.alarmAssigned) await access.commit({ alarm: null }, { ...row, alarm: null });

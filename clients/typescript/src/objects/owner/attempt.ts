@@ -1,4 +1,9 @@
-/** One attempt of a task, from its `attempt` line to the verdict for `attempt_done`. The holder keeps the rules. */
+/**
+ * Runs one attempt of a task, from the holder's `attempt` line to the verdict for `attempt_done`.
+ *
+ * The holder counts the tries, keeps the timeout and stores the result. This side runs the task's function, passes on
+ * its calls and items, and signals it when it must stop.
+ */
 
 import { inspect } from "node:util";
 import type { Stopwatch } from "../../core/stopwatch.js";
@@ -15,7 +20,9 @@ import { Emitter } from "./emitter.js";
 import type { LocalKind } from "./local.js";
 import { refusalFor, returned, thrown } from "./verdicts.js";
 
-/** So long an attempt counts as a job of the scheduler. After that it mostly waits, and must not hold up the next. */
+/**
+ * An attempt counts as a job of the scheduler only this long. Later it mostly waits, and must not hold up the next one.
+ */
 const BEGINNING_MS = 50;
 
 interface Ending {
@@ -29,7 +36,7 @@ export class Attempt {
   readonly #kind: LocalKind<unknown>;
   readonly #trace: RunTrace | undefined;
   readonly #controller = sharedController();
-  /** Fulfilled when the scheduler admits it, or when it is stopped. */
+  /** Fulfilled when the scheduler admits the attempt, or when the attempt is stopped. */
   readonly #waited = new Deferred();
   #hasReturned = false;
   #stopwatch: Stopwatch | undefined;
@@ -59,12 +66,14 @@ export class Attempt {
     return `attempt ${count} of the task ${this.#function.fullName} of ${JSON.stringify(key)}`;
   }
 
+  /** Waits for the scheduler, and runs the function. The scheduler's job ends after `BEGINNING_MS` at the latest. */
   async #begin(): Promise<Ending> {
     const job = this.#kind.context.scheduler.job(`task ${this.#function.fullName}`);
     try {
       void job.admission().then(this.#waited.resolve);
       await this.#waited.promise;
       this.#controller.signal.throwIfAborted();
+
       let running!: Promise<Ending>;
       const early = await job.run(true, () => {
         const args = this.#function.decodeArguments(this.#line.args);
@@ -82,6 +91,7 @@ export class Attempt {
     this.#stopwatch = stopwatch;
     const { signal } = this.#controller;
     const { id, key, name = null, count } = this.#line;
+
     const call = ((method: Method, ...values: unknown[]) =>
       stopwatch.pausedFor(this.#call(method, values))) as Task["call"];
     const emitter = new Emitter(this.#kind.context, { number: this.#line.attempt, signal }, stopwatch, (item) => {
@@ -98,11 +108,13 @@ export class Attempt {
       call,
       emit: emitter.emit,
     };
+
     const body = (): unknown => this.#function.body(task, ...args);
     try {
       const value = await (this.#trace ? this.#trace.within(body) : body());
-      // A function that returns at the signal has done only a part of its work.
+      // A function that returns because its signal has aborted has done only a part of its work, so that is no success.
       signal.throwIfAborted();
+
       emitter.throwIfFailed();
       return { verdict: returned(this.#function.encodeResult(value, this.#kind.encoding.warnings)) };
     } catch (error) {
@@ -120,9 +132,11 @@ export class Attempt {
     try {
       checkOwnMethod(method, kind);
       const target = { kind, key, method: method.name };
+
       const args = method.definition.encodeArguments(values, this.#kind.encoding.warnings);
       this.#checkRunning();
       enterCall();
+
       return await traceCall(target, async (trace) => {
         const answer = await store.ask({ type: "attempt_call", attempt, method: method.name, args, trace });
         return resultOf(target, answer, method.definition);
@@ -130,13 +144,14 @@ export class Attempt {
     } catch (error) {
       throw noted(error);
     } finally {
-      // After a move or an outage, all attempts get their answers together.
+      // After a move or an outage, all attempts get their answers together. Spread them over the event loop's
+      // iterations.
       await pacer.wait();
     }
   }
 
   #checkRunning(): void {
-    // On a later connection, its number may be another attempt's.
+    // A stopped attempt must send nothing more. On a later connection, its number may belong to another attempt.
     this.#controller.signal.throwIfAborted();
     if (this.#hasReturned) throw this.#ended("its function has returned; await each call");
   }

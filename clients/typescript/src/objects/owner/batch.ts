@@ -1,4 +1,13 @@
-/** The runs of one key that share a commit (M5). They keep their places in the key's queues until they are answered. */
+/**
+ * Lets several runs of methods on one key share a commit, so that a busy key is not limited to one call per commit.
+ *
+ * The first run has the key's turn. Each waiting run of a method that is not `async` then executes on the uncommitted
+ * state of the run before it. No run is answered before the commit is durable, and all keep their places in the key's
+ * queues until then.
+ *
+ * A "successor" is a later message from the same sender, which the holder has attached to a message's `run` line. It
+ * has no place in a queue.
+ */
 
 import { OutcomeUnknown } from "../errors.js";
 import type { Change } from "../wire.js";
@@ -15,53 +24,66 @@ const MAX_RUNNING_MS = 10;
 /** Keeps a commit within a line, even if every character of its outcomes must be escaped. */
 const MAX_OUTCOMES_LENGTH = 2 * 1024 * 1024;
 
+/** One run in the batch. */
 interface Part {
   readonly run: MethodRun;
   readonly execution: Execution;
+  /** Whether the run has changed or sent anything. */
   readonly changes: boolean;
 }
 
 export class Batch {
-  /** That of the first run, which has the key's turn. */
+  /** The access of the first run, which has the key's turn. */
   readonly #access: Access;
+  /** The committed row on which the batch began. */
   readonly #row: Row;
   readonly #parts: Part[] = [];
+  /** The row after the runs so far. */
   #next: Row;
   #writes: Writes | undefined;
   #alarmAssigned = false;
   #outcomesLength = 0;
   #isFull = false;
-  /** How many of the parts are messages or timers. Only the first of them is in the key's queue. */
+  /**
+   * How many of the parts are messages or timers, apart from successors. Only the first of them is in the key's queue.
+   */
   #messages = 0;
-  /** Successors count only here. */
+  /** How many of the parts are successors. */
   #successors = 0;
 
   constructor(access: Access, row: Row) {
     this.#access = access;
-    this.#row = this.#next = row;
+    this.#row = row;
+    this.#next = row;
   }
 
-  /** Runs `first`, and what may share its commit. If that commit is refused, they all wait again, each to run alone. */
+  /**
+   * Runs `first` and the runs that may share its commit. If a shared commit is refused, each run waits to run alone.
+   */
   async run(first: MethodRun): Promise<void> {
     const { stall } = this.#access.object.shard.context;
     const until = performance.now() + MAX_RUNNING_MS;
+
     const execution = first.execute(this.#access, this.#row);
     this.#add(first, execution instanceof Promise ? await execution : execution);
     if (mayShare(first)) this.#addWaiting(until);
+
     try {
       while (stall.mustWait()) await stall.decided;
       await this.#commit();
     } catch (error) {
       return this.#fail(error);
     }
+
     this.#access.object.alarmAssigned ||= this.#alarmAssigned;
-    for (const { run, execution, changes } of this.#firstLast()) {
+    for (const { run, execution, changes } of this.#inAnswerOrder()) {
       run.isCommitted = changes;
       const outcome = changes ? "committed" : "unchanged";
       run.answer(execution.verdict, execution.effect ? outcome : "failed", execution.failure);
     }
   }
 
+  /** Adds waiting runs until the batch is full, or the time is past `until`. */
   #addWaiting(until: number): void {
     while (!this.#isFull && performance.now() < until) {
       if (!this.#addSuccessors(until)) return;
@@ -72,7 +94,7 @@ export class Batch {
     }
   }
 
-  /** Those of the last part. Returns whether the batch may take more. */
+  /** Adds the successors of the last part. Returns whether the batch may take more runs. */
   #addSuccessors(until: number): boolean {
     const last = this.#parts.at(-1);
     if (!last?.run.line.successors || last.execution.failure) return true;
@@ -83,10 +105,15 @@ export class Batch {
     return true;
   }
 
+  /**
+   * Executes `run` and adds it. If its writes do not fit, or it is a successor that failed, its execution is dropped.
+   */
   #addIfItFits(run: MethodRun, access: Access): boolean {
     const execution = run.execute(access, this.#next) as Execution;
     const writes = execution.effect?.writes;
-    if ((run.isSuccessor && execution.failure) || (writes && this.#writes && !this.#writes.hasRoomFor(writes))) {
+    const isFailedSuccessor = run.isSuccessor && execution.failure;
+    const isTooLarge = writes && this.#writes && !this.#writes.hasRoomFor(writes);
+    if (isFailedSuccessor || isTooLarge) {
       run.waitAgain();
       return false;
     }
@@ -94,11 +121,16 @@ export class Batch {
     return true;
   }
 
-  /** Callers come first. A message that the scheduler has admitted brings along those behind it. */
+  /**
+   * The next waiting run that may join the batch. Calls in the key's queue come first. If the batch has a message, the
+   * messages behind it in the backlog may follow, without waiting for the scheduler.
+   */
   #nextToShare(): Access | undefined {
     const { queue, backlog } = this.#access.object;
-    const queued = queue[this.#parts.length - this.#successors - Math.max(0, this.#messages - 1)];
+    const partsInQueue = this.#parts.length - this.#successors - Math.max(0, this.#messages - 1);
+    const queued = queue[partsInQueue];
     if (queued && mayFollow(queued)) return queued;
+
     const message = this.#messages > 0 ? backlog?.[this.#messages] : undefined;
     return message && mayFollow(message) ? message : undefined;
   }
@@ -107,6 +139,7 @@ export class Batch {
     const { effect, verdict } = execution;
     const changes = effect !== undefined && this.#apply(effect);
     this.#parts.push({ run, execution, changes });
+
     if (run.isSuccessor) this.#successors++;
     else if (run.job) this.#messages++;
     if ("outcome" in verdict) this.#outcomesLength += verdict.outcome.length;
@@ -129,28 +162,42 @@ export class Batch {
     const runs: NonNullable<Change["runs"]> = [];
     for (const { run, execution, changes } of this.#parts) {
       const { verdict, failure } = execution;
+      // The commit also lists a run that changed nothing, if its outcome must be kept or its message removed.
       const isStored = changes || run.line.keep || (run.consumesMessage && !failure);
-      if (isStored && "outcome" in verdict)
+      if (isStored && "outcome" in verdict) {
         runs.push({ run: run.line.run, outcome: verdict.outcome, elapsed_us: run.elapsedUs });
+      }
     }
-    if (runs.length === 0) return void this.#access.check();
+
+    // Even without a commit, the answers are valid only if the lease still is.
+    if (runs.length === 0) {
+      this.#access.check();
+      return undefined;
+    }
+
     const change = changeBetween(this.#row, this.#next, this.#writes);
     change.runs = runs;
     return this.#access.commit(change, this.#next);
   }
 
+  /**
+   * Handles a failed commit. If it was refused and shared, any one run may be the cause, so each is run again alone.
+   */
   #fail(error: unknown): void {
     const isUnknown = error instanceof OutcomeUnknown;
     if (isUnknown) this.#access.object.alarmAssigned ||= this.#alarmAssigned;
-    for (const { run } of this.#firstLast()) {
+    for (const { run } of this.#inAnswerOrder()) {
       run.isAlone = true;
       if (isUnknown || this.#parts.length === 1) run.answer(refusalFor(error), "failed");
       else run.waitAgain();
     }
   }
 
-  /** The first run passes the turn on when it is answered, so the others must have left the queue by then. */
-  #firstLast(): Part[] {
+  /**
+   * The parts, with the first one last. Answering the first run passes the turn on, so the others must have left the
+   * queue.
+   */
+  #inAnswerOrder(): Part[] {
     return [...this.#parts.slice(1), ...this.#parts.slice(0, 1)];
   }
 }
@@ -160,7 +207,7 @@ function mayShare({ method, isAlone }: MethodRun): boolean {
 }
 
 function mayFollow({ run, object }: Access): boolean {
-  // The commit of an earlier turn may cancel a timer.
+  // A timer never follows another run, because that run's commit may cancel it.
   if (!run || !mayShare(run) || run.line.due !== undefined) return false;
   return object.shard.held.admits || Boolean(run.line.holds);
 }

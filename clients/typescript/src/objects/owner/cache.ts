@@ -1,4 +1,8 @@
-/** Holds the objects in memory, and evicts those that were used longest ago (K8). */
+/**
+ * Keeps objects in memory, within limits on their count, their bytes and their idle time.
+ *
+ * Objects that are not in use are in a linked list, and those that were used longest ago are evicted first.
+ */
 
 import type { Clock } from "../../core/clock.js";
 import { unscoped } from "../../core/scope.js";
@@ -15,9 +19,11 @@ export class Cache {
   drops = 0;
   readonly #limits: Required<CacheOptions>;
   readonly #clock: Clock;
-  /** By kind and key. */
+  /** All objects in memory, by kind and then by key. */
   readonly #objects = new Map<string, Map<string, CachedObject>>();
-  /** The ends of the list of objects that are not in use. A `Set` gets slow when its first item is removed often. */
+  /**
+   * The ends of the list of objects that are not in use. A `Set` would get slow, as its first item is removed often.
+   */
   #oldest: CachedObject | undefined;
   #newest: CachedObject | undefined;
   #sweep: NodeJS.Timeout | undefined;
@@ -34,7 +40,9 @@ export class Cache {
 
   add(object: CachedObject): void {
     const { kind, key } = object.address;
-    this.#objects.set(kind, (this.#objects.get(kind) ?? new Map()).set(key, object));
+    const ofKind = this.#objects.get(kind) ?? new Map();
+    ofKind.set(key, object);
+    this.#objects.set(kind, ofKind);
     this.count++;
   }
 
@@ -44,33 +52,41 @@ export class Cache {
     this.count--;
   }
 
-  /** Has every object loaded again (K12). */
+  /**
+   * Drops every cached row, because the database has gone back, as after a restore. Each is loaded again when it is
+   * used.
+   */
   dropRows(): void {
     this.drops++;
-    for (const objects of this.#objects.values()) for (const object of objects.values()) object.unload();
+    for (const ofKind of this.#objects.values()) {
+      for (const object of ofKind.values()) object.unload();
+    }
   }
 
-  /** Keeps `object` from being evicted. */
+  /** Takes `object` off the list, which keeps it from being evicted. */
   unlist(object: CachedObject): void {
     const { older, newer } = object;
     if (older) older.newer = newer;
     if (newer) newer.older = older;
     if (this.#oldest === object) this.#oldest = newer;
     if (this.#newest === object) this.#newest = older;
-    object.older = object.newer = undefined;
+    object.older = undefined;
+    object.newer = undefined;
   }
 
-  /** Makes `object` the last to be evicted. */
+  /** Puts `object` at the end of the list, so that it is evicted last. */
   list(object: CachedObject): void {
     object.usedAt = this.#clock();
     object.older = this.#newest;
     if (this.#newest) this.#newest.newer = object;
     this.#newest = object;
     this.#oldest ??= object;
+
     this.#sweep ??= unscoped(() => setInterval(() => this.trim(), SWEEP_EVERY_MS).unref());
     this.trim(object.usedAt);
   }
 
+  /** Evicts objects until the limits hold. The timer stops once the cache is empty. */
   trim(now = this.#clock()): void {
     const { cacheObjects, cacheBytes, cacheIdleMs } = this.#limits;
     while (this.#oldest) {
@@ -78,6 +94,7 @@ export class Cache {
       this.#oldest.remove();
       this.evictions++;
     }
+
     if (this.count > 0) return;
     clearInterval(this.#sweep);
     this.#sweep = undefined;

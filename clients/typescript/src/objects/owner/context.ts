@@ -1,4 +1,4 @@
-/** What all objects of one executor share. */
+/** The parts that all objects of one executor share: the store, the cache, the scheduler and the clocks. */
 
 import type { Clock } from "../../core/clock.js";
 import type { HeldShard, Membership, StallWait } from "../../core/interface.js";
@@ -48,7 +48,7 @@ export class OwnerContext {
     this.steadyClock = setup.steadyClock;
   }
 
-  /** The shard's lease must not be over. */
+  /** The objects of the assignment `held`, whose lease must not be over. */
   objectsOf(held: HeldShard): ShardObjects {
     let objects = this.shards.get(held);
     if (!objects) {

@@ -1,4 +1,9 @@
-/** A turn's private copy of an object, and the change that its block has made (K4). */
+/**
+ * The `Turn` that a block or a method gets: a private copy of one object.
+ *
+ * Nothing that the block does is visible to others until it is committed. `finish` compares the copy with the row, and
+ * returns the turn's effect. If the block throws, the draft is simply dropped.
+ */
 
 import { randomBytes } from "node:crypto";
 import { checkKey, taskTime, timerTime } from "../checks.js";
@@ -22,9 +27,13 @@ const ASSIGNED = "a state or an alarm that is assigned";
 
 /** How a method's turn came about. */
 export interface Cause {
-  /** It may have begun on uncommitted changes, which the holder's reads would not show. */
+  /**
+   * Whether the turn may have begun on uncommitted changes. It cannot read entries then, as the holder would not show
+   * them.
+   */
   readonly sharesCommit: boolean;
   readonly isMessage: boolean;
+  /** The time of the timer that began the turn, if one did. */
   readonly due: number | undefined;
   /** The `traceparent` of the method's span. */
   readonly traceparent: string | undefined;
@@ -32,7 +41,7 @@ export interface Cause {
 
 /** What a turn has done. */
 export interface Effect {
-  /** The row after it, with the version before it. */
+  /** The row after the turn. It still has the version from before the turn. */
   readonly next: Row;
   readonly writes: Writes | undefined;
   readonly alarmAssigned: boolean;
@@ -41,7 +50,7 @@ export interface Effect {
 
 export class Draft<T> implements Turn<T, AnyEntries>, EntrySource {
   readonly key: string;
-  /** No accessor, so that `{ ...turn }` has it. */
+  /** This is a plain property and no accessor, so that `{ ...turn }` copies it. */
   state: T;
   readonly #access: Access;
   readonly #kind: LocalKind<T>;
@@ -50,6 +59,7 @@ export class Draft<T> implements Turn<T, AnyEntries>, EntrySource {
   readonly #cause: Cause | undefined;
   /** How the untouched state encodes here. Another language may have written the row differently. */
   readonly #before: Encoded;
+  /** The outline of the state, if the row has fields that `parse` leaves out. They are put back at the commit. */
   readonly #unknown: Node | undefined;
   #writes: Writes | undefined;
   #entryValues: Map<string, EntryValues> | undefined;
@@ -62,6 +72,7 @@ export class Draft<T> implements Turn<T, AnyEntries>, EntrySource {
   constructor(access: Access, kind: LocalKind<T>, row: Row, cause?: Cause) {
     const { encoding } = kind;
     const stored = row.state ?? encoding.initial();
+
     this.key = access.object.address.key;
     this.state = access.object.decode(encoding, stored);
     this.#access = access;
@@ -69,8 +80,10 @@ export class Draft<T> implements Turn<T, AnyEntries>, EntrySource {
     this.#encoding = encoding;
     this.#row = row;
     this.#cause = cause;
+
     this.#before = stored.stable ? stored : encoding.encode(this.state);
     this.#unknown = row.state && encoding.unknownFields(row.state, this.#before);
+    // Give the block the outline's copy of the state, whose records can be traced back to their unknown fields.
     if (this.#unknown) this.state = this.#unknown.source as T;
     this.#alarm = row.alarm === null ? null : new Date(row.alarm);
   }
@@ -127,6 +140,7 @@ export class Draft<T> implements Turn<T, AnyEntries>, EntrySource {
       const advice = "send a message to a method that starts it";
       throw new ObjectError("INVALID_FIELD", `task: ${task.fullName} is not of this turn's kind "${kind}"; ${advice}`);
     }
+
     this.checkKept("task");
     const at = taskTime(when, this.now().getTime());
     const send: Send = { ...this.#sendTo(task, this.key, args), task: true, at, name: when.name };
@@ -164,7 +178,8 @@ export class Draft<T> implements Turn<T, AnyEntries>, EntrySource {
   valuesOf(collection: Collection, name: string): EntryValues {
     const id = `${collection} ${name}`;
     const values = this.#entryValues?.get(id) ?? new EntryValues(this.#encoding.entries(name), this.key);
-    this.#entryValues = (this.#entryValues ?? new Map()).set(id, values);
+    this.#entryValues ??= new Map();
+    this.#entryValues.set(id, values);
     return values;
   }
 
@@ -182,29 +197,37 @@ export class Draft<T> implements Turn<T, AnyEntries>, EntrySource {
     return answer;
   }
 
-  /** The block has ended. A later entry or message would be lost without a word, so it throws. */
+  /**
+   * Notes that the block has ended. From now on, adding an entry or a message throws, since it would be lost silently.
+   */
   close(): void {
     this.#closed = true;
   }
 
+  /** Closes the turn, and returns what it has done. */
   finish(): Effect {
     this.close();
     const row = this.#row;
     const { version, stamp } = row;
     const writes = this.#writes?.isEmpty ? undefined : this.#writes;
+
     if (this.#deleted) {
       if (!Object.is(this.state, this.#deleted.state)) this.#warnIfDeleted(ASSIGNED);
       const next = { version, stamp, state: undefined, alarm: null, logs: undefined };
       return { next, writes, alarmAssigned: false, deletes: true };
     }
+
     const alarm = encodeAlarm(this.#alarm);
     if (this.#alarmAssigned && alarm !== null) this.#kind.onAlarmSet(this.key);
+
+    // An unchanged state is not written, unless the object is new and needs a row.
     const after = this.#encoding.encode(this.state);
     let { state } = row;
     const isCreated = !state && (alarm !== null || this.#encoding.storeInitial || writes?.needsRow);
     if (isCreated || !isSame(after, this.#before)) {
       state = this.#encoding.rowFor(this.key, this.state, after, this.#unknown);
     }
+
     const next = { version, stamp, state, alarm, logs: writes ? writes.logs : row.logs };
     return { next, writes, alarmAssigned: this.#alarmAssigned, deletes: false };
   }
@@ -236,18 +259,20 @@ export class Draft<T> implements Turn<T, AnyEntries>, EntrySource {
   }
 }
 
-/** From 1 to 2^63 - 1. */
+/** A random id from 1 to 2^63 - 1. */
 function newTaskId(): string {
   return String(randomBytes(8).readBigUInt64BE() >> 1n || 1n);
 }
 
-/** What to commit, which may be nothing, to get from `row` to `next`. */
+/** The change that a commit must make to get from `row` to `next`. It may be empty. */
 export function changeBetween(row: Row, next: Row, writes: Writes | undefined): Change {
   const change: Change = {};
   if (next.state) {
     if (next.alarm !== row.alarm) change.alarm = next.alarm;
     if (next.state !== row.state) change[next.state.format] = next.state.text;
-  } else if (row.state) change.delete = true;
+  } else if (row.state) {
+    change.delete = true;
+  }
   writes?.addTo(change, next.state !== undefined);
   return change;
 }

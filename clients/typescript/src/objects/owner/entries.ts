@@ -1,4 +1,9 @@
-/** The logs and maps of an object during a turn (M6). */
+/**
+ * The logs and maps of an object during a turn.
+ *
+ * Entries are not loaded with their object. Writes are collected in the turn's `Writes` until the commit. Reads go to
+ * the holder together with those writes, so that the turn sees its own changes.
+ */
 
 import { checkName } from "../checks.js";
 import type { Entries, Log, PageOptions, RangeOptions } from "../definitions/turn.js";
@@ -19,7 +24,7 @@ export interface EntrySource {
   read(query: EntriesQuery): Promise<Answers["entries"]>;
 }
 
-/** The reads are not `async`, so that a mistake throws at its statement even in a method that cannot await. */
+/** The reading methods are not `async`, so that a mistake throws at once, even in a method that cannot await. */
 export class TurnEntries<P extends Position, V> implements Entries<P, V> {
   protected readonly source: EntrySource;
   protected readonly name: string;
@@ -49,8 +54,10 @@ export class TurnEntries<P extends Position, V> implements Entries<P, V> {
   get(position: P): Promise<V | undefined> {
     this.source.checkReadable();
     const range = oneEntry(this.#collection, this.name, position);
+
     const own = this.source.writes.changesOf(this.#collection, this.name)?.get(position);
     if (own !== undefined) return Promise.resolve(own === null ? undefined : (this.values.decode(position, own) as V));
+
     return this.source.read(range).then((answer) => this.#decode(answer)[0]?.[1]);
   }
 

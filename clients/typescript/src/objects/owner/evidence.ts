@@ -1,4 +1,4 @@
-/** The causes and the stack of an error, for operators (V5). The outcome of a call never has them. */
+/** Collects the causes and the stack of an error, which are stored for operators. A caller never gets them. */
 
 import { inspect } from "node:util";
 import type { Evidence } from "../wire.js";
@@ -6,12 +6,13 @@ import type { Evidence } from "../wire.js";
 const MAX_CAUSES = 8;
 const MAX_CAUSE_LENGTH = 500;
 const MAX_TRACEBACK_LENGTH = 8000;
-/** A getter can make a chain without end. */
+/** The most causes that are followed. A `cause` that is a getter could make an endless chain. */
 const MAX_DEPTH = 100;
 
 /** Other properties of an error are left out, since they often hold a request with its credentials. */
 export function evidenceOf(error: unknown): Evidence {
   try {
+    // Of a long chain, keep the first causes and the root cause.
     const causes = causesOf(error).filter((_, at, all) => at < MAX_CAUSES - 1 || at === all.length - 1);
     const stacks = [error, ...causes].flatMap((it) => (it instanceof Error && it.stack ? [it.stack] : []));
     return {
@@ -19,15 +20,16 @@ export function evidenceOf(error: unknown): Evidence {
       traceback: bothEnds(stacks.join("\nCaused by: ")).toWellFormed() || undefined,
     };
   } catch {
-    // The holder must get an answer.
+    // A getter of the error has thrown. The holder must get an answer all the same.
     return { traceback: "reading the causes of the error threw another" };
   }
 }
 
 function causesOf(error: unknown): unknown[] {
   const chain = new Set([error]);
-  for (const it of chain) {
-    const cause = causeOf(it);
+  // The loop also visits the causes that it adds, and the set ends a cycle.
+  for (const link of chain) {
+    const cause = causeOf(link);
     if (cause !== undefined && cause !== null && chain.size < MAX_DEPTH) chain.add(cause);
   }
   return [...chain].slice(1);

@@ -1,4 +1,9 @@
-/** The objects of one kind whose shards are served here. */
+/**
+ * The objects of one kind whose shards are served here. It implements `open`, `read` and `watch`.
+ *
+ * Each of these checks that the key's shard is served, and otherwise throws `NotMine`. That error promises that nothing
+ * ran, so it is thrown only as long as the caller's block has not begun.
+ */
 
 import type { HeldShard, Membership, OpenCall, StallWait } from "../../core/interface.js";
 import { blockAssignment, currentScope, inBlock, noteCaller } from "../../core/scope.js";
@@ -44,22 +49,28 @@ export class LocalKind<T> implements Objects<T> {
     try {
       if (typeof block !== "function") throw new TypeError("block: expected a function");
       const idempotencyKey = idempotencyKeyIn(options);
+
       while (this.#stall.mustWait()) await this.#stall.decided;
       access = this.#admitTurn(key) ?? (await this.#refuse(key));
+
       const { object, scope } = access;
       const turn = access.takeTurn();
       const row = turn instanceof Promise ? await turn : turn;
+
+      // A request that has run before gets its stored result, and its block does not run again.
       const stored = idempotencyKey && (await access.wait(object.storedResult(idempotencyKey)));
       while (this.#stall.mustWait()) await this.#stall.decided;
       access.check();
       if (stored) return this.#repeat(access, stored) as R;
+
       const begun = new Draft(access, this, row);
       draft = begun;
-      // From here on the request has entered the shard, and cannot be refused (F1).
+      // From here on the request has entered the shard, and cannot be refused as "not run".
       call = object.shard.held.enter(scope);
       access.until = "half the grace";
       const running = inBlock(call.held, () => block(begun));
       const value = running instanceof Promise ? await access.wait(running) : running;
+
       while (this.#stall.mustWait()) await this.#stall.decided;
       return await this.#commit(access, row, draft.finish(), value, idempotencyKey);
     } catch (error) {
@@ -78,6 +89,7 @@ export class LocalKind<T> implements Objects<T> {
       while (this.#stall.mustWait()) await this.#stall.decided;
       const object = this.#find(key) ?? (await this.#refuse(key));
       const { held } = object.shard;
+
       let { row } = object;
       if (row && !object.isCommitting) object.touch();
       else row = await waitForRow(object);
@@ -121,26 +133,36 @@ export class LocalKind<T> implements Objects<T> {
     this.encoding.warnings.once(["onAlarm"], message, key);
   }
 
-  /** M3: a leaving shard admits a caller that holds a shard, for as long as it waits for other calls anyway. */
+  /** Admits a run of a method, and returns its access. It returns nothing if the shard is not served here. */
   admitRun(run: MethodRun): Access | undefined {
     const { key, epoch, holds } = run.line;
     const cached = this.context.cache.find(this.#name, key);
     const held = this.#membership.loaded(cached?.shard.held.shard ?? this.#membership.shardOf(key));
     if (held?.offered !== epoch || !held.check()) return undefined;
-    if (!held.admits && !(holds && held.awaitsCalls && !held.stopTasks.aborted)) return undefined;
+
+    // A leaving shard still admits a caller that holds a shard itself, for as long as it waits for other calls anyway.
+    // Otherwise two requests could block each other's hand-overs.
+    const isAdmittedWhileLeaving = holds && held.awaitsCalls && !held.stopTasks.aborted;
+    if (!held.admits && !isAdmittedWhileLeaving) return undefined;
+
     const access = queueFor(cached ?? this.context.objectsOf(held).object(this.#name, key), run);
     if (holds) access.until = "half the grace";
     return access;
   }
 
-  /** Checks the key and the lease (K2). A running block may read its own shard during a hand-over. */
+  /**
+   * Finds or adds the object of `key`, if its shard is served here. A running block may also read its own shard during
+   * a hand-over.
+   */
   #find(key: string): CachedObject | undefined {
     const membership = this.#membership;
     noteCaller();
-    // The key of a cached object has been checked and hashed.
+
+    // The key of a cached object needs no check and no hashing again.
     const cached = this.context.cache.find(this.#name, key);
     if (!cached) checkKey("key", key);
     const shard = cached?.shard.held.shard ?? membership.shardOf(key);
+
     const held = membership.admitting(shard) ?? ifHeldByBlock(membership.loaded(shard));
     return held && (cached ?? this.context.objectsOf(held).object(this.#name, key));
   }
@@ -153,7 +175,7 @@ export class LocalKind<T> implements Objects<T> {
     return object && queueFor(object);
   }
 
-  /** The request has run before, so it counts as entered. */
+  /** Returns the stored result of a request that has run before. The request counts as having entered the shard. */
   #repeat({ object, scope }: Access, stored: string): unknown {
     const result = decodeResult(stored);
     object.shard.held.enter(scope).release();
@@ -169,6 +191,7 @@ export class LocalKind<T> implements Objects<T> {
       change.idempotency_key = idempotencyKey;
       change.result = encodeResult(value);
     }
+
     const changes = Object.keys(change).length > 0;
     try {
       if (changes) await access.commit(change, next);
@@ -177,12 +200,15 @@ export class LocalKind<T> implements Objects<T> {
       if (error instanceof OutcomeUnknown) object.alarmAssigned ||= alarmAssigned;
       throw error;
     }
+
     object.alarmAssigned ||= alarmAssigned;
     this.turns[changes ? "committed" : "unchanged"]++;
     return change.result ? (decodeResult(change.result) as R) : value;
   }
 
-  /** Fails a call of which no block has run. If its shard has left, the caller may repeat it elsewhere. */
+  /**
+   * Fails a call whose block has not run. If its shard has left, it throws `NotMine`, so it can be repeated elsewhere.
+   */
   #fail(key: string, error: unknown): Promise<never> {
     return hasCode(error, "TURN_CANCELLED") ? this.#refuse(key) : Promise.reject(this.#noted(key, error));
   }
@@ -198,12 +224,14 @@ export class LocalKind<T> implements Objects<T> {
   }
 }
 
+/** Makes an access for a turn of `object`, or throws `OVERLOADED` if too many turns wait for it. */
 export function queueFor(object: CachedObject, run?: MethodRun): Access {
   const queue = run?.job ? object.backlog : object.queue;
   if ((queue?.length ?? 0) <= MAX_WAITING_TURNS) return new Access(object, run);
   throw new ObjectError("OVERLOADED", `${MAX_WAITING_TURNS} turns wait for this key already`);
 }
 
+/** Returns `held` if the running code is inside a turn of that assignment, and its lease is valid. */
 function ifHeldByBlock(held: HeldShard | undefined): HeldShard | undefined {
   return held && blockAssignment() === held && held.check() ? held : undefined;
 }
@@ -213,6 +241,7 @@ async function waitForRow(object: CachedObject): Promise<Row> {
   const access = new Access(object);
   const { held } = object.shard;
   if (ifHeldByBlock(held) || access.scope?.holds(held)) access.until = "the lease's end";
+
   try {
     if (object.isCommitting) await access.wait(object.commitEnd());
     const row = object.row ?? (await access.wait(object.load()));

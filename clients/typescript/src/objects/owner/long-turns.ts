@@ -1,4 +1,8 @@
-/** Tells the holder of turns that take long, so that operators can see them (U9). */
+/**
+ * Tells the holder of turns that take long, so that operators can see them.
+ *
+ * A timer looks through the accesses that are under way, so the turns themselves pay nothing for this.
+ */
 
 import { unscoped } from "../../core/scope.js";
 import type { LongTurn } from "../wire.js";
@@ -8,7 +12,6 @@ const REPORT_EVERY_MS = 1000;
 const LONG_MS = 1000;
 const MAX_TURNS = 32;
 
-/** It looks through the work that is under way, so a turn does nothing for it. */
 export class LongTurns {
   readonly #context: OwnerContext;
   #timer: NodeJS.Timeout | undefined;
@@ -29,6 +32,7 @@ export class LongTurns {
 
   #report(): void {
     const turns = this.#find();
+    // One empty report tells the holder that the earlier long turns have ended.
     if (turns.length > 0 || this.#hasReportedAny) this.#context.store.tell({ type: "long_turns", turns });
     this.#hasReportedAny = turns.length > 0;
   }

@@ -1,36 +1,42 @@
-/** Measures how long async work blocks the event loop after its first `await`. */
+/**
+ * Measures how long async work blocks the event loop after its first `await`.
+ *
+ * V8's promise hooks tag each promise that the work makes, and time each "step": the code between two awaits.
+ */
 
 import v8 from "node:v8";
 
 const METER = Symbol("leasehold.meter");
 type Tagged = Promise<unknown> & { [METER]?: Meter };
 
-/** Its hooks slow every promise of the process down, so they are installed only while a meter is open. */
+/** The hooks slow every promise of the process down, so they are installed only while a meter is open. */
 export class Meter {
   static #open = 0;
   static #removeHooks: (() => void) | undefined;
   /** The meter whose work is running, and since when. */
   static #current: Meter | undefined;
   static #since = 0;
-  /** The meter that is within `follow`. */
+  /** The meter whose `follow` is on the call stack. */
   static #following: Meter | undefined;
   #report: ((ms: number) => void) | undefined;
   readonly #onStep: (() => void) | undefined;
-  /** The meter whose work has made this one, and which gets its steps too. */
+  /** The meter in whose `follow` this one was made. It gets this meter's steps too. */
   readonly #outer = Meter.#following;
 
-  /** `report` gets the length of each step between two awaits, and `onStep` comes before it. One `close` must follow. */
+  /** `onStep` is called before each step, and `report` after it with its length. Call `close` once when done. */
   constructor(report: (ms: number) => void, onStep?: () => void) {
     this.#onStep = onStep;
     this.#report = report;
+    Meter.#open++;
     // Bun has no such hooks.
-    if (Meter.#open++ === 0 && !process.versions.bun) Meter.#installHooks();
+    if (Meter.#open === 1 && !process.versions.bun) Meter.#installHooks();
   }
 
   /** Runs `work`, and follows the promises that it makes. */
   follow<T>(work: () => T): T {
     const outer = Meter.#current;
-    Meter.#current = Meter.#following = this;
+    Meter.#following = this;
+    Meter.#current = this;
     try {
       return work();
     } finally {
@@ -41,7 +47,8 @@ export class Meter {
 
   close(): void {
     this.#report = undefined;
-    if (--Meter.#open > 0) return;
+    Meter.#open--;
+    if (Meter.#open > 0) return;
     Meter.#removeHooks?.();
     Meter.#current = undefined;
   }

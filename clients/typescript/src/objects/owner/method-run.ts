@@ -1,4 +1,9 @@
-/** One call or message that the holder has asked this executor to run, from its `run` line to its `ran` line. */
+/**
+ * A "run": one call or message that the holder has asked this executor to execute.
+ *
+ * It begins with the holder's `run` line, waits for its key's turn, is executed in a `Batch`, and ends with a `ran`
+ * line. Its verdict is either an outcome (the method's result, rejection or error), or a refusal, which is not stored.
+ */
 
 import { inspect } from "node:util";
 import { LeaseOver, QuotaError } from "../../core/errors.js";
@@ -24,7 +29,7 @@ import type { Row } from "./object.js";
 import type { Job } from "./scheduler.js";
 import { refusalFor, returned, thrown } from "./verdicts.js";
 
-/** These come from the turn's own statements, so they are no outcome of the method. */
+/** Errors with these codes come from Leasehold's own checks during the turn. They are refusals, not outcomes. */
 const NOT_RUN = ["INVALID_FIELD", "INVALID_STATE", "TURN_CANCELLED"] as const;
 
 /** How the method ended. Nobody may learn of it before the commit. */
@@ -32,17 +37,17 @@ export interface Execution {
   readonly verdict: Verdict;
   /** Set if the method returned. */
   readonly effect?: Effect;
-  /** What it threw, unless that was a rejection. */
+  /** What the method threw, unless that was a rejection. */
   readonly failure?: { readonly error: unknown };
 }
 
 export interface RunSetup {
   readonly kind: LocalKind<unknown>;
   readonly method: MethodDefinition;
-  /** If they are decoded already. */
+  /** The arguments, if they are decoded already. */
   readonly args: unknown[] | undefined;
   readonly trace: RunTrace | undefined;
-  /** Sends the `ran` line. A successor has none. */
+  /** Sends the `ran` line. A successor has no such line, and so no `reply`. */
   readonly reply?: (run: MethodRun, verdict: Verdict) => void;
 }
 
@@ -51,18 +56,18 @@ export class MethodRun {
   readonly kind: LocalKind<unknown>;
   readonly method: MethodDefinition;
   readonly trace: RunTrace | undefined;
-  /** Set for a message or a timer. */
+  /** The scheduler's job. Only a message or a timer has one. */
   readonly job: Job | undefined;
-  /** Set once its shard has admitted it. */
+  /** The run's access to its object, once its shard has admitted it. */
   access: Access | undefined;
-  /** From `begun` on, only its batch answers it. */
+  /** Once the run has `begun`, only its batch answers it. */
   stage: "waiting" | "begun" | "answered" = "waiting";
-  /** Whether a commit that it shared was refused. */
+  /** Whether the run must get a commit of its own, because a commit that it shared has failed. */
   isAlone = false;
-  /** Whether the holder has confirmed a commit with its changes. */
+  /** Whether the holder has confirmed a commit with this run's changes. */
   isCommitted = false;
   readonly #reply: RunSetup["reply"];
-  /** Unset once the method has had them, and may have changed them. */
+  /** The decoded arguments. They are used only once, because the method may change them. */
   #args: unknown[] | undefined;
   #interruption: Refusal | undefined;
   #began: number | undefined;
@@ -77,22 +82,26 @@ export class MethodRun {
     this.#reply = reply;
   }
 
-  /** Whether it only follows a message in its commit, and so has no place in a queue. */
+  /** Whether the run is a later message that came attached to another's `run` line. It has no place in a queue. */
   get isSuccessor(): boolean {
     return this.#reply === undefined;
   }
 
-  /** Whether it has a stored message or timer, which only a commit removes. Nobody reads its result. */
+  /**
+   * Whether the run is for a stored message or timer, which only a commit removes. Nobody reads such a run's result.
+   */
   get consumesMessage(): boolean {
     return Boolean(this.line.message) && this.method !== this.method.kind.migration;
   }
 
-  /** The time since its last execution began. The holder's metrics take the rest for its wait. */
+  /**
+   * The time since the run's last execution began. The holder's metrics count the rest of the call's time as waiting.
+   */
   get elapsedUs(): number | undefined {
     return this.#began === undefined ? undefined : Math.round((performance.now() - this.#began) * 1000);
   }
 
-  /** They end before the first that cannot share a commit. */
+  /** The runs of the messages that are attached to this one, up to the first that cannot share a commit. */
   *successors(): Generator<MethodRun, void, undefined> {
     const { successors = [], trace: _, ...first } = this.line;
     for (const successor of successors) {
@@ -103,13 +112,13 @@ export class MethodRun {
     }
   }
 
-  /** Refuses it if it waits. If it has begun, this counts only should it have to wait again. */
+  /** Refuses the run if it is waiting. If it has begun, the refusal takes effect only if it has to wait again. */
   interrupt(refusal: Refusal): void {
     this.#interruption ??= refusal;
     if (this.stage === "waiting") this.answer(refusal, "refused");
   }
 
-  /** Its execution is forgotten, and it keeps its place in the queue. A successor is left to a later delivery. */
+  /** Drops the run's execution. It keeps its place in the queue. A successor has none, and is delivered again later. */
   waitAgain(): void {
     this.stage = "waiting";
     if (this.isSuccessor) this.trace?.end({ code: "WITHDRAWN", message: "it is left to a later delivery" });
@@ -124,6 +133,7 @@ export class MethodRun {
     this.trace?.end(verdict, failure);
     this.job?.end();
     this.access?.end();
+
     if (!failure || "code" in verdict) return;
     const what = `${this.method.fullName} of ${JSON.stringify(this.line.key)}`;
     this.kind.context.logger.error(`leasehold: ${what} failed: ${inspect(failure.error)}`);
@@ -148,18 +158,23 @@ export class MethodRun {
       due: line.due,
       traceparent: trace?.traceparent,
     };
+
     let draft: Draft<unknown> | undefined;
     try {
       const args = this.#args ?? method.decodeArguments(line.args);
       this.#args = undefined;
+
+      // The runs of `objects migrate` have no body.
       if (line.method === MIGRATE_METHOD) return migrate(access, this.kind, row);
       if (line.method === WOULD_MIGRATE_METHOD) return wouldMigrate(this.kind, row, args[0] as string[]);
       if (method.mustExist && !row.state) throw notFound(line);
+
       draft = new Draft(access, this.kind, row, cause);
       const { held } = access.object.shard;
       const body = (): unknown => method.body(draft, ...args);
       held.addCost(1);
       const value = inBlock(held, trace ? () => trace.within(body) : body);
+
       if (method.isAsync) return this.#awaited(access, draft, value as Promise<unknown>);
       if (!(value instanceof Promise)) return this.#returned(draft, value);
       throw new TypeError(`${method.fullName} returned a promise; declare it async`);
@@ -185,11 +200,21 @@ export class MethodRun {
   }
 }
 
-/** The refusal's code, if `error` is no outcome. An idempotency key must not keep an error of ours that says "try again". */
+/**
+ * The code with which the run is refused, or nothing if `error` is the method's own outcome.
+ *
+ * An outcome is stored under the idempotency key. An error of Leasehold that means "try again" must not be stored
+ * there.
+ */
 function refusalCodeOf(error: unknown): Reason | undefined {
-  if (error instanceof ObjectError) return error.retryAfterMs || hasCode(error, ...NOT_RUN) ? error.reason : undefined;
-  if (error instanceof QuotaError)
-    return error.retryAfterMs !== undefined || error.code === "QUOTA_LOST" ? "OVERLOADED" : undefined;
+  if (error instanceof ObjectError) {
+    const isRefusal = error.retryAfterMs || hasCode(error, ...NOT_RUN);
+    return isRefusal ? error.reason : undefined;
+  }
+  if (error instanceof QuotaError) {
+    const isRefusal = error.retryAfterMs !== undefined || error.code === "QUOTA_LOST";
+    return isRefusal ? "OVERLOADED" : undefined;
+  }
   if (error instanceof NotMine) return error.reason === "INVALID_FIELD" ? undefined : "UNREACHABLE";
   return error instanceof LeaseOver ? "UNREACHABLE" : undefined;
 }
@@ -204,15 +229,16 @@ function notFound({ kind, key }: RunLine): Rejected {
   return new Rejected(`${kind} ${JSON.stringify(key)} does not exist`, { code: NOT_FOUND_CODE });
 }
 
-/** J11: the turn of `objects migrate`. It has no draft, so it creates no object. */
+/** The turn of `objects migrate`, which stores what the kind's `migrate` makes of the state. It creates no object. */
 function migrate({ object }: Access, { encoding }: LocalKind<unknown>, row: Row): Execution {
-  // The operator must hear of a state that `migrate` does not make readable.
+  // Decode first. That throws if the state is unreadable even after `migrate`, which the operator must learn.
   if (row.state) object.decode(encoding, row.state);
   const state = row.state && encoding.afterMigration(row.state);
   const effect = { next: { ...row, state }, writes: undefined, alarmAssigned: false, deletes: false };
   return { effect, verdict: returned(String(state !== row.state)) };
 }
 
+/** Says for each of `states` whether a migration would change it. It stores nothing. */
 function wouldMigrate({ encoding }: LocalKind<unknown>, row: Row, states: string[]): Execution {
   const changes = states.map((text) => encoding.afterMigration(encoded("json", text)).text !== text);
   const effect = { next: row, writes: undefined, alarmAssigned: false, deletes: false };

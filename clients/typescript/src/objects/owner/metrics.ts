@@ -19,7 +19,7 @@ export class Metrics {
     return counts;
   }
 
-  /** Adds them to the holder's text. */
+  /** Adds these metrics to the holder's, before the end marker of `text`. */
   addTo(text: string): string {
     return `${text.replace(/# EOF\n?$/, "")}${this.text()}# EOF\n`;
   }

@@ -1,4 +1,9 @@
-/** One object in memory: its committed row, and the loads and commits that change it. */
+/**
+ * One object in memory: its committed row, and the loads and commits that change it.
+ *
+ * The row here must be what the database has. Whenever that is in doubt, as after a commit without an answer, the row
+ * is dropped, and its next use loads it again.
+ */
 
 import { Deferred } from "../../core/waiting.js";
 import type { WireInteger } from "../../core/wire.js";
@@ -9,10 +14,10 @@ import type { Access } from "./access.js";
 import type { ShardObjects } from "./shard.js";
 import { type LogNumbers, withEachNameOnce } from "./writes.js";
 
-/** An absent row has no state. */
+/** An object as it is stored. For an object that is not stored, `state` is `undefined`. */
 export interface Row {
   readonly version: WireInteger;
-  /** Tells this version from an equal one in another history of the database (K13). Older holders give none. */
+  /** Tells this version from one with the same number after the database has gone back. Older holders give none. */
   readonly stamp: string | undefined;
   readonly state: Encoded | undefined;
   readonly alarm: number | null;
@@ -22,28 +27,28 @@ export interface Row {
 export class CachedObject {
   readonly shard: ShardObjects;
   readonly address: Address;
-  /** The first has the turn, and the others wait for it. */
+  /** The first access in this queue has the turn, and the others wait for it. */
   readonly queue: Access[] = [];
-  /** Its messages and timers. Only the first may join `queue`, so a caller waits for one of them at most. */
+  /** The waiting messages and timers. Only the first may join `queue`, so a caller waits for one of them at most. */
   backlog: Access[] | undefined;
-  /** Each is called when `row` changes. */
+  /** Each of these functions is called when `row` changes. */
   watchers: Set<() => void> | undefined;
-  /** Unset until it is loaded, and while the database may differ from it. */
+  /** The committed row. It is unset until it is loaded, and while the database may differ from it. */
   row: Row | undefined;
   loading: Promise<Row> | undefined;
   /** Whether a turn has assigned to the alarm since `onAlarm` began. */
   alarmAssigned = false;
-  /** When its last request failed because the database was away. Unset if it succeeded. */
+  /** When the object's last request failed because the database was away. It is unset if that request did not. */
   failedAt: number | undefined;
   /** The decoded state of `row` that watchers share, once one has asked for it. */
   shared: { readonly state: unknown } | undefined;
-  // These three belong to the cache.
+  // The cache uses these three fields for its list of objects to evict.
   older: CachedObject | undefined;
   newer: CachedObject | undefined;
   usedAt = 0;
   #users = 0;
   #isCommitting = false;
-  /** It is made for the first read that waits. */
+  /** Wakes the reads that wait for the running commit. It is made only when the first one waits. */
   #commitEnded: Deferred | undefined;
   #removed = false;
 
@@ -56,22 +61,24 @@ export class CachedObject {
 
   /** Keeps the object in memory until `unpin`, or the end of its assignment. */
   pin(): void {
-    if (this.#users++ === 0) this.shard.context.cache.unlist(this);
+    this.#users++;
+    if (this.#users === 1) this.shard.context.cache.unlist(this);
   }
 
   unpin(): void {
-    if (--this.#users > 0 || this.#removed) return;
+    this.#users--;
+    if (this.#users > 0 || this.#removed) return;
     if (this.row) this.shard.context.cache.list(this);
     else this.remove();
   }
 
-  /** Counts as a use. An object without a row leaves memory unless it is pinned. */
+  /** Counts as a use for the cache. An object without a row leaves memory unless it is pinned. */
   touch(): void {
     this.pin();
     this.unpin();
   }
 
-  /** Its next use loads it again. A block that runs keeps the row that it began with. */
+  /** Drops the row, so that the next use loads it again. A running block keeps the row that it began with. */
   unload(): void {
     this.#set(undefined);
     this.touch();
@@ -84,7 +91,10 @@ export class CachedObject {
     this.shard.context.cache.delete(this);
   }
 
-  /** K14: the database may show a commit before its answer arrives here, so `row` must not be read meanwhile. */
+  /**
+   * Whether a commit is under way. `row` must not be read meanwhile: the database may already show the commit to
+   * others, and a read from here would then go back in time.
+   */
   get isCommitting(): boolean {
     return this.#isCommitting;
   }
@@ -95,7 +105,10 @@ export class CachedObject {
     return this.#commitEnded.promise;
   }
 
-  /** All callers share one load. The holder answers in order, so its answer cannot replace a later commit. */
+  /**
+   * Loads the row. Concurrent callers share one load. The holder answers in order, so a load never undoes a later
+   * commit.
+   */
   load(): Promise<Row> {
     if (this.loading !== undefined) return this.loading;
     this.pin();
@@ -106,7 +119,9 @@ export class CachedObject {
     return this.loading;
   }
 
-  /** A row that cannot be decoded does not stay in memory, so that a repair takes effect at once (K10). */
+  /**
+   * Decodes a state. A row that cannot be decoded is dropped, so that a repair in the database takes effect at once.
+   */
   decode<T>(encoding: Encoding<T>, state: Encoded | undefined): T {
     try {
       return encoding.decode(state);
@@ -128,11 +143,14 @@ export class CachedObject {
     return this.#ask({ type: "entries", ...this.address, ...query });
   }
 
-  /** `next` is the row after `change`, with the version before it. Only the holder of the turn may call this. */
+  /**
+   * Commits `change`. `next` is the row after it, still with the old version. The caller must have the object's turn.
+   */
   async commit(change: Change, next: Row): Promise<void> {
     const { kind, key, epoch } = this.address;
     const { cache, store } = this.shard.context;
     const { drops } = cache;
+
     this.#isCommitting = true;
     try {
       const { version, stamp } = await this.#ask({
@@ -144,10 +162,13 @@ export class CachedObject {
         base: next.stamp,
         ...(store.has("tasks") ? change : withEachNameOnce(change)),
       });
+
+      // If the cache was dropped meanwhile, the answer may be from before the database went back. Do not keep it then.
       this.#set(drops === cache.drops ? { ...next, version, stamp } : undefined);
       cache.trim();
     } catch (error) {
-      // The holder answers the next load only when this write has landed or cannot land (K5).
+      // The row in memory may now differ from the database, so drop it. Loading it again is safe: the holder answers
+      // that load only once this write has landed or can no longer land.
       if (error instanceof OutcomeUnknown || hasCode(error, "VERSION_CONFLICT", "TURN_CANCELLED")) this.#set(undefined);
       throw error;
     } finally {
@@ -155,7 +176,7 @@ export class CachedObject {
     }
   }
 
-  /** Lets the holder carry out the operation `run`. Only the holder of the turn may call this. */
+  /** Lets the holder carry out the operator's change with the number `run`. The caller must have the object's turn. */
   async operate(run: number): Promise<void> {
     const { cache } = this.shard.context;
     const { drops } = cache;
@@ -178,6 +199,7 @@ export class CachedObject {
     this.#commitEnded = undefined;
   }
 
+  /** Asks the holder for the row, and asks again if the cache was dropped meanwhile. */
   async #fetch(): Promise<Row> {
     const { store, cache, stall } = this.shard.context;
     if (!store.connected) await store.reconnection();

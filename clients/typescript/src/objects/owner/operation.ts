@@ -1,4 +1,7 @@
-/** An operator's change of one object. The holder makes it, and this executor only lends it the key's turn (U9). */
+/**
+ * An operator's change of one object, such as a deletion. The holder makes the change. This executor only gives it the
+ * key's turn, so that no turn runs beside it and the cache stays right.
+ */
 
 import type { OperationLine, Refusal, Verdict } from "../wire.js";
 import type { Access } from "./access.js";
@@ -8,9 +11,9 @@ const DONE = returned("null");
 
 export class Operation {
   readonly line: OperationLine;
-  /** Set once its shard has admitted it. */
+  /** The operation's access to its object, once its shard has admitted it. */
   access: Access | undefined;
-  /** From `begun` on, only the holder's answer ends it. */
+  /** Once the operation has `begun`, only the holder's answer ends it. */
   stage: "waiting" | "begun" | "answered" = "waiting";
   readonly #reply: (operation: Operation, verdict: Verdict) => void;
 
@@ -20,7 +23,7 @@ export class Operation {
     this.#reply = reply;
   }
 
-  /** Refuses it if it waits. */
+  /** Refuses the operation if it is still waiting. */
   interrupt(refusal: Refusal): void {
     if (this.stage === "waiting") this.answer(refusal);
   }

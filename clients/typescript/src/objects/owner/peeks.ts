@@ -1,4 +1,8 @@
-/** Cached reads: the committed state from the owner's memory. What is not there, the holder reads from the database. */
+/**
+ * Serves cached reads, which the protocol calls "peeks": the committed state from the owner's memory.
+ *
+ * If the row is not in memory, the peek is refused, and the holder reads the database instead.
+ */
 
 import type { PeekLine } from "../wire.js";
 import type { OwnerContext } from "./context.js";
@@ -10,7 +14,10 @@ export function peek(context: OwnerContext, kind: string, key: string): Row | un
   return object?.isCommitting ? undefined : servedRow(object);
 }
 
-/** Answers after the object's commit that is under way. One that is not in memory is loaded for the next read. */
+/**
+ * Answers a peek, after the object's commit if one is under way. An object that is not in memory is loaded for the
+ * next.
+ */
 export function onPeek(context: OwnerContext, line: PeekLine): void {
   const object = context.cache.find(line.kind, line.key);
   if (object?.isCommitting) void object.commitEnd().then(() => answer(context, line, servedRow(object)));
@@ -32,8 +39,10 @@ function answer(context: OwnerContext, { run, kind, key }: PeekLine, row: Row | 
     store.tell(row.state ? { type: "peeked", run, [row.state.format]: row.state.text } : { type: "peeked", run });
     return;
   }
+
   store.tell({ type: "ran", run, code: "NOT_MINE", message: "it is not in memory" });
+
   const held = stall.mustWait() ? undefined : membership.admitting(membership.shardOf(key));
-  // The holder's own read tells the caller of a failure.
+  // A failure of this load is ignored. The holder reads the database too, and reports its own failure to the caller.
   if (held) void Promise.allSettled([context.objectsOf(held).object(kind, key).load()]);
 }

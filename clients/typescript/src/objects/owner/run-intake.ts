@@ -1,4 +1,8 @@
-/** Admits the holder's `run` and `operation` lines, and queues each as a turn of its key. */
+/**
+ * Takes the holder's `run` and `operation` lines, and queues each for the turn of its key.
+ *
+ * A run is a call or a message, and an operation is an operator's change. Each is answered with a `ran` line.
+ */
 
 import { noteCaller, unscoped } from "../../core/scope.js";
 import { InFlight } from "../../core/waiting.js";
@@ -43,6 +47,7 @@ export class RunIntake {
       const migrates = line.method === MIGRATE_METHOD || line.method === WOULD_MIGRATE_METHOD;
       const method = migrates ? definition?.migration : definition?.methods.get(line.method);
       if (!kind || !method) throw unknownMethod(line, definition);
+
       const run = new MethodRun(line, {
         kind,
         method,
@@ -60,7 +65,7 @@ export class RunIntake {
     }
   }
 
-  /** It needs no declared kind, because nothing is decoded. */
+  /** An operation needs no declared kind, because nothing is decoded. */
   onOperation(line: OperationLine): void {
     const operation = new Operation(line, this.#reply);
     this.#open.set(line.run, operation);
@@ -71,7 +76,7 @@ export class RunIntake {
     this.#open.get(run)?.interrupt(WITHDRAWN);
   }
 
-  /** The next connection knows none of these runs, so they get no answer. */
+  /** Refuses the waiting runs. The next connection knows none of this one's runs, so no answer is sent for them. */
   onDisconnected(): void {
     for (const run of this.#open.takeAll().reverse()) run.interrupt(WITHDRAWN);
   }
@@ -80,6 +85,8 @@ export class RunIntake {
     const id = run.line.run;
     if (this.#open.get(id) !== run) return;
     this.#open.take(id);
+
+    // Such a holder has taken the outcome from the commit, and expects no `ran` line.
     if (run instanceof MethodRun && run.isCommitted && this.#context.store.has("ends_at_commit")) return;
     const elapsedUs = run instanceof MethodRun ? run.elapsedUs : undefined;
     this.#context.store.tell({ type: "ran", run: id, elapsed_us: elapsedUs, ...verdict });
@@ -89,15 +96,19 @@ export class RunIntake {
     const { stall } = this.#context;
     try {
       while (stall.mustWait()) await stall.decided;
+
       if (run.stage !== "waiting") return;
       const access = run.kind.admitRun(run);
       if (!access) return run.interrupt(notMine(run, "it is not served here"));
       run.access = access;
+
       if (run.job) await access.waitInBackground(run.job);
       else noteCaller();
       if (!isWaiting(run)) return;
-      // Even a turn that is free is awaited, so that the lines which came with this one join its batch.
+
+      // Await the turn even if it is free, so that the lines that arrived with this one can join its batch.
       let row = await access.takeTurn();
+      // The loop repeats if a shared commit is refused, and the run must run again alone.
       while (isWaiting(run)) {
         while (stall.mustWait()) await stall.decided;
         if (!isWaiting(run)) return;
@@ -115,15 +126,19 @@ export class RunIntake {
     const { run, kind, key, epoch } = operation.line;
     try {
       while (stall.mustWait()) await stall.decided;
+
       if (!isWaiting(operation)) return;
+
       const held = membership.admitting(membership.shardOf(key));
       if (held?.offered !== epoch) return operation.interrupt(notMine(operation, "it is not served here"));
       const access = queueFor(this.#context.objectsOf(held).object(kind, key));
       operation.access = access;
+
       await access.takeTurnWithoutRow();
       while (stall.mustWait()) await stall.decided;
       if (!isWaiting(operation)) return;
       access.check();
+
       operation.stage = "begun";
       await access.object.operate(run);
       operation.answer();

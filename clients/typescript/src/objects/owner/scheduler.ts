@@ -1,14 +1,20 @@
 /**
- * Decides when messages, timers, alarms and tasks begin, so that callers and the heartbeat come first (M15).
+ * Decides when messages, timers, alarms and tasks begin, so that callers and the renewal of the lease come first.
  *
- * Nothing can pause a job once it has begun, and an async one may block much later. So each job books the time that it
- * is expected to take, and a method's jobs begin no faster than the event loop could finish them.
+ * Each piece of such work is a job, and the jobs of one method form a lane. The lanes get equal shares of the time, and
+ * while callers are active, all jobs together get half.
+ *
+ * Nothing can pause a job once it has begun, and an async one may block the event loop much later. So each job books
+ * the time that it is expected to take, and a lane's jobs begin no faster than the event loop could finish them.
  */
 
 import { callerCount, unscoped } from "../../core/scope.js";
 import { Meter } from "./meter.js";
 
-/** How long jobs may begin in one iteration of the event loop. Within these bounds, as long as the rest of it took. */
+/**
+ * A slice is the time in which jobs may begin, in one iteration of the event loop. It lasts as long as the rest of that
+ * iteration took, within these bounds.
+ */
 const MIN_SLICE_MS = 5;
 const MAX_SLICE_MS = 50;
 /** Callers count as active for this long after the last one. It must outlast a call on a busy machine. */
@@ -17,17 +23,17 @@ const CALLERS_ACTIVE_MS = 2000;
 const MAX_PAUSE_MS = 1000;
 /** How far ahead one method may book the event loop. */
 const MAX_BOOKED_MS = 200;
-/** The least that a job is expected to take while too few of its method have finished. */
+/** The least time that a job is expected to take, until enough jobs of its lane have finished to trust their cost. */
 const UNKNOWN_COST_MS = 30;
-/** Each job that has finished in about the last second lets so many run at the measured cost. */
+/** For each job of a lane that has finished in about the last second, this many may run at the measured cost. */
 const TRUSTED_PER_FINISHED = 8;
-/** Of async jobs that are cheaper than this, only samples are measured. */
+/** Measuring async jobs is slow. If they cost less than this, only one is measured in each `SAMPLE_EVERY_MS`. */
 const CHEAP_MS = 1;
 const SAMPLE_EVERY_MS = 100;
 /** A lane in which jobs have been waiting for this long has a backlog. */
 const BACKLOG_MS = 1000;
 
-/** In the testkit they stand still, so a slow machine causes no backlog there. */
+/** In the testkit these clocks stand still, so a slow machine causes no backlog there. */
 interface Clocks {
   readonly wallClock: () => number;
   readonly steadyClock: () => number;
@@ -36,12 +42,13 @@ interface Clocks {
 /** The jobs of one method or task, or the alarms of one kind. */
 class Lane {
   readonly waiting = new Set<Job>();
-  /** The lane that has used the least time goes next. */
+  /** The time that the lane's jobs have used. The lane that has used the least goes next. */
   usedMs = 0;
+  /** When the lane's share of the event loop would have finished all its admitted jobs. */
   bookedUntil = 0;
   /** How many jobs are admitted and not finished. */
   running = 0;
-  /** How long a job blocks the event loop. It rises at once, and falls slowly. */
+  /** How long a job of this lane blocks the event loop. The estimate rises at once, and falls slowly. */
   costMs = 0;
   #finished = 0;
   #finishedAt = 0;
@@ -54,11 +61,20 @@ class Lane {
     this.waiting.add(job);
   }
 
-  /** The oldest job. During a backlog, every other one is the one that fell due last. */
+  /**
+   * The next job, usually the oldest. During a backlog, every second choice is the job that fell due last, so that new
+   * work does not wait behind the whole backlog.
+   */
   choose(steadyNow: number): Job | undefined {
+    const hasBacklog = steadyNow - this.#wasEmptyAt >= BACKLOG_MS;
+    this.#tookLatest = hasBacklog && !this.#tookLatest;
+
     let [chosen] = this.waiting;
-    this.#tookLatest = !this.#tookLatest && steadyNow - this.#wasEmptyAt >= BACKLOG_MS;
-    if (chosen && this.#tookLatest) for (const job of this.waiting) if (job.due >= chosen.due) chosen = job;
+    if (chosen && this.#tookLatest) {
+      for (const job of this.waiting) {
+        if (job.due >= chosen.due) chosen = job;
+      }
+    }
     return chosen;
   }
 
@@ -80,6 +96,7 @@ class Lane {
     this.#finishedAt = now;
   }
 
+  /** The count of finished jobs, which halves each second. */
   #recentlyFinished(now: number): number {
     return this.#finished * 0.5 ** ((now - this.#finishedAt) / 1000);
   }
@@ -87,7 +104,7 @@ class Lane {
 
 /** One message, timer or alarm, or the beginning of an attempt. */
 export class Job {
-  /** In Unix milliseconds. */
+  /** When the job fell due, in Unix milliseconds. */
   readonly due: number;
   readonly #scheduler: Scheduler;
   readonly #lane: Lane;
@@ -110,7 +127,10 @@ export class Job {
     });
   }
 
-  /** Its lane gets one part in `factor` of the event loop's time. */
+  /**
+   * Lets the job begin, and books its time. Its lane gets `1 / factor` of the event loop, so it books `factor` times
+   * its cost.
+   */
   admit(now: number, factor: number): void {
     const lane = this.#lane;
     this.#booking = { ms: lane.expectedMs(now), factor };
@@ -126,6 +146,7 @@ export class Job {
     let result: T | undefined;
     this.#spentMs = 0;
     if (mayAwait && this.#lane.takeSample(began)) this.#meter = new Meter((ms) => this.#spend(ms));
+
     try {
       result = this.#meter ? this.#meter.follow(work) : work();
       return result;
@@ -137,7 +158,7 @@ export class Job {
     }
   }
 
-  /** Stops waiting and measuring, and frees what it has booked beyond `keptMs`. It may be called again. */
+  /** Stops waiting and measuring, and frees the booked time beyond `keptMs`. Calling it again is harmless. */
   end(keptMs = 0): void {
     const lane = this.#lane;
     lane.waiting.delete(this);
@@ -147,7 +168,8 @@ export class Job {
       lane.bookedUntil -= Math.max(0, this.#booking.ms - keptMs) * this.#booking.factor;
       this.#scheduler.wake();
     }
-    this.#meter = this.#booking = undefined;
+    this.#meter = undefined;
+    this.#booking = undefined;
   }
 
   #spend(ms: number): void {
@@ -156,6 +178,7 @@ export class Job {
   }
 
   #finish(hasAwaited: boolean): void {
+    // An async job that was not measured is charged its lane's usual cost.
     if (hasAwaited && !this.#meter) this.#spend(Math.max(0, Math.min(this.#lane.costMs, CHEAP_MS) - this.#spentMs));
     this.#lane.onFinished(this.#spentMs, performance.now());
     this.end(hasAwaited ? this.#spentMs : 0);
@@ -167,7 +190,9 @@ export class Scheduler {
   readonly #lanes = new Map<string, Lane>();
   /** The lanes in which jobs may be waiting. */
   readonly #active = new Set<Lane>();
-  /** The `usedMs` of the lanes that are served. An idle lane saves up no time. */
+  /**
+   * The highest `usedMs` of a lane when it was chosen. A lane that was idle starts from here, so it saves up no time.
+   */
   #usedMs = 0;
   #pausedUntil = 0;
   #callers = callerCount();
@@ -183,7 +208,7 @@ export class Scheduler {
     return this.#active.size > 0;
   }
 
-  /** Each `name` gets an equal share of the time. */
+  /** Makes a job in the lane `name`. Each lane gets an equal share of the time. */
   job(name: string, due = this.#clocks.wallClock()): Job {
     const lane = this.#lanes.get(name) ?? new Lane();
     this.#lanes.set(name, lane);
@@ -197,13 +222,14 @@ export class Scheduler {
     this.wake();
   }
 
-  /** A job has just blocked the event loop for `ms`. Active callers get as much. */
+  /** Counts that a job has just blocked the event loop for `ms`. If callers are active, jobs then pause for as long. */
   charge(lane: Lane, ms: number): void {
     const now = performance.now();
     lane.usedMs += Math.min(ms, MAX_PAUSE_MS);
     if (!this.#hasCallers(now)) return;
+
     this.#pausedUntil = Math.min(Math.max(this.#pausedUntil, now - ms) + 2 * ms, now + MAX_PAUSE_MS);
-    // No caller could arrive meanwhile.
+    // No caller could arrive while the job ran, so that time does not count as time without callers.
     this.#callersUntil = Math.min(this.#callersUntil + ms, now + CALLERS_ACTIVE_MS);
   }
 
@@ -219,14 +245,23 @@ export class Scheduler {
     let now = performance.now();
     const isPaused = this.#pausedUntil - now > MIN_SLICE_MS;
     const end = isPaused ? now : now + Math.min(Math.max(now - wokenAt, MIN_SLICE_MS), MAX_SLICE_MS);
-    for (; now < end && this.#admitNext(now); now = performance.now()) {
-      // A tick comes after all promises that are ready, so the job has had its first step by then.
+
+    while (now < end) {
+      const hasAdmitted = this.#admitNext(now);
+      if (!hasAdmitted) break;
+      // A tick runs after all promises that are ready, so the job has had its first step by then.
       await new Promise((resolve) => process.nextTick(resolve));
+      now = performance.now();
     }
+
     this.#isAwake = false;
     this.#wakeWhenDue(now);
   }
 
+  /**
+   * Admits a job of the lane that has used the least time, and is not booked too far ahead. Returns whether there was
+   * one.
+   */
   #admitNext(now: number): boolean {
     let next: Lane | undefined;
     for (const lane of this.#active) {
@@ -234,6 +269,7 @@ export class Scheduler {
       else if (lane.bookedUntil - now <= MAX_BOOKED_MS && (!next || lane.usedMs < next.usedMs)) next = lane;
     }
     if (!next) return false;
+
     this.#usedMs = Math.max(this.#usedMs, next.usedMs);
     const job = next.choose(this.#clocks.steadyClock());
     job?.admit(now, this.#active.size * (this.#hasCallers(now) ? 2 : 1));
@@ -243,6 +279,7 @@ export class Scheduler {
   #wakeWhenDue(now: number): void {
     for (const lane of this.#active) if (lane.waiting.size === 0) this.#active.delete(lane);
     if (!this.hasWaitingJobs) return;
+
     const bookedUntil = Math.min(...Array.from(this.#active, (lane) => lane.bookedUntil));
     const waitMs = Math.max(bookedUntil - MAX_BOOKED_MS, this.#pausedUntil - MIN_SLICE_MS) - now;
     if (waitMs > 0) this.#timer = setTimeout(() => this.wake(), Math.min(Math.ceil(waitMs), MAX_PAUSE_MS));

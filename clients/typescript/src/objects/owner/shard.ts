@@ -1,4 +1,9 @@
-/** The objects of one assignment. They end with it. */
+/**
+ * The cached objects of one assignment, and the accesses to them.
+ *
+ * It cancels the accesses as the hand-over or the loss proceeds, and removes the objects when the lease is over. So
+ * nothing that is cached outlives its assignment.
+ */
 
 import type { HeldShard } from "../../core/interface.js";
 import type { Access } from "./access.js";
@@ -14,11 +19,13 @@ export class ShardObjects {
   constructor(context: OwnerContext, held: HeldShard) {
     this.context = context;
     this.held = held;
+
     for (const signal of [held.ending, held.stopTasks, held.over]) {
       signal.addEventListener("abort", () => {
         for (const access of this.accesses) if (!access.hasSent) access.cancelIfOver();
       });
     }
+
     held.over.addEventListener("abort", () => {
       for (const object of this.objects) object.remove();
     });

@@ -1,4 +1,9 @@
-/** Tells the holder the time that attempts have used, and the methods that they have called. It keeps their timeouts. */
+/**
+ * Reports to the holder how much time each attempt has used, and each method that an attempt has called.
+ *
+ * The holder enforces the timeouts of tasks with these reports. A timer measures the event loop's lag, which the
+ * stopwatches leave out. It runs only while a stopwatch does.
+ */
 
 import { unscoped, withStopwatch } from "../../core/scope.js";
 import { Stopwatch, type TimedAttempt } from "../../core/stopwatch.js";
@@ -6,17 +11,17 @@ import type { Store } from "../store.js";
 import type { TimeUsed } from "../wire.js";
 import { Meter } from "./meter.js";
 
-/** How often the event loop's lag is measured, and how late a timer may be on an idle one. */
+/** How often the event loop's lag is measured. */
 const TICK_MS = 20;
+/** How late a timer may be even on an idle event loop. That much does not count as lag. */
 const TOLERANCE_MS = 3;
-/** Reports are rarer while thousands run. */
+/** The time between reports. It grows with the number of stopwatches, so reports are rarer while thousands run. */
 const REPORT_MS = 100;
 const REPORT_PER_STOPWATCH_MS = 0.5;
 
-/** Its timer runs only while a stopwatch does. */
 export class Stopwatches {
   readonly #store: Store;
-  /** Each with the number of its attempt or run. */
+  /** The running stopwatches, each with the number of its attempt or run. */
   readonly #open = new Map<Stopwatch, number>();
   #lagMs = 0;
   #tickDue = 0;
@@ -28,14 +33,16 @@ export class Stopwatches {
   }
 
   /**
-   * Measures `work`, for an attempt or for the run with this number. The last report leaves before the result does.
+   * Measures `work`. `of` is its attempt, or the number of its run. The last report is sent before the result is.
    * @param mayAwait Whether it can return a promise.
    */
   time<T>(of: TimedAttempt | number, mayAwait: boolean, work: (stopwatch: Stopwatch) => T): T {
     if (!this.#isTicking) this.#tickLater();
     const stopwatch = new Stopwatch(this.#lag, typeof of === "number" ? undefined : of);
     this.#open.set(stopwatch, typeof of === "number" ? of : of.number);
-    const [begin, end] = [(): void => stopwatch.setComputing(true), (): void => stopwatch.setComputing(false)];
+
+    const begin = (): void => stopwatch.setComputing(true);
+    const end = (): void => stopwatch.setComputing(false);
     const meter = mayAwait ? new Meter(end, begin) : undefined;
     const finish = (): void => {
       meter?.close();
@@ -43,6 +50,7 @@ export class Stopwatches {
       this.#open.delete(stopwatch);
       stopwatch.isOver = true;
     };
+
     let result: T | undefined;
     begin();
     try {
@@ -60,12 +68,13 @@ export class Stopwatches {
     return new Set([...this.#open.keys()].filter((it) => it.quotaWaits > 0).map((it) => it.attempt?.number));
   }
 
-  /** Their numbers are void on the next connection. */
+  /** Ends all stopwatches without a report, because their numbers mean nothing on the next connection. */
   forgetAll(): void {
     for (const stopwatch of this.#open.keys()) stopwatch.isOver = true;
     this.#open.clear();
   }
 
+  /** The total time for which the event loop has been late, up to `time`. */
   readonly #lag = (time: number): number => this.#lagMs + Math.max(0, time - this.#tickDue - TOLERANCE_MS);
 
   #tickLater(): void {
@@ -80,6 +89,7 @@ export class Stopwatches {
     this.#isTicking = false;
     if (this.#open.size === 0) return;
     this.#tickLater();
+
     if (now < this.#reportDue) return;
     this.#reportDue = now + REPORT_MS + REPORT_PER_STOPWATCH_MS * this.#open.size;
     this.#report(this.#open.keys());
@@ -88,8 +98,11 @@ export class Stopwatches {
   #report(stopwatches: Iterable<Stopwatch>): void {
     const line: TimeUsed = { type: "time_used", attempt_ms: [], run_ms: [] };
     for (const stopwatch of stopwatches) {
-      const [number, ms] = [this.#open.get(stopwatch), stopwatch.takeMs()];
-      if (number !== undefined && ms > 0) (stopwatch.attempt ? line.attempt_ms : line.run_ms).push([number, ms]);
+      const number = this.#open.get(stopwatch);
+      const ms = stopwatch.takeMs();
+      if (number === undefined || ms <= 0) continue;
+      const list = stopwatch.attempt ? line.attempt_ms : line.run_ms;
+      list.push([number, ms]);
     }
     if (line.attempt_ms.length + line.run_ms.length > 0 && this.#store.has("stopwatches")) this.#store.tell(line);
   }

@@ -24,7 +24,7 @@ interface Served {
 export class Tasks {
   readonly #context: OwnerContext;
   readonly #served = new Map<string, Served>();
-  /** The unanswered attempts of this connection. The holder bounds them. */
+  /** The unanswered attempts of this connection. The holder limits their number. */
   readonly #open = new Map<number, Attempt>();
   /** The async context in which the executor has joined. */
   readonly #origin = new AsyncResource("leasehold.tasks");
@@ -46,7 +46,7 @@ export class Tasks {
     for (const served of this.#served.values()) this.#announce(served);
   }
 
-  /** The next connection knows none of these attempts, so they get no answer. */
+  /** Stops all attempts. The next connection knows none of them, so no answer is sent for them. */
   onDisconnected(): void {
     const attempts = [...this.#open.values()];
     const why = this.#context.store.closed ? "this process has left" : "the connection to the holder broke";
@@ -70,9 +70,12 @@ export class Tasks {
       const message = `${line.kind}.${line.task}: the owner has no such task`;
       return store.tell({ ...done, code: "UNKNOWN_METHOD", message });
     }
+
     const attempt = new Attempt(line, served.task, served.kind);
     this.#open.set(line.attempt, attempt);
     const verdict = await attempt.run();
+
+    // If the connection broke meanwhile, the attempt's number means nothing to the holder.
     if (this.#open.get(line.attempt) !== attempt) return;
     this.#open.delete(line.attempt);
     store.tell({ ...done, ...verdict });
@@ -87,7 +90,10 @@ export class Tasks {
     else kind.encoding.warnings.once([feature], warning);
   }
 
-  /** An attempt may begin in any process, so it must not see the `AsyncLocalStorage` of a turn in this one. */
+  /**
+   * Runs `work` in the async context of `join`. An attempt may begin in any process, so it must not see the
+   * `AsyncLocalStorage` of a turn that happened to run in this one.
+   */
   #detached<T>(work: () => T): T {
     return this.#origin.runInAsyncScope(() => unscoped(work));
   }

@@ -1,4 +1,4 @@
-/** How a method or a task has ended, in the holder's terms. */
+/** Builds verdicts, which tell the holder how a method or a task has ended: with an outcome, or with a refusal. */
 
 import { describe } from "../../core/errors.js";
 import { ObjectError, Rejected } from "../errors.js";
@@ -7,15 +7,16 @@ import { evidenceOf } from "./evidence.js";
 
 const MAX_MESSAGE_LENGTH = 2000;
 
-/** `result` is JSON text. */
+/** The verdict for a function that has returned. `result` is JSON text. */
 export function returned(result: string): Verdict {
   return { outcome: `{"result":${result}}` };
 }
 
 export function thrown(error: unknown, { withEvidence = false } = {}): Verdict {
   const message = messageOf(error);
-  if (error instanceof Rejected) return { outcome: JSON.stringify({ rejected: { code: cut(error.code), message } }) };
-  const name = cut(error instanceof Error ? String(error.name) : "Error");
+  if (error instanceof Rejected)
+    return { outcome: JSON.stringify({ rejected: { code: shortened(error.code), message } }) };
+  const name = shortened(error instanceof Error ? String(error.name) : "Error");
   return { outcome: JSON.stringify({ error: { name, message, ...(withEvidence && evidenceOf(error)) } }) };
 }
 
@@ -24,9 +25,9 @@ export function refusalFor(error: unknown): Refusal {
 }
 
 function messageOf(error: unknown): string {
-  return cut(error instanceof Error ? String(error.message) : describe(error));
+  return shortened(error instanceof Error ? String(error.message) : describe(error));
 }
 
-function cut(text: string): string {
+function shortened(text: string): string {
   return text.slice(0, MAX_MESSAGE_LENGTH).toWellFormed();
 }

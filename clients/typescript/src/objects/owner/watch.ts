@@ -1,4 +1,8 @@
-/** Follows the committed state of one object. A watcher has no queue, and no hand-over waits for it. */
+/**
+ * Follows the committed state of one object, in its owner.
+ *
+ * A watcher keeps no queue of states: when it is ready, it gets the latest. No hand-over waits for it.
+ */
 
 import { setTimeout as sleep } from "node:timers/promises";
 import { Deferred, unlessAborted } from "../../core/waiting.js";
@@ -23,16 +27,24 @@ export async function* watchStates<V>(
     for (;;) {
       while (stall.mustWait()) await stall.decided;
       if (!watcher.isActive) return;
+
       const { row } = object;
-      if (!row) await (shown ? watcher.loadAgain() : watcher.load());
-      else if (shown && isSame(row.state, shown.state)) await watcher.nextChange();
-      else {
-        await pacer.wait();
-        while (stall.mustWait()) await stall.decided;
-        if (!watcher.isActive || !object.row) continue;
-        shown = object.row;
-        yield view(object, shown);
+      if (!row) {
+        // Only the first load fails the watcher if the database is away.
+        await (shown ? watcher.loadAgain() : watcher.load());
+        continue;
       }
+      if (shown && isSame(row.state, shown.state)) {
+        await watcher.nextChange();
+        continue;
+      }
+
+      // The shard and the row may change while the pacer delays this watcher, so look at both again.
+      await pacer.wait();
+      while (stall.mustWait()) await stall.decided;
+      if (!watcher.isActive || !object.row) continue;
+      shown = object.row;
+      yield view(object, shown);
     }
   } catch (error) {
     if (!watcher.wasStoppedBy(error)) throw error;
@@ -51,7 +63,8 @@ class Watcher {
     this.#object = object;
     this.#signals = [object.shard.held.ending, ...(signal ? [signal] : [])];
     object.pin();
-    object.watchers = (object.watchers ?? new Set()).add(this.#wake);
+    object.watchers ??= new Set();
+    object.watchers.add(this.#wake);
     for (const each of this.#signals) each.addEventListener("abort", this.stop);
     if (signal?.aborted) this.stop();
   }
@@ -70,7 +83,7 @@ class Watcher {
     return unlessAborted(this.#stopped.signal, this.#object.load());
   }
 
-  /** Pauses instead of failing while the database is away. */
+  /** Like `load`, but it pauses instead of failing while the database is away. */
   async loadAgain(): Promise<void> {
     try {
       await this.load();
@@ -86,9 +99,11 @@ class Watcher {
 
   /** Frees the object at once, even if the reader never asks for another state. */
   readonly stop = (): void => {
-    if (!this.#object.watchers?.delete(this.#wake)) return;
+    const wasWatching = this.#object.watchers?.delete(this.#wake);
+    if (!wasWatching) return;
+
     for (const each of this.#signals) each.removeEventListener("abort", this.stop);
-    if (this.#object.watchers.size === 0) this.#object.shared = undefined;
+    if (this.#object.watchers?.size === 0) this.#object.shared = undefined;
     this.#stopped.abort();
     this.#object.unpin();
     this.#wake();

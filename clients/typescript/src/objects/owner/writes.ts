@@ -1,4 +1,8 @@
-/** The entries, messages and timers of one turn, or of the turns that share a commit. */
+/**
+ * Collects what a turn writes beside its state: entries, messages, timers and tasks.
+ *
+ * It enforces the limits of one commit as each write is made. The writes of turns that share a commit are merged.
+ */
 
 import { ObjectError } from "../errors.js";
 import type { Change, Collection, EntryChanges, NewOutput, Position, Send } from "../wire.js";
@@ -7,6 +11,7 @@ export const MAX_ENTRY_CHANGES = 10_000;
 const MAX_SENDS = 1000;
 const MAX_BYTES = 4 * 1024 * 1024;
 const MAX_LOGS = 100;
+/** The output of a task counts as this many changes of entries. */
 const ENTRIES_PER_OUTPUT = 2;
 
 /** The last number of each log. */
@@ -15,17 +20,29 @@ export type LogNumbers = ReadonlyMap<string, number>;
 /** The JSON text of each changed entry, or `null` for a deleted one. */
 type Changes = Map<Position, string | null>;
 
+/** What writes count towards the limits of a commit. */
+interface Amount {
+  readonly entries?: number;
+  readonly sends?: number;
+  readonly bytes?: number;
+}
+
 export class Writes {
-  /** By the name of the log or map. */
+  /** The changed entries, by the name of their log or map. */
   readonly #changes: Partial<Record<Collection, Map<string, Changes>>> = {};
+  /** The messages, and the timers and tasks that have no name. */
   readonly #unnamed: Send[] = [];
-  /** `null` cancels the timer. */
+  /** The timers and tasks that have a name. `null` cancels the one of that name. */
   #named: Map<string, Send | null> | undefined;
-  /** A name stays here when it is used again, because only a cancel stops the `then` of a task that has ended. */
+  /**
+   * The cancelled names. A name stays here when the turn uses it again, because only a cancellation stops the `then` of
+   * a task that has already ended.
+   */
   #cancelled: Set<string> | undefined;
   /** An output stays here when its task is cancelled or replaced, so that its readers are told. */
   #outputs: NewOutput[] | undefined;
   #logs: LogNumbers | undefined;
+  /** A private copy of the log numbers, made at the first append. The map that the constructor gets is the row's. */
   #ownLogs: Map<string, number> | undefined;
   #entries = 0;
   #sends = 0;
@@ -35,7 +52,7 @@ export class Writes {
     this.#logs = logs;
   }
 
-  /** With the appends so far. */
+  /** The last number of each log, including the appends so far. */
   get logs(): LogNumbers | undefined {
     return this.#logs;
   }
@@ -44,7 +61,7 @@ export class Writes {
     return this.#entries === 0 && this.#sends === 0;
   }
 
-  /** Entries and timers belong to a row. Messages do not. */
+  /** Whether these writes need the object to have a row. Entries and timers do, and messages do not. */
   get needsRow(): boolean {
     return this.#entries > 0 || this.#allSends().some(isTimer);
   }
@@ -58,16 +75,18 @@ export class Writes {
     if (number === 1 && (this.#logs?.size ?? 0) >= MAX_LOGS) {
       throw new ObjectError("INVALID_STATE", `log: "${name}" is one too many; an object has at most ${MAX_LOGS} logs`);
     }
+
     this.change("log", name, number, text);
     this.#ownLogs ??= new Map(this.#logs);
-    this.#logs = this.#ownLogs.set(name, number);
+    this.#ownLogs.set(name, number);
+    this.#logs = this.#ownLogs;
     return number;
   }
 
   change(collection: Collection, name: string, position: Position, text: string | null): void {
     const earlier = this.changesOf(collection, name)?.get(position);
-    if (earlier === undefined) this.#count(1, 0, sizeOf(text) + sizeOf(position));
-    else this.#count(0, 0, sizeOf(text) - sizeOf(earlier));
+    if (earlier === undefined) this.#count({ entries: 1, bytes: sizeOf(text) + sizeOf(position) });
+    else this.#count({ bytes: sizeOf(text) - sizeOf(earlier) });
     this.#changesFor(collection, name).set(position, text);
   }
 
@@ -76,37 +95,39 @@ export class Writes {
     const changes = this.changesOf(collection, name);
     const added = positions.filter((position) => !changes?.has(position));
     const bytes = added.reduce<number>((sum, position) => sum + sizeOf(position), 0);
-    this.#check(added.length, 0, bytes);
+    this.#check({ entries: added.length, bytes });
     for (const position of positions) this.change(collection, name, position, null);
   }
 
   send(send: Send): void {
-    if (send.name !== undefined) this.#name(send.name, send);
-    else {
-      this.#count(0, 1, sizeOf(send.args));
+    if (send.name !== undefined) {
+      this.#setNamed(send.name, send);
+    } else {
+      this.#count({ sends: 1, bytes: sizeOf(send.args) });
       this.#unnamed.push(send);
     }
   }
 
   startWithOutput(task: Send, output: NewOutput): void {
-    this.#check(ENTRIES_PER_OUTPUT, 0, 0);
+    this.#check({ entries: ENTRIES_PER_OUTPUT });
     this.send({ ...task, id: output.id });
-    this.#count(ENTRIES_PER_OUTPUT, 0, 0);
+    this.#count({ entries: ENTRIES_PER_OUTPUT });
     this.#outputs ??= [];
     this.#outputs.push(output);
   }
 
   cancel(name: string): void {
-    this.#name(name, null);
-    this.#cancelled = (this.#cancelled ?? new Set()).add(name);
+    this.#setNamed(name, null);
+    this.#cancelled ??= new Set();
+    this.#cancelled.add(name);
   }
 
   /** Whether one commit can take `later` too. */
   hasRoomFor(later: Writes): boolean {
-    return !this.#excess(later.#entries, later.#sends, later.#bytes);
+    return !this.#exceededLimit(later.#total);
   }
 
-  /** Adds the writes of the next turn, which has begun with these log numbers. */
+  /** Adds the writes of the next turn in the same commit. That turn must have begun with this one's log numbers. */
   add(later: Writes): void {
     for (const collection of COLLECTIONS) {
       for (const [name, changes] of later.#changes[collection] ?? []) {
@@ -114,22 +135,32 @@ export class Writes {
         for (const [position, text] of changes) mine.set(position, text);
       }
     }
+
     this.#unnamed.push(...later.#unnamed);
-    for (const [name, send] of later.#named ?? []) this.#named = (this.#named ?? new Map()).set(name, send);
-    for (const name of later.#cancelled ?? []) this.#cancelled = (this.#cancelled ?? new Set()).add(name);
+    for (const [name, send] of later.#named ?? []) {
+      this.#named ??= new Map();
+      this.#named.set(name, send);
+    }
+    for (const name of later.#cancelled ?? []) {
+      this.#cancelled ??= new Set();
+      this.#cancelled.add(name);
+    }
     if (later.#outputs) this.#outputs = [...(this.#outputs ?? []), ...later.#outputs];
+
     this.#logs = later.#logs;
-    this.#count(later.#entries, later.#sends, later.#bytes);
+    this.#count(later.#total);
   }
 
-  /** Adds them to a commit. Without a row after it, only the messages are left. */
+  /** Adds these writes to a commit. If the object has no row after the commit, only the messages are kept. */
   addTo(change: Change, hasRow: boolean): void {
     const sends = hasRow ? this.#allSends() : this.#unnamed.filter((send) => !isTimer(send));
     if (sends.length > 0) change.sends = sends;
     if (!hasRow) return;
+
     if (this.#cancelled) change.cancels = [...this.#cancelled];
     if (this.#entries === 0) return;
     if (this.#outputs) change.outputs = this.#outputs;
+
     const entries: EntryChanges[] = [];
     for (const [log, changes] of this.#changes.log ?? []) {
       entries.push({ log, last: this.#logs?.get(log) ?? 0, changes: [...changes] });
@@ -138,14 +169,21 @@ export class Writes {
     if (entries.length > 0) change.entries = entries;
   }
 
-  #allSends(): Send[] {
-    return this.#named ? [...this.#unnamed, ...[...this.#named.values()].filter((send) => !!send)] : this.#unnamed;
+  get #total(): Amount {
+    return { entries: this.#entries, sends: this.#sends, bytes: this.#bytes };
   }
 
-  #name(name: string, send: Send | null): void {
+  #allSends(): Send[] {
+    if (!this.#named) return this.#unnamed;
+    const named = [...this.#named.values()].filter((send) => !!send);
+    return [...this.#unnamed, ...named];
+  }
+
+  #setNamed(name: string, send: Send | null): void {
     const earlier = this.#named?.get(name);
-    this.#count(0, earlier === undefined ? 1 : 0, sizeOf(send?.args) - sizeOf(earlier?.args));
-    this.#named = (this.#named ?? new Map()).set(name, send);
+    this.#count({ sends: earlier === undefined ? 1 : 0, bytes: sizeOf(send?.args) - sizeOf(earlier?.args) });
+    this.#named ??= new Map();
+    this.#named.set(name, send);
   }
 
   #changesFor(collection: Collection, name: string): Changes {
@@ -159,20 +197,21 @@ export class Writes {
     return changes;
   }
 
-  #count(entries: number, sends: number, bytes: number): void {
-    this.#check(entries, sends, bytes);
-    this.#entries += entries;
-    this.#sends += sends;
-    this.#bytes += bytes;
+  /** Counts `more` towards the limits, or throws if it would exceed one. */
+  #count(more: Amount): void {
+    this.#check(more);
+    this.#entries += more.entries ?? 0;
+    this.#sends += more.sends ?? 0;
+    this.#bytes += more.bytes ?? 0;
   }
 
-  #check(entries: number, sends: number, bytes: number): void {
-    const limit = this.#excess(entries, sends, bytes);
+  #check(more: Amount): void {
+    const limit = this.#exceededLimit(more);
     if (limit) throw new ObjectError("INVALID_STATE", `a turn may have at most ${limit}; do the rest in another turn`);
   }
 
-  /** The limit that so much more would pass. */
-  #excess(entries: number, sends: number, bytes: number): string | undefined {
+  /** Describes the limit that this much more would exceed, if there is one. */
+  #exceededLimit({ entries = 0, sends = 0, bytes = 0 }: Amount): string | undefined {
     if (this.#entries + entries > MAX_ENTRY_CHANGES) return `${MAX_ENTRY_CHANGES} changes of entries`;
     if (this.#sends + sends > MAX_SENDS) return `${MAX_SENDS} messages, timers and cancellations`;
     return this.#bytes + bytes > MAX_BYTES ? `${MAX_BYTES} bytes of entries and arguments` : undefined;
@@ -181,14 +220,17 @@ export class Writes {
 
 const COLLECTIONS = ["log", "map"] as const;
 
-/** A holder without tasks refuses a name that is both cancelled and set. */
+/**
+ * Drops the cancellation of each name that the change also sets. A holder without the feature `tasks` refuses both at
+ * once.
+ */
 export function withEachNameOnce(change: Change): Change {
   if (!change.cancels || !change.sends) return change;
   const names = new Set(change.sends.map(({ name }) => name));
   return { ...change, cancels: change.cancels.filter((name) => !names.has(name)) };
 }
 
-/** A task is stored as a timer. */
+/** Whether `send` is stored as a timer, as a task also is. */
 function isTimer({ at, task }: Send): boolean {
   return at !== undefined || task === true;
 }

@@ -1,7 +1,9 @@
 /**
- * Bytes inside JSON: an object with one key, the tag, whose value is Base64 (J9).
+ * Carries bytes inside JSON, as an object with one key, the "tag", whose value is Base64.
  *
- * A user's object may have that form. Its key is then spelled with a JSON escape, so it stays the same JSON.
+ * A user's own object may happen to have that form. To tell it from bytes, its key is then spelled with a JSON escape
+ * (`\u0024` for `$`), which is still the same JSON. `JSON.parse` and `JSON.stringify` lose that spelling, so inside this
+ * process a random prefix on the value, the "mark", stands for the escape.
  */
 
 import { randomUUID } from "node:crypto";
@@ -9,7 +11,7 @@ import { types } from "node:util";
 
 const TAG = "$leasehold:bytes";
 const ESCAPED = '"\\u0024leasehold:bytes":"';
-/** Parsers and encoders drop spellings, so a prefix of the value stands for the escape. It never leaves the process. */
+/** The prefix that stands for the escape. It never leaves the process. */
 const MARK = `!${randomUUID()}`;
 const MARKED = `"${TAG}":"${MARK}`;
 
@@ -26,11 +28,14 @@ export function toBase64(bytes: Uint8Array): string {
 }
 
 export function fromBase64(text: string): Uint8Array {
-  // A small `Buffer` shares its memory with others.
+  // Copy the bytes, because a small `Buffer` shares its memory with others.
   return new Uint8Array(Buffer.from(text, "base64"));
 }
 
-/** A copy with tags and marks. A replacer would come too late: a `Buffer` first turns itself into numbers. */
+/**
+ * Copies `value`, with tags for its bytes and marks on objects that only look like tags. A replacer of `JSON.stringify`
+ * would come too late, because a `Buffer` first turns itself into numbers.
+ */
 export function tagBytes(value: unknown): unknown {
   if (typeof value !== "object" || value === null) return value;
   if (types.isUint8Array(value)) return { [TAG]: toBase64(value) };
@@ -40,7 +45,7 @@ export function tagBytes(value: unknown): unknown {
   return Object.fromEntries(Object.entries(value).map(([name, field]) => [name, tagBytes(field)]));
 }
 
-/** Like `JSON.parse`, with bytes for tags. */
+/** Like `JSON.parse`, and turns each tag back into bytes. */
 export function parseWithBytes(text: string): unknown {
   return text.includes(TAG) ? JSON.parse(escapesToMarks(text), (_, value) => untag(value)) : JSON.parse(text);
 }
@@ -54,7 +59,11 @@ function untag(value: { [TAG]?: unknown } | null): unknown {
 /** The bytes for which `value` stands, if `tagBytes` could have written it. */
 export function bytesIn(value: unknown): Uint8Array | undefined {
   const text = (value as { [TAG]?: unknown } | null)?.[TAG];
-  if (typeof text !== "string" || Object.values(value as object).filter((it) => it !== undefined).length > 1) return;
+  if (typeof text !== "string") return undefined;
+
+  const fields = Object.values(value as object).filter((it) => it !== undefined);
+  if (fields.length > 1) return undefined;
+
   const bytes = fromBase64(text);
   return toBase64(bytes) === text ? bytes : undefined;
 }

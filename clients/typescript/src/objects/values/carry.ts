@@ -1,12 +1,24 @@
-/** Puts a row's unknown fields back into the records that they came from, and into no others (K11). */
+/**
+ * Carries the fields that this code does not know through a turn, so that a rollback of the service loses no data.
+ *
+ * A newer release may have stored fields that this release's `parse` strips. They must go back into the records (JSON
+ * objects) that they came from, and into no others. But the turn may have moved, copied, replaced or removed any
+ * record.
+ *
+ * So each record after the turn is paired with its origin before the turn: first by identity or by the mark that a
+ * spread copies, then by its place, its `id` or its content. A field is "lost" if its record seems to live on, but
+ * cannot be paired safely. Some questions are settled by a "trial": running the parser on a changed row.
+ */
 
 import { ORIGIN } from "./json.js";
 import { append, canonical, type Fields, isList, type Node, walk } from "./outline.js";
 
-/** How often one commit runs the parser to find tags, and how often to find fields that it reads. */
+/** The most trials of one commit to find tags of variants, and also the most to find fields that the parser reads. */
 const MAX_TRIALS = 32;
-/** No literal or enum has this value. */
-const NO_TAG = "\0?";
+/**
+ * A string that no literal or enum has. If the parser accepts it in a field, that field is not the tag of a variant.
+ */
+const ARBITRARY_TEXT = "\0?";
 
 /** Parses a row, and returns the state as `canonical` writes it, or `undefined` if the row is refused. */
 export type Read = (row: string) => string | undefined;
@@ -16,7 +28,18 @@ export interface Field {
   readonly name: string;
 }
 
-/** Lets `{ ...record }` say which record it is a copy of. */
+/** An unknown field of `record`, and the record after the turn that gets it. */
+interface CarriedField extends Field {
+  readonly into: Fields;
+}
+
+/** The indexes of the items that have something in common, in an array before the turn and after it. */
+interface Group {
+  readonly olds: string[];
+  readonly news: string[];
+}
+
+/** Marks each record that has unknown fields. `{ ...record }` copies the mark, which then leads back to the record. */
 export function markOrigins(before: Node): void {
   for (const node of walk(before)) if (node.unknown.size > 0) markOrigin(node);
 }
@@ -25,57 +48,80 @@ export function markOrigin(node: Node): void {
   if (!isList(node)) Object.assign(node.source, { [ORIGIN]: () => node });
 }
 
-/** Finds out what a turn has made of each record. */
+/** Pairs the records after a turn with those before it, and builds the row with their unknown fields. */
 export class Carry {
   /** The fields that are neither carried nor removed with their records. */
   readonly lost: Field[] = [];
   readonly #after: Node;
   readonly #read: Read;
-  /** Each container after the turn, with what it was before. */
+  /** For each container after the turn, the one that it was before the turn. */
   readonly #origins = new Map<Node, Node>();
+  /** The old containers that have been paired. */
   readonly #kept = new Set<Node>();
+  /** The old containers whose place a new one has taken, without being paired with them. */
   readonly #replaced = new Set<Node>();
   #tagTrials = 0;
 
   constructor(before: Node, after: Node, read: Read) {
     this.#after = after;
     this.#read = read;
+
+    // Pair the containers that are still the same objects, or spreads of them.
     const bySource = new Map(walk(before).map((node) => [node.source, node]));
     for (const node of walk(after)) {
       const marked = (node.source as { [ORIGIN]?: () => Node })[ORIGIN]?.();
-      // A mark from an earlier turn finds nothing here.
+      // A mark that an earlier turn made is not in `bySource`, and so pairs nothing.
       const origin = bySource.get(marked?.source ?? node.source);
       if (origin && !isOtherRecord(origin, node)) this.#keep(origin, node);
     }
+
+    // Pair the rest by their places: first inside the containers that are paired, then from the root.
     for (const [node, origin] of [...this.#origins]) this.#pairParts(origin, node);
     this.#pair(before, after);
+
     const added = walk(after).filter((node) => !this.#origins.has(node));
-    this.#findLost(before, new Copies(before, added), false, false);
+    this.#findLost(before, new Copies(before, added), { isInReplaced: false, isInRemoved: false });
   }
 
-  /** The new row. A field that changes how the row is read is one that the parser knows, and is left out. */
+  /**
+   * Returns the new row: the state, with the unknown fields put back.
+   *
+   * If a field changes how the row is read, the parser does know it, perhaps under an old name. Such a field is left out.
+   */
   encode(): string {
-    const groups = new Map<string, (Field & { into: Fields })[]>();
+    const groups = this.#fieldsToCarry();
+    const expected = this.#read(this.#text());
+
+    // Usually all fields can go back at once.
+    if (this.#tryToPutBack(groups.flat(), expected)) return this.#text();
+
+    for (const group of groups.slice(0, MAX_TRIALS)) this.#tryToPutBack(group, expected);
+    for (const field of groups.slice(MAX_TRIALS).flat()) this.lost.push(field);
+    return this.#text();
+  }
+
+  /** The unknown fields of the paired records, grouped by their name and by the keys of their record. */
+  #fieldsToCarry(): CarriedField[][] {
+    const groups = new Map<string, CarriedField[]>();
     for (const [{ value: into }, record] of this.#origins) {
-      for (const name of isList(record) ? [] : record.unknown.keys()) {
+      if (isList(record)) continue;
+      for (const name of record.unknown.keys()) {
         if (!Object.hasOwn(into, name)) append(groups, `${name} ${keysOf(record)}`, { record, name, into });
       }
     }
-    const meant = this.#read(this.#text());
-    const attempt = (fields: (Field & { into: Fields })[]): boolean => {
-      for (const { record, name, into } of fields) {
-        // An assignment would not do for the name `__proto__`.
-        Object.defineProperty(into, name, { value: record.unknown.get(name), enumerable: true, configurable: true });
-      }
-      if (this.#read(this.#text()) === meant) return true;
-      for (const { name, into } of fields) delete into[name];
-      return false;
-    };
-    const all = [...groups.values()];
-    if (attempt(all.flat())) return this.#text();
-    for (const group of all.slice(0, MAX_TRIALS)) attempt(group);
-    for (const field of all.slice(MAX_TRIALS).flat()) this.lost.push(field);
-    return this.#text();
+    return [...groups.values()];
+  }
+
+  /** Puts `fields` back, unless the row would then not be read as `expected`. Returns whether it did. */
+  #tryToPutBack(fields: CarriedField[], expected: string | undefined): boolean {
+    for (const { record, name, into } of fields) {
+      // An assignment would not work for the name `__proto__`.
+      Object.defineProperty(into, name, { value: record.unknown.get(name), enumerable: true, configurable: true });
+    }
+    if (this.#read(this.#text()) === expected) return true;
+
+    for (const { name, into } of fields) delete into[name];
+    return false;
   }
 
   #text(): string {
@@ -87,9 +133,10 @@ export class Carry {
     this.#kept.add(old);
   }
 
-  /** `node` has the place of `old`. */
+  /** Pairs `node` with `old`, whose place it has, unless either is taken already or they are different records. */
   #pair(old: Node, node: Node): void {
     if (this.#kept.has(old) || this.#replaced.has(old) || this.#origins.has(node) || isOtherRecord(old, node)) return;
+
     if (!this.#isSameVariant(old, node)) {
       this.#replaced.add(old);
       return;
@@ -103,6 +150,7 @@ export class Carry {
       this.#pairItems(old, node);
       return;
     }
+
     this.#excludeMoves(old, node);
     for (const [key, part] of old.parts) {
       const other = node.parts.get(key);
@@ -110,97 +158,144 @@ export class Carry {
     }
   }
 
-  /** A copy that equals what another key had may have come from there. Then neither key says which is which. */
+  /**
+   * Keeps records from being paired by their keys if they may have moved. A new record that equals what another key had
+   * may have come from there, and then neither key says which record is which.
+   */
   #excludeMoves(old: Node, node: Node): void {
     const copies = [...node.parts].filter(([, part]) => !this.#origins.has(part) && !isList(part));
+    if (copies.length === 0) return;
+
+    // The old records whose keys now have other content, by their own content.
     const changed = new Map<string, Node>();
-    for (const [key, part] of copies.length > 0 ? old.parts : []) {
+    for (const [key, part] of old.parts) {
       const text = canonical(part.value);
       if (text !== canonical(node.value[key])) changed.set(text, part);
     }
+
     for (const [key, part] of copies) {
-      const [source, former] = [changed.get(canonical(part.value)), old.parts.get(key)];
+      const source = changed.get(canonical(part.value));
+      const former = old.parts.get(key);
       if (!source || stringsOf(former) === stringsOf(part)) continue;
       this.#replaced.add(source);
       if (former && !isOtherRecord(former, part)) this.#replaced.add(former);
     }
   }
 
+  /** Pairs the items of two arrays. An index says little, because items may have been inserted, removed or sorted. */
   #pairItems(old: Node, node: Node): void {
+    // Items are paired by content only if the whole array was copied. Among items that are still the same objects, an
+    // equal one that is not the same object is a new item.
     const items = [...node.parts.values()];
-    // Among items that are still the same objects, an equal one that is not is a new item.
     const isCopy = old.source !== node.source && !items.some((item) => this.#origins.has(item));
-    const pair = (olds: string[], news: string[]): void => {
-      for (const [at, index] of olds.entries()) {
-        const [one, other] = [old.parts.get(index), node.parts.get(news[at] ?? "")];
-        if (one && other) this.#pair(one, other);
-      }
-    };
-    const isUnique = (olds: string[], news: string[]): boolean => olds.length === 1 && news.length === 1;
-    for (const [olds, news] of groupsOf(old, node, idOf)) if (isUnique(olds, news)) pair(olds, news);
-    const appended = isCopy && isAppended(Object.values(old.value), Object.values(node.value));
-    const equals = isCopy ? groupsOf(old, node, ({ value }) => canonical(value)) : [];
-    const mayBeEdited = old.parts.size === items.length && equals.flatMap(([, news]) => news).length < items.length;
-    for (const [olds, news] of equals) {
-      // Counting up [1, 2] gives [2, 3], in which nothing has moved.
-      const isEdited = mayBeEdited && news.some((at) => stringsOf(old.parts.get(at)) === stringsOf(node.parts.get(at)));
-      if (appended || (isUnique(olds, news) && !isEdited) || olds.join() === news.join()) pair(olds, news);
+
+    for (const group of groupsOf(old, node, idOf)) {
+      if (isUnique(group)) this.#pairGroup(old, node, group);
     }
+    if (isCopy) this.#pairEqualItems(old, node);
     this.#findReplacedItems(old, node);
   }
 
-  /** An item is replaced if a new one has its place among those that stay, unless both have ids that differ. */
+  /** Pairs items that have the same content, where it is clear which is which. */
+  #pairEqualItems(old: Node, node: Node): void {
+    const appended = isAppended(Object.values(old.value), Object.values(node.value));
+    const equals = groupsOf(old, node, ({ value }) => canonical(value));
+    const equalCount = equals.flatMap(({ news }) => news).length;
+    const mayBeEdited = old.parts.size === node.parts.size && equalCount < node.parts.size;
+
+    for (const group of equals) {
+      const { olds, news } = group;
+      // Edits in place can look like a move. Adding 1 to each item of [1, 2] gives [2, 3], but the 2 has not moved.
+      const isEdited = mayBeEdited && news.some((at) => stringsOf(old.parts.get(at)) === stringsOf(node.parts.get(at)));
+      const hasSameIndexes = olds.join() === news.join();
+      if (appended || (isUnique(group) && !isEdited) || hasSameIndexes) this.#pairGroup(old, node, group);
+    }
+  }
+
+  /** Pairs the old and the new items of a group, in their order. */
+  #pairGroup(old: Node, node: Node, { olds, news }: Group): void {
+    for (const [at, index] of olds.entries()) {
+      const oldItem = old.parts.get(index);
+      const newItem = node.parts.get(news[at] ?? "");
+      if (oldItem && newItem) this.#pair(oldItem, newItem);
+    }
+  }
+
+  /** Notes an old item as replaced if a new item stands next to the same staying neighbour, unless their ids differ. */
   #findReplacedItems(old: Node, node: Node): void {
     const olds = new Set(old.parts.values());
     const items = [...node.parts.values()].map((item) => this.#origins.get(item) ?? item);
     const staying = new Set(items.filter((item) => olds.has(item)));
+
+    // Collect the ids of the new items at each place.
     const ids = new Map<string, Set<unknown>>();
     for (const [item, place] of placesOf(items, staying)) {
       if (!this.#kept.has(item)) ids.set(place, (ids.get(place) ?? new Set()).add(idOf(item)));
     }
+
     for (const [item, place] of placesOf([...olds], staying)) {
-      const [id, others] = [idOf(item), ids.get(place)];
+      const id = idOf(item);
+      const others = ids.get(place);
       if (others && (id === undefined || others.has(undefined) || others.has(id))) this.#replaced.add(item);
     }
   }
 
-  /** JSON has no types. Another variant has other keys, or a changed string that the parser takes for a tag. */
+  /**
+   * Whether two records are the same variant of a union. JSON has no types, so another variant shows only by other
+   * keys, or by a changed string that the parser takes for the variant's tag.
+   */
   #isSameVariant(old: Node, node: Node): boolean {
     if (isList(old) || isList(node)) return isList(old) === isList(node);
     if (walk(old).every(({ unknown }) => unknown.size === 0)) return true;
-    const [before, after] = [old.value, node.value];
+
+    const before = old.value;
+    const after = node.value;
     const hasMore = (one: Fields, other: Fields): boolean => Object.keys(one).some((key) => !Object.hasOwn(other, key));
     if (hasMore(before, after) && hasMore(after, before)) return this.#isSameMap(old, node);
+
     const changed = Object.keys(after).filter((key) => typeof before[key] === "string" && before[key] !== after[key]);
     if (changed.length === 0) return true;
     if (this.#tagTrials++ >= MAX_TRIALS) return false;
+
+    // Try the parser with an arbitrary text in the changed strings. If it accepts that, none of them is a tag.
     const values = changed.map((key) => after[key]);
-    for (const key of changed) after[key] = NO_TAG;
+    for (const key of changed) after[key] = ARBITRARY_TEXT;
     const takesAnyText = this.#read(this.#text()) !== undefined;
     for (const [at, key] of changed.entries()) after[key] = values[at];
     return takesAnyText;
   }
 
-  /** A map stays the same while its keys come and go, as long as one entry stays. */
+  /**
+   * Whether `node` is the same map as `old`. A map stays the same while its keys come and go, as long as one entry
+   * stays.
+   */
   #isSameMap(old: Node, node: Node): boolean {
     const stays = ([key, part]: [string, Node]): boolean =>
       part.pattern.endsWith(".*") && old.parts.has(key) && this.#origins.get(part) === old.parts.get(key);
     return old.unknown.size === 0 && [...node.parts].some(stays);
   }
 
-  /** A record that is gone counts as removed, unless a new one has its place or looks like its copy. */
-  #findLost(record: Node, copies: Copies, isInReplaced: boolean, isInRemoved: boolean): void {
+  /**
+   * Collects the lost fields of `record` and its parts. A record that is gone counts as removed on purpose, and loses
+   * nothing, unless a new record has its place or looks like its copy.
+   */
+  #findLost(record: Node, copies: Copies, { isInReplaced, isInRemoved }: Parent): void {
     const isGone = !this.#kept.has(record);
     if (isGone && !this.#replaced.has(record) && copies.haveOtherIds(record)) {
-      // Its parts are removed with it, however like those of a new record they are.
-      for (const part of this.#keptParts(record)) this.#findLost(part, copies, false, false);
+      // The record was removed, and its parts with it, even if they look like parts of a new record.
+      for (const part of this.#keptParts(record)) {
+        this.#findLost(part, copies, { isInReplaced: false, isInRemoved: false });
+      }
       return;
     }
+
     const isReplaced = isGone && (isInReplaced || this.#replaced.has(record) || copies.has(record, isInRemoved));
     if (isList(record) || isReplaced) {
       for (const name of record.unknown.keys()) this.lost.push({ record, name });
     }
-    for (const part of record.parts.values()) this.#findLost(part, copies, isReplaced, isGone);
+    for (const part of record.parts.values()) {
+      this.#findLost(part, copies, { isInReplaced: isReplaced, isInRemoved: isGone });
+    }
   }
 
   #keptParts(record: Node): Node[] {
@@ -208,9 +303,17 @@ export class Carry {
   }
 }
 
+/** What has become of the container that a record is in. */
+interface Parent {
+  readonly isInReplaced: boolean;
+  readonly isInRemoved: boolean;
+}
+
 /** Tells whether a new record looks like a copy of an old one. That is enough for a warning, not to carry fields. */
 class Copies {
+  /** For each trait, the patterns of the new records that have it. */
   readonly #patterns = new Map<string, Set<string>>();
+  /** For each trait, how many old records have it. */
   readonly #counts = new Map<string, number>();
   readonly #ids: Set<string>;
 
@@ -221,7 +324,9 @@ class Copies {
         this.#patterns.set(trait, (this.#patterns.get(trait) ?? new Set<string>()).add(record.pattern));
       }
     }
-    for (const trait of added.length > 0 ? walk(before).flatMap(traitsOf) : []) {
+    if (added.length === 0) return;
+
+    for (const trait of walk(before).flatMap(traitsOf)) {
       this.#counts.set(trait, (this.#counts.get(trait) ?? 0) + 1);
     }
   }
@@ -232,27 +337,33 @@ class Copies {
     return id !== undefined && this.#ids.size > 0 && !this.#ids.has(id);
   }
 
+  /** Whether a new record looks like a copy of `old`: it has equal content, or a trait that only `old` had. */
   has(old: Node, isInRemoved: boolean): boolean {
     return traitsOf(old).some((trait) => {
       if (!trait.startsWith("content ") && this.#counts.get(trait) !== 1) return false;
-      // Items of one list often share a string, or have equal parts.
+      // Items of one list often share a string, or have equal parts, without being copies. So ignore a match there.
       const ignored = isInRemoved || trait.startsWith("string ") ? old.pattern : undefined;
       return [...(this.#patterns.get(trait) ?? [])].some((pattern) => pattern !== ignored);
     });
   }
 }
 
-/** What a copy may have in common with a record. Only a record with the same id can be a copy of one with an id. */
+/** The traits by which a copy of a record can be recognised: its content, and its id or else its strings. */
 function traitsOf(record: Node): string[] {
   const fields = isList(record) ? [] : Object.entries(record.value);
   if (fields.length === 0) return [];
-  const [id, keys, content] = [idOf(record), keysOf(record), `content ${canonical(record.value)}`];
+  const id = idOf(record);
+  const keys = keysOf(record);
+  const content = `content ${canonical(record.value)}`;
   if (id !== undefined) return [content, `id ${keys} ${id}`];
   const strings = fields.filter(([, value]) => typeof value === "string").map((it) => `string ${keys} ${it}`);
   return strings.length > 0 ? [content, ...strings, `strings ${stringsOf(record)}`] : [content];
 }
 
-/** Each item that does not stay, twice: with the nearest staying one on its left, and on its right. */
+/**
+ * Yields each item that does not stay with two places: after its nearest staying neighbour on the left, and on the
+ * right.
+ */
 function* placesOf(items: Node[], staying: Set<Node>): Generator<[Node, string]> {
   for (const [side, ordered] of Object.entries({ left: items, right: [...items].reverse() })) {
     let neighbour = "";
@@ -267,6 +378,7 @@ const keysOf = (node: Node): string => (isList(node) ? "" : JSON.stringify(Objec
 const stringsOf = (node: Node | undefined): string | undefined =>
   node && canonical(Object.fromEntries(Object.entries(node.value).filter(([, value]) => typeof value === "string")));
 
+/** The `id` of a record, if it has one. In a map, `id` is only the key of an entry. */
 function idOf({ value: { id }, parts }: Node): string | undefined {
   const isEntryOfMap = parts.get("id")?.pattern.endsWith(".*");
   return id === undefined || id === null || isEntryOfMap ? undefined : canonical(id);
@@ -275,19 +387,26 @@ function idOf({ value: { id }, parts }: Node): string | undefined {
 /** Whether `node` is another object than `old`, with another id. */
 export function isOtherRecord(old: Node, node: Node): boolean {
   if (old.source === node.source) return false;
-  const [one, other] = [idOf(old), idOf(node)];
+  const one = idOf(old);
+  const other = idOf(node);
   return one !== undefined && other !== undefined && one !== other;
 }
 
-/** The indexes of the items that share a key, in each array. */
-function groupsOf(old: Node, node: Node, keyOf: (item: Node) => unknown): [string[], string[]][] {
-  const [olds, news] = [new Map<unknown, string[]>(), new Map<unknown, string[]>()];
+/** Groups the items of both arrays by `keyOf`. There is one group for each key that an old item has. */
+function groupsOf(old: Node, node: Node, keyOf: (item: Node) => unknown): Group[] {
+  const olds = new Map<unknown, string[]>();
+  const news = new Map<unknown, string[]>();
   for (const [at, item] of old.parts) append(olds, keyOf(item), at);
   for (const [at, item] of node.parts) append(news, keyOf(item), at);
   olds.delete(undefined);
-  return [...olds].map(([key, indexes]) => [indexes, news.get(key) ?? []]);
+  return [...olds].map(([key, indexes]) => ({ olds: indexes, news: news.get(key) ?? [] }));
 }
 
+function isUnique({ olds, news }: Group): boolean {
+  return olds.length === 1 && news.length === 1;
+}
+
+/** Whether `items` begins with all of `old`, and does not also end with it, which would leave the order in doubt. */
 function isAppended(old: unknown[], items: unknown[]): boolean {
   const text = canonical(old);
   return canonical(items.slice(0, old.length)) === text && canonical(items.slice(-old.length)) !== text;

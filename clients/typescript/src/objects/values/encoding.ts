@@ -1,4 +1,9 @@
-/** Converts states, results, entries and alarms to and from the form in which they are cached and sent. */
+/**
+ * Converts states, results, entries and alarms to and from the form in which they are cached and sent.
+ *
+ * It applies the kind's `migrate`, `parse` and `codec`, and checks each value before it is stored: a row that could not
+ * be read back would fail every later turn of its key.
+ */
 
 import { inspect, types } from "node:util";
 import { describe } from "../../core/errors.js";
@@ -32,7 +37,7 @@ export function stateIn({ json, bytes }: WireState): Encoded | undefined {
 
 const bytesOf = new WeakMap<Encoded, WeakRef<Uint8Array>>();
 
-/** JSON text, or bytes that all callers share. */
+/** The state as it is stored: JSON text, or bytes. All callers get the same bytes. */
 export function storedForm(state: Encoded): string | Uint8Array {
   if (state.format === "json") return state.text;
   const known = bytesOf.get(state)?.deref();
@@ -46,11 +51,11 @@ export function isSame(a: Encoded | undefined, b: Encoded | undefined): boolean 
   return a?.text === b?.text && a?.format === b?.format;
 }
 
-/** How a kind's states, or the entries of one log or map, are written and read. Both follow the same rules (M14). */
+/** How a kind's states, or the entries of one log or map, are written and read. Both follow the same rules. */
 export class ValueEncoding<T = unknown> {
   readonly warnings: Warnings;
   readonly #name: "state" | "entry";
-  /** It begins the paths in warnings. */
+  /** The first part of each path in a warning. */
   readonly #root: string;
   readonly #codec: Codec<T> | undefined;
   readonly #parse: KindOptions<T>["parse"];
@@ -91,6 +96,7 @@ export class ValueEncoding<T = unknown> {
     if (stable) return JSON.parse(text);
     try {
       if (format === "bytes" && !this.#codec) throw new TypeError("the row has bytes, and the kind has no codec");
+
       const value = format === "json" ? this.#migrated(text) : fromBase64(text);
       if (this.#parse) return this.#parse(value);
       return this.#codec ? this.#codec.decode(value) : (value as T);
@@ -99,11 +105,15 @@ export class ValueEncoding<T = unknown> {
     }
   }
 
-  /** If `row` has more fields than its state, which encodes as `known`: the outline of a new copy of that state. */
+  /**
+   * Finds the fields that `row` has beyond its parsed state, which encodes as `known`. If there are any, it returns the
+   * outline of a new copy of that state, with those fields noted.
+   */
   unknownFields(row: Encoded, known: Encoded): Node | undefined {
     if (!this.#parse || isSame(row, known)) return undefined;
     const before = this.#outline(this.#fromJson(known.text), known);
     if (!before) return undefined;
+
     const stored = this.#migrated(row.text);
     findUnknown(before, this.#name === "entry" ? tagBytes(stored) : stored);
     if (walk(before).every(({ unknown }) => unknown.size === 0)) return undefined;
@@ -111,10 +121,14 @@ export class ValueEncoding<T = unknown> {
     return before;
   }
 
-  /** What to store for a state that encodes as `known`. It throws if that must not be stored. */
+  /**
+   * What to store for `state`, which encodes as `known`, with the unknown fields of `before` put back. It throws if the
+   * result must not be stored.
+   */
   rowFor(key: string, state: T, known: Encoded, before: Node | undefined): Encoded {
     this.#checkSize(known);
     this.#checkReadable(known);
+
     const after = before && this.#outline(state, known);
     if (!before || !after) return known;
     const carry = new Carry(before, after, (text) => this.#read(marksToEscapes(text)));
@@ -124,14 +138,18 @@ export class ValueEncoding<T = unknown> {
     return row;
   }
 
-  /** What `migrate` makes of a state, or `row` itself if that is equal. No parser strips a field from it. */
+  /**
+   * What `migrate` makes of a row, or `row` itself if that changes nothing. `parse` does not run, so no field is
+   * stripped.
+   */
   afterMigration(row: Encoded): Encoded {
     if (!this.#migrate || row.format === "bytes") return row;
     try {
       const next = this.#migrateOnce(row);
       if (next === row) return row;
+
       this.#checkSize(next);
-      // Every read migrates the stored state again.
+      // Every later read runs `migrate` on the stored result again, so that must change nothing.
       if (this.#migrateOnce(next) !== next) throw new TypeError("migrate must leave its own result as it is");
       return next;
     } catch (cause) {
@@ -139,7 +157,7 @@ export class ValueEncoding<T = unknown> {
     }
   }
 
-  /** A JSON value of the usual shape, if there is one. It tells records from maps. */
+  /** A JSON value of the usual shape, if there is one. The outline uses it to tell records from maps. */
   protected example(): unknown {
     return undefined;
   }
@@ -149,12 +167,17 @@ export class ValueEncoding<T = unknown> {
     if (size > max) throw invalid(`${this.#name}: it has ${size} bytes; expected at most ${max}`);
   }
 
-  /** No turn could repair a row that is refused. A codec may be slow, so it is tried only on request. */
+  /**
+   * Throws if the value could not be read back, since no turn could repair such a row. A codec may be slow, so it is
+   * tried only with `strictValues`.
+   */
   #checkReadable(known: Encoded): void {
     if (!this.#parse && !this.#migrate && !(this.#codec && this.#policy.strictValues)) return;
     const read = this.decode(known);
     if (!this.#parse) return;
-    // The next turn encodes what it has read.
+
+    // The next turn will encode what it has read, so that must work too. If it gives the same text, nothing was
+    // stripped.
     if (isSame(this.encode(read), known)) return;
     try {
       checkReadBack(this.#root, this.#migrated(known.text), read, this.#policy);
@@ -173,6 +196,7 @@ export class ValueEncoding<T = unknown> {
     const paths = due.map(([, { record, name }]) => `${record.path}.${name.slice(0, 64)}`);
     const why = "its record was replaced or cannot be recognised; change records in place, or copy them by a spread";
     const loss = `a field that this code does not know (${paths.join(", ")}): ${why}`;
+
     if (this.#strict) throw invalid(`${this.#name}: it would lose ${loss}`);
     const topics = due.map(([topic]) => topic);
     this.warnings.once(topics, `a turn drops ${loss}. The option strict refuses such turns`, key);
@@ -195,7 +219,7 @@ export class ValueEncoding<T = unknown> {
     return row;
   }
 
-  /** For trials, in which a refusal is an answer. */
+  /** Reads a row for a trial of `Carry`. It returns the state as canonical text, or nothing if the row is refused. */
   #read(text: string): string | undefined {
     try {
       return canonical(JSON.parse(this.encode(this.decode(encoded("json", text))).text));
@@ -205,7 +229,7 @@ export class ValueEncoding<T = unknown> {
   }
 }
 
-/** The states of one kind, and the way to its entries. */
+/** The encoding of one kind's states. It also has the encodings of the kind's logs and maps. */
 export class Encoding<T> extends ValueEncoding<T> {
   readonly storeInitial: boolean;
   readonly #initial: () => T;
@@ -224,7 +248,9 @@ export class Encoding<T> extends ValueEncoding<T> {
     }
   }
 
-  /** It is encoded, so that keys share nothing even if `initial` returns the same object each time. */
+  /**
+   * The initial state. It is encoded, so that keys share nothing even if `initial` returns the same object each time.
+   */
   initial(): Encoded {
     const state = this.encode(this.#initial());
     this.#firstInitial ??= state;
@@ -239,7 +265,7 @@ export class Encoding<T> extends ValueEncoding<T> {
     return super.decode(state);
   }
 
-  /** For the log or map of that name. */
+  /** The encoding of the log or map of that name. */
   entries(name: string): ValueEncoding {
     return this.#entries.get(name) ?? this.#plainEntries;
   }

@@ -1,4 +1,8 @@
-/** The values that one turn reads from a log or a map, and writes to it. What it puts back keeps its unknown fields. */
+/**
+ * Decodes and encodes the entries of one log or map during one turn.
+ *
+ * It remembers what the turn has read, so that an entry that is put back keeps the fields that `parse` has stripped.
+ */
 
 import type { Position } from "../wire.js";
 import { isOtherRecord, markOrigin } from "./carry.js";
@@ -9,11 +13,12 @@ import { type Node, outline } from "./outline.js";
 export class EntryValues {
   readonly #encoding: ValueEncoding;
   readonly #key: string;
-  /** The entries that were read, by the value that the turn got, with their outlines if they have unknown fields. */
+  /** The outline of each entry that was read and has unknown fields, by the value that the turn got for it. */
   #byValue: WeakMap<object, Node | undefined> | undefined;
+  /** The same outlines, by the positions of their entries. */
   #byPosition: Map<Position, Node | undefined> | undefined;
 
-  /** `key` is the object's. */
+  /** `key` is the key of the object, for warnings. */
   constructor(encoding: ValueEncoding, key: string) {
     this.#encoding = encoding;
     this.#key = key;
@@ -24,33 +29,40 @@ export class EntryValues {
     const row = encoded("json", text);
     const value = encoding.decode(row);
     if (!encoding.hidesFields || typeof value !== "object" || !value) return value;
+
     const before = encoding.unknownFields(row, encoding.encode(value));
-    // A spread must lead back to the entry even if only its inner records have unknown fields.
+    // Mark the entry itself too, so that a spread of it leads back here even if only inner records have unknown fields.
     if (before) markOrigin(before);
+
     const given = before?.source ?? value;
-    this.#byValue = (this.#byValue ?? new WeakMap()).set(given, before);
-    this.#byPosition = (this.#byPosition ?? new Map()).set(position, before);
+    this.#byValue ??= new WeakMap();
+    this.#byValue.set(given, before);
+    this.#byPosition ??= new Map();
+    this.#byPosition.set(position, before);
     return given;
   }
 
-  /** An append has no position yet. */
+  /** Encodes an entry for `position`. An append has no position yet. */
   encode(value: unknown, position?: Position): string {
     const known = this.#encoding.encode(value);
     const origin = this.#originOf(value, position);
     const { text } = this.#encoding.rowFor(this.#key, value, known, origin);
     if (position === undefined) return text;
-    // A new record with another id removes the old one from its place, as a delete does.
+
+    // If a record with another id now has this position, later writes there must not inherit the old record's fields.
     const after = origin && outline(value, JSON.parse(known.text), undefined);
     this.#byPosition?.set(position, after && isOtherRecord(origin, after) ? undefined : origin);
     return text;
   }
 
-  /** The entry is deleted, so a new one in its place inherits nothing. */
+  /** Notes that the entry is deleted, so that a new one in its place inherits nothing. */
   forget(position: Position): void {
     this.#byPosition?.delete(position);
   }
 
-  /** The entry of which `value` is the same object or a spread, or else the one whose place it takes. */
+  /**
+   * The entry that `value` came from: the one that it is, or is a spread of, or else the one whose position it takes.
+   */
   #originOf(value: unknown, position: Position | undefined): Node | undefined {
     const source = (value as { [ORIGIN]?: () => Node } | null)?.[ORIGIN]?.().source ?? (value as object);
     if (this.#byValue?.has(source)) return this.#byValue.get(source);

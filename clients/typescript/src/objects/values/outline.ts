@@ -1,26 +1,36 @@
-/** The containers of a state, and the fields that its row has beyond them (K11). */
+/**
+ * The "outline" of a state: the tree of its containers, which are its JSON objects and arrays.
+ *
+ * Each node also lists the unknown fields: those that the stored row has at that place, and that `parse` has stripped.
+ * carry.ts uses the outlines from before and after a turn to put those fields back.
+ */
 
 export type Fields = Record<string, unknown>;
 
 /** A JSON object or array. */
 export interface Node {
-  /** A copy that no turn changes. */
+  /** A copy of the container that no turn changes. */
   readonly value: Fields;
   /** The container in the turn's state. */
   readonly source: object;
   readonly path: string;
   /** The path without array indexes and map keys. */
   readonly pattern: string;
-  /** The containers in it, by key or index. */
+  /** The containers inside this one, by key or index. */
   readonly parts: Map<string, Node>;
-  /** The row's fields that `parse` has left out here. Those of an array belong to items that were not recognised. */
+  /**
+   * The row's fields that `parse` has left out here. In an array, they belong to items that could not be recognised.
+   */
   readonly unknown: Map<string, unknown>;
 }
 
 const isContainer = (value: unknown): value is Fields => typeof value === "object" && value !== null;
 export const isList = (node: Node): boolean => Array.isArray(node.value);
 
-/** `value` is a copy of `source`, with tags for its bytes. `initial` is what the initial state has in its place. */
+/**
+ * Builds the outline of `source`. `value` is a JSON copy of it, with tags for its bytes. `initial` is what the kind's
+ * initial state has at the same place.
+ */
 export function outline(
   source: unknown,
   value: unknown,
@@ -29,9 +39,12 @@ export function outline(
   pattern = "state",
 ): Node | undefined {
   if (!isContainer(value) || !isContainer(source) || ArrayBuffer.isView(source)) return undefined;
+
   const parts = new Map<string, Node>();
-  // JSON does not tell a map from a record. A map holds only containers, under keys that the initial state lacks.
+  // JSON does not tell a map from a record. So a container counts as a map if it holds only containers, under keys that
+  // the initial state lacks.
   const mayBeMap = Object.values(value).every((inner) => typeof inner === "object");
+
   for (const [key, inner] of Object.entries(value)) {
     if (!isContainer(inner)) continue;
     const first = isContainer(initial) ? initial[key] : undefined;
@@ -43,6 +56,7 @@ export function outline(
   return { value, source, path, pattern, parts, unknown: new Map() };
 }
 
+/** Lists `node` and all containers inside it. */
 export function walk(node: Node, found: Node[] = []): Node[] {
   found.push(node);
   for (const part of node.parts.values()) walk(part, found);
@@ -57,7 +71,7 @@ export function canonical(value: unknown): string {
   return `{${keys.map((key) => `${JSON.stringify(key)}:${canonical(value[key])}`)}}`;
 }
 
-/** Fills in `unknown`. The state was parsed from `row`. */
+/** Fills in `unknown` of `node` and its parts, by comparing them with the `row` from which the state was parsed. */
 export function findUnknown(node: Node, row: unknown): void {
   if (!isContainer(row) || Array.isArray(row) !== isList(node)) return;
   if (Array.isArray(row)) {
@@ -71,46 +85,63 @@ export function findUnknown(node: Node, row: unknown): void {
   }
 }
 
-/** A parser may have changed the order. Items are recognised by the values that it has kept. */
+/**
+ * Like `findUnknown`, for the items of an array. The parser may have changed their order, so a stored item is matched
+ * with a parsed one by its "signature": its values in the columns that the parser has left unchanged.
+ */
 function findInItems(node: Node, row: unknown[]): void {
   const stored = row.map((item) => columnsOf(item));
   const parsed = Object.values(node.value).map((item) => columnsOf(item));
-  const [before, after] = [byColumn(stored), byColumn(parsed)];
+  const before = byColumn(stored);
+  const after = byColumn(parsed);
   const kept = new Set([...before].filter(([path, values]) => values === after.get(path)).map(([path]) => path));
+
   const signature = (columns: Columns): string =>
     JSON.stringify([...columns].filter(([path]) => kept.has(path)).sort());
+  // The indexes of the parsed items with each signature, in reverse, so that `pop` gives the first.
   const places = new Map<string, number[]>();
   if (stored.length === parsed.length) {
     for (const [at, columns] of [...parsed.entries()].reverse()) append(places, signature(columns), at);
   }
+
   for (const [index, columns] of stored.entries()) {
     const at = places.get(signature(columns))?.pop();
     const part = node.parts.get(String(at));
     if (part) findUnknown(part, row[index]);
     if (at !== undefined) continue;
-    for (const path of columns.keys()) if (!after.has(path)) node.unknown.set(path.slice(1), null);
+
+    // The item was not recognised, so its stripped fields cannot be carried. Note them on the array.
+    for (const path of columns.keys()) {
+      if (!after.has(path)) node.unknown.set(path.slice(1), null);
+    }
   }
 }
 
-/** The scalars of one item, by the keys that lead to them. */
+/** The scalar values of one item, by "column": the keys that lead to them, without array indexes. */
 type Columns = Map<string, string[]>;
 
 function columnsOf(item: unknown): Columns {
   const columns: Columns = new Map();
   const waiting: [string, unknown][] = [["", item]];
   for (const [path, value] of waiting) {
-    if (!isContainer(value)) append(columns, path, JSON.stringify(value));
-    else
-      for (const key of Object.keys(value)) waiting.push([Array.isArray(value) ? path : `${path}.${key}`, value[key]]);
+    if (!isContainer(value)) {
+      append(columns, path, JSON.stringify(value));
+      continue;
+    }
+    for (const key of Object.keys(value)) {
+      waiting.push([Array.isArray(value) ? path : `${path}.${key}`, value[key]]);
+    }
   }
   for (const values of columns.values()) values.sort();
   return columns;
 }
 
-/** Each column's values in all items, without their order. */
+/** For each column, its values in all items as one text that does not depend on the order of the items. */
 function byColumn(items: Columns[]): Map<string, string> {
   const all: Columns = new Map();
-  for (const columns of items) for (const [path, values] of columns) append(all, path, values.join());
+  for (const columns of items) {
+    for (const [path, values] of columns) append(all, path, values.join());
+  }
   return new Map([...all].map(([path, values]) => [path, values.sort().join("\n")]));
 }
 

@@ -36,12 +36,15 @@ export function isSchema(value: unknown): value is Schema {
   return typeof Object(value)["~standard"]?.validate === "function";
 }
 
-/** @internal Returns the schema's output. Its `TypeError` begins with `name`. JSON has `null` for `undefined`. */
+/** @internal Returns the schema's output for `value`, or throws a `TypeError` whose message begins with `name`. */
 export function validate(name: string, schema: Schema, value: unknown): unknown {
   const verdict = verdictOf(name, schema, value);
   if (!verdict.issues) return verdict.value;
+
+  // JSON has `null` for `undefined`, so a refused `null` is tried again as a missing value.
   const asMissing = value === null ? verdictOf(name, schema, undefined) : verdict;
   if (!asMissing.issues) return asMissing.value;
+
   const { message = "it is not accepted", path = [] } = verdict.issues[0] ?? {};
   const steps = Array.from(path, (step) => String(typeof step === "object" ? step.key : step));
   throw new TypeError(`${name}${steps.length > 0 ? ` at ${steps.join(".")}` : ""}: ${message}`);

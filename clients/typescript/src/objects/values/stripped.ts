@@ -1,34 +1,41 @@
-/** Finds the fields of a written value that its schema strips, so that no reader gets them (M14). */
+/** Notices when a value is written with a field that its schema strips, so that no reader would ever get that field. */
 
 import type { Fields } from "./outline.js";
 import type { Warnings } from "./warnings.js";
 
 /** What becomes of a value that loses a field. */
 export interface LossPolicy {
-  /** Refuse it. Otherwise the first such value of each name is logged. */
+  /** Whether such a value is refused. Otherwise the first such value of each name is logged. */
   readonly strictValues: boolean | undefined;
   readonly warnings: Warnings;
 }
 
-/** `read` is what a reader gets for the JSON value `written`. */
+/** Warns or throws if a field is stripped. `read` is what a reader gets for the JSON value `written`. */
 export function checkReadBack(name: string, written: unknown, read: unknown, policy: LossPolicy): void {
   const topic = `stripped ${name}`;
   if (!policy.strictValues && !policy.warnings.isNew(topic)) return;
+
   const path = findStripped(written, read);
   if (path === undefined) return;
+
   const loss = `${name} has the field ${path.replace(/^\./, "")}, which its schema strips`;
   if (policy.strictValues) throw new TypeError(loss);
   policy.warnings.once([topic], `${loss}, so no reader gets it. The option strictValues refuses such values`);
 }
 
-/** A schema that gives a value another form, or other keys, has transformed it on purpose. */
+/**
+ * The path of the first field that `written` has and `read` lacks. If a schema gives a value another form or other
+ * keys, it has transformed the value on purpose, and that is not reported.
+ */
 function findStripped(written: unknown, read: unknown): string | undefined {
   if (Array.isArray(written) && Array.isArray(read)) return findInItems(written, read);
   if (!isRecord(written) || !isRecord(read)) return undefined;
+
   for (const [key, value] of Object.entries(written)) {
     const path = Object.hasOwn(read, key) ? findStripped(value, read[key]) : undefined;
     if (path !== undefined) return `.${key.slice(0, 64)}${path}`;
   }
+
   const missing = Object.keys(written).find((key) => !Object.hasOwn(read, key));
   if (missing === undefined || Object.keys(read).some((key) => !Object.hasOwn(written, key))) return undefined;
   return `.${missing.slice(0, 64)}`;
@@ -38,7 +45,7 @@ function findInItems(written: unknown[], read: unknown[]): string | undefined {
   if (written.length !== read.length) return undefined;
   for (const [at, item] of written.entries()) {
     const path = findStripped(item, read[at]);
-    // Items that were only sorted have as many fields as before.
+    // If the schema has only sorted the items, they differ by index, but have as many fields in all as before.
     if (path !== undefined) return countFields(read) === countFields(written) ? undefined : `[${at}]${path}`;
   }
   return undefined;

@@ -1,4 +1,4 @@
-/** What a kind warns of, once each. */
+/** Logs the warnings about one kind, each topic only once. */
 
 import type { Logger } from "../../core/service.js";
 
