@@ -101,7 +101,8 @@ impl Authority {
         Ok(settings)
     }
 
-    /// The authority's name. It is derived from the key, so that two authorities in one `tls.ca_file` have different names.
+    /// The authority's name. It is derived from the key, so that two authorities in one `tls.ca_file` have different
+    /// names.
     fn name(&self) -> String {
         format!("Leasehold CA {:016x}", xxh3_64(self.key.public_key_raw()))
     }

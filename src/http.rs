@@ -93,7 +93,8 @@ async fn scrape(State(operations): State<Arc<Operations>>, uri: Uri, headers: He
     operations.metrics.respond(&uri, &headers).await
 }
 
-/// The weight (`q`) that the `Accept` header gives to `media_type`, or 0 if it does not name it. Wildcards do not count.
+/// The weight (`q`) that the `Accept` header gives to `media_type`, or 0 if it does not name it. Wildcards do not
+/// count.
 pub(crate) fn quality(headers: &HeaderMap, media_type: &str) -> f32 {
     let lists = headers.get_all(header::ACCEPT).iter().filter_map(|list| list.to_str().ok());
     let weights = lists.flat_map(|list| list.split(',')).filter_map(|entry| {

@@ -9,7 +9,8 @@ use std::process::{self, ExitCode};
 use std::thread;
 use tokio::runtime::{Builder, Handle};
 
-/// Runs `command` on the main thread, in an actix system over a multi-thread tokio runtime. Prints why it failed, if it did.
+/// Runs `command` on the main thread, in an actix system over a multi-thread tokio runtime. Prints why it failed, if it
+/// did.
 pub fn run(command: impl Future<Output = Result<Exit, Failure>>) -> ExitCode {
     open_files::raise_limit();
     let runtime = Builder::new_multi_thread().enable_all().thread_name("leasehold-worker").build();

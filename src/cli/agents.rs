@@ -4,7 +4,7 @@ mod listing;
 
 use super::config::ConfigOptions;
 use super::executor::within;
-use super::target::{ManagerArgs, TargetArgs, named, until_signal};
+use super::target::{Interrupted, ManagerArgs, TargetArgs, named, until_signal};
 use super::{Exit, Failure, Signals, number, patiently, show, table};
 use leasehold_config::{Configuration as _, ExecutorConfig};
 use leasehold_gateway::router::MayHaveRun;
@@ -24,7 +24,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout_at};
 
-/// Between two attempts to list agents.
+/// The pause between two attempts to list agents.
 const PAUSE: Duration = Duration::from_millis(200);
 
 /// Arguments of `delete`.
@@ -80,10 +80,15 @@ pub(super) async fn delete(args: DeleteArgs, options: &ConfigOptions) -> Result<
     let DeleteArgs { agent, timeout, target, json } = args;
     let target = target.target(options)?;
     let mut signals = Signals::listen()?;
+
     let doubt = MayHaveRun::default();
     let call = patiently(target.delete(agent.clone(), timeout, &doubt), timeout);
-    let told = ("it may have been deleted", "it has not been deleted: nobody took the call");
-    let answer = until_signal(call, &mut signals, &doubt, told).await?;
+    let messages = Interrupted {
+        may_have_run: "it may have been deleted",
+        has_not_run: "it has not been deleted: nobody took the call",
+    };
+    let answer = until_signal(call, &mut signals, &doubt, messages).await?;
+
     let deleted = Deleted {
         agent: agent.to_string(),
         shard: answer.shard.0,
@@ -102,7 +107,9 @@ pub(super) async fn agents(args: AgentsArgs, options: &ConfigOptions) -> Result<
     let json = args.json;
     let managers = args.managers.find(ExecutorConfig::BINARY, options)?;
     let within = args.timeout;
-    let list = patiently(Lister::new(args, options.dialer(ExecutorConfig::BINARY)?, &managers).list(), within).await?;
+    let lister = Lister::new(args, options.dialer(ExecutorConfig::BINARY)?, &managers);
+    let list = patiently(lister.list(), within).await?;
+
     show(&list, json, || {
         let mut table = table(&["agent", "shard", "executor", "standing"]);
         for Listed { agent, shard, executor, standing } in &list.agents {
@@ -115,8 +122,10 @@ pub(super) async fn agents(args: AgentsArgs, options: &ConfigOptions) -> Result<
     Ok(Exit::Fine)
 }
 
+/// Lists agents by asking the owners of their shards, and tries again while shards move.
 struct Lister {
     args: AgentsArgs,
+    /// The managers, as error messages name them.
     asked: String,
     dialer: Dialer,
     managers: Managers,
@@ -134,6 +143,7 @@ impl Lister {
     async fn list(self) -> Result<List, Failure> {
         let mut routes = self.table().await?;
         let count = u32::try_from(routes.routes.len()).unwrap_or(u32::MAX);
+
         let shards = match self.args.shard {
             Some(shard) if shard >= count => {
                 let message = format!("--shard {shard}: this cluster has shards 0 to {}", count.saturating_sub(1));
@@ -142,19 +152,22 @@ impl Lister {
             Some(shard) => shard..shard + 1,
             None => 0..count,
         };
+
         let query = ShardsQuery {
             shards: shards.map(ShardId).collect(),
             after: self.args.after.clone(),
             limit: self.args.limit,
         };
+
         loop {
             let ask = |address: &Address, executor| {
-                let (lister, client) = (&self, ExecutorClient::new(self.dialer.dial(address)).of(executor));
+                let lister = &self;
+                let client = ExecutorClient::new(self.dialer.dial(address)).of(executor);
                 async move |query| lister.in_time(client.list_agents_of(query)).await
             };
             match listing::list(&routes, &query, ask).await {
                 Ok(list) => return Ok(list),
-                Err((_, error)) if self.later(&error).await => routes = self.table().await?,
+                Err((_, error)) if self.pause_for_retry(&error).await => routes = self.table().await?,
                 Err((whom, error)) => return Err(Failure::from(error).about(&whom)),
             }
         }
@@ -164,7 +177,7 @@ impl Lister {
         loop {
             match self.in_time(self.managers.routing()).await {
                 Ok(routing) => return Ok(routing.table),
-                Err(error) if self.later(&error).await => {}
+                Err(error) if self.pause_for_retry(&error).await => {}
                 Err(error) => return Err(Failure::from(error).about(&self.asked)),
             }
         }
@@ -179,8 +192,8 @@ impl Lister {
         timeout_at(self.deadline, call).await.unwrap_or_else(late)
     }
 
-    /// Waits before another attempt, if that may help and there is time.
-    async fn later(&self, error: &CallError) -> bool {
+    /// Returns whether another attempt may help and there is time for it. If so, it pauses first.
+    async fn pause_for_retry(&self, error: &CallError) -> bool {
         let helps = match error {
             CallError::Refused(refusal) => refusal.class() == Class::Retry,
             CallError::Unreachable(_) | CallError::Unknown(_) => true,

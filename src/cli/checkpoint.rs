@@ -1,4 +1,7 @@
-//! How far a load has come, so that an interrupted one goes on where it was instead of asking everything again.
+//! Records how far `shard-executor load` has come, so that an interrupted load goes on where it stopped.
+//!
+//! A load numbers its invocations from 0, and that number is an invocation's *ordinal*. Answers come in any order, so
+//! the progress file keeps only the first ordinal that has no answer yet.
 
 use super::words::{Kind, Per};
 use super::{Exit, Failure};
@@ -13,12 +16,12 @@ use std::path::{Path, PathBuf};
 #[derive(Debug, Default)]
 pub struct Progress {
     next: u64,
-    /// Under way, or failed.
+    /// The ordinals that are under way or have failed.
     open: BTreeSet<u64>,
 }
 
 impl Progress {
-    /// Everything below `next` is answered.
+    /// The progress of a load in which every ordinal below `next` is answered.
     #[must_use]
     pub const fn from(next: u64) -> Self {
         Self { next, open: BTreeSet::new() }
@@ -32,7 +35,7 @@ impl Progress {
         ordinal
     }
 
-    /// `ordinal` was answered. One that failed just stays open.
+    /// Records that `ordinal` was answered. A failed one is not recorded, and so stays open.
     pub fn answered(&mut self, ordinal: u64) {
         self.open.remove(&ordinal);
     }
@@ -50,16 +53,16 @@ impl Progress {
     }
 }
 
-/// What a progress file says: whose progress it is and how far it came.
+/// The contents of a progress file: which load it belongs to, and how far that has come.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Saved {
     /// The first part of every idempotency key.
     pub run_id: String,
     /// The input's fingerprint.
     pub input: u64,
-    /// What an invocation is made of.
+    /// Whether words or lines are counted.
     pub per: Per,
-    /// Which agents count.
+    /// The type of the agents that count.
     pub kind: Kind,
     /// The method.
     pub method: String,
@@ -83,7 +86,7 @@ impl Saved {
         }
     }
 
-    /// Replaces `path`: whoever reads it finds the old or the new text, whole.
+    /// Replaces the file at `path` in one step, so that a reader finds either the old or the new contents.
     ///
     /// # Errors
     /// Exit code 1 when it cannot be written.
@@ -100,7 +103,8 @@ impl Saved {
         written().map_err(|error| Failure::new(Exit::Failed, why(error)))
     }
 
-    /// As [`Saved::write`], before the first invocation: a place where nothing can be kept is a mistake of who named it.
+    /// Like [`Saved::write`], but before the first invocation. A failure then means that `--progress` names a wrong
+    /// place.
     ///
     /// # Errors
     /// Exit code 64 when it cannot be written.
@@ -116,13 +120,14 @@ impl Saved {
         let word = |value: &dyn fmt::Debug| format!("{value:?}").to_lowercase();
         let differs = [
             (self.run_id != asked.run_id, "--run-id", format!(": {}, now {}", self.run_id, asked.run_id)),
-            // Before FILE: what is made of it, and so its fingerprint, depends on this.
+            // `--per` is compared before FILE, because the file's fingerprint depends on it.
             (self.per != asked.per, "--per", format!(": {}, now {}", word(&self.per), word(&asked.per))),
             (self.input != asked.input, "FILE", ", or of other contents".to_owned()),
-            // Before the method, which follows from it unless it is given.
+            // `--type` is compared before `--method`, because the default method depends on it.
             (self.kind != asked.kind, "--type", format!(": {}, now {}", word(&self.kind), word(&asked.kind))),
             (self.method != asked.method, "--method", format!(": {}, now {}", self.method, asked.method)),
         ];
+
         match differs.into_iter().find(|(differs, ..)| *differs) {
             None => Ok(()),
             Some((_, what, how)) => Err(Failure::new(

@@ -28,12 +28,13 @@ pub struct ConfigOptions {
 const FILE_VARIABLE: &str = "LEASEHOLD_CONFIG";
 
 impl ConfigOptions {
-    /// Whether the command line has any of it.
+    /// Whether the command line has `--config` or `--set`.
     pub(super) const fn is_given(&self) -> bool {
         !self.set.is_empty() || self.config.is_some()
     }
 
-    /// The managers that the configuration names, which may be that of any process of the cluster. `binary` asks.
+    /// The managers that the configuration names. It may be the configuration of any process of the cluster. `binary`
+    /// is the name of the program that asks.
     ///
     /// # Errors
     /// Exit code 78 with everything that is wrong.
@@ -49,12 +50,12 @@ impl ConfigOptions {
         Ok(Dialer::tcp().secured(&load_security(&self.security(binary)?)?))
     }
 
-    /// Those settings alone.
+    /// The TLS settings and tokens of the configuration.
     pub(super) fn security(&self, binary: &'static str) -> Result<SecuritySettings, Failure> {
         Ok(find_security(binary, &self.sources(Vec::new()))?)
     }
 
-    /// For a command that knows whom to ask: nothing wrong in what the command line gives is passed over for that.
+    /// Checks `--config` and `--set` for a command that needs no managers from them, so that a mistake is not ignored.
     ///
     /// # Errors
     /// As [`ConfigOptions::managers`].
@@ -62,7 +63,8 @@ impl ConfigOptions {
         if self.is_given() { self.managers(binary).map(drop) } else { Ok(()) }
     }
 
-    /// Loads and checks everything; `also` are further settings made of flags.
+    /// Loads and checks the whole configuration. `also` has further `KEY=VALUE` settings, made from the command's
+    /// flags.
     ///
     /// # Errors
     /// Exit code 78 with everything that is wrong.
@@ -80,7 +82,8 @@ impl ConfigOptions {
 /// Moves every `--set` to the front of a command line. If they stand on both sides of a subcommand, clap keeps only the
 /// later ones, and a dropped security key would leave a listener open.
 pub(super) fn gather_sets(mut args: impl Iterator<Item = OsString>) -> Vec<OsString> {
-    let (mut front, mut rest) = (Vec::from_iter(args.next()), Vec::new());
+    let mut front = Vec::from_iter(args.next());
+    let mut rest = Vec::new();
     while let Some(arg) = args.next() {
         if arg == "--" {
             rest.extend(std::iter::once(arg).chain(&mut args));
@@ -150,15 +153,16 @@ pub(super) fn show_values<'a>(
     json: bool,
 ) -> Result<(), Failure> {
     for warning in warnings {
-        // Not on standard output, which may be JSON.
+        // Warnings go to standard error, because standard output may be JSON.
         drop(writeln!(io::stderr(), "warning: {warning}"));
     }
-    let rows = shown.iter().map(|it| Row {
-        key: &it.key,
-        value: &it.value,
-        source: &it.source,
-        derived: it.derived,
-        note: &it.note,
+
+    let rows = shown.iter().map(|setting| Row {
+        key: &setting.key,
+        value: &setting.value,
+        source: &setting.source,
+        derived: setting.derived,
+        note: &setting.note,
     });
     show(&Vec::from_iter(rows), json, || render(shown))
 }

@@ -1,4 +1,4 @@
-//! `shard-manager tls` and `shard-manager token`: the first certificates and tokens.
+//! `shard-manager tls` and `shard-manager token`: write the certificates and tokens that a new cluster needs.
 
 use super::{Exit, Failure, number, say};
 use crate::certificates::{Authority, CA, files, random_token, valid_for, write_private};
@@ -63,9 +63,12 @@ impl Existing {
             say(&format!("kept {names}"))?;
             return Ok(Exit::Fine);
         }
-        if let Some(file) = files.iter().find(|file| !self.force && file.exists()) {
+        if !self.force
+            && let Some(file) = files.iter().find(|file| file.exists())
+        {
             return Err(Failure::new(Exit::Failed, format!("{} exists; --force replaces it", file.display())));
         }
+
         write()?;
         say(&format!("wrote {names}"))?;
         Ok(Exit::Fine)

@@ -1,4 +1,6 @@
-//! `shard-manager dev`: the first minute.
+//! `shard-manager dev`: runs a cluster for development, or sends a request to the one that runs in another terminal.
+//!
+//! The cluster itself is in [`crate::dev`]. This file has the options, the start and stop, and the banner.
 
 use super::config::ConfigOptions;
 use super::dev_tls::Transport;
@@ -116,7 +118,8 @@ pub(super) async fn run(options: DevOptions, config: &ConfigOptions, log: &LogOp
         Some(_) if config.is_given() => Err(Failure::new(Exit::Usage, "--config and --set are for the dev that runs")),
         Some(Ask::Run { manager, command }) => {
             find_program(&command[0])?;
-            Err(Inherited::by(command).exec(worker_variables(&worker_options(manager.as_ref())?)?))
+            let variables = worker_variables(&worker_options(manager.as_ref())?)?;
+            Err(Inherited::by(command).exec(variables))
         }
         Some(Ask::Kill { executor, manager, json }) => {
             match ask(&Request::Kill(executor.clone()), manager.as_ref()).await? {
@@ -154,20 +157,31 @@ fn render(executor: &ExecutorName, killed: &Killed) -> String {
 }
 
 impl DevOptions {
-    /// The user's environment and `LEASEHOLD_CONFIG` are for real processes. An application has two variables of `up`.
+    /// Turns the options into a [`Setup`].
+    ///
+    /// Settings in the environment, and `LEASEHOLD_CONFIG`, are meant for real processes and are ignored. Only with an
+    /// application, `LEASEHOLD_KEY` and `PORT` are read, as `up` does.
     fn setup(self, config: &ConfigOptions, folder: &Path, transport: &Transport) -> Result<Setup, Failure> {
         let Self { copies, key, port, store, keyless, uses, command, .. } = self;
-        let variable = |name| typed::variable(name).filter(|_| !command.is_empty());
+
+        let variable = |name| if command.is_empty() { None } else { typed::variable(name) };
         let key = if key.is_empty() { variable("LEASEHOLD_KEY") } else { Some(key.join(",")) };
         let overrides = config.set.iter().cloned().chain(key.map(|key| format!("route.key={key}"))).collect();
+
         let wrong_port = |why| Failure::new(Exit::Usage, format!("PORT: {why}"));
-        let of_variable = || variable("PORT").map(|text| number(0, u16::MAX)(&text).map_err(wrong_port));
-        let port = port.map(Ok).or_else(of_variable).transpose()?;
-        command.first().map(|program| find_program(program)).transpose()?;
-        let store = store
-            .map(database_url::translate_any)
-            .transpose()?
-            .unwrap_or_else(|| format!("sqlite:{}", folder.join("objects.db").display()));
+        let port = match port {
+            Some(port) => Some(port),
+            None => variable("PORT").map(|text| number(0, u16::MAX)(&text).map_err(wrong_port)).transpose()?,
+        };
+
+        if let Some(program) = command.first() {
+            find_program(program)?;
+        }
+        let store = match store {
+            Some(url) => database_url::translate_any(url)?,
+            None => format!("sqlite:{}", folder.join("objects.db").display()),
+        };
+
         Ok(Setup {
             security: transport.security.clone(),
             uses,
@@ -179,7 +193,7 @@ impl DevOptions {
     }
 }
 
-/// With the `store` of an application, it returns the page that shows its objects.
+/// Defines the `quotas`, and waits for the application. If that has a `store`, it starts and returns the local page.
 async fn finish_start(
     cluster: &Cluster,
     quotas: Definitions,
@@ -189,6 +203,7 @@ async fn finish_start(
         let set = cluster.manager.handle.change_quota(QuotaChange::Set(name, definition)).await;
         set.map_err(|error| Failure::from(error).about("--quota"))?;
     }
+
     cluster.application_ready().await?;
     let Some(store) = store else { return Ok(None) };
     LocalPage::of_dev(&cluster.manager, store).await.map(Some)
@@ -198,6 +213,7 @@ async fn serve(options: DevOptions, config: &ConfigOptions) -> Result<Exit, Fail
     let began = Instant::now();
     let overrides = options.quota.iter().map(|setting| format!("quota.{setting}")).collect();
     let quotas = load_with_security::<ManagerConfig>(&Sources { overrides, ..Sources::default() })?.quotas;
+
     let temporary = tempfile::Builder::new()
         .prefix("leasehold-dev-")
         .tempdir()
@@ -206,11 +222,13 @@ async fn serve(options: DevOptions, config: &ConfigOptions) -> Result<Exit, Fail
     let whole_path = std::fs::create_dir_all(&folder).and_then(|()| std::path::absolute(&folder));
     let whole_path =
         whole_path.map_err(|error| Failure::new(Exit::Failed, format!("--keep {}: {error}", folder.display())))?;
+
     let copies = if options.command.is_empty() { 0 } else { options.copies.into() };
     let executors = if options.bare || copies > 0 { 0 } else { options.executors.into() };
     let plan = Plan { executors, shards: options.shards, folder };
     let mut signals = Signals::listen()?;
     let transport = if options.tls { Transport::mutual_tls(&plan.folder)? } else { Transport::plain() };
+
     let interrupted = |signal| Failure::new(Exit::Failed, format!("{signal} while starting"));
     let setup = options.setup(config, &whole_path, &transport)?;
     let store = setup.program.as_ref().map(|program| program.store.clone());
@@ -226,18 +244,23 @@ async fn serve(options: DevOptions, config: &ConfigOptions) -> Result<Exit, Fail
         Ok(page) => page,
         Err(failure) => return signals.unless_forced(cluster.stop()).await.and(Err(failure)),
     };
+
     let mut links = format!("Open {}://{}/ to watch the cluster.\n", transport.scheme, cluster.manager.http);
     links.extend(page.iter().map(|page| format!("See its objects at {}\n", page.link)));
-    let (banner, manager) = (links + &banner(&plan, copies, &cluster, &transport, began), cluster.manager.grpc);
+    let banner = links + &banner(&plan, copies, &cluster, &transport, began);
+
+    let manager = cluster.manager.grpc;
     let cluster = Arc::new(Mutex::new(Some(cluster)));
     let control = Control::listen(Arc::clone(&cluster), manager, plan.executors + copies).await;
     // The control port may have failed, or the terminal be gone. The cluster still stops in order.
     let served = async {
         let control = control?;
         say(&banner)?;
-        say(&format!("{}: stopping", signals.recv().await)).map(|()| control)
+        let signal = signals.recv().await;
+        say(&format!("{signal}: stopping")).map(|()| control)
     };
     let served = served.await;
+
     let stopping = async {
         if let Some(cluster) = cluster.lock().await.take() {
             cluster.stop().await;
@@ -249,42 +272,42 @@ async fn serve(options: DevOptions, config: &ConfigOptions) -> Result<Exit, Fail
 
 fn banner(plan: &Plan, copies: usize, cluster: &Cluster, transport: &Transport, began: Instant) -> String {
     let Transport { scheme, curl, config, .. } = transport;
-    let (manager, gateway) = (&cluster.manager, &cluster.gateway);
-    let (Plan { executors, folder, .. }, shards) = (plan, manager.handle.published().table().routes.len());
+    let manager = &cluster.manager;
+    let gateway = &cluster.gateway;
+    let Plan { executors, folder, .. } = plan;
+    let shards = manager.handle.published().table().routes.len();
     let me = invoked_as();
-    // Each names its cluster: others may run beside it, or be started later.
+    // Each suggested command names its cluster, because other clusters may run beside it.
     let at = format!("--manager {}", manager.grpc);
     let url = format!("{scheme}://{}", gateway.http);
     let api =
         if gateway.api == gateway.http { String::new() } else { format!(", own routes {scheme}://{}", gateway.api) };
-    let (running, to_try) = if copies > 0 {
+
+    let running;
+    let to_try;
+    if copies > 0 {
         let kill = if copies > 1 { format!("\n  {me} dev kill executor-1 {at}") } else { String::new() };
         let processes = if copies > 1 { format!("{copies} processes") } else { "one process".to_owned() };
-        (
-            format!("a manager, a gateway and {processes} of your application serve {shards} shards"),
-            format!("{}{kill}\n  {me} objects list {at}", example_request(&url, cluster.keys.first())),
-        )
+        running = format!("a manager, a gateway and {processes} of your application serve {shards} shards");
+        to_try = format!("{}{kill}\n  {me} objects list {at}", example_request(&url, cluster.keys.first()));
     } else if *executors == 0 {
         let key_header = KeySource::Header("Leasehold-Key".to_owned());
         let request = example_request(&url, Some(cluster.keys.first().unwrap_or(&key_header)));
+        running = format!("a manager and a gateway wait for your service to hold {shards} shards");
         // The manager is asked for the owner, because `--key` may forward every path of the gateway.
-        (
-            format!("a manager and a gateway wait for your service to hold {shards} shards"),
-            format!(
-                "# Start your service, and let it join {}. Then:\
-                 \n  {request}\n  curl {scheme}://{}/v1/where/alice",
-                manager.grpc, manager.http
-            ),
-        )
+        to_try = format!(
+            "# Start your service, and let it join {}. Then:\
+             \n  {request}\n  curl {scheme}://{}/v1/where/alice",
+            manager.grpc, manager.http
+        );
     } else {
-        (
-            format!("a manager, {executors} executors and a gateway serve {shards} shards"),
-            format!(
-                "{curl} -X POST {url}/v1/agents/counter/hello/increment\n  {me} explain counter/hello {at}{config}\
-                 \n  {me} dev kill executor-2 {at}"
-            ),
-        )
-    };
+        running = format!("a manager, {executors} executors and a gateway serve {shards} shards");
+        to_try = format!(
+            "{curl} -X POST {url}/v1/agents/counter/hello/increment\n  {me} explain counter/hello {at}{config}\
+             \n  {me} dev kill executor-2 {at}"
+        );
+    }
+
     format!(
         "\n{running} (ready in {:.1} s)\n\
          \n  manager  gRPC {}, HTTP {scheme}://{}\n  gateway  gRPC {}, HTTP {scheme}://{}{api}\n  data     {}\n\
@@ -314,13 +337,14 @@ fn example_request(url: &str, source: Option<&KeySource>) -> String {
     }
 }
 
-/// How this binary is called from here: by its name if it is on the path, otherwise by where it is.
+/// The command that starts this binary: its name if it is on `PATH`, and otherwise its path.
 fn invoked_as() -> String {
     let name = "shard-manager";
     let paths = std::env::var_os("PATH").unwrap_or_default();
     if std::env::split_paths(&paths).any(|folder| folder.join(name).is_file()) {
         return name.to_owned();
     }
+
     let exe = std::env::current_exe().unwrap_or_else(|_| name.into());
     let here = std::env::current_dir().unwrap_or_default();
     exe.strip_prefix(&here).unwrap_or(&exe).display().to_string()

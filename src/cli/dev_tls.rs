@@ -11,7 +11,7 @@ pub(super) struct Transport {
     pub(super) scheme: &'static str,
     /// `curl` with the options that it needs.
     pub(super) curl: String,
-    /// What to append to a command of ours.
+    /// The `--config` option that our own commands need, with a space before it. Empty without TLS.
     pub(super) config: String,
 }
 
@@ -26,12 +26,14 @@ impl Transport {
         let authority = Authority::create(&folder, valid_for(365))?;
         let security = Security::load(&authority.issue("dev", &["127.0.0.1", "localhost"], valid_for(365))?)?;
         authority.issue("client", &[], valid_for(365))?;
+
         let paths =
             ["ca.pem", "client.pem", "client.key", "client.toml"].map(|file| folder.join(file).display().to_string());
         // A JSON string is also a TOML string.
         let [ca, cert, key, _] = paths.clone().map(serde_json::Value::String);
         let toml = format!("[tls]\nca_file = {ca}\ncert_file = {cert}\nkey_file = {key}\n");
         write_private(&folder.join("client.toml"), &toml)?;
+
         let [ca, cert, key, config] = paths.map(|path| format!("'{}'", path.replace('\'', r"'\''")));
         let curl = format!("curl --cacert {ca} --cert {cert} --key {key}");
         Ok(Self { security, scheme: "https", curl, config: format!(" --config {config}") })

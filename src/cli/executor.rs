@@ -5,7 +5,7 @@ use super::config::{self, ConfigCommand, ConfigOptions};
 use super::hold::{HoldArgs, hold};
 use super::load::{Counting, LoadArgs, counts, load};
 use super::oplog::{self, OplogArgs};
-use super::target::{TargetArgs, until_signal};
+use super::target::{Interrupted, TargetArgs, until_signal};
 use super::{Exit, Failure, LogOptions, QUIET, Signals, init_logging, patiently, show};
 use crate::serve::certificate;
 use crate::serve::gateway::{GatewayProcess, service_dialer};
@@ -110,6 +110,7 @@ pub(super) fn within(text: &str) -> Result<Duration, String> {
 /// Why it failed, with the exit code.
 pub async fn run(cli: Cli) -> Result<Exit, Failure> {
     let Cli { log, config: options, command } = cli;
+    // The commands that run a server set up logging themselves.
     if let Command::Serve = command {
         return super::serve::executor(&options, &log).await;
     }
@@ -119,6 +120,7 @@ pub async fn run(cli: Cli) -> Result<Exit, Failure> {
     if let Command::Hold(args) = command {
         return hold(args, &log).await;
     }
+
     init_logging(&log, QUIET)?;
     match command {
         Command::Serve | Command::Route(_) | Command::Hold(_) => unreachable!("handled above"),
@@ -154,14 +156,17 @@ async fn route(args: RouteArgs, config: &ConfigOptions, log: &LogOptions) -> Res
         args.http.map(|http| format!("listen.http={http}")),
     ];
     let loaded = config.load::<GatewayConfig>(flags.into_iter().flatten().collect())?;
+
     init_logging(log, loaded.config.log)?;
     for warning in &loaded.warnings {
         tracing::warn!("{warning}");
     }
+
     let mut signals = Signals::for_server()?;
     let gateway = GatewayProcess::from_loaded(&loaded).await?;
     let api = (gateway.api != gateway.http).then(|| tracing::field::display(gateway.api));
     tracing::info!(grpc = %gateway.grpc, http = %gateway.http, api, "routing");
+
     let signal = tokio::select! {
         signal = signals.recv() => signal,
         failure = gateway.rejected() => {
@@ -173,6 +178,7 @@ async fn route(args: RouteArgs, config: &ConfigOptions, log: &LogOptions) -> Res
             return Err(Failure::new(Exit::Failed, why));
         }
     };
+
     tracing::info!(%signal, "stopping; a later Ctrl-C stops at once");
     signals.unless_forced(gateway.stop()).await?;
     Ok(Exit::Fine)
@@ -184,14 +190,17 @@ async fn invoke(args: InvokeArgs, options: &ConfigOptions) -> Result<Exit, Failu
         serde_json::from_str::<serde::de::IgnoredAny>(argument)
             .map_err(|error| InvalidValue::new("argument", argument, format!("one JSON value ({error})")))?;
     }
+
     let payload = argument.map(String::into_bytes).unwrap_or_default();
     let invocation = Invocation { agent, method, payload, idempotency_key };
     let target = target.target(options)?;
     let mut signals = Signals::listen()?;
+
     let doubt = MayHaveRun::default();
     let call = patiently(target.call_in_doubt(invocation, timeout, &doubt), timeout);
-    let told = ("the call may have run", "the call has not run: nobody took it");
-    let answer = until_signal(call, &mut signals, &doubt, told).await?;
+    let messages =
+        Interrupted { may_have_run: "the call may have run", has_not_run: "the call has not run: nobody took it" };
+    let answer = until_signal(call, &mut signals, &doubt, messages).await?;
     show(&Answered::from(&answer), json, || String::from_utf8_lossy(&answer.payload).into_owned())?;
     Ok(Exit::Fine)
 }
@@ -208,11 +217,16 @@ struct Answered {
 
 impl From<&InvocationAnswer> for Answered {
     fn from(answer: &InvocationAnswer) -> Self {
-        // An agent answers JSON; if it ever does not, its text is more use than an error.
+        // An agent's answer should be JSON. If it is not, its text is of more use than an error.
         let payload = serde_json::from_slice(&answer.payload)
             .unwrap_or_else(|_| Value::String(String::from_utf8_lossy(&answer.payload).into_owned()));
-        let (shard, epoch, executor) = (answer.shard.0, answer.epoch.get(), answer.executor.to_string());
-        Self { payload, shard, epoch, executor, replayed: answer.replayed }
+        Self {
+            payload,
+            shard: answer.shard.0,
+            epoch: answer.epoch.get(),
+            executor: answer.executor.to_string(),
+            replayed: answer.replayed,
+        }
     }
 }
 

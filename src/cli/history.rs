@@ -1,4 +1,4 @@
-//! `history` and `watch`.
+//! `shard-manager history` and `watch`: print the moves of shards, past ones or as they happen.
 
 use super::status::when;
 use super::{Exit, Failure, say, table};
@@ -15,7 +15,7 @@ use std::time::Duration;
 
 /// The pause between two questions of `watch`.
 const POLL: Duration = Duration::from_secs(1);
-/// How many runs of shards a line lists.
+/// How many ranges of consecutive shards one line lists.
 const LISTED: usize = 3;
 
 /// Which moves to show.
@@ -40,7 +40,7 @@ impl From<Filter> for Query {
     }
 }
 
-/// Reads all pages.
+/// Reads the history that matches `query`, page by page.
 pub(super) async fn read(manager: &impl Manager, mut query: Query) -> Result<Vec<Entry>, CallError> {
     let mut entries = Vec::new();
     loop {
@@ -64,6 +64,7 @@ fn cells(at_ms: i64, transfer: &Transfer) -> [String; 7] {
     if shards.iter().take(LISTED).map(|Run(first, last, _)| last.abs_diff(*first) + 1).sum::<u32>() < *count {
         runs.push(format!("... ({count} in all)"));
     }
+
     let epochs = || shards.iter().map(|Run(.., epoch)| *epoch);
     let name = |name: &Option<ExecutorName>| name.as_ref().map_or("-", ExecutorName::as_str).to_owned();
     [
@@ -77,12 +78,15 @@ fn cells(at_ms: i64, transfer: &Transfer) -> [String; 7] {
     ]
 }
 
-/// Prints each move after `first`, and the first sentence whenever it changes. It goes on while no manager answers.
+/// Prints each move after the report `first`, and the summary sentence whenever it changes. It keeps trying while no
+/// manager answers.
 pub(super) async fn watch(manager: &impl Manager, first: ClusterStatus, json: bool) -> Result<Exit, Failure> {
     let sentence_of = |report: ClusterStatus| report.summary.map(|summary| summary.sentence);
     let mut query = Query { after: first.revision, ..Query::default() };
     let too_old = || Failure::new(Exit::Failed, "this manager is too old for `watch`: upgrade it");
-    let (mut sentence, mut shown) = (sentence_of(first).ok_or_else(too_old)?, String::new());
+    let mut sentence = sentence_of(first).ok_or_else(too_old)?;
+    let mut shown = String::new();
+
     loop {
         if sentence != shown {
             let at_ms = Utc::now().timestamp_millis();
@@ -90,12 +94,15 @@ pub(super) async fn watch(manager: &impl Manager, first: ClusterStatus, json: bo
             say(&if json { line.to_string() } else { format!("{}  {sentence}", when(at_ms)) })?;
             shown = sentence;
         }
+
         tokio::time::sleep(POLL).await;
         sentence = match tokio::try_join!(manager.status(Detail::Full), read(manager, query.clone())) {
             Ok((report, entries)) => {
-                // A restored backup takes the revision back.
+                // After a backup is restored, the revision is lower than before.
                 query.after = entries.last().map_or(query.after.min(report.revision), |last| last.revision);
-                entries.iter().try_for_each(|entry| print_entry(entry, json))?;
+                for entry in &entries {
+                    print_entry(entry, json)?;
+                }
                 sentence_of(report).ok_or_else(too_old)?
             }
             Err(error) => format!("The cluster's state is unknown: {error}."),
@@ -107,12 +114,17 @@ fn print_entry(entry: &Entry, json: bool) -> Result<(), Failure> {
     if json {
         return say(&json!(entry).to_string());
     }
-    entry.transfers.iter().try_for_each(|transfer| {
+
+    for transfer in &entry.transfers {
         let [time, shards, from, to, epoch, gap, cause] = cells(entry.at_ms, transfer);
-        say(&match transfer.to {
-            _ if transfer.count == 0 => format!("{time}  {cause}"),
-            Some(_) => format!("{time}  shards {shards}: {from} -> {to} at epoch {epoch}; {cause}; not served: {gap}"),
-            None => format!("{time}  shards {shards}: taken from {from}; {cause}"),
-        })
-    })
+        let line = if transfer.count == 0 {
+            format!("{time}  {cause}")
+        } else if transfer.to.is_some() {
+            format!("{time}  shards {shards}: {from} -> {to} at epoch {epoch}; {cause}; not served: {gap}")
+        } else {
+            format!("{time}  shards {shards}: taken from {from}; {cause}")
+        };
+        say(&line)?;
+    }
+    Ok(())
 }

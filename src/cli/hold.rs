@@ -19,9 +19,12 @@ pub(super) struct HoldArgs {
 }
 
 pub(super) async fn hold(HoldArgs { socket, child }: HoldArgs, log: &LogOptions) -> Result<Exit, Failure> {
-    let (mode, level) = if child { (Mode::Child, LogLevel::Warn) } else { (Mode::Sidecar, LogLevel::Info) };
+    let mode = if child { Mode::Child } else { Mode::Sidecar };
+    let level = if child { LogLevel::Warn } else { LogLevel::Info };
     init_logging(log, Log { level, ..QUIET })?;
-    let (mut signals, stop) = (Signals::for_server()?, SetOnce::new());
+
+    let mut signals = Signals::for_server()?;
+    let stop = SetOnce::new();
     let mut holder = pin!(leasehold_hold::run(&socket, mode, async { *stop.wait().await }));
     let ended = tokio::select! {
         ended = &mut holder => ended,
@@ -31,6 +34,7 @@ pub(super) async fn hold(HoldArgs { socket, child }: HoldArgs, log: &LogOptions)
             signals.unless_forced(holder).await?
         }
     };
+
     ended.map(|()| Exit::Fine).map_err(|error| {
         let exit = match &error {
             Error::InvalidOption(_) | Error::IdentityFile { .. } => Exit::BadConfiguration,

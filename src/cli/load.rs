@@ -1,4 +1,8 @@
-//! `load` and `counts`: a real file counted by agents, and the counts read back.
+//! `shard-executor load` and `counts`: a load generator whose result can be checked.
+//!
+//! `load` calls an agent for each word or line of a file, and `counts` reads back what the agents have counted. Each
+//! call has an idempotency key made of the run's id and the call's ordinal, so a load that is resumed counts nothing
+//! twice.
 
 use super::checkpoint::{Progress, Saved};
 use super::config::ConfigOptions;
@@ -17,7 +21,7 @@ use uuid::Uuid;
 
 /// The most calls under way at once.
 const CONCURRENCY_MOST: u64 = 4096;
-/// How often progress is shown to a program and saved.
+/// How often the progress is saved, and printed if there is no progress bar.
 const PACE: Duration = Duration::from_secs(2);
 
 /// What both commands need to know.
@@ -69,7 +73,7 @@ pub struct LoadArgs {
     max_errors: u64,
 }
 
-/// The id and `:ordinal` together must fit into an idempotency key of 128 bytes.
+/// Parses `--run-id`. The id and `:ordinal` together must fit into an idempotency key of 128 bytes.
 fn run_id(text: &str) -> Result<String, String> {
     let fits = (1..=100).contains(&text.len()) && text.bytes().all(|byte| byte.is_ascii_graphic());
     if fits { Ok(text.to_owned()) } else { Err("expected 1 to 100 visible ASCII characters".to_owned()) }
@@ -87,13 +91,14 @@ struct Load {
     file: Option<PathBuf>,
 }
 
+/// A finished call: its ordinal, how long it took, and either whether its answer was replayed or why it failed.
 type Done = (u64, Duration, Result<bool, CallFailure>);
 
 /// Runs `load`.
 ///
 /// # Errors
-/// Exit code 64 for input that cannot be used or progress that cannot be kept, 1 when that cannot be saved any more. Failed calls are no error of the command: they
-/// are in the summary, and the exit code is 1 then, 75 if it was interrupted.
+/// Exit code 64 if the input cannot be used or the progress file cannot be made, and 1 if it cannot be saved later.
+/// Failed calls are not an error. The summary lists them, and [`Summary::exit`] gives the exit code.
 pub(super) async fn load(args: LoadArgs, options: &ConfigOptions) -> Result<Exit, Failure> {
     let json = args.counting.json;
     let load = Load::prepare(args, options)?;
@@ -107,12 +112,14 @@ impl Load {
         let Counting { file, kind, per, concurrency, timeout, target, json: _ } = args.counting;
         let earlier = args.progress.as_deref().map(Saved::read).transpose()?.flatten();
         let input = Input::resume(&file, per, earlier.as_ref().map(|saved| saved.input))?;
+
         let passes = args.repeat.map(|repeat| input.len().saturating_mul(repeat));
         let total = match (passes, args.limit) {
             (None, None) => input.len(),
             (Some(all), None) | (None, Some(all)) => all,
             (Some(all), Some(limit)) => all.min(limit),
         };
+
         let earlier_id = earlier.as_ref().map(|saved| saved.run_id.clone());
         let run_id = args.run_id.or(earlier_id).unwrap_or_else(|| Uuid::new_v4().to_string());
         let method = args.method.unwrap_or_else(|| kind.counts_with().to_owned());
@@ -121,8 +128,11 @@ impl Load {
             earlier.check(&saved)?;
             saved.completed = earlier.completed;
         }
+
         let target = target.target(options)?;
-        args.progress.as_deref().map_or(Ok(()), |file| saved.begin(file))?;
+        if let Some(file) = &args.progress {
+            saved.begin(file)?;
+        }
         Ok(Self {
             input: Arc::new(input),
             target,
@@ -137,7 +147,8 @@ impl Load {
 
     async fn run(mut self) -> Result<Summary, Failure> {
         let mut signals = Signals::listen()?;
-        let (resumed, began) = (self.saved.completed, Instant::now());
+        let resumed = self.saved.completed;
+        let began = Instant::now();
         let mut progress = Progress::from(resumed);
         let mut shown = Progressing::start(resumed, self.total);
         let mut tallies = Tallies::default();
@@ -145,6 +156,7 @@ impl Load {
         let mut tick = interval(PACE);
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut interrupted = false;
+
         loop {
             let feeding = !interrupted && tallies.failed() < self.max_errors;
             while feeding && calls.len() < self.concurrency && progress.next() < self.total {
@@ -175,6 +187,7 @@ impl Load {
                 }
             }
         }
+
         shown.end();
         self.save(&progress)?;
         let retries = self.target.retries();
@@ -185,7 +198,8 @@ impl Load {
     fn begin(&self, ordinal: u64, calls: &mut JoinSet<Done>) {
         let Saved { run_id, kind, method, .. } = &self.saved;
         let invocation = kind.count(self.input.unit(ordinal), method, format!("{run_id}:{ordinal}"));
-        let (target, within) = (self.target.clone(), self.within);
+        let target = self.target.clone();
+        let within = self.within;
         calls.spawn(async move {
             let began = Instant::now();
             let ended = target.call(invocation, within).await.map(|answer| answer.replayed);
@@ -208,6 +222,7 @@ pub(super) async fn counts(args: Counting, options: &ConfigOptions) -> Result<Ex
     let input = Input::read(&file, per)?;
     let target = target.target(options)?;
     let mut signals = Signals::listen()?;
+
     let reads = stream::iter(input.distinct().into_keys()).map(|key| {
         let target = target.clone();
         async move {
@@ -220,24 +235,22 @@ pub(super) async fn counts(args: Counting, options: &ConfigOptions) -> Result<Ex
         }
     });
     let mut reads = reads.buffered(usize::try_from(concurrency).unwrap_or(1));
+
     let mut all = BTreeMap::new();
     loop {
         let read = tokio::select! {
             read = reads.next() => read,
             signal = signals.recv() => return Err(Failure::new(Exit::TryAgain, format!("{signal}: stopped"))),
         };
-        match read {
-            None => break,
-            Some(read) => {
-                let (key, count) = read?;
-                if json {
-                    all.insert(key, count);
-                } else {
-                    say(&format!("{count} {key}"))?;
-                }
-            }
+        let Some(read) = read else { break };
+        let (key, count) = read?;
+        if json {
+            all.insert(key, count);
+        } else {
+            say(&format!("{count} {key}"))?;
         }
     }
+
     if json {
         show(&all, true, String::new)?;
     }

@@ -142,11 +142,12 @@ enum Command {
 /// Runs what the command line asks for.
 ///
 /// # Errors
-/// What to say and the exit code to end with.
+/// Why the command failed, with the exit code.
 pub async fn run(cli: Cli) -> Result<Exit, Failure> {
     if !matches!(cli.command, Command::Serve | Command::Up(_) | Command::Dev(_) | Command::ExecChild(_)) {
         init_logging(&cli.log, QUIET)?;
     }
+
     match cli.command {
         Command::Serve => serve(&cli.config, &cli.log).await,
         Command::Up(args) => super::up::run(args, &cli.config, &cli.log).await,
@@ -202,11 +203,12 @@ async fn serve(options: &ConfigOptions, log: &LogOptions) -> Result<Exit, Failur
     for warning in &loaded.warnings {
         tracing::warn!("{warning}");
     }
+
     let mut signals = Signals::for_server()?;
     match &loaded.config.leadership {
         None => serve_alone(&loaded, &mut signals).await,
         Some(_) => {
-            // The store may not answer for a while.
+            // A signal must end the start too, because the store may not answer for a while.
             let replica = tokio::select! {
                 replica = ReplicaProcess::from_loaded(&loaded) => replica?,
                 signal = signals.recv() => {
@@ -214,6 +216,7 @@ async fn serve(options: &ConfigOptions, log: &LogOptions) -> Result<Exit, Failur
                     return Ok(Exit::Fine);
                 }
             };
+
             let signal = tokio::select! {
                 signal = signals.recv() => signal,
                 end = replica.ended(&loaded.config) => {
@@ -226,9 +229,9 @@ async fn serve(options: &ConfigOptions, log: &LogOptions) -> Result<Exit, Failur
     }
 }
 
-/// Local mode.
+/// Runs a manager that has no standbys, and so no election.
 async fn serve_alone(loaded: &leasehold_config::Loaded<ManagerConfig>, signals: &mut Signals) -> Result<Exit, Failure> {
-    // Its store may not answer for a while.
+    // A signal must end the start too, because the store may not answer for a while.
     let manager = tokio::select! {
         manager = ManagerProcess::from_loaded(loaded) => manager?,
         signal = signals.recv() => {
@@ -236,6 +239,7 @@ async fn serve_alone(loaded: &leasehold_config::Loaded<ManagerConfig>, signals: 
             return Ok(Exit::Fine);
         }
     };
+
     let signal = tokio::select! {
         signal = signals.recv() => signal,
         end = manager.ended() => {
@@ -249,7 +253,7 @@ async fn serve_alone(loaded: &leasehold_config::Loaded<ManagerConfig>, signals: 
     stop_at(signal, manager.stop(), signals).await
 }
 
-/// R37: stops in order; a later Ctrl-C ends that.
+/// Logs `signal`, and waits for the orderly stop. A later Ctrl-C cuts that short.
 async fn stop_at(signal: Signal, stopped: impl Future<Output = ()>, signals: &mut Signals) -> Result<Exit, Failure> {
     tracing::info!(%signal, "stopping; a later Ctrl-C stops at once");
     signals.unless_forced(stopped).await?;
@@ -271,6 +275,7 @@ async fn status(ask: &Asked, gateways: &[Address], options: &ConfigOptions) -> R
         Err(failure) if ask.store().is_ok() => return Err(failure),
         Err(failure) => return Err(explain_silence(failure, options).await),
     };
+
     ask.check_cluster(&report)?;
     let security = security_status::gather(&ask.dialer, &manager.preferred(), &report, gateways).await;
     let text = || render_status(&report) + &security_status::render(&security);
@@ -310,8 +315,13 @@ fn shard_rows(table: &RoutingTable) -> Vec<ShardRow> {
             Route::Owned(owner, epoch) => ("owned", table.owners.get(*owner as usize), Some(epoch.get())),
             Route::Releasing(owner) => ("releasing", table.owners.get(*owner as usize), None),
         };
-        let (name, address) = owner.map(|owner| (owner.name.to_string(), owner.address.to_string())).unzip();
-        ShardRow { shard, state: state.to_owned(), epoch, owner: name, address }
+        ShardRow {
+            shard,
+            state: state.to_owned(),
+            epoch,
+            owner: owner.map(|owner| owner.name.to_string()),
+            address: owner.map(|owner| owner.address.to_string()),
+        }
     };
     (0..).zip(&table.routes).map(row).collect()
 }
@@ -319,15 +329,20 @@ fn shard_rows(table: &RoutingTable) -> Vec<ShardRow> {
 /// How many releasing shards are asked about at a time.
 const EXPLAINED_AT_ONCE: usize = 16;
 
-/// The routing table has no epoch for a releasing shard. The whole row is read again, because the shard may have moved on.
+/// Adds the epoch to the row of a releasing shard, for which the routing table has none. The whole row is read again,
+/// because the shard may have moved on.
 async fn with_epoch(row: ShardRow, manager: &Managers) -> Result<ShardRow, CallError> {
     if row.state != "releasing" {
         return Ok(row);
     }
     let ShardExplanation { epoch, state, owner, .. } = manager.explain(ShardId(row.shard)).await?;
-    let epoch = owner.is_some().then_some(epoch.get());
-    let (owner, address) = owner.map(|owner| (owner.name.to_string(), owner.address.to_string())).unzip();
-    Ok(ShardRow { shard: row.shard, state, epoch, owner, address })
+    Ok(ShardRow {
+        shard: row.shard,
+        state,
+        epoch: owner.is_some().then_some(epoch.get()),
+        owner: owner.as_ref().map(|owner| owner.name.to_string()),
+        address: owner.as_ref().map(|owner| owner.address.to_string()),
+    })
 }
 
 async fn shards(ask: &Asked) -> Result<Exit, Failure> {
@@ -335,6 +350,7 @@ async fn shards(ask: &Asked) -> Result<Exit, Failure> {
     let routing = ask.answer(manager.routing()).await?.table;
     let rows = stream::iter(shard_rows(&routing)).map(|row| with_epoch(row, &manager)).buffered(EXPLAINED_AT_ONCE);
     let rows: Vec<ShardRow> = ask.answer(rows.try_collect()).await?;
+
     show(&rows, ask.json, || {
         let mut shown = table(&["shard", "state", "epoch", "owner", "address"]);
         for row in &rows {
@@ -370,7 +386,8 @@ async fn explain(what: &str, ask: &Asked) -> Result<Exit, Failure> {
     let (key, shard) = if what.bytes().all(|byte| byte.is_ascii_digit()) {
         let number = what.parse().map_err(|_| InvalidValue::new("shard", what, "a shard's number, or a key"))?;
         if number >= ShardCount::MAX {
-            // The manager would refuse it by the range of any cluster, not of this one.
+            // The manager's refusal would name the range of the largest cluster. This one names the range of this
+            // cluster.
             ask.answer(manager.status(Detail::Brief)).await?.shard_count.shard(number)?;
         }
         (None, ShardId(number))
@@ -378,11 +395,14 @@ async fn explain(what: &str, ask: &Asked) -> Result<Exit, Failure> {
         let count = ask.answer(manager.status(Detail::Brief)).await?.shard_count;
         (Some(what.to_owned()), shard_of_key(what, count))
     };
+
     let explanation = ask.answer(manager.explain(shard)).await?;
-    // An older manager has no history. The rest of the answer stands without it.
+
+    // An older manager has no history. The rest of the answer is shown without it.
     let moves = history::read(&manager, Query { shard: Some(shard), ..Query::default() }).await;
     let moves = moves.map(|mut moves| moves.split_off(moves.len().saturating_sub(MOVES_OF_A_SHARD)));
     let listed = moves.as_deref().map_or_else(|error| format!("its moves are unknown: {error}"), history::render);
+
     let explained = Explained { agent: what.parse().ok(), key, explanation, moves: moves.ok() };
     show(&explained, ask.json, || {
         let ShardExplanation { shard, epoch, state, owner, because, .. } = &explained.explanation;

@@ -1,8 +1,9 @@
-//! What both binaries share: exit codes, output, logging, the panic hook, signals. Not for services that embed the library.
+//! The command lines of both binaries, and what they share: exit codes, output, logging, the panic hook and signals. It
+//! is not meant for services that embed the library.
 //!
-//! A command is a function that answers `Result<Exit, Failure>`; [`finish`] turns that into the process's exit code.
-//! Answers go to standard output through [`say`] and [`show`], everything else (logs, progress, complaints) to standard error,
-//! so that a program reading the output reads nothing but the answer.
+//! A command is a function that returns `Result<Exit, Failure>`, and [`finish`] turns that into the process's exit
+//! code. Answers go to standard output through [`say`] and [`show`]. Logs, progress and errors go to standard error, so
+//! that a program which reads the output gets only the answer.
 
 mod agents;
 pub mod checkpoint;
@@ -95,7 +96,7 @@ impl From<Exit> for ExitCode {
 pub struct Failure {
     /// The exit code it ends with.
     pub exit: Exit,
-    /// What to tell the person, without a trailing newline; empty: nothing.
+    /// The message for the user, without a trailing newline. If it is empty, nothing is printed.
     pub message: String,
 }
 
@@ -105,7 +106,7 @@ impl Failure {
         Self { exit, message: message.into() }
     }
 
-    /// The reader of our output has gone (`| head`): it has what it wanted, so this is a quiet, fine end.
+    /// Ends quietly with exit code 0, because the reader of our output has gone, as with `| head`.
     #[must_use]
     pub const fn reader_gone() -> Self {
         Self { exit: Exit::Fine, message: String::new() }
@@ -132,7 +133,8 @@ impl From<CallError> for Failure {
         let CallError::Refused(Refusal::NotLeader { leader }) = &error else {
             return Self::new(exit, error.to_string());
         };
-        // A leader that is named has been asked, too.
+
+        // If the refusal names a leader, the client has tried that one too.
         let cause =
             leader.as_ref().map_or("it knows no leader".to_owned(), |it| format!("the leader {it} did not answer"));
         Self::new(
@@ -175,7 +177,7 @@ pub(crate) fn exit_for(refusal: &Refusal) -> Exit {
     }
 }
 
-/// Reads a number from `least` to `most` of the command line. Clap's own ranges are told as Rust writes them.
+/// A parser for a number from `least` to `most`. Clap's own parser would print the range in Rust's syntax.
 pub(crate) fn number<T>(least: T, most: T) -> impl Fn(&str) -> Result<T, String> + Clone + Send + Sync + 'static
 where
     T: FromStr + PartialOrd + Display + Copy + Send + Sync + 'static,
@@ -194,21 +196,22 @@ pub(crate) fn key_source(text: &str) -> Result<String, InvalidValue> {
 /// Parses the command line. Help and version are printed and end with 0; anything wrong is explained and ends with 64.
 ///
 /// # Errors
-/// The exit code to end with at once; what there was to say has been said.
+/// The exit code to end with at once. The help or the error has been printed.
 pub fn parse<P: clap::Parser>() -> Result<P, ExitCode> {
     let mut command = variables::lenient(P::command());
     let matches = command.try_get_matches_from_mut(config::gather_sets(std::env::args_os()));
-    matches.and_then(|mut it| P::from_arg_matches_mut(&mut it).map_err(|error| error.format(&mut command))).map_err(
-        |error| {
-            let error = variables::explain(error, &P::command());
-            // Nothing can be done about a standard error that is closed.
-            drop(error.print());
-            ExitCode::from(if error.use_stderr() { Exit::Usage } else { Exit::Fine })
-        },
-    )
+    let parsed = matches
+        .and_then(|mut matches| P::from_arg_matches_mut(&mut matches).map_err(|error| error.format(&mut command)));
+
+    parsed.map_err(|error| {
+        let error = variables::explain(error, &P::command());
+        // Nothing can be done about a standard error that is closed.
+        drop(error.print());
+        ExitCode::from(if error.use_stderr() { Exit::Usage } else { Exit::Fine })
+    })
 }
 
-/// Says why a command failed, if it did, and gives what the process is to end with.
+/// Prints why a command failed, if it did, and returns the exit code for the process.
 pub fn finish(ended: Result<Exit, Failure>) -> Exit {
     log_queue::flush();
     match ended {

@@ -7,10 +7,10 @@ use std::io::{self, IsTerminal, Write};
 use std::pin::pin;
 use std::time::Duration;
 
-/// How long a command that waits for others says nothing.
+/// How long a command waits before it tells the user that it is waiting.
 const SILENT_MOST: Duration = Duration::from_secs(3);
 
-/// Awaits `work`, which ends `within` a time. If it takes long, that is told once, on standard error.
+/// Awaits `work`. If that takes long, it says once on standard error that it will try for the time `within`.
 pub(super) async fn patiently<T>(work: impl Future<Output = T>, within: Duration) -> T {
     let mut work = pin!(work);
     if let Ok(done) = tokio::time::timeout(SILENT_MOST, &mut work).await {

@@ -35,10 +35,11 @@ pub enum LogFormat {
     Json,
 }
 
-/// What commands log that do one thing and end.
+/// The log settings of commands that do one thing and end.
 pub const QUIET: Log = Log { format: leasehold_config::LogFormat::Text, level: LogLevel::Warn };
 
-/// Reads a filter. Its parser takes a word that is no level for a target, and then logs nothing else.
+/// Parses a log filter. A bare word that is not a level is refused: the parser would take it for a target, and nothing
+/// else would be logged.
 fn filter(text: &str) -> Result<Targets, Failure> {
     let refused = |why: &dyn fmt::Display| {
         Failure::new(Exit::Usage, format!("--log (or LEASEHOLD_LOG) {text:?} is not accepted: {why}"))
@@ -56,16 +57,18 @@ fn filter(text: &str) -> Result<Targets, Failure> {
 /// # Errors
 /// Exit code 64 when the filter cannot be read, 1 when logging was started before.
 pub fn init_logging(options: &LogOptions, configured: Log) -> Result<(), Failure> {
-    let said = options.filter.as_deref().filter(|text| !text.is_empty());
-    let mut filter = filter(said.unwrap_or(configured.level.as_str()))?;
-    if said.is_none() && configured.level == LogLevel::Info {
-        // PostgreSQL notes each table that exists already.
+    let given = options.filter.as_deref().filter(|text| !text.is_empty());
+    let mut filter = filter(given.unwrap_or(configured.level.as_str()))?;
+    if given.is_none() && configured.level == LogLevel::Info {
+        // PostgreSQL sends a notice for each table that exists already.
         filter = filter.with_target("sqlx::postgres::notice", LevelFilter::WARN);
     }
+
     let json = match (options.log_format, configured.format) {
         (Some(format), _) => format == LogFormat::Json,
         (None, format) => format == leasehold_config::LogFormat::Json,
     };
+
     let queue = log_queue::start()
         .map_err(|error| Failure::new(Exit::Failed, format!("cannot start the log's thread: {error}")))?;
     let layer = logs::layer().with_writer(queue).with_ansi(io::stderr().is_terminal());
@@ -102,7 +105,7 @@ pub fn abort_on_unsupervised_panic(binary: &'static str) {
 fn abort(binary: &str, panic: &PanicHookInfo<'_>) -> ! {
     let thread = std::thread::current();
     let name = thread.name().unwrap_or("unnamed");
-    // Not through `tracing`, which may be what panicked.
+    // The message bypasses `tracing`, which may be what panicked.
     log_queue::write_last(&format!("{binary}: a broken invariant on thread {name}: {panic}; stopping at once"));
     std::process::abort();
 }
@@ -112,8 +115,8 @@ fn abort_at_poisoned_lock() -> ! {
     std::process::abort();
 }
 
-/// From now on what this process makes is for its user alone, folders (0700) and files (0600): stores hold what executors prove themselves with,
-/// and what agents were told. Call it before there is another thread. What exists keeps its mode.
+/// Makes the folders (0700) and files (0600) that this process creates from now on private to its user, because stores
+/// hold executors' secrets and agents' data. Existing ones keep their mode. Call it before there is another thread.
 pub fn keep_private() {
     let before = rustix::process::umask(Mode::RWXG | Mode::RWXO);
     FIRST_UMASK.get_or_init(|| before);
@@ -121,7 +124,7 @@ pub fn keep_private() {
 
 static FIRST_UMASK: OnceLock<Mode> = OnceLock::new();
 
-/// The mask before [`keep_private`], for a child.
+/// The umask that the process had before [`keep_private`], so that a child can get it back.
 pub(crate) fn first_umask() -> Option<RawMode> {
     FIRST_UMASK.get().map(Mode::bits)
 }

@@ -41,21 +41,26 @@ pub(super) async fn gather(
     report: &ClusterStatus,
     gateways: &[Address],
 ) -> Vec<Finding> {
-    let ask = async |(process, address): (String, &Address)| match security_status(
-        dialer.clone().deadline(DEADLINE).dial(address),
-    )
-    .await
-    {
-        Ok(status) => Finding { process, status, error: None },
-        Err(error) => Finding { process, status: SecurityStatus::default(), error: Some(error.to_string()) },
+    let ask = async |(process, address): (String, &Address)| {
+        let channel = dialer.clone().deadline(DEADLINE).dial(address);
+        match security_status(channel).await {
+            Ok(status) => Finding { process, status, error: None },
+            Err(error) => Finding { process, status: SecurityStatus::default(), error: Some(error.to_string()) },
+        }
     };
     let mut findings = vec![ask((format!("manager {leader}"), leader)).await];
+
     // A cluster on loopback without security has nothing to report, so its members are not waited for.
     let ask_members = findings[0].status != SecurityStatus::default() || dialer.security().settings().is_set();
-    let others = members(report).filter(|_| ask_members);
-    let others = others.chain(gateways.iter().map(|address| (format!("gateway {address}"), address)));
-    findings.extend(stream::iter(others.map(&ask)).buffered(CONCURRENCY).collect::<Vec<_>>().await);
-    // During a transition, silence about a process would read as "nobody is left".
+    let mut others = Vec::new();
+    if ask_members {
+        others.extend(members(report));
+    }
+    others.extend(gateways.iter().map(|address| (format!("gateway {address}"), address)));
+    findings.extend(stream::iter(others.into_iter().map(&ask)).buffered(CONCURRENCY).collect::<Vec<_>>().await);
+
+    // During `security.transition`, a process that could not be asked is shown. Otherwise it would seem to have no
+    // insecure callers left.
     let show_errors = !gateways.is_empty() || findings.iter().any(|finding| finding.status.transition);
     findings.retain(|finding| finding.status != SecurityStatus::default() || (show_errors && finding.error.is_some()));
     findings

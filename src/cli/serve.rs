@@ -21,9 +21,10 @@ pub(super) async fn executor(options: &ConfigOptions, log: &LogOptions) -> Resul
     for warning in &loaded.warnings {
         tracing::warn!("{warning}");
     }
+
     let mut signals = Signals::for_server()?;
     let types = AgentTypes::new(shipped());
-    // Its stores may not answer for a while.
+    // A signal must end the start too, because the stores may not answer for a while.
     let executor = tokio::select! {
         executor = ExecutorProcess::from_loaded(&loaded, types) => executor?,
         signal = signals.recv() => {
@@ -31,21 +32,24 @@ pub(super) async fn executor(options: &ConfigOptions, log: &LogOptions) -> Resul
             return Ok(Exit::Fine);
         }
     };
+
     let signal = tokio::select! {
         signal = signals.recv() => signal,
         end = executor.ended() => {
             executor.close().await;
-            return how(&end);
+            return exit_of(&end);
         }
     };
+
     tracing::info!(%signal, "draining; a later Ctrl-C stops at once");
-    how(&signals.unless_forced(executor.shut_down()).await?)
+    let end = signals.unless_forced(executor.shut_down()).await?;
+    exit_of(&end)
 }
 
 /// Refuses what [`executor`] would refuse for its configuration alone.
 ///
 /// # Errors
-/// 78, naming the key.
+/// Exit code 78, naming the key.
 pub(super) async fn check(options: &ConfigOptions) -> Result<(), Failure> {
     let Loaded { config, uses, security, uplink, .. } = options.load::<ExecutorConfig>(Vec::new())?;
     certificate::check_executor(&Security::load(&security)?, &config, uplink.as_ref())?;
@@ -59,7 +63,8 @@ pub(super) async fn check(options: &ConfigOptions) -> Result<(), Failure> {
     Ok(())
 }
 
-/// A start finds this out by making the folder. A check makes nothing.
+/// Refuses a `folder` whose path leads through a file. A start finds that out by making the folder, but a check must
+/// not.
 fn check_can_be_folder(key: &str, folder: &Path) -> Result<(), Failure> {
     let Some(file) = folder.ancestors().find(|path| path.exists() && !path.is_dir()) else { return Ok(()) };
     let why = format!("{key}: {} is not a folder; move it away, or correct the path", file.display());
@@ -67,7 +72,7 @@ fn check_can_be_folder(key: &str, folder: &Path) -> Result<(), Failure> {
 }
 
 /// The exit code of an executor's end.
-fn how(end: &holder::Exit) -> Result<Exit, Failure> {
+fn exit_of(end: &holder::Exit) -> Result<Exit, Failure> {
     let exit = match end.code {
         0 => return Ok(Exit::Fine),
         69 => Exit::NobodyAnswers,

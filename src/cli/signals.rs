@@ -34,7 +34,7 @@ impl fmt::Display for Signal {
     }
 }
 
-/// Requests to stop, from the moment it is made: none is lost between two calls of [`Signals::recv`].
+/// Listens for requests to stop from the moment it is made, so none is lost between two calls of [`Signals::recv`].
 #[derive(Debug)]
 pub struct Signals {
     interrupt: unix::Signal,
@@ -50,7 +50,7 @@ impl Signals {
     /// # Errors
     /// Exit code 1 when the system refuses.
     pub fn listen() -> Result<Self, Failure> {
-        // Asked first: listening replaces what the process inherited.
+        // This must be asked first, because listening replaces the handling that the process inherited.
         let stops_on_hangup = !Platform::current().ignores_hangup();
         Ok(Self { stops_on_hangup, ..Self::for_server()? })
     }
@@ -70,7 +70,7 @@ impl Signals {
         })
     }
 
-    /// The first request to stop; after that, a later Ctrl-C. Safe to drop and call again.
+    /// Waits for the first request to stop. After that, it waits for a later Ctrl-C. It is safe to drop and call again.
     pub async fn recv(&mut self) -> Signal {
         loop {
             let signal = tokio::select! {
@@ -85,6 +85,7 @@ impl Signals {
                     Signal::Terminate
                 }
             };
+
             let Some(first) = self.first_request else {
                 self.first_request = Some(Instant::now());
                 return signal;
@@ -96,9 +97,10 @@ impl Signals {
         }
     }
 
-    /// R37: awaits `stopping`, unless a later Ctrl-C forces the end with exit code 1.
+    /// Awaits `stopping`, unless a later Ctrl-C forces the end with exit code 1.
     pub(super) async fn unless_forced<T>(&mut self, stopping: impl Future<Output = T>) -> Result<T, Failure> {
-        // A process may stop by itself. Its platform's SIGTERM is then no second request.
+        // The process may be stopping by itself. That counts as the first request, so that a SIGTERM does not force the
+        // end.
         self.first_request.get_or_insert_with(Instant::now);
         tokio::select! {
             end = stopping => Ok(end),

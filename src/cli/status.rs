@@ -9,15 +9,19 @@ use leasehold_model::membership::{GatewayStatus, PresenceReport};
 use leasehold_model::report::{ManagerRole, ManagerStatus, MemberState, ProgramStatus, StoreMember, span};
 use leasehold_model::status::{ClusterStatus, ExecutorStatus, PlacementStatus};
 
-/// Adds the cause to a `failure` to reach any manager, if the store is the cause. Standbys keep their gRPC port closed by default, so only the
-/// store itself can tell, and only a manager's configuration says where that is.
+/// Adds to a `failure` to reach any manager whether their store is the cause.
+///
+/// Standbys keep their gRPC port closed by default, so only the store itself can tell. Only a manager's configuration
+/// says where the store is.
 pub(super) async fn explain_silence(failure: Failure, options: &ConfigOptions) -> Failure {
     if failure.exit != Exit::NobodyAnswers {
         return failure;
     }
-    // The configuration may be an executor's or a gateway's.
+
+    // Loading fails if the configuration is an executor's or a gateway's.
     let config = options.load::<ManagerConfig>(Vec::new()).ok().map(|loaded| loaded.config);
-    let cause = match config.as_ref().and_then(|config| Some(ElectionStore::new(config, config.leadership.as_ref()?))) {
+    let store = config.as_ref().and_then(|config| Some(ElectionStore::new(config, config.leadership.as_ref()?)));
+    let cause = match store {
         Some(store) => match store.and_then(|store| Ok((store.roster()?, store.healthy()))) {
             Ok((roster, healthy)) => roster.outage().await.unwrap_or_else(|| healthy.to_owned()),
             Err(error) => format!("the store was not checked: {error}"),
@@ -48,6 +52,7 @@ pub(crate) fn render_status(status: &ClusterStatus) -> String {
         lines.insert(0, format!("{}\n", summary.sentence));
         lines.push(format!("restart    {}", summary.may_restart()));
     }
+
     if !status.managers.is_empty() {
         lines.extend([String::new(), render_managers(&status.managers)]);
     }
@@ -65,6 +70,7 @@ pub(crate) fn render_status(status: &ClusterStatus) -> String {
     if !status.programs.is_empty() {
         lines.extend([String::new(), render_programs(&status.programs)]);
     }
+
     if !status.troubles.is_empty() || !status.notes.is_empty() {
         lines.push(String::new());
         lines.extend(status.troubles.iter().map(|trouble| format!("! {trouble}")));
@@ -77,11 +83,20 @@ fn render_placement(placement: &PlacementStatus) -> Vec<String> {
     /// How many pins and hot shards are named.
     const LISTED: usize = 5;
     let line = |label: &str, items: Vec<String>| (!items.is_empty()).then(|| format!("{label:11}{}", items.join(", ")));
+
     let mut about = vec![format!("by {}", placement.by.as_str())];
-    about.extend(placement.paused.then(|| "paused".to_owned()));
-    about.extend((placement.planned_moves > 0).then(|| format!("{} moves planned", placement.planned_moves)));
+    if placement.paused {
+        about.push("paused".to_owned());
+    }
+    if placement.planned_moves > 0 {
+        about.push(format!("{} moves planned", placement.planned_moves));
+    }
+
     let mut pins: Vec<_> = placement.pins.iter().take(LISTED).map(|it| format!("{} to {}", it.shard, it.to)).collect();
-    pins.extend((placement.pins.len() > LISTED).then(|| format!("... ({} in all)", placement.pins.len())));
+    if placement.pins.len() > LISTED {
+        pins.push(format!("... ({} in all)", placement.pins.len()));
+    }
+
     let hottest = placement.hottest.iter().take(LISTED).map(|it| format!("{} ({})", it.shard, rate(it.load_per_min)));
     [line("placement", about), line("pinned", pins), line("hottest", hottest.collect())].into_iter().flatten().collect()
 }
@@ -134,17 +149,22 @@ fn render_members(members: &[StoreMember]) -> String {
 
 fn render_gateways(gateways: &[GatewayStatus]) -> String {
     let mut rows = table(&["gateway", "tunnels", "lease left", "state"]);
-    for it in gateways {
-        let state = if it.leaving { "leaving" } else { "member" };
-        rows.add_row([it.address.as_str(), &it.tunnels.to_string(), &span(it.lease_remaining_ms), state]);
+    for gateway in gateways {
+        let state = if gateway.leaving { "leaving" } else { "member" };
+        rows.add_row([
+            gateway.address.as_str(),
+            &gateway.tunnels.to_string(),
+            &span(gateway.lease_remaining_ms),
+            state,
+        ]);
     }
     rows.to_string()
 }
 
 fn render_presence(names: &[PresenceReport]) -> String {
     let mut rows = table(&["tunnel of", "presence"]);
-    for it in names {
-        rows.add_row([it.name.to_string(), it.presence.to_string()]);
+    for report in names {
+        rows.add_row([report.name.to_string(), report.presence.to_string()]);
     }
     rows.to_string()
 }
@@ -173,7 +193,7 @@ pub(super) fn render_executors(executors: &[ExecutorStatus]) -> String {
     rows.to_string()
 }
 
-/// What an executor does, in a word or two. Without a lease it does nothing, whatever it did before.
+/// An executor's state in a word or two. A lapsed lease outranks the other states, because then it serves nothing.
 fn state_of(executor: &ExecutorStatus) -> String {
     let state = match executor {
         ExecutorStatus { superseded: true, .. } => "superseded".to_owned(),

@@ -1,4 +1,4 @@
-//! What became of a load: counted while it runs, shown at the end.
+//! The statistics of `shard-executor load`: the counts and the progress bar while it runs, and the summary at its end.
 
 use super::Exit;
 use super::target::CallFailure;
@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::io::{self, IsTerminal, Write};
 use std::time::{Duration, Instant};
 
-/// The longest latency that is told apart, in microseconds: two hours.
+/// The longest latency that the histogram records, in microseconds: two hours.
 const LATENCY_MOST_US: u64 = 2 * 60 * 60 * 1_000_000;
 
 /// Counts of a load under way.
@@ -26,7 +26,7 @@ pub struct Tallies {
 pub struct Errors {
     /// How many.
     pub times: u64,
-    /// What the first of them said.
+    /// The message of the first of them.
     pub first: String,
 }
 
@@ -39,7 +39,7 @@ impl Default for Tallies {
 }
 
 impl Tallies {
-    /// One call ended after `took`: answered (and whether from the oplog), or not.
+    /// Counts a call that ended after `took`. If it was answered, `ended` says whether the answer was replayed.
     pub fn take(&mut self, took: Duration, ended: Result<bool, CallFailure>) {
         match ended {
             Ok(replayed) => {
@@ -60,7 +60,8 @@ impl Tallies {
         self.errors.values().map(|errors| errors.times).sum()
     }
 
-    /// The account of a load that had `resumed` invocations behind it at its start, `completed` at its end, of `total`.
+    /// The summary of a load of `total` invocations. Of these, `resumed` were answered at its start, and `completed` at
+    /// its end.
     #[must_use]
     pub fn sum_up(
         self,
@@ -98,16 +99,16 @@ fn milliseconds(us: u64) -> f64 {
     us as f64 / 1000.0
 }
 
-/// The account of a load.
+/// The result of a load.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct Summary {
-    /// Names the run.
+    /// The id of the run.
     pub run_id: String,
     /// How many invocations the run has in all.
     pub total: u64,
     /// How many were answered before this process began.
     pub resumed_from: u64,
-    /// All below this one are answered now.
+    /// Every invocation with a lower ordinal is answered now.
     pub completed: u64,
     /// How many this process saw answered.
     pub answered: u64,
@@ -151,7 +152,7 @@ impl Summary {
         }
     }
 
-    /// For people.
+    /// The summary as text, for people.
     #[must_use]
     pub fn render(&self) -> String {
         let LatencyMs { p50, p90, p99, p99_9, max } = self.latency_ms;
@@ -162,6 +163,7 @@ impl Summary {
             format!("throughput  {:.0}/s over {:.1} s", self.per_second, self.seconds),
             format!("latency     p50 {p50:.2}  p90 {p90:.2}  p99 {p99:.2}  p99.9 {p99_9:.2}  max {max:.2} ms"),
         ];
+
         let retries: Vec<_> = self.retries_by_reason.iter().map(|(why, times)| format!("{why} {times}")).collect();
         lines.push(format!("retries     {}", if retries.is_empty() { "none".to_owned() } else { retries.join(", ") }));
         for (reason, Errors { times, first }) in &self.errors_by_reason {
@@ -181,7 +183,7 @@ pub struct Progressing {
 }
 
 impl Progressing {
-    /// From `from` to `total`.
+    /// Starts to show a load that has `from` of its `total` invocations behind it.
     #[must_use]
     pub fn start(from: u64, total: u64) -> Self {
         let bar = io::stderr().is_terminal().then(|| {
@@ -202,10 +204,11 @@ impl Progressing {
         }
     }
 
-    /// Writes a line, where there is no bar.
+    /// Writes a line of progress, if there is no bar.
     pub fn line(&mut self, tallies: &Tallies) {
         if self.bar.is_none() {
-            let (done, seconds) = (self.from + tallies.answered, self.began.elapsed().as_secs_f64());
+            let done = self.from + tallies.answered;
+            let seconds = self.began.elapsed().as_secs_f64();
             let rate = if seconds > 0.0 { tallies.answered as f64 / seconds } else { 0.0 };
             self.note(&format!("{done} of {} answered, {} failed, {rate:.0}/s", self.total, tallies.failed()));
         }
@@ -215,7 +218,7 @@ impl Progressing {
     pub fn note(&self, text: &str) {
         match &self.bar {
             Some(bar) => bar.println(text),
-            // Nobody reads standard error: nothing is lost.
+            // The write fails only if nobody reads standard error.
             None => drop(writeln!(io::stderr(), "{text}")),
         }
     }

@@ -1,4 +1,7 @@
-//! Whom a client command talks to: the owners themselves, found through the managers' table, or a gateway.
+//! Sends the calls of commands such as `invoke` and `load` to their agents.
+//!
+//! The *target* of a command is either the owners themselves, found in the managers' routing table, or one gateway.
+//! Either way a call is retried until its deadline, and a failure says whether the call may have run.
 
 use super::config::ConfigOptions;
 use super::wrong_port::{self, Wanted};
@@ -27,13 +30,14 @@ use tokio::time::{Instant, sleep, timeout};
 /// The most managers that a command takes.
 const ADDRESSES_MOST: usize = 16;
 
-/// How long something else than a gateway must have answered at the gateway's address to be taken for what is there: a proxy answers
-/// so while the gateway behind it restarts.
+/// How long calls to a gateway must have failed before its address is checked for a wrong port. While a gateway
+/// restarts, a proxy in front of it looks like a wrong port.
 const WRONG_PORT_AFTER: Duration = Duration::from_secs(3);
 
-/// How long an attempt under way may go on once a signal has ended the waiting: longer than making a connection may take.
-const LAST_WORD: Duration = Duration::from_millis(1500);
-const LAST_WORD_PACE: Duration = Duration::from_millis(10);
+/// How long an attempt under way may go on after a signal. It is longer than making a connection may take.
+const WAIT_AFTER_SIGNAL: Duration = Duration::from_millis(1500);
+/// How often that wait checks whether the attempt has turned out not to have run.
+const POLL_AFTER_SIGNAL: Duration = Duration::from_millis(10);
 
 /// Which managers a command asks.
 #[derive(Debug, Clone, clap::Args)]
@@ -45,7 +49,7 @@ pub(super) struct ManagerArgs {
 }
 
 impl ManagerArgs {
-    /// Those that the command line, or `LEASEHOLD_MANAGER`, names.
+    /// The managers that the command line, or `LEASEHOLD_MANAGER`, names.
     ///
     /// # Errors
     /// Exit code 64 for too many.
@@ -56,7 +60,7 @@ impl ManagerArgs {
         Err(Failure::new(Exit::Usage, format!("--manager: at most {ADDRESSES_MOST} addresses are accepted")))
     }
 
-    /// Those, or else the ones that the configuration names.
+    /// The managers of [`Self::told`], or else those that the configuration names.
     ///
     /// # Errors
     /// Exit code 64 for too many, 78 for a wrong configuration.
@@ -68,7 +72,7 @@ impl ManagerArgs {
     }
 }
 
-/// How failures name who was asked.
+/// The managers, as error messages name them.
 pub(super) fn named(managers: &[Address]) -> String {
     format!("manager {}", managers.iter().map(Address::as_str).collect::<Vec<_>>().join(", "))
 }
@@ -83,7 +87,7 @@ pub(super) struct TargetArgs {
     gateway: Option<Address>,
 }
 
-/// Why a call did not end well, as commands show and count it.
+/// Why a call failed, in the form in which commands show and count it.
 #[derive(Debug, Clone)]
 pub struct CallFailure {
     /// The machine-readable reason.
@@ -95,7 +99,7 @@ pub struct CallFailure {
 /// A way to call agents.
 #[derive(Clone)]
 pub enum Target {
-    /// Routing here, by the table of these managers.
+    /// This process routes the calls itself, by the routing table of these managers.
     Direct(crate::router::Router, Vec<Address>),
     /// Through a gateway.
     Gateway(Arc<Through>),
@@ -133,7 +137,8 @@ impl ExecutorDialer for TcpExecutors {
 }
 
 impl Target {
-    /// Calls the owners that `managers` name. All calls may wait for one owner: there is nobody else whom they keep out.
+    /// Calls the owners that `managers` name. Unlike in a gateway, all calls may wait for one owner, since there are no
+    /// other callers to keep room for.
     #[must_use]
     pub fn direct(managers: Vec<Address>) -> Self {
         Self::through(Dialer::tcp(), managers)
@@ -145,10 +150,10 @@ impl Target {
         Self::Direct(router(dialer, &managers, settings).into(), managers)
     }
 
-    /// Runs `invocation` within `within`.
+    /// Runs `invocation`, with retries for the time `within`.
     ///
     /// # Errors
-    /// With the reason, the text and the exit code.
+    /// Why the call failed.
     pub async fn call(&self, invocation: Invocation, within: Duration) -> Result<InvocationAnswer, CallFailure> {
         self.call_in_doubt(invocation, within, &MayHaveRun::default()).await
     }
@@ -189,16 +194,18 @@ impl Target {
             Self::Direct(router, managers) => (router, managers),
             Self::Gateway(gateway) => return gateway.send(request, within, doubt).await,
         };
+
         let answer = tokio::select! {
             biased;
             answer = router::send(router, request, within, doubt) => answer,
-            // Without a table nothing was sent.
+            // The managers refuse the certificate, so there is no routing table, and nothing was sent.
             error = router.certificate_refused() => {
                 return Err(CallFailure { reason: error.reason(), failure: Failure::from(error).about(&named(managers)) });
             }
         };
+
         let no_table = || router.subscribe().borrow().is_none();
-        match answer.map_err(routed) {
+        match answer.map_err(router_failure) {
             Err(CallFailure { reason, failure }) if no_table() => {
                 Err(CallFailure { reason, failure: wrong_port::explained(failure, managers, Wanted::Manager).await })
             }
@@ -216,45 +223,58 @@ impl Target {
     }
 }
 
-/// Awaits `call` until a signal. Then an attempt under way may take [`LAST_WORD`] to end, so that what is said of it is known; a later
-/// Ctrl-C ends that. `told`: what is said when the call may have run, and when it has not.
+/// What [`until_signal`] tells the user about a call that a signal has interrupted.
+pub(super) struct Interrupted {
+    pub may_have_run: &'static str,
+    pub has_not_run: &'static str,
+}
+
+/// Awaits `call` until a signal comes.
+///
+/// An attempt under way then gets [`WAIT_AFTER_SIGNAL`] to end, so that the user may learn its outcome. A later Ctrl-C
+/// ends that wait.
 ///
 /// # Errors
-/// As the call ended; exit code 75 after a signal.
+/// The call's own failure, or exit code 75 after a signal.
 pub(super) async fn until_signal<T>(
     call: impl Future<Output = Result<T, CallFailure>>,
     signals: &mut Signals,
     doubt: &MayHaveRun,
-    told: (&str, &str),
+    messages: Interrupted,
 ) -> Result<T, Failure> {
     let mut call = pin!(call);
     let signal = tokio::select! {
         answer = &mut call => return answer.map_err(|failed| failed.failure),
         signal = signals.recv() => signal,
     };
-    let known = async {
+
+    let has_not_run = async {
         while doubt.may_have_run() {
-            sleep(LAST_WORD_PACE).await;
+            sleep(POLL_AFTER_SIGNAL).await;
         }
     };
     tokio::select! {
         biased;
-        () = known => {}
+        () = has_not_run => {}
         answer = &mut call => return answer.map_err(|failed| failed.failure),
-        () = sleep(LAST_WORD) => {}
+        () = sleep(WAIT_AFTER_SIGNAL) => {}
         _ = signals.recv() => {}
     }
-    let told = if doubt.may_have_run() { told.0 } else { told.1 };
+
+    let told = if doubt.may_have_run() { messages.may_have_run } else { messages.has_not_run };
     Err(Failure::new(Exit::TryAgain, format!("{signal}: stopped waiting; {told}")))
 }
 
-fn routed(error: RouterError) -> CallFailure {
-    let (reason, mut text) = (error.reason(), error.to_string());
+/// Turns the router's error into a message and an exit code.
+fn router_failure(error: RouterError) -> CallFailure {
+    let reason = error.reason();
+    let mut text = error.to_string();
     if let RouterError::Refused { refusal: Refusal::BadCredential(_), attempts } = &error
         && attempts.tried.iter().any(|tried| tried.executor.is_some())
     {
         text.push_str("; an owner behind a tunnel also needs its gateway's route.token_file");
     }
+
     let answered = error.attempts().tried.iter().any(|tried| {
         tried.executor.is_some() && tried.answers.keys().any(|reason| !matches!(*reason, "UNREACHABLE" | "TIMED_OUT"))
     });
@@ -270,7 +290,7 @@ fn routed(error: RouterError) -> CallFailure {
     CallFailure { reason, failure: Failure::new(exit, text) }
 }
 
-/// However the last attempt ended, an earlier one may have run the call.
+/// Marks the last attempt's `error` as an unknown outcome, because an earlier attempt may have run the call.
 fn in_doubt(error: CallError) -> CallError {
     match error {
         CallError::Unknown(_) => error,
@@ -280,7 +300,8 @@ fn in_doubt(error: CallError) -> CallError {
     }
 }
 
-/// Something else than a gateway is at its address; `reached`: there may have been one before.
+/// The failure for an address at which something other than a gateway answers, as `there` describes it. `reached` says
+/// that an earlier attempt may have reached a gateway.
 fn elsewhere(there: &str, reached: bool) -> Failure {
     let failure = wrong_port::refused(there, Wanted::Gateway);
     if reached {
@@ -290,10 +311,10 @@ fn elsewhere(there: &str, reached: bool) -> Failure {
     }
 }
 
-/// Looks what is at the gateway's address.
+/// Checks what is at the gateway's address.
 #[async_trait]
 trait Look: Send + Sync {
-    /// What it is, if it is something else than a gateway.
+    /// Describes what is there, if that is not a gateway.
     async fn look(&self) -> Option<String>;
 }
 
@@ -306,7 +327,7 @@ impl Look for At {
     }
 }
 
-/// Calls through one gateway. The gateway finds the owners; here the way to the gateway is retried, under one idempotency key.
+/// Calls agents through one gateway, which finds the owners. Failed attempts are retried under one idempotency key.
 pub struct Through {
     gateway: Arc<dyn Invoker>,
     address: Box<dyn Look>,
@@ -316,8 +337,12 @@ pub struct Through {
 
 impl Through {
     fn new(gateway: impl Invoker, address: impl Look + 'static) -> Self {
-        let (gateway, address) = (Arc::new(gateway), Box::new(address));
-        Self { gateway, address, settings: RouterSettings::default(), retries: Mutex::default() }
+        Self {
+            gateway: Arc::new(gateway),
+            address: Box::new(address),
+            settings: RouterSettings::default(),
+            retries: Mutex::default(),
+        }
     }
 
     async fn send(
@@ -330,8 +355,10 @@ impl Through {
         let deadline = began + within;
         let mut tries = 0_u32;
         let mut may_have_run = false;
-        // What answers in the place of a gateway does so alike each time: an attempt that ended otherwise may have reached one.
-        let (mut unknown, mut reached) = (None, false);
+        // A wrong port gives the same error each time. If two errors differ, one attempt may have reached a gateway.
+        let mut last_unknown = None;
+        let mut reached = false;
+
         loop {
             let remaining = deadline.saturating_duration_since(Instant::now());
             set_may_have_run(doubt, true);
@@ -341,6 +368,7 @@ impl Through {
                 Ok(Err(error)) => error,
                 Err(_) => CallError::Unknown(format!("no answer within {}", humantime::format_duration(within))),
             };
+
             let outcome = match &error {
                 CallError::Refused(refusal) => Outcome::Refused(refusal.clone()),
                 CallError::Unreachable(why) => Outcome::Unreachable(why.clone()),
@@ -349,9 +377,11 @@ impl Through {
             may_have_run = outcome.may_have_run() || (may_have_run && !outcome.settles());
             set_may_have_run(doubt, may_have_run);
             if let CallError::Unknown(why) = &error {
-                reached |= unknown.replace(why.clone()).is_some_and(|before| before != *why);
+                reached |= last_unknown.replace(why.clone()).is_some_and(|before| before != *why);
             }
-            let Some(wait) = self.pause(&outcome, tries, deadline).filter(|_| !error.is_certificate_refused()) else {
+
+            let wait = if error.is_certificate_refused() { None } else { self.pause(&outcome, tries, deadline) };
+            let Some(wait) = wait else {
                 let error = if may_have_run { in_doubt(error) } else { error };
                 return Err(self.failed(error, deadline, reached).await);
             };
@@ -361,13 +391,14 @@ impl Through {
             {
                 return Err(CallFailure { reason: error.reason(), failure: elsewhere(&there, reached) });
             }
+
             *self.retries.lock().unwrap_or_else(PoisonError::into_inner).entry(outcome.reason()).or_default() += 1;
             tries = tries.saturating_add(1);
             sleep(wait).await;
         }
     }
 
-    /// How long to wait before the next try; `None`: there is none.
+    /// How long to wait before the next attempt, or `None` if there is to be none.
     fn pause(&self, outcome: &Outcome, tries: u32, deadline: Instant) -> Option<Duration> {
         let least = match policy::decide(outcome, Facts { keyed: true, asked: None, hints: policy::MAX_HINTS }).next {
             Next::Wait(least) => least,
@@ -384,9 +415,10 @@ impl Through {
             let why = "credentials were refused; check route.token_file and tls.cert_file here, and the gateway's log";
             return CallFailure { reason, failure: Failure::new(Exit::NotPermitted, why) };
         }
-        // At the deadline nothing odd was answered, but nothing at all.
-        let odd = matches!(error, CallError::Unknown(_)) && Instant::now() < deadline;
-        let there = if odd { self.address.look().await } else { None };
+
+        // An unknown outcome before the deadline means a strange answer, which may come from a wrong port.
+        let is_strange = matches!(error, CallError::Unknown(_)) && Instant::now() < deadline;
+        let there = if is_strange { self.address.look().await } else { None };
         let failure = there.map_or_else(|| error.into(), |there| elsewhere(&there, reached));
         CallFailure { reason, failure }
     }
@@ -436,7 +468,7 @@ mod tests {
             let attempts = Attempts { may_have_run, ..Attempts::default() };
             let agent = AgentId::new("counter/a").unwrap();
             let error = RouterError::DeadlineExceeded { agent, shard: None, within: WITHIN, attempts };
-            assert_eq!(routed(error).failure.exit, exit);
+            assert_eq!(router_failure(error).failure.exit, exit);
         }
     }
 

@@ -21,19 +21,25 @@ pub(super) struct UpArgs {
 }
 
 pub(super) async fn run(args: UpArgs, config: &ConfigOptions, log: &LogOptions) -> Result<Exit, Failure> {
-    // Process 1 gets no signal that it does not listen for.
+    // Listen at once: as process 1 of a container, this process gets no signal that it does not listen for.
     let mut signals = Signals::for_server()?;
     let folder = tempfile::Builder::new().prefix("leasehold-up-").tempdir().map_err(|error| {
         Failure::new(Exit::Failed, format!("cannot make a temporary folder: {error}; set TMPDIR to a writable one"))
     })?;
     let plan = Plan::make(args.options, config.sources(Vec::new()), folder.path()).await?;
     let warnings = BTreeSet::from_iter(plan.manager.warnings.iter().chain(&plan.gateway.warnings));
+
     if args.show {
         return show_values(&shown(&plan), warnings, args.json).map(|()| Exit::Fine);
     }
+
     init_logging(log, plan.manager.config.log)?;
-    warnings.into_iter().for_each(|warning| tracing::warn!("{warning}"));
-    let (within, once) = (plan.times.end, plan.options.once);
+    for warning in warnings {
+        tracing::warn!("{warning}");
+    }
+
+    let within = plan.times.end;
+    let once = plan.options.once;
     let unit = tokio::select! {
         unit = Unit::start(plan, folder) => unit?,
         signal = signals.recv() => {
@@ -41,6 +47,7 @@ pub(super) async fn run(args: UpArgs, config: &ConfigOptions, log: &LogOptions) 
             return Ok(if once { Exit::TryAgain } else { Exit::Fine });
         }
     };
+
     tokio::select! {
         signal = signals.recv() => tracing::info!(%signal, ?within, "stopping; a later Ctrl-C stops at once"),
         true = unit.has_run(), if once => {}
@@ -50,27 +57,31 @@ pub(super) async fn run(args: UpArgs, config: &ConfigOptions, log: &LogOptions) 
             return Err(failure);
         }
     }
+
     let statuses = unit.statuses();
     signals.unless_forced(unit.stop(!once)).await?;
     if once && statuses.exit_code() != 0 {
-        // `Exit` has only our own codes. The unit has stopped, and has removed its files.
+        // `Exit` cannot carry the application's code. Exiting here is safe: the unit has stopped, and has removed its
+        // files.
         log_queue::flush();
         std::process::exit(statuses.exit_code());
     }
     Ok(Exit::Fine)
 }
 
-/// The manager's keys, the gateway's others, and what only a unit has.
+/// The settings that `--show` prints: the manager's, the gateway's further ones, and those that only a unit has.
 fn shown(plan: &Plan) -> Vec<ShownValue> {
     let mut shown = plan.manager.render_show();
     let known = BTreeSet::from_iter(shown.iter().map(|it| it.key.clone()));
     shown.extend(plan.gateway.render_show().into_iter().filter(|it| !known.contains(&it.key)));
+
     let profile = Source::Profile("up").to_string();
     for value in &mut shown {
         let origin =
             if value.source == profile { plan.origin(&value.key) } else { plan.options.variable_of(&value.key) };
         value.source = origin.unwrap_or(&value.source).to_owned();
     }
+
     let StopTimes { drain, grace, notice, kill, cut, .. } = plan.times;
     let time = |key, time, note| (key, show_duration(time), "a share of --stop-within", note);
     let hung_after = match plan.options.hung_after.unwrap_or_default() {

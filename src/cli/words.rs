@@ -1,4 +1,5 @@
-//! A real file as a sequence of invocations.
+//! Splits a file into words or lines, and turns each into an invocation, for `shard-executor load`. A *unit* here is
+//! one word or line.
 //!
 //! The file is UTF-8 or UTF-16, and is brought into Unicode's composed form (NFC). *Words* are the maximal runs of letters of
 //! any script with their accents, in lower case. For ASCII these are the non-empty lines of
@@ -62,20 +63,24 @@ impl Input {
         Self::resume(path, per, None)
     }
 
-    /// As [`Input::read`], for a load that began on an input with the fingerprint `begun`. A load that began by splitting bytes
-    /// goes on that way: its progress and its idempotency keys are positions in that sequence.
+    /// Like [`Input::read`], for a load that began on an input with the fingerprint `begun`.
+    ///
+    /// An older version split the bytes without decoding them. A load that it began must go on that way, because its
+    /// progress and its idempotency keys are positions in that sequence.
     pub(super) fn resume(path: &Path, per: Per, begun: Option<u64>) -> Result<Self, Failure> {
         let refuse = |why: String| Failure::new(Exit::Usage, format!("{}: {why}", path.display()));
         let mut text = Vec::new();
-        // What a pipe or a device holds, its size does not tell.
+        // The limit is applied while reading, because a pipe or a device has no size to check.
         let read = File::open(path).and_then(|file| file.take(FILE_MOST + 1).read_to_end(&mut text));
         read.map_err(|error| refuse(error.to_string()))?;
         if text.len() as u64 > FILE_MOST {
             return Err(refuse(format!("too many bytes; at most {FILE_MOST} are read")));
         }
+
         let decoded = leasehold_config::text::decode(&text).map(|text| Self::of_text(&text, per));
-        let other = begun.filter(|begun| decoded.as_ref().map(Self::fingerprint) != Ok(*begun));
-        let input = match other.map(|_| Self::new(text, per)).filter(|bytes| Some(bytes.fingerprint()) == begun) {
+        let differs = begun.is_some_and(|begun| decoded.as_ref().map(Self::fingerprint) != Ok(begun));
+        let undecoded = differs.then(|| Self::new(text, per));
+        let input = match undecoded.filter(|bytes| Some(bytes.fingerprint()) == begun) {
             Some(bytes) => {
                 tracing::warn!(
                     file = %path.display(),
@@ -130,7 +135,7 @@ impl Input {
         self.units.is_empty()
     }
 
-    /// The word or line that invocation `ordinal` is for: after the last comes the first again.
+    /// The word or line for the invocation `ordinal`. After the last one, it starts again from the first.
     ///
     /// # Panics
     /// If there is none.
@@ -157,7 +162,7 @@ impl Input {
     }
 }
 
-/// In NFC, without soft hyphens and without the byte order marks that joined files have in their middle.
+/// Converts `text` to NFC, and removes soft hyphens and the byte order marks that joined files have in their middle.
 fn composed(text: String) -> String {
     if text.is_ascii() { text } else { text.chars().filter(|c| !matches!(c, '\u{ad}' | '\u{feff}')).nfc().collect() }
 }
@@ -165,7 +170,8 @@ fn composed(text: String) -> String {
 fn unicode_words(text: &str) -> Vec<Range<usize>> {
     // Persian and the scripts of India write zero-width joiners inside words.
     let in_word = |c: char| c.is_alphabetic() || is_combining_mark(c) || matches!(c, '\u{200c}' | '\u{200d}');
-    let (mut words, mut end) = (Vec::new(), 0);
+    let mut words = Vec::new();
+    let mut end = 0;
     while let Some(gap) = text[end..].find(char::is_alphabetic) {
         let start = end + gap;
         end = text[start..].find(|c| !in_word(c)).map_or(text.len(), |length| start + length);
@@ -174,6 +180,7 @@ fn unicode_words(text: &str) -> Vec<Range<usize>> {
     words
 }
 
+/// The maximal runs of bytes for which `belongs` holds.
 fn runs(text: &[u8], belongs: impl Fn(u8) -> bool) -> Vec<Range<usize>> {
     let mut found = Vec::new();
     let mut from = None;
@@ -187,7 +194,9 @@ fn runs(text: &[u8], belongs: impl Fn(u8) -> bool) -> Vec<Range<usize>> {
             (true, Some(_)) | (false, None) => {}
         }
     }
-    found.extend(from.map(|start| start..text.len()));
+    if let Some(start) = from {
+        found.push(start..text.len());
+    }
     found
 }
 
@@ -208,7 +217,7 @@ const fn fnv(bytes: &[u8]) -> u64 {
     hash
 }
 
-/// How a word or line is called: itself, or `hash-<FNV-1a>` where it cannot stand in an agent's id.
+/// The key under which a word or line is counted: itself, or `hash-<FNV-1a>` if it cannot be part of an agent's id.
 #[must_use]
 pub fn key(unit: &[u8]) -> String {
     let fits = |text: &&str| text.len() <= KEY_MOST && AgentId::new(format!("counter/{text}")).is_ok();
@@ -217,7 +226,7 @@ pub fn key(unit: &[u8]) -> String {
 }
 
 impl Kind {
-    /// The method that counts one, where the command line names none.
+    /// The method that adds one to a count. It is the default of `--method`.
     #[must_use]
     pub const fn counts_with(self) -> &'static str {
         match self {
@@ -231,7 +240,7 @@ impl Kind {
     pub fn count(self, unit: &[u8], method: &str, idempotency_key: String) -> Invocation {
         let key = key(unit);
         let payload = match self {
-            // `null` counts one.
+            // Without an argument, `increment` adds one.
             Self::Counter => Vec::new(),
             Self::Tally => json!({ "word": key }).to_string().into_bytes(),
         };

@@ -1,4 +1,6 @@
-//! An address that leads to another port than the one that was meant: said as that, instead of whatever became of the call there.
+//! Explains a failed call whose address leads to the wrong port, such as a manager's HTTP port.
+//!
+//! The call's own error would be obscure. So after a failure the address is probed, and the message says what is there.
 
 use super::{Exit, Failure};
 use futures::future::join_all;
@@ -7,7 +9,7 @@ use leasehold_rpc::channel::Dialer;
 use leasehold_rpc::probe::{Found, Service, find};
 use std::time::Duration;
 
-/// How long one address is looked at.
+/// How long the probe of one address may take.
 const LOOK_WITHIN: Duration = Duration::from_secs(1);
 
 /// What should be at an address.
@@ -32,7 +34,7 @@ impl Wanted {
         }
     }
 
-    const fn check(self) -> &'static str {
+    const fn advice(self) -> &'static str {
         match self {
             Self::Manager => {
                 "give --manager (or LEASEHOLD_MANAGER) the listen.grpc of a manager, 127.0.0.1:7470 by default"
@@ -44,7 +46,7 @@ impl Wanted {
     }
 }
 
-/// Says what is at `address` if it is something else than `wanted`.
+/// Describes what is at `address`, if something answers there that is not `wanted`.
 pub(super) async fn look(address: &Address, wanted: Wanted) -> Option<String> {
     let there = match find(Dialer::tcp().deadline(LOOK_WITHIN).dial(address), wanted.service()).await? {
         Found::Wanted => return None,
@@ -56,7 +58,7 @@ pub(super) async fn look(address: &Address, wanted: Wanted) -> Option<String> {
     Some(format!("{address} is not a {}'s gRPC port: {there}", wanted.name()))
 }
 
-/// Where nothing but wrong ports was asked, that is the failure, and nobody answers; where some were wrong, it is told beside `failure`.
+/// Adds to `failure` which of `addresses` are wrong ports. If all of them are, that replaces the failure.
 pub(super) async fn explained(failure: Failure, addresses: &[Address], wanted: Wanted) -> Failure {
     let found = join_all(addresses.iter().map(|address| look(address, wanted))).await;
     let wrong: Vec<String> = found.into_iter().flatten().collect();
@@ -71,5 +73,5 @@ pub(super) async fn explained(failure: Failure, addresses: &[Address], wanted: W
 
 /// The failure of a call that was made at a wrong port, as [`look`] described it.
 pub(super) fn refused(there: &str, wanted: Wanted) -> Failure {
-    Failure::new(Exit::NobodyAnswers, format!("{there}; {}", wanted.check()))
+    Failure::new(Exit::NobodyAnswers, format!("{there}; {}", wanted.advice()))
 }

@@ -1,4 +1,7 @@
-//! How `shard-manager dev kill` asks the `dev` that runs: over HTTP, with a secret that only this user can read (see `running`).
+//! Lets `shard-manager dev kill` and `dev start` send requests to a `dev` that runs in another terminal.
+//!
+//! The running `dev` listens for HTTP on loopback. It writes its address and a secret to a file that only its user can
+//! read (see `running`), and each request must carry that secret.
 
 use super::running::{Registered, Running, choose, folder, list};
 use super::{Cluster, Killed};
@@ -29,34 +32,35 @@ pub enum Request {
     Start(ExecutorName),
 }
 
-/// What it answers.
+/// What a running `dev` answers.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Reply {
-    /// Killed, and its shards are served elsewhere.
+    /// The executor was killed, and its shards are served elsewhere.
     Killed(Killed),
-    /// Started; it registers and takes its share.
+    /// The executor was started. It now registers and takes its share of the shards.
     Started,
-    /// Why not, with the exit code.
+    /// The request has failed, with this exit code and message.
     Failed(u8, String),
 }
 
-/// The longest a request may take: a lease, a pass, and slack.
+/// The longest that a request may take. A kill waits for a lease to lapse, and for the shards to be assigned again.
 const REQUEST_WITHIN: Duration = Duration::from_secs(40);
 
 /// The header that carries the secret.
 const SECRET: &str = "leasehold-dev-secret";
 
-/// The listening side.
+/// The control port of a running `dev`. Other commands can find it until this is dropped.
 pub struct Control {
     _registered: Registered,
 }
 
 impl Control {
-    /// Listens for requests about `cluster` of so many executors, whose manager is at `manager`, and writes where.
+    /// Listens for requests about `cluster`, and writes the file by which other commands find it. The file also names
+    /// the address of the `manager` and the number of `executors`.
     ///
     /// # Errors
-    /// What kept it from listening or from writing the file.
+    /// The port cannot be bound, or the file cannot be written.
     pub async fn listen(
         cluster: Arc<Mutex<Option<Cluster>>>,
         manager: SocketAddr,
@@ -65,12 +69,14 @@ impl Control {
         let failed = |error: std::io::Error| Failure::new(Exit::Failed, format!("dev's control port: {error}"));
         let listener = crate::http::bind("dev's control port", ([127, 0, 0, 1], 0).into()).await.map_err(failed)?;
         let address = listener.local_addr().map_err(failed)?;
+
         let worker =
             cluster.lock().await.as_ref().and_then(|cluster| cluster.worker.as_ref().map(serde_json::to_string));
         let worker = worker.transpose().map_err(|error| failed(error.into()))?;
         let running = Running { pid: std::process::id(), manager, executors, address, secret: Uuid::new_v4(), worker };
         let registered = Registered::new(&folder(), &running).map_err(failed)?;
-        let routes = Router::new().route("/", post(answer)).with_state((running.secret, cluster));
+
+        let routes = Router::new().route("/", post(answer)).with_state(Shared { secret: running.secret, cluster });
         tokio::spawn(async move {
             if let Err(error) = axum::serve(listener, routes).await {
                 tracing::error!(%error, "dev's control port is not served any more");
@@ -80,18 +86,20 @@ impl Control {
     }
 }
 
-type Shared = (Uuid, Arc<Mutex<Option<Cluster>>>);
+#[derive(Clone)]
+struct Shared {
+    secret: Uuid,
+    /// `None` once `dev` is stopping.
+    cluster: Arc<Mutex<Option<Cluster>>>,
+}
 
-async fn answer(
-    State((secret, cluster)): State<Shared>,
-    headers: HeaderMap,
-    Json(request): Json<Request>,
-) -> Json<Reply> {
+async fn answer(State(shared): State<Shared>, headers: HeaderMap, Json(request): Json<Request>) -> Json<Reply> {
     let presented = headers.get(SECRET).and_then(|value| value.to_str().ok()).and_then(|text| text.parse().ok());
-    if presented != Some(secret) {
+    if presented != Some(shared.secret) {
         return Json(Reply::Failed(Exit::NotPermitted.code(), "the secret is not this dev's".to_owned()));
     }
-    let mut cluster = cluster.lock().await;
+
+    let mut cluster = shared.cluster.lock().await;
     let Some(cluster) = cluster.as_mut() else {
         return Json(Reply::Failed(Exit::TryAgain.code(), "dev is stopping".to_owned()));
     };
@@ -102,7 +110,7 @@ async fn answer(
     Json(done.unwrap_or_else(|failure| Reply::Failed(failure.exit.code(), failure.message)))
 }
 
-/// The options of a worker for the `dev` that runs an application; where several do, the one whose manager is at `manager`.
+/// The options with which a worker joins the running `dev`. If several run, `manager` says which one is meant.
 pub(crate) fn worker_options(manager: Option<&Address>) -> Result<JoinOptions, Failure> {
     let dev = choose(&list(&folder()), manager)?;
     let absent =
@@ -110,7 +118,7 @@ pub(crate) fn worker_options(manager: Option<&Address>) -> Result<JoinOptions, F
     dev.worker.as_ref().and_then(|options| serde_json::from_str(options).ok()).ok_or_else(absent)
 }
 
-/// Asks the `dev` that runs; where several do, the one whose manager is at `manager`.
+/// Sends `request` to the running `dev`. If several run, `manager` says which one is meant.
 ///
 /// # Errors
 /// Exit code 69 when none runs there or it does not answer, 64 when one of several has to be named.
@@ -120,12 +128,14 @@ pub async fn ask(request: &Request, manager: Option<&Address>) -> Result<Reply, 
         let told = format!("the `shard-manager dev` at {} (pid {}) does not answer", dev.manager, dev.pid);
         Failure::new(Exit::NobodyAnswers, told)
     };
+
     let body = serde_json::to_vec(request).expect("plain values");
     let call = axum::http::Request::post(format!("http://{}/", dev.address))
         .header("content-type", "application/json")
         .header(SECRET, dev.secret.to_string())
         .body(axum::body::Body::from(body))
         .expect("a request of plain parts");
+
     let client = Client::builder(TokioExecutor::new()).build_http::<axum::body::Body>();
     let answer = timeout(REQUEST_WITHIN, client.request(call)).await.map_err(|_| silent())?.map_err(|_| silent())?;
     let body = axum::body::Body::new(answer.into_body());

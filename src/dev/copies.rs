@@ -1,4 +1,6 @@
-//! U8: the user's application under `dev`.
+//! Runs the user's application under `dev`. A *copy* is one process of the application.
+//!
+//! A developer may stop a copy at a breakpoint. It then keeps its shards, because `dev` keeps its lease alive.
 
 use super::Setup;
 use crate::cli::{Exit, Failure};
@@ -16,7 +18,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
-/// Well within the shortest lease.
+/// How often a copy's lease is extended. This is well within the shortest lease.
 const VOUCH_EVERY: Duration = Duration::from_millis(250);
 
 /// The application to run.
@@ -27,7 +29,7 @@ pub(crate) struct Program {
     pub store: String,
 }
 
-/// One of its processes.
+/// One process of the application.
 pub(super) struct Copy {
     pub application: Application,
     dialer: Dialer,
@@ -41,9 +43,15 @@ pub(super) async fn start(
     dialer: &Dialer,
 ) -> Result<BTreeMap<ExecutorName, Copy>, Failure> {
     let Some(Program { command, copies, .. }) = &setup.program else { return Ok(BTreeMap::new()) };
-    let (children, mut started) = (Children::watch()?, BTreeMap::new());
-    let ports = futures::future::try_join_all((0..*copies).map(|_| bind("the application", super::ANY_PORT))).await?;
-    for (number, listen) in (1..).zip(Vec::from_iter(ports.into_iter().map(|(_, port)| port))) {
+    let children = Children::watch()?;
+
+    // All listeners are open at once, so that the ports differ. They are closed before the copies start.
+    let listeners =
+        futures::future::try_join_all((0..*copies).map(|_| bind("the application", super::ANY_PORT))).await?;
+    let addresses = Vec::from_iter(listeners.into_iter().map(|(_, address)| address));
+
+    let mut started = BTreeMap::new();
+    for (number, listen) in (1..).zip(addresses) {
         let name = super::executor_name(number);
         let launch = Launch {
             command: command.clone(),
@@ -69,13 +77,16 @@ pub(super) async fn start(
 async fn vouch(status: watch::Receiver<Status>, manager: ManagerHandle) {
     while status.has_changed().is_ok() {
         let executor = status.borrow().report.as_ref().map(|report| report.member.executor);
-        futures::future::OptionFuture::from(executor.map(|executor| manager.vouch_for(executor))).await;
+        if let Some(executor) = executor {
+            manager.vouch_for(executor).await;
+        }
         sleep(VOUCH_EVERY).await;
     }
 }
 
 impl Copy {
-    /// Kills it if it answers no probe. At a breakpoint it could not stop in order, and Ctrl-C would take half a minute.
+    /// Kills the copy if it answers no probe. At a breakpoint it cannot stop in order, and Ctrl-C would take half a
+    /// minute.
     pub async fn kill_if_paused(&self) {
         let Some(member) = self.application.status().borrow().serving() else { return };
         if let Err(CallError::Unknown(why)) = probe_service(&self.dialer, &member).await {
@@ -84,7 +95,8 @@ impl Copy {
         }
     }
 
-    /// Waits until it is ready. There is no deadline, since it may stand at a breakpoint, and the log says what is missing.
+    /// Waits until the copy is ready. There is no deadline, since it may stand at a breakpoint. The log says what is
+    /// missing.
     pub async fn ready(&self, name: &ExecutorName) -> Result<(), Failure> {
         let mut status = self.application.status();
         let ready =

@@ -1,4 +1,4 @@
-//! One executor on a thread of its own.
+//! Runs one agent executor on a thread and a runtime of its own, so that `dev` can kill it alone.
 
 use crate::agents::AgentTypes;
 use crate::cli::{Exit, Failure};
@@ -41,12 +41,14 @@ impl ExecutorThread {
         let runtime = runtime.map_err(|error| failed("cannot start a runtime", error))?;
         let (end, ending) = oneshot::channel();
         let (started, start) = mpsc::sync_channel(1);
-        let (config, security) = (config.clone(), security.clone());
+
+        let config = config.clone();
+        let security = security.clone();
         let body = move || {
             LocalSet::new().block_on(&runtime, async move {
                 match ExecutorProcess::launch(&config, types, &security).await {
                     Ok(executor) => {
-                        // The receiver waits, unless it has given up: then the end has been asked for by dropping.
+                        // If the receiver has given up, `end` is dropped too, and `run` returns at once.
                         drop(started.send(Ok(())));
                         run(executor, ending).await;
                     }
@@ -55,6 +57,7 @@ impl ExecutorThread {
             });
             runtime.shutdown_background();
         };
+
         let thread = std::thread::Builder::new().name("executor".to_owned()).spawn(body);
         let thread = thread.map_err(|error| failed("cannot start a thread", error))?;
         let silent = |_| Err(Failure::new(Exit::Failed, "an executor did not start in time"));
@@ -62,17 +65,17 @@ impl ExecutorThread {
         Ok(Self { end, thread })
     }
 
-    /// Ends it as a crash would.
+    /// Ends the executor as a crash would.
     pub(super) fn kill(self) {
         // An error means that it has ended by itself.
         let _ = self.end.send(End::Crash);
     }
 
-    /// Ends it as SIGTERM would.
+    /// Ends the executor as SIGTERM would.
     pub(super) async fn stop(self) {
         let _ = self.end.send(End::Orderly);
         let thread = self.thread;
-        // It has said so itself if it panicked.
+        // A panic has been logged already.
         drop(tokio::task::spawn_blocking(move || thread.join()).await);
     }
 }

@@ -1,7 +1,8 @@
-//! A whole cluster in one process, for the first minute with Leasehold: a manager, executors and a gateway.
+//! Runs a whole cluster in one process, for development: a manager, executors and a gateway.
 //!
-//! The executors are the user's application, in child processes, or agent executors. Each of those runs on a thread of its
-//! own, so that one can be killed: its runtime is dropped, its lease is not given back.
+//! The executors are either copies of the user's application, in child processes, or agent executors. Each agent
+//! executor runs on a thread of its own, so that it can be killed: its runtime is dropped, and its lease is not given
+//! back.
 
 mod control;
 mod copies;
@@ -69,6 +70,7 @@ pub struct Cluster {
     pub(crate) keys: Vec<KeySource>,
 }
 
+/// One executor of the cluster, whether it runs or has been killed.
 enum Slot {
     Agents { config: Box<Loaded<ExecutorConfig>>, running: Option<ExecutorThread> },
     Application(Box<copies::Copy>),
@@ -84,7 +86,11 @@ impl Slot {
 
     fn kill(&mut self) {
         match self {
-            Self::Agents { running, .. } => running.take().into_iter().for_each(ExecutorThread::kill),
+            Self::Agents { running, .. } => {
+                if let Some(thread) = running.take() {
+                    thread.kill();
+                }
+            }
             Self::Application(copy) => copy.application.kill(),
         }
     }
@@ -98,14 +104,14 @@ impl Slot {
     }
 }
 
-/// What a shard went through when its executor was killed.
+/// What happened to the shards of a killed executor.
 #[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct Killed {
-    /// How many shards it owned.
+    /// How many shards the executor owned.
     pub shards: usize,
     /// How long until all of them were owned by others, in milliseconds.
     pub served_again_ms: u64,
-    /// One of them: shard, epoch before, new owner, epoch after.
+    /// One of those shards: its number, its old epoch, its new owner and its new epoch.
     pub example: Option<(u32, u64, String, u64)>,
 }
 
@@ -119,23 +125,32 @@ impl Cluster {
     /// Starts everything and waits until every shard is served.
     ///
     /// # Errors
-    /// Whatever part could not start, by name.
+    /// A part could not start. The message names it.
     pub async fn start(plan: &Plan) -> Result<Self, Failure> {
         Self::launch(plan, Setup::default()).await
     }
 
-    /// An application is started, but not waited for: see [`Self::application_ready`].
+    /// Starts everything, but does not wait for an application. [`Self::application_ready`] does that.
     pub(crate) async fn launch(plan: &Plan, setup: Setup) -> Result<Self, Failure> {
         let types = resolve_uses(&AgentTypes::new(shipped()).with_uses(&setup.uses));
         let types = types.map_err(|why| Failure::new(Exit::Usage, format!("--uses {why}")))?;
+
         let (manager, name) = setup.manager(plan).await?;
         let started = Arc::default();
         let metrics = Arc::new(UnitMetrics { manager: Some(manager.metrics.clone()), copies: Default::default() });
         let (gateway, loaded) = setup.gateway(plan, manager.grpc, &started, &metrics).await?;
         let worker = setup.program.as_ref().map(|program| join_options(&loaded, name.as_str(), &program.store));
-        let (executors, security) = (BTreeMap::new(), setup.security.clone());
-        let keys = loaded.forwarding.keys.clone();
-        let mut cluster = Self { manager, gateway, executors, types, security, worker, started, keys };
+        let mut cluster = Self {
+            manager,
+            gateway,
+            executors: BTreeMap::new(),
+            types,
+            security: setup.security.clone(),
+            worker,
+            started,
+            keys: loaded.forwarding.keys.clone(),
+        };
+
         for name in (1..=plan.executors).map(executor_name) {
             let config = Box::new(setup.executor(plan, &name, cluster.manager.grpc)?);
             cluster.executors.insert(name.clone(), Slot::Agents { config, running: None });
@@ -144,6 +159,7 @@ impl Cluster {
         if plan.executors > 0 {
             cluster.wait_until_served(plan.executors).await?;
         }
+
         if let Some(options) = &cluster.worker {
             let dialer = service_dialer(&loaded, &setup.security)?.unwrap_or_else(Dialer::tcp);
             let copies = copies::start(&setup, options, &cluster.manager.handle, &dialer).await?;
@@ -161,7 +177,8 @@ impl Cluster {
         })
     }
 
-    /// Waits until each copy of the application has settled, and lets the health path say so. It fails if one ends first.
+    /// Waits until each copy of the application has settled, and then makes the health path report ready. Fails if a
+    /// copy ends before that.
     pub(crate) async fn application_ready(&self) -> Result<(), Failure> {
         try_join_all(self.copies().map(|(name, copy)| copy.ready(name))).await?;
         self.started.get_or_init(|| Statuses::of(self.copies().map(|(_, copy)| &copy.application)));
@@ -193,6 +210,7 @@ impl Cluster {
                 format!("dev --bare runs no executors; start or kill {name} yourself"),
             ));
         }
+
         let known: Vec<String> = self.executors.keys().map(ToString::to_string).collect();
         let unknown = || Failure::new(Exit::Usage, format!("no executor {name}; there are {}", known.join(", ")));
         self.executors.get_mut(name).ok_or_else(unknown)
@@ -201,7 +219,7 @@ impl Cluster {
     /// Ends an executor as a crash would: nothing is drained, nothing is given back. Waits until its shards are served elsewhere.
     ///
     /// # Errors
-    /// An unknown name, one that does not run, or no other executor to take over (the name is in the message).
+    /// The name is unknown, the executor does not run, or no other executor could take over.
     pub async fn kill(&mut self, name: &ExecutorName) -> Result<Killed, Failure> {
         self.slot(name)?;
         if self.executors.values().filter(|slot| slot.is_running()).count() < 2 {
@@ -210,27 +228,32 @@ impl Cluster {
         if !self.slot(name)?.is_running() {
             return Err(Failure::new(Exit::Failed, format!("{name} does not run")));
         }
+
         let before = self.manager.handle.published().table();
         let began = Instant::now();
         self.slot(name)?.kill();
-        let lost: Vec<_> = (0..)
-            .zip(&before.routes)
-            .filter_map(|(shard, _)| {
-                let (owner, epoch) = before.owner(leasehold_model::ShardId(shard))?;
-                (owner.name == *name).then_some((shard, epoch))
-            })
-            .collect();
+
+        let mut lost = Vec::new();
+        for (shard, _) in (0..).zip(&before.routes) {
+            if let Some((owner, epoch)) = before.owner(leasehold_model::ShardId(shard))
+                && owner.name == *name
+            {
+                lost.push((shard, epoch));
+            }
+        }
+
         loop {
-            let now = self.manager.handle.published().table();
-            let owner = |shard: u32| now.owner(leasehold_model::ShardId(shard));
-            if lost.iter().all(|(shard, epoch)| owner(*shard).is_some_and(|(_, now)| now > *epoch)) {
-                let example = lost.first().and_then(|(shard, epoch)| {
-                    let (owner, now) = owner(*shard)?;
-                    Some((*shard, epoch.get(), owner.name.to_string(), now.get()))
+            let table = self.manager.handle.published().table();
+            let owner = |shard: u32| table.owner(leasehold_model::ShardId(shard));
+            if lost.iter().all(|(shard, old_epoch)| owner(*shard).is_some_and(|(_, epoch)| epoch > *old_epoch)) {
+                let example = lost.first().and_then(|(shard, old_epoch)| {
+                    let (owner, epoch) = owner(*shard)?;
+                    Some((*shard, old_epoch.get(), owner.name.to_string(), epoch.get()))
                 });
                 let served_again_ms = u64::try_from(began.elapsed().as_millis()).unwrap_or(u64::MAX);
                 return Ok(Killed { shards: lost.len(), served_again_ms, example });
             }
+
             if began.elapsed() > START_WITHIN {
                 return Err(Failure::new(
                     Exit::Failed,
@@ -244,9 +267,10 @@ impl Cluster {
     /// Starts a killed executor again, as a new process would.
     ///
     /// # Errors
-    /// An unknown name, one that runs, or what kept it from starting.
+    /// The name is unknown, the executor runs already, or it cannot start.
     pub fn start_executor(&mut self, name: &ExecutorName) -> Result<(), Failure> {
-        let (types, security) = (self.types.clone(), self.security.clone());
+        let types = self.types.clone();
+        let security = self.security.clone();
         match self.slot(name)? {
             slot if slot.is_running() => return Err(Failure::new(Exit::Failed, format!("{name} runs already"))),
             Slot::Agents { config, running } => *running = Some(ExecutorThread::start(config, types, &security)?),
@@ -255,7 +279,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Ends everything in order: callers first, then executors, then the manager.
+    /// Stops everything in order: first the gateway, then the executors, then the manager.
     pub async fn stop(self) {
         join_all(self.copies().map(|(_, copy)| copy.kill_if_paused())).await;
         self.gateway.stop().await;

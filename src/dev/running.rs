@@ -1,5 +1,7 @@
-//! The `dev`s of this user that run: a file each, which only this user reads, named after the port of its manager and locked for as
-//! long as its `dev` lives. A file that nobody has locked was left behind by one that was killed.
+//! Keeps track of this user's running `dev` processes, so that other commands can find them.
+//!
+//! Each `dev` writes a file that only its user can read, named after its manager's port. It holds a lock on that file
+//! for as long as it lives. So a file that nobody has locked was left behind by a `dev` that was killed.
 
 use crate::cli::{Exit, Failure};
 use leasehold_model::Address;
@@ -14,23 +16,23 @@ use std::thread::sleep;
 use std::time::Duration;
 use uuid::Uuid;
 
-/// Where a running `dev` is asked, as its file says.
+/// The contents of the file of a running `dev`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Running {
     pub(super) pid: u32,
-    /// Its manager's gRPC address, by which it is told from others.
+    /// The gRPC address of its manager, which tells it apart from other `dev` processes.
     pub(super) manager: SocketAddr,
     pub(super) executors: usize,
     /// Where it listens for requests.
     pub(super) address: SocketAddr,
-    /// What a request must show.
+    /// The secret that each request must carry.
     pub(super) secret: Uuid,
     /// If it runs an application: the options of a worker, as JSON.
     #[serde(default)]
     pub(super) worker: Option<String>,
 }
 
-/// The file of this process. It goes with it.
+/// The file of this process. Dropping this removes the file.
 #[derive(Debug)]
 pub(super) struct Registered {
     path: PathBuf,
@@ -38,11 +40,12 @@ pub(super) struct Registered {
     file: File,
 }
 
-/// How often, and after which pauses, a file is tried that somebody looks at just now: they hold its lock for an instant.
+/// How often a `dev` tries to lock its file. A command that looks at the file holds the lock for an instant.
 const TRIES: u32 = 100;
+/// The pause between two tries.
 const PAUSE: Duration = Duration::from_millis(10);
 
-/// The greatest file that is read.
+/// The most bytes that are read of a file.
 const BYTES_MOST: u64 = 65_536;
 
 /// Where the files are.
@@ -54,7 +57,7 @@ fn prefix() -> String {
     format!("leasehold-dev-{}-", rustix::process::getuid().as_raw())
 }
 
-/// The folder may be everybody's: a file that another user made, or can read, is none of ours.
+/// Whether a file is this user's alone. The folder may be shared, so any other file is not trusted.
 fn is_ours(metadata: &Metadata) -> bool {
     metadata.uid() == rustix::process::getuid().as_raw() && metadata.mode() & 0o077 == 0
 }
@@ -74,10 +77,10 @@ fn open(options: &mut OpenOptions, path: &Path) -> io::Result<File> {
 }
 
 impl Registered {
-    /// Writes in `folder` where this process is asked.
+    /// Writes `running` to this process's file in `folder`, and locks it.
     ///
     /// # Errors
-    /// What the file system says; a file of somebody else in its place.
+    /// The file system fails, or another user's file is in the way.
     pub(super) fn new(folder: &Path, running: &Running) -> io::Result<Self> {
         let path = folder.join(format!("{}{}.json", prefix(), running.manager.port()));
         for _ in 0..TRIES {
@@ -85,13 +88,14 @@ impl Registered {
             if !is_ours(&file.metadata()?) {
                 return Err(io::Error::other(format!("{} is somebody else's", path.display())));
             }
+
             match file.try_lock() {
                 Ok(()) if leads_to(&path, &file) => {
                     file.set_len(0)?;
                     file.write_all(&serde_json::to_vec(running).expect("plain values"))?;
                     return Ok(Self { path, file });
                 }
-                // Removed as stale since it was opened.
+                // Another command has removed the file as stale since it was opened.
                 Ok(()) => {}
                 Err(TryLockError::WouldBlock) => sleep(PAUSE),
                 Err(TryLockError::Error(error)) => return Err(error),
@@ -109,7 +113,7 @@ impl Drop for Registered {
     }
 }
 
-/// Every `dev` of this user that runs, by its manager. Files of dead ones are removed.
+/// Every running `dev` of this user, sorted by its manager's address. The files of dead ones are removed.
 pub(super) fn list(folder: &Path) -> Vec<Running> {
     let prefix = prefix();
     let Ok(entries) = fs::read_dir(folder) else { return Vec::new() };
@@ -121,12 +125,13 @@ pub(super) fn list(folder: &Path) -> Vec<Running> {
     running
 }
 
-/// What a file says, if its `dev` lives.
+/// The contents of the file at `path`, if its `dev` lives. Otherwise the file is removed.
 fn look(path: &Path) -> Option<Running> {
     let file = open(OpenOptions::new().read(true), path).ok()?;
     if !is_ours(&file.metadata().ok()?) {
         return None;
     }
+
     match file.try_lock() {
         Ok(()) => {
             if leads_to(path, &file) {
@@ -143,7 +148,7 @@ fn look(path: &Path) -> Option<Running> {
     }
 }
 
-/// The one that is meant: by its manager, or because there is no other.
+/// Picks the `dev` whose manager is at `manager`. Without that address, only one may be running.
 ///
 /// # Errors
 /// Exit code 69 when none runs, or none at that manager; 64 when one of several has to be named.
@@ -152,14 +157,16 @@ pub(super) fn choose(running: &[Running], manager: Option<&Address>) -> Result<R
         .iter()
         .map(|dev| format!("\n  --manager {}  (pid {}, {} executors)", dev.manager, dev.pid, dev.executors))
         .collect();
+
     match (running, manager) {
         ([], _) => Err(Failure::new(
             Exit::NobodyAnswers,
             "no `shard-manager dev` of yours is running; start one in another terminal",
         )),
         (_, Some(manager)) => {
-            let port = |dev: &Running| manager.to_string() == format!("localhost:{}", dev.manager.port());
-            let meant = running.iter().find(|dev| dev.manager.to_string() == manager.to_string() || port(dev));
+            let is_on_localhost = |dev: &Running| manager.to_string() == format!("localhost:{}", dev.manager.port());
+            let meant =
+                running.iter().find(|dev| dev.manager.to_string() == manager.to_string() || is_on_localhost(dev));
             meant.cloned().ok_or_else(|| {
                 let told = format!("no `shard-manager dev` of yours has its manager at {manager}; there are{all}");
                 Failure::new(Exit::NobodyAnswers, told)

@@ -1,4 +1,5 @@
-//! What `dev` can be told beyond its [`Plan`], and the configuration of each part that follows.
+//! Derives the configuration of each part of `dev` from the [`Plan`] and the user's other options, and starts the
+//! manager and the gateway.
 
 use super::{ANY_PORT, Plan, Program};
 use crate::agents::QuotaUse;
@@ -13,6 +14,7 @@ use leasehold_rpc::security::Security;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::sync::{Arc, OnceLock};
 
+/// The options of `dev` that are not in its [`Plan`].
 #[derive(Default)]
 pub(crate) struct Setup {
     pub security: Security,
@@ -37,6 +39,7 @@ fn sqlite(plan: &Plan, name: &str) -> String {
 }
 
 impl Setup {
+    /// Loads the configuration of one part. The user's settings may override `defaults`, but not `fixed`.
     fn load<T: Configuration>(
         &self,
         plan: &Plan,
@@ -44,7 +47,10 @@ impl Setup {
         fixed: &[(&'static str, String)],
     ) -> Result<Loaded<T>, Failure> {
         let mut settings = Settings::new("dev", self.sources.clone());
-        settings.keys.extend((plan.executors > 0).then(ExecutorConfig::keys));
+        if plan.executors > 0 {
+            settings.keys.push(ExecutorConfig::keys());
+        }
+
         settings.set_defaults([("lease.profile", "fast"), ("rebalance.settle", "300ms")]);
         if self.program.is_some() {
             settings.set_defaults(GATEWAY_DEFAULTS);
@@ -54,6 +60,7 @@ impl Setup {
             settings.set_defaults([("route.forward", "http"), ("route.keyless", keyless)].into_iter().chain(trusting));
         }
         settings.defaults.extend_from_slice(defaults);
+
         let loaded = settings.load::<T>(fixed)?;
         if loaded.security.is_set() {
             return Err(Failure::new(Exit::Usage, "dev takes no keys for TLS or tokens; try `dev --tls`, or `up`"));
@@ -72,17 +79,21 @@ impl Setup {
             ];
             let loaded = self.load::<ManagerConfig>(plan, &defaults, &[])?;
             let manager = ManagerProcess::launch(&loaded, &self.security).await?;
-            loaded.warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
+            for warning in &loaded.warnings {
+                tracing::warn!("{warning}");
+            }
             Ok((manager, loaded.config.cluster))
         };
-        // A port that was free a moment ago may be another dev's by now: then any will do.
+
+        // Another `dev` may have taken a port that was free a moment ago. Then any port will do.
         match start([7470, 7471].map(port)).await {
             Err(_) => start([ANY_PORT; 2]).await,
             started => started,
         }
     }
 
-    /// Starts the gateway. With an application it probes nobody, or a breakpoint would cost the shards.
+    /// Starts the gateway. With an application it probes no executor, because one at a breakpoint would lose its
+    /// shards.
     pub(super) async fn gateway(
         &self,
         plan: &Plan,
@@ -99,9 +110,11 @@ impl Setup {
 
             let started = Arc::clone(copies);
             let not_ready = move || started.get().is_none().then(|| "the application is starting".to_owned());
-            // A development server such as Vite's knows only the pages that its own process has served.
+            // Requests without a key keep going to the same copy, because a development server such as Vite's knows
+            // only the pages that its own process has served.
             let started = Arc::clone(copies);
             let executor = move || started.get()?.same_serving();
+
             let public = self.program.as_ref().map(|_| Public {
                 is_aside: Arc::new(|| false),
                 security: Security::default(),
@@ -110,10 +123,14 @@ impl Setup {
                 executor: Arc::new(executor),
                 metrics: Arc::clone(metrics),
             });
+
             let gateway = GatewayProcess::launch_for(public, &loaded, &self.security).await?;
-            loaded.warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
+            for warning in &loaded.warnings {
+                tracing::warn!("{warning}");
+            }
             Ok((gateway, loaded))
         };
+
         match start([7490, 7491, 7493].map(port)).await {
             Err(_) => start([ANY_PORT; 3]).await,
             started => started,

@@ -67,7 +67,8 @@ impl Guarded {
         self.forwarder.as_ref().is_some_and(|forwarder| forwarder.shares_port())
     }
 
-    /// Answers `request`, by forwarding it or from the routes. On a gateway, it first waits for a place, unless it is a probe.
+    /// Answers `request`, by forwarding it or from the routes. On a gateway, it first waits for a place, unless it is a
+    /// probe.
     pub(super) async fn answer(&self, peer: &Peer, admission: &Admission, request: Request) -> Response {
         let Some(forwarder) = &self.forwarder else { return self.answer_itself(peer, request).await };
         let origin = forwarder.cross_origin(&request);
@@ -101,7 +102,8 @@ impl Guarded {
 
 /// The middleware that applies the access rules.
 ///
-/// Behind a proxy with basic authentication, a 401 would make the browser forget the proxy's password, so it becomes 403.
+/// Behind a proxy with basic authentication, a 401 would make the browser forget the proxy's password, so it becomes
+/// 403.
 async fn check(State(access): State<Access>, request: Request, next: Next) -> Response {
     let keeps_password = page::is_behind_basic_proxy(&request);
     let mut response = answer(&access, request, next).await;

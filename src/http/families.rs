@@ -49,8 +49,8 @@ impl Families {
         }
     }
 
-    /// The merged text, in OpenMetrics or in Prometheus's own format. The latter has no units and no [`END`], and names a
-    /// counter with its suffix.
+    /// The merged text, in OpenMetrics or in Prometheus's own format. The latter has no units and no [`END`], and names
+    /// a counter with its suffix.
     pub fn text(&self, is_open_metrics: bool) -> String {
         let mut text = String::new();
         for (name, Family { metadata, samples }) in &self.by_name {

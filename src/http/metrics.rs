@@ -32,7 +32,8 @@ pub(crate) struct Metrics {
 /// Where the metrics of a unit's other parts are.
 pub(crate) struct UnitMetrics {
     pub manager: Option<Metrics>,
-    /// The socket at which each copy of the application gives its metrics. `dev` sets them after its gateway has started.
+    /// The socket at which each copy of the application gives its metrics. `dev` sets them after its gateway has
+    /// started.
     pub copies: OnceLock<Vec<PathBuf>>,
 }
 

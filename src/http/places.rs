@@ -37,8 +37,8 @@ pub(super) struct Places {
     free: Arc<Semaphore>,
     queue: Semaphore,
     next_id: AtomicU64,
-    /// The connections that hold a place, by [`State::listed_at`] and id. A connection has been idle at most since that time.
-    /// Lock this before the state of a connection.
+    /// The connections that hold a place, by [`State::listed_at`] and id. A connection has been idle at most since that
+    /// time. Lock this before the state of a connection.
     holders: Mutex<BTreeMap<(Instant, u64), Arc<Connection>>>,
 }
 
@@ -175,8 +175,8 @@ impl Admission {
         }
     }
 
-    /// Waits for a place on behalf of a request. Fails if too many requests wait or no place comes in time. The error is
-    /// the limit of connections, for the answer to name.
+    /// Waits for a place on behalf of a request. Fails if too many requests wait or no place comes in time. The error
+    /// is the limit of connections, for the answer to name.
     pub(super) async fn take_place_within(&self, patience: Duration) -> Result<(), usize> {
         if self.make_room() {
             return Ok(());

@@ -26,7 +26,8 @@ pub(super) struct Socket<T> {
     /// The timeout for a silent client, and the bytes of [`PREFACE`] that have not come yet. `None` once the version of
     /// HTTP is known.
     silent: Option<(Pin<Box<Sleep>>, &'static [u8])>,
-    /// The timeout for a silent client, and the latest time to which it may be put off. `None` until our side has ended.
+    /// The timeout for a silent client, and the latest time to which it may be put off. `None` until our side has
+    /// ended.
     draining: Option<(Pin<Box<Sleep>>, Instant)>,
     close_at_once: watch::Receiver<bool>,
 }

@@ -30,7 +30,8 @@ enum State {
     Target {
         in_query: bool,
     },
-    /// A target, from the first byte that may need encoding. Its rest is held back, because a character may come in parts.
+    /// A target, from the first byte that may need encoding. Its rest is held back, because a character may come in
+    /// parts.
     OddTarget {
         in_query: bool,
     },
@@ -175,7 +176,8 @@ impl Line {
         })
     }
 
-    /// The state after the header line that starts with `text`. `framing` is what earlier headers have said of the body.
+    /// The state after the header line that starts with `text`. `framing` is what earlier headers have said of the
+    /// body.
     fn after_header(framing: Option<Framing>, text: &[u8]) -> Option<State> {
         let colon = match text.iter().position(|byte| *byte == b':') {
             Some(colon) => colon,
@@ -197,7 +199,8 @@ impl Line {
             }
             Some(Framing::Chunked)
         } else if is("upgrade") && !value()?.eq_ignore_ascii_case(b"h2c") {
-            // Another protocol may follow an upgrade. h2c is never granted, and Java's client offers it with each request.
+            // Another protocol may follow an upgrade. h2c is never granted, and Java's client offers it with each
+            // request.
             return None;
         } else {
             framing

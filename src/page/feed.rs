@@ -38,7 +38,8 @@ const QUOTAS_TICK: Duration = Duration::from_secs(1);
 const MAX_VIEWERS: usize = 1024;
 
 pub(super) struct Feed {
-    /// The frames of the task that produces them. Only viewers keep this alive, and the task ends with the last of them.
+    /// The frames of the task that produces them. Only viewers keep this alive, and the task ends with the last of
+    /// them.
     frames: Mutex<Weak<watch::Receiver<Frame>>>,
     limit: usize,
     slots: Arc<Semaphore>,

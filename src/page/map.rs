@@ -54,7 +54,8 @@ pub(super) fn moving(view: &View) -> Moving {
 
 #[derive(Debug, PartialEq, Serialize)]
 pub(super) struct Load {
-    /// The highest load per minute of each of the shades `b` to `f`. Shade `g` is any higher load, and `a` an unknown one.
+    /// The highest load per minute of each of the shades `b` to `f`. Shade `g` is any higher load, and `a` an unknown
+    /// one.
     bounds: [u64; 5],
     /// For each run its shade, then its length unless that is 1: `c12ac3`.
     shades: String,

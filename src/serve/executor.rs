@@ -128,7 +128,8 @@ impl ExecutorProcess {
         self.actors.quotas.clone()
     }
 
-    /// Resolves if the executor ends by itself: it could not register, was superseded, lost an actor, or a listener died.
+    /// Resolves if the executor ends by itself: it could not register, was superseded, lost an actor, or a listener
+    /// died.
     ///
     /// If a listener died, the executor first gives its shards back, because nobody could reach them here.
     pub async fn ended(&self) -> holder::Exit {
@@ -179,7 +180,8 @@ pub(crate) async fn configured(types: AgentTypes, config: &ExecutorConfig) -> Re
 
 /// Refuses a configured oplog folder whose parent does not exist.
 ///
-/// A path that is mistyped, or on a disk that is not mounted, must not become a new store in which every agent is empty.
+/// A path that is mistyped, or on a disk that is not mounted, must not become a new store in which every agent is
+/// empty.
 fn check_folder(config: &ExecutorConfig) -> Result<(), Failure> {
     let StorageUrl::Sqlite(folder) = &config.oplog.url else { return Ok(()) };
     let Some(parent) = folder.parent() else { return Ok(()) };
@@ -283,8 +285,8 @@ pub(super) fn make_folder(folder: &Path) -> Result<(), Failure> {
 
 /// A number that is the same for all executors that use the store at `url`.
 ///
-/// Executors report it in [`leasehold_model::message::Condition`]. The manager needs it to notice executors on different
-/// copies of a store, because a copy has the same mark as its original.
+/// Executors report it in [`leasehold_model::message::Condition`]. The manager needs it to notice executors on
+/// different copies of a store, because a copy has the same mark as its original.
 ///
 /// A folder is identified by its machine, device and inode, because containers may know it by different paths. A server
 /// is identified only by its kind, because one server has many names.

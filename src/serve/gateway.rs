@@ -1,7 +1,8 @@
 //! Assembles a gateway from its configuration, for `shard-executor route`, `up` and `dev`.
 //!
-//! A gateway serves a [`leasehold_gateway::router::Router`] over gRPC and HTTP/JSON. It can also forward HTTP requests to
-//! the owners of their keys, and accept tunnels from executors. It stores nothing, so any number of gateways can run.
+//! A gateway serves a [`leasehold_gateway::router::Router`] over gRPC and HTTP/JSON. It can also forward HTTP requests
+//! to the owners of their keys, and accept tunnels from executors. It stores nothing, so any number of gateways can
+//! run.
 
 use super::load_security;
 use crate::cli::target::router;
@@ -37,7 +38,8 @@ use std::time::Duration;
 /// How long a join or a heartbeat may take.
 const BEAT_DEADLINE: Duration = Duration::from_secs(3);
 
-/// Describes the public HTTP port of the gateway of `up` or `dev`. That port serves the application and one health path.
+/// Describes the public HTTP port of the gateway of `up` or `dev`. That port serves the application and one health
+/// path.
 pub(crate) struct Public {
     /// The credentials that callers need at the public port, in place of the gateway's own.
     pub security: Security,
@@ -205,7 +207,8 @@ impl GatewayProcess {
     }
 }
 
-/// The dialer for services that have no tunnel, if `route.forward` is on. Over TLS it presents the gateway's certificate.
+/// The dialer for services that have no tunnel, if `route.forward` is on. Over TLS it presents the gateway's
+/// certificate.
 pub(crate) fn service_dialer(loaded: &Loaded<GatewayConfig>, security: &Security) -> Result<Option<Dialer>, Failure> {
     let forwarding = &loaded.forwarding;
     if forwarding.scheme != Some(Scheme::Https) {

@@ -1,9 +1,9 @@
 //! Keeps a manager's gRPC port open only while the manager leads (`leadership.standby_grpc = closed`).
 //!
 //! A leader that cannot be reached is worse than none: it renews its own lease and nobody else's. So if a new leader
-//! cannot bind its port within [`PORT_PATIENCE`], the process gives up its leadership and ends. Merely standing by would
-//! not do, because the next election could make it the leader again. A restarted process binds the port *before* it
-//! joins the election, so it disturbs nobody while the port is taken.
+//! cannot bind its port within [`PORT_PATIENCE`], the process gives up its leadership and ends. Merely standing by
+//! would not do, because the next election could make it the leader again. A restarted process binds the port *before*
+//! it joins the election, so it disturbs nobody while the port is taken.
 
 use super::servers::{log_failure, told};
 use crate::cli::Failure;
@@ -40,7 +40,8 @@ pub(super) struct LeaderListener {
 impl LeaderListener {
     /// Opens `address` for each leadership and closes it after, until the process stops.
     pub(super) async fn keep(mut self, address: SocketAddr) {
-        // The servers of former leaderships, which finish their calls within the grace. A new one does not wait for them.
+        // The servers of former leaderships, which finish their calls within the grace. A new one does not wait for
+        // them.
         let mut draining: Vec<JoinHandle<()>> = Vec::new();
         loop {
             tokio::select! {

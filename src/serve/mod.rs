@@ -4,11 +4,11 @@
 
 pub(crate) mod archive;
 pub(crate) mod certificate;
-mod leader_listener;
 pub(crate) mod election_store;
 pub mod executor;
 pub(crate) mod gateway;
 mod join_tokens;
+mod leader_listener;
 pub mod manager;
 mod proven_witnesses;
 pub mod replica;
@@ -54,7 +54,9 @@ pub(crate) fn load_security(settings: &SecuritySettings) -> Result<Security, Fai
 }
 
 /// Runs `work` on a worker thread, so that the main thread still handles signals if a file system hangs.
-pub(crate) async fn on_worker_thread<T: Send + 'static>(work: impl Future<Output = T> + Send + 'static) -> Result<T, Failure> {
+pub(crate) async fn on_worker_thread<T: Send + 'static>(
+    work: impl Future<Output = T> + Send + 'static,
+) -> Result<T, Failure> {
     tokio::spawn(work).await.map_err(|error| Failure::new(Exit::Failed, format!("the start was cut short: {error}")))
 }
 

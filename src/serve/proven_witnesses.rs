@@ -1,7 +1,8 @@
 //! Keeps a leader that runs on a copy of the database from calling the witnesses of the original cluster.
 //!
-//! The copied leases name those witnesses, and even a poll can harm them: it can make them refuse executors, and a later
-//! timeline in it stops the original's leader. So a witness is called only if it is known to belong to this cluster.
+//! The copied leases name those witnesses, and even a poll can harm them: it can make them refuse executors, and a
+//! later timeline in it stops the original's leader. So a witness is called only if it is known to belong to this
+//! cluster.
 
 use async_trait::async_trait;
 use leasehold_model::Address;

@@ -4,9 +4,9 @@
 //! HTTP is served all the time. For gRPC, `leadership.standby_grpc` decides: with `closed`, only the leader's port is
 //! open. With `redirect`, the port is always open, and a standby answers `NOT_LEADER`.
 
-use super::leader_listener::LeaderListener;
 use super::election_store::ElectionStore;
 use super::join_tokens::TokenCheck;
+use super::leader_listener::LeaderListener;
 use super::manager::{Dialed, LAST_WRITE, settings, store_failure};
 use super::proven_witnesses::ProvenWitnesses;
 use super::servers::{Servers, told};
@@ -176,7 +176,8 @@ impl ReplicaProcess {
         let not_ready = not_ready(leader_status.clone(), leadership.standby_grpc, Arc::clone(&signs), store.name());
 
         // The witness runs even without `witness.managers`: during a rollout of that setting, a leader may list it.
-        let witness = Witness::start(address.clone(), Arc::new(GranterClock), leader_status.clone(), peers, &mut registry);
+        let witness =
+            Witness::start(address.clone(), Arc::new(GranterClock), leader_status.clone(), peers, &mut registry);
         servers.spawn_until_stop(witness.clone().recover());
         let front = ManagerFront::new(leader_status.clone()).with_roster(roster.clone()).with_witness(witness.clone());
         let front = front.with_unit(unit.as_ref().map(|it| it.host.clone()));
@@ -267,8 +268,8 @@ struct Signs {
 ///
 /// With `closed`, only a leader with an open port is ready, so that balancers send everything there.
 ///
-/// With `redirect`, a manager turns ready once it has learnt who leads, so a rollout waits until a new process has found
-/// the store. It then stays ready until it stops. Otherwise all managers would turn unready together during an
+/// With `redirect`, a manager turns ready once it has learnt who leads, so a rollout waits until a new process has
+/// found the store. It then stays ready until it stops. Otherwise all managers would turn unready together during an
 /// election, and a balancer would leave them all out until its next probe.
 fn not_ready(
     leader_status: watch::Receiver<LeaderStatus>,

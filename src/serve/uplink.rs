@@ -38,7 +38,8 @@ pub(super) struct PendingTunnel {
 
 /// The name and the address under which the executor registers.
 ///
-/// Behind a tunnel, the default name comes from the host's name, because behind NAT many executors have the same address.
+/// Behind a tunnel, the default name comes from the host's name, because behind NAT many executors have the same
+/// address.
 pub(super) fn resolve(
     identity: &Identity,
     uplink: Option<&Uplink>,

@@ -1,13 +1,17 @@
-//! Histories of callers, and whether there is one order of events that explains them (linearizability).
+//! Checks that one order of events explains all answers that callers got (linearizability).
 //!
-//! The object is a register that only grows: [`Append`] puts a token at its end and is answered with the position, from 1; [`Read`] is
-//! answered with the length. A counter that is incremented by one is such a register (its new value is the position), and so is an
-//! oplog. [`Contents`] is what callers read when all was over: which tokens are in it, and how often.
+//! The object under test is a register that only grows. An [`Append`] puts a token at its end, and is answered with the
+//! token's position, counted from 1. A [`Read`] is answered with the length. An oplog is such a register, and so is a
+//! counter that is incremented by one: its new value is the position. [`Contents`] is what the register holds at the
+//! end.
 //!
-//! An append whose outcome is unknown may have taken effect at any time after it was called, or never. The verdict is exact, in
-//! `n log n`: positions fix the order of what was answered; each position that nobody was answered must be an unknown append's,
-//! and of these the earliest called goes to the first such position, because what a position demands of its append (to have been
-//! called before everything later was answered) gets weaker from position to position.
+//! An append with an unknown outcome may have taken effect at any time after it was called, or never. The check is
+//! still exact, and takes `n log n` steps:
+//!
+//! 1. The positions fix the order of the acknowledged appends.
+//! 2. Each position that no answer names must belong to an append with an unknown outcome.
+//! 3. These appends fill those positions in the order in which they were called. That is the best choice: an append must
+//!    have been called before anything at a later position was answered, which is hardest for the earliest position.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -18,21 +22,21 @@ use std::time::Duration;
 pub enum Ended {
     /// It was answered at this time with this position.
     Appended {
-        /// When.
+        /// When the answer came.
         at: Duration,
         /// Where its token stands, from 1.
         position: u64,
     },
-    /// Surely nothing was done.
+    /// It certainly had no effect.
     Refused,
-    /// Nobody knows.
+    /// It may or may not have taken effect.
     Unknown,
 }
 
 /// One call that appends.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Append {
-    /// What it appends; no other call of the history has it.
+    /// The token that it appends, which no other call of the history has.
     pub token: String,
     /// When it was called, on the clock of all callers.
     pub called: Duration,
@@ -54,7 +58,7 @@ pub struct Read {
 /// What was there in the end, read by a caller when no call was under way any more.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Contents {
-    /// How many tokens.
+    /// How many tokens there are.
     pub length: u64,
     /// How often each token that anybody appended is in it.
     pub times: BTreeMap<String, u64>,
@@ -63,9 +67,9 @@ pub struct Contents {
 /// All calls of one register.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct History {
-    /// Those that append, in any order.
+    /// The calls that append, in any order.
     pub appends: Vec<Append>,
-    /// Those that read, in any order.
+    /// The calls that read, in any order.
     pub reads: Vec<Read>,
     /// What was there in the end, if it was read.
     pub contents: Option<Contents>,
@@ -74,49 +78,49 @@ pub struct History {
 /// Why no order of events explains a history.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Violation {
-    /// It was answered with a position, and is not there in the end.
+    /// An acknowledged token is not there in the end.
     Lost {
-        /// Whose.
+        /// The token.
         token: String,
     },
-    /// It is there more than once.
+    /// A token is there more than once.
     Doubled {
-        /// Whose.
+        /// The token.
         token: String,
-        /// How often.
+        /// How often it is there.
         times: u64,
     },
-    /// It is there although it was refused.
+    /// A token is there although its append was refused.
     RefusedYetThere {
-        /// Whose.
+        /// The token.
         token: String,
     },
-    /// Two were answered with one position.
+    /// Two appends were answered with the same position.
     OnePosition {
         /// The position.
         position: u64,
-        /// The one.
+        /// The token of one append.
         one: String,
-        /// The other.
+        /// The token of the other.
         other: String,
     },
-    /// A position that no call explains: none that was answered with it, none of unknown outcome.
+    /// No append was answered with this position, and no append with an unknown outcome is left to explain it.
     FromNowhere {
         /// The position.
         position: u64,
     },
-    /// Fewer tokens are there than were answered for.
+    /// The register is shorter in the end than callers have seen it.
     Shorter {
         /// How many are there.
         length: u64,
         /// The greatest position that was answered, length that was read, or number of tokens that were found there.
         seen: u64,
     },
-    /// What was answered first is of a later state than what was called after that.
+    /// The positions put two calls in one order, and the clock puts them in the other.
     OutOfOrder {
-        /// What must come first, by its position.
+        /// The call that comes first by its position.
         first: String,
-        /// What was over before that was called.
+        /// The call that comes later by its position, but had ended before `first` was called.
         then: String,
     },
 }
@@ -139,12 +143,12 @@ impl fmt::Display for Violation {
     }
 }
 
-/// Counts of a history that is explained.
+/// The numbers of calls in a history that has passed the check.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Explained {
     /// Appends that were acknowledged.
     pub acknowledged: u64,
-    /// Appends of unknown outcome that took effect, at least.
+    /// The least number of appends with an unknown outcome that took effect.
     pub landed: u64,
     /// Other appends of unknown outcome.
     pub open: u64,
@@ -155,10 +159,11 @@ pub struct Explained {
 /// Looks for an order of events in which each call took effect between its calling and its answer.
 ///
 /// # Errors
-/// Why there is none.
+/// The violations that rule out such an order.
 pub fn check(history: &History) -> Result<Explained, Vec<Violation>> {
     let mut violations = Vec::new();
     let placed = placed(history, &mut violations);
+
     let seen = placed.keys().last().copied().unwrap_or(0);
     let seen = history.reads.iter().map(|read| read.length).fold(seen, u64::max);
     let length = history.contents.as_ref().map_or(seen, |contents| contents.length);
@@ -169,19 +174,17 @@ pub fn check(history: &History) -> Result<Explained, Vec<Violation>> {
     if there > length {
         violations.push(Violation::Shorter { length, seen: there });
     }
+
+    // The positions that no answer names go to the appends with an unknown outcome.
     let unknown = landed(history, &mut violations);
     let missing: Vec<u64> = (1..=length.max(seen)).filter(|position| !placed.contains_key(position)).collect();
     let landed = missing.len().min(unknown.len());
     violations.extend(missing.iter().skip(landed).map(|position| Violation::FromNowhere { position: *position }));
-    let mut steps: Vec<Step<'_>> = placed
-        .into_iter()
-        .map(|(position, (append, at))| Step {
-            key: (position, 0),
-            called: append.called,
-            ended: at,
-            of: Of::Append(append),
-        })
-        .collect();
+
+    let mut steps: Vec<Step<'_>> = Vec::new();
+    for (position, (append, ended)) in placed {
+        steps.push(Step { key: (position, 0), called: append.called, ended, of: Of::Append(append) });
+    }
     steps.extend(missing.iter().zip(&unknown).map(|(position, append)| Step {
         key: (*position, 0),
         called: append.called,
@@ -195,6 +198,7 @@ pub fn check(history: &History) -> Result<Explained, Vec<Violation>> {
         of: Of::Read(read),
     }));
     violations.extend(in_order(steps));
+
     if violations.is_empty() {
         let all = history.appends.iter().filter(|append| append.ended == Ended::Unknown).count();
         let acknowledged =
@@ -206,6 +210,7 @@ pub fn check(history: &History) -> Result<Explained, Vec<Violation>> {
             reads: history.reads.len() as u64,
         });
     }
+
     violations.sort();
     violations.dedup();
     Err(violations)
@@ -219,7 +224,8 @@ fn placed<'a>(history: &'a History, violations: &mut Vec<Violation>) -> Placed<'
     for append in &history.appends {
         let Ended::Appended { at, position } = append.ended else { continue };
         if let Some((other, _)) = placed.insert(position, (append, at)) {
-            let (one, other) = (other.token.clone(), append.token.clone());
+            let one = other.token.clone();
+            let other = append.token.clone();
             violations.push(Violation::OnePosition { position, one, other });
         }
         if position == 0 {
@@ -229,12 +235,14 @@ fn placed<'a>(history: &'a History, violations: &mut Vec<Violation>) -> Placed<'
     placed
 }
 
-/// The unknown appends that may have taken effect, the earliest called first: those that are there in the end, if that was read.
+/// The appends with an unknown outcome that may have taken effect, in the order of their calls. If the final contents
+/// are known, these are the ones whose tokens are there. It also reports tokens that are lost, doubled or refused.
 fn landed<'a>(history: &'a History, violations: &mut Vec<Violation>) -> Vec<&'a Append> {
     let times = |token: &String| Some(history.contents.as_ref()?.times.get(token).copied().unwrap_or(0));
     let mut landed = Vec::new();
     for append in &history.appends {
-        let (token, times) = (append.token.clone(), times(&append.token));
+        let token = append.token.clone();
+        let times = times(&append.token);
         match (append.ended, times) {
             (_, Some(times @ 2..)) => violations.push(Violation::Doubled { token, times }),
             (Ended::Appended { .. }, Some(0)) => violations.push(Violation::Lost { token }),
@@ -249,7 +257,7 @@ fn landed<'a>(history: &'a History, violations: &mut Vec<Violation>) -> Vec<&'a 
 
 /// A call with its place in the order.
 struct Step<'a> {
-    /// Reads come after the append that made their length.
+    /// The position, then 0 for an append and 1 for a read. So a read comes after the append that made its length.
     key: (u64, u8),
     called: Duration,
     ended: Duration,
@@ -270,21 +278,27 @@ impl fmt::Display for Step<'_> {
     }
 }
 
-/// Every step that was over before one was called that must come before it. Steps of one key are reads of one state, in any order.
+/// Finds each step that had ended before a step with a lower key was called.
+///
+/// Steps with equal keys are reads of the same state, and may come in any order.
 fn in_order(mut steps: Vec<Step<'_>>) -> BTreeSet<Violation> {
     steps.sort_by_key(|step| step.key);
+
     let mut violations = BTreeSet::new();
-    let (mut latest, mut pending): (Option<usize>, Option<usize>) = (None, None);
+    // The index of the step that was called last: among the steps with a lower key, and among all steps so far.
+    let mut latest_of_lower_keys: Option<usize> = None;
+    let mut latest: Option<usize> = None;
     for at in 0..steps.len() {
         if at > 0 && steps[at].key != steps[at - 1].key {
-            latest = pending;
+            latest_of_lower_keys = latest;
         }
-        if let Some(first) = latest.filter(|first| steps[at].ended < steps[*first].called) {
-            let (first, then) = (steps[first].to_string(), steps[at].to_string());
-            violations.insert(Violation::OutOfOrder { first, then });
+        if let Some(first) = latest_of_lower_keys
+            && steps[at].ended < steps[first].called
+        {
+            violations.insert(Violation::OutOfOrder { first: steps[first].to_string(), then: steps[at].to_string() });
         }
-        if pending.is_none_or(|pending| steps[pending].called < steps[at].called) {
-            pending = Some(at);
+        if latest.is_none_or(|latest| steps[latest].called < steps[at].called) {
+            latest = Some(at);
         }
     }
     violations

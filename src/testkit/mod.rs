@@ -1,13 +1,14 @@
-//! For whoever tests a backend, or a cluster, of their own. With the cargo feature `testkit`.
+//! Test suites for a storage backend or a cluster of your own. They need the cargo feature `testkit`.
 //!
 //! | module | for |
 //! | --- | --- |
 //! | [`oplog`] | the suite that every oplog store must pass, and [`oplog_store_conformance!`](oplog_store_conformance), which makes tests of it |
 //! | [`blobs`] | the same for blob storage of archived entries, and [`blobs_conformance!`](blobs_conformance) |
 //! | [`cluster`] | the same for stores of the manager's state |
-//! | [`history`] | whether what callers were answered fits one order of events, whatever a store thinks of itself |
+//! | [`history`] | checking that the answers which callers got fit one order of events |
 //!
-//! docs/agents/custom-stores.md is the guide for writing an oplog store. `tests/backend` has a whole one, and the suite on it:
+//! docs/agents/custom-stores.md is the guide for writing an oplog store, and `tests/backend` has a complete one. This
+//! is how the suite is run on a store:
 //!
 //! ```
 //! use leasehold::testkit::oplog::{Fixture, Gate, OplogStore};

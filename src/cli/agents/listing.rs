@@ -1,4 +1,4 @@
-//! Collects a cluster's agents: all executors are asked at the same time, each for all of its shards.
+//! Collects the list of a cluster's agents. All executors are asked at the same time, each for all of its shards.
 
 use futures::future::try_join_all;
 use leasehold_model::agents::{ListedAgent, MAX_PAGE, ShardsPage, ShardsQuery};
@@ -25,10 +25,11 @@ pub(super) struct List {
     pub more: bool,
 }
 
-/// The agents that `wanted` names; its limit may be more than a page. `dial` gives the way to ask one executor for pages.
+/// Lists the agents that `wanted` names. Its limit may exceed one page. `dial` returns a function that asks one
+/// executor for a page.
 ///
 /// # Errors
-/// Whom it could not ask, and why.
+/// Who could not be asked, and why.
 pub(super) async fn list<Ask>(
     routes: &RoutingTable,
     wanted: &ShardsQuery,
@@ -46,12 +47,15 @@ where
         let asked = owner(shard).or(anybody).ok_or_else(nobody)?;
         shares.entry((&asked.name, &asked.address, asked.executor)).or_default().push(shard);
     }
+
     let shares = shares.into_iter().map(async |((name, address, executor), shards)| {
-        let after = wanted.after.clone().filter(|_| shards.first() == wanted.shards.first());
+        // `after` applies only to the first of the wanted shards.
+        let after = if shards.first() == wanted.shards.first() { wanted.after.clone() } else { None };
         let share = pages(ShardsQuery { shards, after, limit: wanted.limit }, dial(address, executor)).await;
         share.map_err(|error| (format!("executor {name} at {address}"), error))
     });
     let (shares, unfinished): (Vec<_>, Vec<_>) = try_join_all(shares).await?.into_iter().unzip();
+
     let mut agents: Vec<_> = shares.into_iter().flatten().collect();
     // The sort is stable, and each shard's agents are in order.
     agents.sort_by_key(|(shard, _)| *shard);
@@ -65,7 +69,7 @@ where
     Ok(List { agents: agents.collect(), more })
 }
 
-/// What one executor has of `left`, and whether it may have more.
+/// Asks one executor for the agents of `left`, page by page. Returns them, and whether there may be more.
 async fn pages(
     mut left: ShardsQuery,
     ask: impl AsyncFn(ShardsQuery) -> Result<ShardsPage, CallError>,
@@ -73,6 +77,8 @@ async fn pages(
     let mut agents = Vec::new();
     while left.limit > 0 && !left.shards.is_empty() {
         let page = ask(ShardsQuery { limit: left.limit.min(MAX_PAGE), ..left.clone() }).await?;
+
+        // The next page begins with the first unfinished shard, after the last agent that was listed of it.
         left.shards.drain(..left.shards.len().min(page.finished as usize));
         let last = page.agents.last().filter(|(shard, _)| left.shards.first() == Some(shard));
         left.after = last.map(|(_, listed)| listed.agent.clone());

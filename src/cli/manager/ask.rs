@@ -1,4 +1,7 @@
-//! Which managers a command asks, and with which tokens.
+//! Finds the managers that a command asks, and the tokens to ask them with.
+//!
+//! [`Ask`] is what the command line says. [`Ask::find`] completes it from the database or the configuration, and
+//! returns an [`Asked`], through which the command makes its calls.
 
 use super::cluster;
 use crate::cli::config::ConfigOptions;
@@ -50,18 +53,21 @@ impl Change {
         if self.reason.as_ref().is_some_and(|reason| reason.chars().count() > 256) {
             return Err(Failure::new(Exit::Usage, "--reason: at most 256 characters are accepted"));
         }
-        let (asked, user) = (self.ask.find(options).await?, std::env::var("USER").ok());
-        // If there is no status, the change itself reports why.
+
+        let asked = self.ask.find(options).await?;
+        // A change must not reach another cluster. If no status comes, the change itself will report why.
         if asked.cluster.is_some()
             && let Ok(status) = asked.answer(asked.manager().status(Detail::Brief)).await
         {
             asked.check_cluster(&status)?;
         }
+
+        let user = std::env::var("USER").ok();
         Ok(Asked { dialer: asked.dialer.audited(user.as_deref(), self.reason.as_deref()), ..asked })
     }
 }
 
-/// An [`Ask`] that knows whom.
+/// An [`Ask`] whose managers and tokens have been found.
 #[derive(Clone)]
 pub(crate) struct Asked {
     pub dialer: Dialer,
@@ -70,11 +76,11 @@ pub(crate) struct Asked {
     pub json: bool,
     store: Option<String>,
     cluster: Option<ClusterName>,
-    /// The files of the tokens that the database has given.
+    /// The folder with the tokens that were derived from the cluster's secret. Dropping it removes the files.
     _tokens: Option<Arc<TempDir>>,
 }
 
-/// Stands for the managers of a cluster that has none. It is never dialled.
+/// The placeholder address for a cluster in which no unit runs. It is never dialled.
 const NO_UNIT: &str = "no-unit.invalid:1";
 
 impl Ask {
@@ -86,26 +92,36 @@ impl Ask {
             Some(managers) => managers,
             None => self.managers.find(ManagerConfig::BINARY, options)?,
         };
+
         let cluster::Cluster { store, name, secret, .. } = cluster;
-        let (mut security, mut _tokens) = (options.security(ManagerConfig::BINARY)?, None);
+        let mut security = options.security(ManagerConfig::BINARY)?;
+        let mut tokens = None;
         if let Some((secret, name)) = secret.zip(name.as_ref()) {
             let failed = |error| Failure::new(Exit::Failed, format!("cannot make a temporary folder: {error}"));
-            let folder = _tokens.insert(TempDir::new().map(Arc::new).map_err(failed)?).path();
+            let folder = tokens.insert(TempDir::new().map(Arc::new).map_err(failed)?).path();
             write_tokens(folder, name, &[&secret])?;
             security.join_token_file.get_or_insert_with(|| token_file(folder, "join"));
             security.admin_token_file.get_or_insert_with(|| token_file(folder, "admin"));
         }
-        let (dialer, Self { timeout, json, .. }) = (Dialer::tcp().secured(&load_security(&security)?), self);
+        let dialer = Dialer::tcp().secured(&load_security(&security)?);
+
         let store = store.or_else(|| Some(crate::dev::worker_options(managers.first()).ok()?.store));
-        Ok(Asked { dialer, managers, timeout, json, store, cluster: name, _tokens })
+        Ok(Asked { dialer, managers, timeout: self.timeout, json: self.json, store, cluster: name, _tokens: tokens })
     }
 }
 
 impl Asked {
     /// For `dev`, which knows its manager and its database.
     pub fn of_dev(manager: Address, store: String) -> Self {
-        let (dialer, managers, timeout) = (Dialer::tcp(), vec![manager], Duration::from_secs(5));
-        Self { dialer, managers, timeout, json: false, store: Some(store), cluster: None, _tokens: None }
+        Self {
+            dialer: Dialer::tcp(),
+            managers: vec![manager],
+            timeout: Duration::from_secs(5),
+            json: false,
+            store: Some(store),
+            cluster: None,
+            _tokens: None,
+        }
     }
 
     /// The database of the objects: as given, or that of the `dev` whose manager is asked.
@@ -119,7 +135,7 @@ impl Asked {
         self.cluster.as_ref()
     }
 
-    /// Refuses the status of another cluster than `--name`.
+    /// Fails if `status` is that of a cluster other than the one that `--name` names.
     pub fn check_cluster(&self, status: &ClusterStatus) -> Result<(), Failure> {
         let Some(name) = self.cluster.as_ref().filter(|name| **name != status.cluster) else { return Ok(()) };
         let why = format!("{} belongs to the cluster {}, and --name is {name}", named(&self.managers), status.cluster);
@@ -130,20 +146,22 @@ impl Asked {
         Managers::dial(self.dialer.clone(), &self.managers).deadline(self.timeout.min(WITHIN_MOST))
     }
 
-    /// What the database of `--store` has of the cluster, if that is PostgreSQL.
+    /// Access to the cluster's records in the database of `--store`, if that is PostgreSQL.
     pub fn values(&self) -> Option<ClusterValues> {
         let store = self.store.as_ref().filter(|url| !url.starts_with("sqlite:"))?;
         crate::up::secret::values(store, self.cluster.as_ref()?).ok()
     }
 
-    /// What keeps the managers from using the database of `--store`, if that is PostgreSQL and shows it.
+    /// Why the managers cannot use the database of `--store`, if that is PostgreSQL and shows a reason.
     async fn diagnose(&self) -> Option<String> {
         self.values()?.diagnose().await
     }
 
-    /// Awaits the managers' answer; says of whom it was asked, and whether there can be a manager at all, when there is none.
+    /// Awaits the managers' answer to `call`. A failure names who was asked, and adds a likely cause if one is found.
     pub async fn answer<T>(&self, call: impl Future<Output = Result<T, CallError>>) -> Result<T, Failure> {
-        if let (Some(name), NO_UNIT) = (&self.cluster, self.managers[0].as_str()) {
+        if let Some(name) = &self.cluster
+            && self.managers[0].as_str() == NO_UNIT
+        {
             let why = self.diagnose().await.unwrap_or_else(|| {
                 format!(
                     "no unit of {name} runs, as far as the database knows; start one, or give --manager. \
@@ -152,14 +170,17 @@ impl Asked {
             });
             return Err(Failure::new(Exit::NobodyAnswers, why));
         }
+
         let began = Instant::now();
         let error = match call.await {
             Ok(answer) => return Ok(answer),
             Err(error) => error,
         };
-        let looks = match &error {
+
+        // With several managers, the error is only the last one's, so any of the others may be a wrong port. With one
+        // manager, only an unknown outcome that comes before the timeout points to a wrong port.
+        let may_be_wrong_port = match &error {
             CallError::Refused(_) => false,
-            // Of several, the error is the last one's. Of one, no answer in time is nothing odd.
             CallError::Unknown(_) => self.managers.len() > 1 || began.elapsed() < self.timeout,
             CallError::Unreachable(_) => self.managers.len() > 1,
         };
@@ -168,6 +189,9 @@ impl Asked {
         if !is_explained && let Some(cause) = self.diagnose().await {
             failure.message += &format!("; {cause}");
         }
-        Err(if looks { wrong_port::explained(failure, &self.managers, Wanted::Manager).await } else { failure })
+        if may_be_wrong_port {
+            failure = wrong_port::explained(failure, &self.managers, Wanted::Manager).await;
+        }
+        Err(failure)
     }
 }

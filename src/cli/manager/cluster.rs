@@ -1,4 +1,6 @@
-//! U2: finds the managers and the tokens of a cluster of units from its database and its name. Also `shard-manager tokens`.
+//! Finds the managers and the secret of a cluster of units, given only the database and the name that `up` was given.
+//!
+//! `shard-manager tokens` is here too, because it prints and replaces that secret.
 
 use crate::certificates::random_token;
 use crate::cli::{Exit, Failure, show};
@@ -33,14 +35,18 @@ pub(super) struct Cluster {
 #[derive(Default)]
 enum Managers {
     #[default]
+    /// The configuration has to name them.
     Unknown,
+    /// The database lists them.
     Stored,
+    /// `LEASEHOLD_PEERS` lists them.
     Listed(Vec<Address>),
 }
 
 impl Cluster {
-    /// The managers that may be asked. `None` if the configuration has to name them. The default address may be another
-    /// cluster's, so a cluster of units is never looked for there.
+    /// The managers that may be asked, or `None` if the configuration has to name them.
+    ///
+    /// For a cluster of units it is never `None`, because the configuration's default address may be another cluster's.
     pub(super) async fn managers(&self) -> Result<Option<Vec<Address>>, Failure> {
         Ok(match (&self.managers, self.store.as_ref().zip(self.name.as_ref())) {
             (Managers::Listed(peers), _) => Some(peers.clone()),
@@ -57,11 +63,13 @@ fn default_name() -> ClusterName {
 }
 
 impl ClusterArgs {
-    /// Asks the database, unless that is SQLite. While it is away, the variables of a unit with `--peers` will do.
+    /// Looks the cluster up in the database, unless that is SQLite. If the database does not answer, it falls back on
+    /// the variables of a unit with `--peers`.
     pub(super) async fn find(self) -> Result<Cluster, Failure> {
         let store = database_url::of_command(self.store.clone(), self.name.is_some())?;
         let known = Cluster { store, name: self.name.clone(), ..Cluster::default() };
         let Some(store) = known.store.as_ref().filter(|url| !url.starts_with("sqlite:")) else { return Ok(known) };
+
         let name = self.name.clone().unwrap_or_else(default_name);
         let clusters = match secret::values(store, &name)?.find_clusters(secret::VALUE).await {
             Ok(clusters) => clusters,
@@ -73,18 +81,20 @@ impl ClusterArgs {
                 return of_unit(&name, known)?.ok_or(Failure { exit, message });
             }
         };
+
         let Some(FoundCluster { name, value, has_managers }) = self.choose(clusters)? else { return Ok(known) };
         let managers = if has_managers { Managers::Stored } else { Managers::Unknown };
         Ok(Cluster { name: Some(ClusterName::new(name)?), managers, secret: value.map(Secret), ..known })
     }
 
-    /// `None` if no unit uses the database, which then has only objects.
+    /// Picks the cluster that `--name` names, or the only one. `None` if no unit uses the database.
     fn choose(&self, mut clusters: Vec<FoundCluster>) -> Result<Option<FoundCluster>, Failure> {
         let is_meant =
             |it: &FoundCluster| self.name.as_ref().map_or(clusters.len() == 1, |name| name.as_str() == it.name);
         if let Some(at) = clusters.iter().position(is_meant) {
             return Ok(Some(clusters.swap_remove(at)));
         }
+
         if clusters.iter().all(|it| it.value.is_none()) {
             return Ok(None);
         }
@@ -126,16 +136,19 @@ pub(super) async fn tokens(TokensArgs { cluster, replace, json }: TokensArgs) ->
             return Err(Failure::new(Exit::Failed, "--store: no `shard-manager up` has used this database"));
         }
     };
+
     if replace {
-        let (values, new) = (secret::values(&store, &name)?, random_token());
+        let values = secret::values(&store, &name)?;
+        let new = random_token();
         let unknown = |error| secret::store_failure(error).about("the secret may have been replaced; print it to see");
         if !values.swap(secret::VALUE, Some(&secret.0), &new).await.map_err(unknown)? {
             return Err(Failure::new(Exit::TryAgain, "somebody else has just replaced the secret"));
         }
         secret = Secret(new);
-        // The next command would be refused before that.
+        // Wait until running units accept the new tokens. Otherwise the user's next command would be refused.
         tokio::time::sleep(secret::ACCEPTED_AFTER).await;
     }
+
     let mut all = BTreeMap::from(secret::TOKENS.map(|(_, token)| (token, secret.token(&name, token))));
     all.insert("secret", secret.0);
     let lines = || Vec::from_iter(all.iter().map(|(name, value)| format!("{name:<7}{value}"))).join("\n");

@@ -1,4 +1,7 @@
 //! `shard-manager drain` and `undrain`.
+//!
+//! A drain applies either to an executor's name, or with `--until-exit` to one *life* of it: one registration, which
+//! has its own id. With `--wait`, the command polls the status until others serve the shards.
 
 use super::Asked;
 use crate::cli::{Exit, Failure, show};
@@ -14,9 +17,9 @@ use tokio::time::{Instant, sleep, timeout};
 
 /// The pause between two questions to the manager.
 const POLL_PAUSE: Duration = Duration::from_millis(200);
-/// For how many executors a drain that is held up says why they take no shards.
+/// How many executors' reasons for taking no shards are quoted when a drain is held up.
 const QUOTED: usize = 4;
-/// Names the executor in whose environment a stop hook runs.
+/// The variable from which a stop hook learns the name of its executor.
 const OWN_NAME: &str = "LEASEHOLD__EXECUTOR__NAME";
 
 #[derive(Debug, clap::Args)]
@@ -40,7 +43,8 @@ pub(super) async fn start(args: DrainArgs, ask: &Asked) -> Result<Exit, Failure>
         Some(within) => drain.wait(within).await.map(|()| "is drained: it holds no shards")?,
         None => drain.request().await.map(|()| "is asked to leave")?,
     };
-    // It is done, whether or not the manager says now how the others are.
+
+    // The drain has succeeded, so a failure to get the status only leaves out the warning.
     let left_alone = drain.manager.status(Detail::Brief).await.is_ok_and(|status| status.nobody_takes());
     print(&drain.name, true, what, left_alone.then_some(NOBODY_TAKES), ask)
 }
@@ -72,7 +76,7 @@ async fn set_draining(manager: &Managers, name: &ExecutorName, draining: bool, a
     }
 }
 
-/// The name is not that of a registered executor.
+/// The failure for a `name` that no registered executor has.
 fn unknown(name: &ExecutorName, registered: &[ExecutorStatus]) -> Failure {
     let names: Vec<_> = registered.iter().filter(|it| !it.superseded).map(|it| it.name.to_string()).collect();
     let there =
@@ -88,6 +92,7 @@ struct Drain<'a> {
     until_exit: bool,
     /// With `until_exit`, the life that is drained. It is looked up once, so no repeated or late request hits its successor.
     life: Option<ExecutorId>,
+    /// Whether a manager has accepted the request.
     accepted: bool,
 }
 
@@ -96,6 +101,7 @@ impl Drain<'_> {
         if !self.until_exit {
             return set_draining(&self.manager, &self.name, true, self.ask).await;
         }
+
         let life = match self.life {
             Some(life) => life,
             None => {
@@ -104,15 +110,17 @@ impl Drain<'_> {
                 *self.life.insert(found.ok_or_else(|| unknown(&self.name, &all))?.id)
             }
         };
+
         match self.manager.drain_life(life, None).await {
-            // It has left meanwhile.
+            // The executor has left meanwhile.
             Err(CallError::Refused(Refusal::UnknownExecutor)) => Ok(()),
             answer => self.ask.answer(ready(answer)).await,
         }
     }
 
     /// Requests the drain, and waits until the executor holds no shard and all but parked and bad shards are served.
-    /// Managers may be away at any time. Fails with 75 when `within` has passed, and with 1 when waiting cannot help.
+    /// It keeps trying while no manager answers. The exit code is 75 when `within` has passed, and 1 if waiting cannot
+    /// help.
     async fn wait(&mut self, within: Duration) -> Result<(), Failure> {
         let began = Instant::now();
         // The first attempt is not cut short, so even the shortest wait starts the drain.
@@ -120,6 +128,7 @@ impl Drain<'_> {
         if !self.accepted {
             tracing::warn!(error = obstacle, "the drain is not confirmed yet; trying again");
         }
+
         while let Some(last) = obstacle {
             let again = async {
                 sleep(POLL_PAUSE).await;
@@ -131,7 +140,8 @@ impl Drain<'_> {
         Ok(())
     }
 
-    /// What is still to be waited for. That may be a manager.
+    /// Requests the drain unless it is accepted already, and says what it still waits for. That may be a manager's
+    /// answer.
     async fn poll(&mut self) -> Result<Option<String>, Failure> {
         let remaining = async {
             if !self.accepted {
@@ -146,30 +156,38 @@ impl Drain<'_> {
         }
     }
 
+    /// What the drain still waits for, or `None` if it is complete.
     fn remaining(&self, status: &ClusterStatus) -> Result<Option<String>, Failure> {
         let name = &self.name;
         let lives = || status.executors.iter().filter(|it| it.name == *name && self.life.is_none_or(|id| id == it.id));
         if lives().any(|life| !life.draining && !life.superseded) {
             return Err(Failure::new(Exit::Failed, format!("{name} is not draining any more; drain it again")));
         }
+
         let awaited = (status.totals.unassigned + status.loading()).saturating_sub(status.set_aside);
-        match (lives().map(|life| life.owned + life.releasing).sum::<u32>(), status.totals.unassigned) {
-            (0, _) if awaited == 0 => Ok(None),
-            (0, 0) => Ok(Some(format!("{awaited} shards are still loading"))),
-            _ if status.nobody_takes() => {
-                Err(Failure::new(Exit::Failed, format!("{name} cannot hand off: {NOBODY_TAKES}")))
-            }
-            (0, unassigned) => Ok(Some(format!("{unassigned} shards have no owner yet"))),
-            (held, _) => {
-                let others = status.executors.iter().filter(|it| it.name != *name);
-                let objections = others.filter_map(|it| Some(format!("; {} {}", it.name, it.objection.as_ref()?)));
-                Ok(Some(format!("it holds {held} shards{}", String::from_iter(objections.take(QUOTED)))))
-            }
+        let held: u32 = lives().map(|life| life.owned + life.releasing).sum();
+        let unassigned = status.totals.unassigned;
+        if held == 0 && awaited == 0 {
+            return Ok(None);
         }
+        if held == 0 && unassigned == 0 {
+            return Ok(Some(format!("{awaited} shards are still loading")));
+        }
+        if status.nobody_takes() {
+            return Err(Failure::new(Exit::Failed, format!("{name} cannot hand off: {NOBODY_TAKES}")));
+        }
+        if held == 0 {
+            return Ok(Some(format!("{unassigned} shards have no owner yet")));
+        }
+
+        let others = status.executors.iter().filter(|it| it.name != *name);
+        let objections = others.filter_map(|it| Some(format!("; {} {}", it.name, it.objection.as_ref()?)));
+        Ok(Some(format!("it holds {held} shards{}", String::from_iter(objections.take(QUOTED)))))
     }
 
     fn timed_out(&self, within: Duration, obstacle: &str) -> Failure {
-        let (name, within) = (&self.name, humantime::format_duration(within));
+        let name = &self.name;
+        let within = humantime::format_duration(within);
         let next = if self.accepted {
             "the drain goes on, run this again to wait"
         } else {

@@ -1,4 +1,4 @@
-//! `shard-manager page`.
+//! `shard-manager page`: serves the operator's page on this machine until Ctrl-C.
 
 use super::Ask;
 use crate::cli::config::ConfigOptions;
@@ -16,7 +16,8 @@ pub(super) struct PageArgs {
 
 pub(super) async fn run(PageArgs { options, ask }: PageArgs, config: ConfigOptions) -> Result<Exit, Failure> {
     let asked = ask.clone().find(&config).await?;
-    let (mut signals, json) = (Signals::listen()?, asked.json);
+    let mut signals = Signals::listen()?;
+    let json = asked.json;
     let page = LocalPage::start(options, asked, Some((ask, config))).await?;
     show(&json!({ "link": page.link }), json, || {
         format!("Open {}\n\nThe link logs in, so keep it to yourself. Ctrl-C ends the page.", page.link)

@@ -110,8 +110,10 @@ pub(super) async fn run(command: PlacementCommand, options: &ConfigOptions) -> R
             return plan(Question { by, draining: without.map(|name| (name, true)) }, &ask.find(options).await?).await;
         }
     };
+
     let ask = change.find(options).await?;
     ask.answer(ask.manager().steer(steer.clone(), None)).await?;
+
     let done = serde_json::json!({ "action": steer.action(), "shard": steer.shard(), "done": steer.to_string() });
     show(&done, ask.json, || match steer {
         Steer::Unpark(shard) => {
@@ -142,19 +144,28 @@ fn render(Preview { by, has_load, moves, before, after, objections }: &Preview) 
     let count: usize = moves.iter().map(|it| it.shards.len()).sum();
     let idle = if *by == By::Load && !has_load { "; there is no load to speak of yet" } else { "" };
     let mut parts = vec![format!("moves by {}: {count}{idle}", by.as_str())];
+
     let mut rows = table(&["shards", "from", "to", "why"]);
     for PlannedMoves { from, to, why, shards } in moves {
         let mut listed: Vec<_> = shards.iter().take(LISTED).map(ToString::to_string).collect();
-        listed.extend((shards.len() > LISTED).then(|| format!("... ({} in all)", shards.len())));
+        if shards.len() > LISTED {
+            listed.push(format!("... ({} in all)", shards.len()));
+        }
         rows.add_row([listed.join(", ").as_str(), from.as_ref().map_or("-", ExecutorName::as_str), to.as_str(), why]);
     }
-    parts.extend((count > 0).then(|| rows.to_string()));
+    if count > 0 {
+        parts.push(rows.to_string());
+    }
+
     let mut spread = table(&["spread", "shards on an executor", "busiest / mean load"]);
     for (when, Evenness { fewest_shards, most_shards, busiest_to_mean }) in [("before", before), ("after", after)] {
         let load = busiest_to_mean.map_or_else(|| "unknown".to_owned(), |ratio| format!("{ratio:.2}"));
         spread.add_row([when.to_owned(), format!("{fewest_shards} to {most_shards}"), load]);
     }
     parts.push(spread.to_string());
-    parts.extend((!objections.is_empty()).then(|| format!("given no moves now:\n  {}", objections.join("\n  "))));
+
+    if !objections.is_empty() {
+        parts.push(format!("given no moves now:\n  {}", objections.join("\n  ")));
+    }
     parts.join("\n\n")
 }

@@ -1,4 +1,4 @@
-//! `shard-manager quota`.
+//! `shard-manager quota`: lists, explains and changes the cluster's quotas.
 
 mod render;
 
@@ -97,16 +97,20 @@ pub(super) struct Fields {
 impl Fields {
     /// Fields that are not given keep their `stored` values. A burst that was the default follows the rate.
     fn over(self, stored: Option<Definition>) -> Result<Definition, InvalidValue> {
-        // The manager refuses another kind, and says why.
+        // The fields of a stored quota of another kind are not merged in. The manager refuses that change, and says
+        // why.
         let same_kind = |stored: &Definition| match stored.limit {
             Limit::Rate { .. } => self.concurrency.or(self.capacity).is_none(),
             Limit::Concurrency { .. } => self.rate.is_none() && self.capacity.is_none(),
             Limit::Capacity { .. } => self.rate.is_none() && self.concurrency.is_none(),
         };
         let old = stored.filter(same_kind).map(Options::from).unwrap_or_default();
+        let is_default_burst = old.burst == old.rate.map(Rate::default_burst);
+        let old_burst = if is_default_burst { None } else { old.burst };
+
         let options = Options {
             rate: self.rate.or(old.rate),
-            burst: self.burst.or(old.burst.filter(|_| old.burst != old.rate.map(Rate::default_burst))),
+            burst: self.burst.or(old_burst),
             concurrency: self.concurrency.or(old.concurrency),
             linger: self.linger.or(old.linger),
             capacity: self.capacity.or(old.capacity),
@@ -174,6 +178,7 @@ async fn set(name: ResourceName, fields: Fields, ask: &Asked) -> Result<(), Fail
         let advice = "check `quota list`, or create it with --rate, --concurrency or --capacity";
         return Err(Failure::new(Exit::Usage, format!("there is no quota {name}; {advice}")));
     }
+
     let definition = fields.over(stored.map(|it| it.definition))?;
     let change = QuotaChange::Set(name.clone(), definition);
     answer(ask, manager.change_quota(change.clone())).await?;
@@ -185,7 +190,7 @@ async fn set(name: ResourceName, fields: Fields, ask: &Asked) -> Result<(), Fail
 async fn credit(name: ResourceName, amount: u64, id: CreditId, ask: &Asked) -> Result<(), Failure> {
     let change = QuotaChange::Credit(name.clone(), amount, id);
     answer(ask, ask.manager().change_quota(change)).await.map_err(|mut failure| {
-        // Of several managers the error is the last one's. An earlier one may have applied the credit.
+        // With several managers, the error is only the last one's. An earlier one may have applied the credit.
         if matches!(failure.exit, Exit::TryAgain | Exit::NobodyAnswers) {
             failure.message += &format!("\nrepeat the command with --id {id}, so that the credit counts only once");
         }

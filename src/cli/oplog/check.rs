@@ -1,4 +1,7 @@
-//! `oplog check`: a verdict, and every finding with agent, index, epoch and writer.
+//! `shard-executor oplog check`: reads the oplogs, and checks that fencing has held.
+//!
+//! A *finding* is one broken rule, with its agent, index, epoch and writer. The verdict is "refuted" if there is any,
+//! "undecided" if some oplog could not be read completely, and otherwise "proven".
 
 use super::shown::{Counted, Progress};
 use super::{Opened, clear};
@@ -11,7 +14,7 @@ use serde::Serialize;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-/// Oplogs that changed too often, as many as are named.
+/// How many of the oplogs that changed whenever they were read are named.
 const NAMED: usize = 5;
 
 /// Arguments of `oplog check`.
@@ -27,7 +30,7 @@ pub(super) struct CheckArgs {
     json: bool,
 }
 
-/// For programs.
+/// What `--json` prints.
 #[derive(Debug, Serialize)]
 struct Shown<'a> {
     store: String,
@@ -36,13 +39,14 @@ struct Shown<'a> {
     #[serde(flatten)]
     total: Counted,
     greatest_epoch: u64,
-    /// All findings; the first hundred follow.
+    /// The number of all findings. `findings` has the first hundred.
     found: u64,
     findings: Vec<ShownFinding<'a>>,
-    /// Oplogs of which nothing can be said: they changed whenever they were read.
+    /// The oplogs that could not be checked, because they changed whenever they were read.
     unsettled: &'a [String],
-    /// Oplogs of which a part could not be read: their archive is in blob storage that is away; the first hundred.
+    /// The first hundred oplogs whose archive in blob storage could not be read, each with the reason.
     unread: BTreeMap<&'a str, &'a str>,
+    /// The number of all such oplogs.
     left_unread: u64,
 }
 
@@ -82,13 +86,16 @@ const fn verdict(report: &Report) -> (&'static str, Exit) {
 /// Runs `oplog check`.
 ///
 /// # Errors
-/// As the store's; 64 when an agent that was named has no oplog. Findings are no error: they are shown, and the exit code is 1.
+/// The store fails, or (exit code 64) a named agent has no oplog. Findings are not an error: they are printed, and the
+/// exit code is 1.
 pub(super) async fn run(args: CheckArgs, opened: &Opened) -> Result<Exit, Failure> {
     let CheckArgs { agents, cleared, json } = args;
-    let options = Options { only: agents.iter().map(AgentId::to_string).collect(), cleared: clear::told(&cleared)? };
+    let only = agents.iter().map(AgentId::to_string).collect();
+    let options = Options { only, cleared: clear::read_cleared(&cleared)? };
     for name in &options.only {
         find(opened, name).await?;
     }
+
     let report = read(opened, &options).await?;
     let (verdict, exit) = verdict(&report);
     let shown = Shown {
@@ -110,7 +117,7 @@ pub(super) async fn run(args: CheckArgs, opened: &Opened) -> Result<Exit, Failur
 /// Looks the oplog called `name` up.
 ///
 /// # Errors
-/// 64 when there is none: nothing can be said of it, neither good nor bad.
+/// Exit code 64 if there is none.
 pub(super) async fn find(opened: &Opened, name: &str) -> Result<Page, Failure> {
     let page = opened.store.page(name, EntryIndex(1), Depth::Heads, 1).await.map_err(|error| opened.failed(&error))?;
     let absent = || {
@@ -120,7 +127,7 @@ pub(super) async fn find(opened: &Opened, name: &str) -> Result<Page, Failure> {
     page.ok_or_else(|| Failure::new(Exit::Usage, absent()))
 }
 
-/// Reads the store and shows how far it is.
+/// Reads and checks the store, and shows the progress on standard error.
 pub(super) async fn read(opened: &Opened, options: &Options) -> Result<Report, Failure> {
     let count = match options.only.len() {
         0 => opened.store.count().await.map_err(|error| opened.failed(&error))?,
@@ -154,21 +161,23 @@ fn render(report: &Report, place: &str) -> String {
         }
         lines.push(String::new());
     }
+
     let total = &report.total;
     lines.push(format!("store     {place}"));
     lines.push(format!("oplogs    {} ({} running), and {} deleted", total.oplogs, total.running, total.deleted));
     let bytes = HumanBytes(total.bytes);
     lines.push(format!("entries   {} ({} snapshots), {bytes}", total.entries, total.snapshots));
     if total.archived > 0 {
-        let (chunks, stored) = (total.chunks, HumanBytes(total.stored));
+        let chunks = total.chunks;
+        let stored = HumanBytes(total.stored);
         lines.push(format!("archived  {} of the entries, in {chunks} chunks of {stored}", total.archived));
     }
     lines.push(format!("epochs    up to {}", report.greatest_epoch));
-    lines.push(judged(report));
+    lines.push(verdict_line(report));
     lines.join("\n")
 }
 
-fn judged(report: &Report) -> String {
+fn verdict_line(report: &Report) -> String {
     if report.found > 0 {
         return format!("refuted   {} findings", report.found);
     }

@@ -1,6 +1,8 @@
-//! `oplog clear-epochs`: the last resort.
+//! `shard-executor oplog clear-epochs`: the last resort when a manager counts its epochs from 1 again.
 //!
-//! It takes the fence down for a moment, so it is refused while anybody could need it: whoever holds a lease.
+//! Each oplog has a *record* of its latest writer's epoch, and refuses writers with a lower one. This command lowers
+//! the records to epoch 1. That lifts the fence against earlier owners, so it is refused while any executor holds a
+//! lease.
 
 use super::{Opened, check};
 use crate::cli::target::{ManagerArgs, named};
@@ -22,9 +24,9 @@ use std::path::PathBuf;
 use std::time::Duration;
 use uuid::Uuid;
 
-/// Names in one page.
+/// How many names of oplogs are read at a time.
 const PAGE: u32 = 1024;
-/// What has to be typed.
+/// The word that the user has to type to confirm.
 const WORD: &str = "clear";
 /// How long managers may take to answer.
 const PATIENCE: Duration = Duration::from_secs(5);
@@ -48,18 +50,19 @@ pub(super) struct ClearArgs {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 struct Cleared {
     agent: String,
-    /// What the record held.
+    /// The epoch that the record had, and below it the executor.
     epoch: u64,
     executor: String,
-    /// The next index: what is written from there on is of another count of epochs.
+    /// The oplog's next index. From there on, its epochs begin anew.
     next: u64,
 }
 
-/// The next indexes of every oplog that `files` say was cleared, one for each time.
+/// Reads earlier outputs of this command from `files`. For each oplog, it returns the indexes at which epochs begin
+/// anew.
 ///
 /// # Errors
 /// Exit code 64 when a file is not the output of `oplog clear-epochs`.
-pub(super) fn told(files: &[PathBuf]) -> Result<BTreeMap<String, BTreeSet<u64>>, Failure> {
+pub(super) fn read_cleared(files: &[PathBuf]) -> Result<BTreeMap<String, BTreeSet<u64>>, Failure> {
     let mut all = BTreeMap::<String, BTreeSet<u64>>::new();
     for file in files {
         let refuse = |why: String| Failure::new(Exit::Usage, format!("--cleared {}: {why}", file.display()));
@@ -73,23 +76,32 @@ pub(super) fn told(files: &[PathBuf]) -> Result<BTreeMap<String, BTreeSet<u64>>,
     Ok(all)
 }
 
+/// How many records have been cleared, and how many were left as they were.
+#[derive(Default)]
+struct Counts {
+    cleared: u64,
+    left: u64,
+}
+
 /// Runs `oplog clear-epochs`.
 ///
 /// # Errors
-/// 1 while somebody holds a lease; 69 when no manager answers and nobody vouches; 64 without a confirmation; otherwise as the store's. What
-/// was cleared until then has been said.
+/// Exit code 1 while an executor holds a lease, 69 if no manager answers and `--no-executor-runs` is not given, and 64
+/// without a confirmation. The store may also fail. Every record that was cleared before an error has been printed.
 pub(super) async fn run(args: ClearArgs, opened: &Opened, dialer: &Dialer) -> Result<Exit, Failure> {
     for agent in &args.agents {
         check::find(opened, agent.as_str()).await?;
     }
+
     nobody_holds_a_lease(&args, &opened.config, dialer).await?;
     if !args.yes {
         confirm(&args, opened).await?;
-        // A person took time, in which an executor may have started.
+        // An executor may have started while the user was answering.
         nobody_holds_a_lease(&args, &opened.config, dialer).await?;
     }
+
     let to = Writer { epoch: ShardEpoch::owned(1)?, executor: ExecutorId(Uuid::new_v4()) };
-    let mut counts = (0_u64, 0_u64);
+    let mut counts = Counts::default();
     if args.agents.is_empty() {
         let mut after = None;
         loop {
@@ -105,7 +117,8 @@ pub(super) async fn run(args: ClearArgs, opened: &Opened, dialer: &Dialer) -> Re
             clear(agent.as_str(), to, opened, &mut counts).await?;
         }
     }
-    let (cleared, left) = counts;
+
+    let Counts { cleared, left } = counts;
     drop(writeln!(
         io::stderr(),
         "{cleared} records cleared, {left} left as they were; keep the lines above for `shard-executor oplog check --cleared FILE`"
@@ -113,11 +126,13 @@ pub(super) async fn run(args: ClearArgs, opened: &Opened, dialer: &Dialer) -> Re
     Ok(if left == 0 { Exit::Fine } else { Exit::Failed })
 }
 
-async fn clear(name: &str, to: Writer, opened: &Opened, counts: &mut (u64, u64)) -> Result<(), Failure> {
+/// Sets the record of the oplog `name` to the writer `to`, and prints what it had before.
+async fn clear(name: &str, to: Writer, opened: &Opened, counts: &mut Counts) -> Result<(), Failure> {
     let page = opened.store.page(name, EntryIndex(1), Depth::Heads, 1).await.map_err(|error| opened.failed(&error))?;
     let Some(page) = page else { return Ok(()) };
-    let left = |counts: &mut (u64, u64), why: &str| {
-        counts.1 += 1;
+
+    let left = |counts: &mut Counts, why: &str| {
+        counts.left += 1;
         drop(writeln!(io::stderr(), "{name}: left as it is: {why}"));
     };
     let Record { writer, next, .. } = match page.record {
@@ -131,9 +146,14 @@ async fn clear(name: &str, to: Writer, opened: &Opened, counts: &mut (u64, u64))
         left(counts, "somebody claimed it meanwhile: an executor is at work");
         return Ok(());
     }
-    counts.0 += 1;
-    let (epoch, executor) = (writer.epoch.get(), writer.executor.to_string());
-    let line = serde_json::to_string(&Cleared { agent: name.to_owned(), epoch, executor, next: next.0 });
+
+    counts.cleared += 1;
+    let line = serde_json::to_string(&Cleared {
+        agent: name.to_owned(),
+        epoch: writer.epoch.get(),
+        executor: writer.executor.to_string(),
+        next: next.0,
+    });
     say(&line.map_err(|error| Failure::new(Exit::Failed, error.to_string()))?)
 }
 
@@ -143,6 +163,7 @@ async fn nobody_holds_a_lease(args: &ClearArgs, config: &ExecutorConfig, dialer:
         told => told,
     };
     let named = named(managers);
+
     match Managers::dial(dialer.clone(), managers).deadline(PATIENCE).status(Detail::Brief).await {
         Ok(status) => judge(&status, config, &named),
         Err(CallError::Refused(refusal)) => Err(Failure::from(CallError::Refused(refusal)).about(&named)),
@@ -158,6 +179,7 @@ async fn nobody_holds_a_lease(args: &ClearArgs, config: &ExecutorConfig, dialer:
     }
 }
 
+/// Fails unless `status` shows that no executor of this cluster can hold a lease.
 fn judge(status: &ClusterStatus, config: &ExecutorConfig, named: &str) -> Result<(), Failure> {
     let refuse = |exit, why: String| Err(Failure::new(exit, format!("{named}: {why}; nothing was cleared")));
     if status.cluster != config.cluster {
@@ -165,17 +187,22 @@ fn judge(status: &ClusterStatus, config: &ExecutorConfig, named: &str) -> Result
             format!("it keeps cluster {}, the store is read for cluster.name = {}", status.cluster, config.cluster);
         return refuse(Exit::BadConfiguration, why);
     }
-    let holders: Vec<_> = status.executors.iter().filter(|executor| executor.lease_remaining_ms > 0).collect();
-    if let Some(first) = holders.first() {
-        let (count, name, left) = (holders.len(), &first.name, Duration::from_millis(first.lease_remaining_ms));
+
+    let with_lease: Vec<_> = status.executors.iter().filter(|executor| executor.lease_remaining_ms > 0).collect();
+    if let Some(first) = with_lease.first() {
+        let count = with_lease.len();
+        let name = &first.name;
+        let left = Duration::from_millis(first.lease_remaining_ms);
         let why = format!(
             "{count} executors hold a lease (the first: {name}, for {} more); stop every executor first",
             humantime::format_duration(left)
         );
         return refuse(Exit::Failed, why);
     }
-    // Of leases that another manager's life or another store granted, this one knows nothing.
-    let (led, lease) = (Duration::from_millis(status.leading_ms), config.lease.times.ttl().as_duration());
+
+    // This manager may not know of leases from before it led, which another store may have recorded.
+    let led = Duration::from_millis(status.leading_ms);
+    let lease = config.lease.times.ttl().as_duration();
     if led < lease {
         let why = format!(
             "it leads for {} only, and a lease of before may run for lease.duration = {}; try again then",
@@ -192,6 +219,7 @@ async fn confirm(args: &ClearArgs, opened: &Opened) -> Result<(), Failure> {
         let why = "clear-epochs asks before it clears, and standard input is no terminal; say --yes if you mean it";
         return Err(Failure::new(Exit::Usage, why));
     }
+
     let what = match args.agents.len() {
         0 => format!("every record, about {},", opened.store.count().await.map_err(|error| opened.failed(&error))?),
         some => format!("{some} records"),
@@ -203,6 +231,7 @@ async fn confirm(args: &ClearArgs, opened: &Opened) -> Result<(), Failure> {
          when it wakes. Entries stay as they are. Type {WORD} to go on:",
         opened.named
     ));
+
     let mut answer = String::new();
     let read = io::stdin().read_line(&mut answer);
     if read.is_ok() && answer.trim() == WORD {
@@ -228,9 +257,9 @@ mod tests {
         fs::write(&again, line("counter/a", 7)).unwrap();
         let twice = ("counter/a".to_owned(), BTreeSet::from([4, 7]));
         let expected = BTreeMap::from([twice, ("kv/b".to_owned(), BTreeSet::from([1]))]);
-        assert_eq!(told(&[file.clone(), again]), Ok(expected));
+        assert_eq!(read_cleared(&[file.clone(), again]), Ok(expected));
         fs::write(&file, format!("{}\nnonsense\n", line("counter/a", 4))).unwrap();
-        let refused = told(&[file]).unwrap_err();
+        let refused = read_cleared(&[file]).unwrap_err();
         assert!(refused.exit == Exit::Usage && refused.message.contains("line 2"), "{refused}");
     }
 }

@@ -1,4 +1,4 @@
-//! `oplog dump`: an agent's entries, as they are.
+//! `shard-executor oplog dump`: prints an agent's entries, one JSON object per line.
 
 use super::{Opened, check};
 use crate::cli::{Exit, Failure, number, say};
@@ -10,7 +10,7 @@ use serde_json::{Map, Value, json};
 use std::fmt::Write;
 use std::io::{self, Write as _};
 
-/// Entries in one page: each may have a MiB.
+/// How many entries are read at a time. Each may be as large as 1 MiB.
 const PAGE: u32 = 64;
 
 /// Arguments of `oplog dump`.
@@ -29,8 +29,8 @@ pub(super) struct DumpArgs {
 /// Runs `oplog dump`.
 ///
 /// # Errors
-/// As the store's; 64 when the agent has no oplog or was deleted, 75 when it is deleted meanwhile. Entries that cannot be read are shown as that,
-/// and the exit code is 1.
+/// The store fails, the agent has no oplog or was deleted (exit code 64), or it is deleted during the dump (75). An
+/// entry that cannot be read is not an error: it is printed as damage, and the exit code is 1.
 pub(super) async fn run(args: DumpArgs, opened: &Opened) -> Result<Exit, Failure> {
     let DumpArgs { agent, from, limit } = args;
     let found = check::find(opened, agent.as_str()).await?;
@@ -38,7 +38,10 @@ pub(super) async fn run(args: DumpArgs, opened: &Opened) -> Result<Exit, Failure
         let why = format!("{}: {agent} was deleted: no entry of it is left", opened.named);
         return Err(Failure::new(Exit::Usage, why));
     }
-    let (mut left, mut life) = (limit.unwrap_or(u64::MAX), None);
+
+    let mut left = limit.unwrap_or(u64::MAX);
+    // All parts must be of one life of the oplog. Another life means that it was deleted and begun again.
+    let mut life = None;
     let mut reader = opened.layers().read(agent.as_str(), EntryIndex(from), Depth::Bodies);
     let mut exit = Exit::Fine;
     while left > 0 {
@@ -49,10 +52,12 @@ pub(super) async fn run(args: DumpArgs, opened: &Opened) -> Result<Exit, Failure
             return Err(Failure::new(Exit::TryAgain, why));
         };
         life = Some(part.life());
+
         if let Err(Damage { what, .. }) = &part.record {
             exit = Exit::Failed;
             drop(writeln!(io::stderr(), "the record of {agent} cannot be read: {what}"));
         }
+
         let last = part.more.is_none();
         for read in lines(part).take(usize::try_from(left).unwrap_or(usize::MAX)) {
             if read.is_err() {
@@ -68,7 +73,7 @@ pub(super) async fn run(args: DumpArgs, opened: &Opened) -> Result<Exit, Failure
     Ok(exit)
 }
 
-/// Entries of either layer, and what cannot be read of them.
+/// The entries of `part` in order, the archived ones first, with the damage in the place of any that cannot be read.
 fn lines(part: Part) -> impl Iterator<Item = Result<Read, Damage>> {
     let archived = part.chunks.into_iter().flat_map(|chunk| match chunk {
         Ok(ChunkPart { entries: Ok(entries), .. }) => entries.into_iter().map(Ok).collect(),
@@ -85,6 +90,7 @@ fn line(read: Result<Read, Damage>) -> Value {
         Ok(read) => read,
         Err(Damage { index, what }) => return json!({ "index": index, "damage": what }),
     };
+
     let kind = match entry.entry.kind {
         EntryKind::Invocation => "invocation",
         EntryKind::Snapshot => "snapshot",
@@ -96,14 +102,17 @@ fn line(read: Result<Read, Damage>) -> Value {
     told.insert("kind".into(), json!(kind));
     told.insert("key".into(), json!(entry.entry.key));
     told.insert("size".into(), json!(size));
+
     match Body::decode(entry.entry.kind, &entry.entry.body) {
         Ok(Body::Invocation(invoked)) => {
             told.insert("method".into(), json!(invoked.method));
             told.insert("answer".into(), text(&invoked.answer));
             told.insert("events".into(), Value::Array(invoked.events));
         }
-        Ok(Body::Snapshot(state)) => drop(told.insert("state".into(), text(&state))),
-        // Of a newer build, or of a service that writes entries of its own.
+        Ok(Body::Snapshot(state)) => {
+            told.insert("state".into(), text(&state));
+        }
+        // The entry is from a newer build, or from a service that writes entries of its own.
         Err(error) => {
             told.insert("undecoded".into(), json!(error.to_string()));
             told.insert("body_hex".into(), json!(hex(&entry.entry.body)));
@@ -112,17 +121,18 @@ fn line(read: Result<Read, Damage>) -> Value {
     Value::Object(told)
 }
 
-/// JSON as JSON, other bytes in hexadecimal.
+/// Parses `bytes` as JSON. If they are not JSON, it gives them in hexadecimal.
 fn text(bytes: &[u8]) -> Value {
     serde_json::from_slice(bytes).unwrap_or_else(|_| json!({ "hex": hex(bytes) }))
 }
 
 fn hex(bytes: &[u8]) -> String {
-    bytes.iter().fold(String::with_capacity(2 * bytes.len()), |mut text, byte| {
+    let mut text = String::with_capacity(2 * bytes.len());
+    for byte in bytes {
         // Writing to a String cannot fail.
         let _ = write!(text, "{byte:02x}");
-        text
-    })
+    }
+    text
 }
 
 #[cfg(test)]

@@ -1,6 +1,7 @@
-//! `shard-executor oplog …`: what stands in a store of oplogs, read without a fence.
+//! `shard-executor oplog`: commands that open a store of oplogs directly, without an executor and without fencing.
 //!
-//! Executors may be at work meanwhile; each page of an oplog is one moment of the store (`leasehold_persistence::oplog::audit`).
+//! Executors may keep working meanwhile. Each page of an oplog is still consistent, because it is read at one moment
+//! (see `leasehold_persistence::oplog::audit`).
 
 mod check;
 mod clear;
@@ -42,11 +43,12 @@ enum OplogCommand {
     ClearEpochs(clear::ClearArgs),
 }
 
-/// A store that was opened, and how its configuration names it.
+/// An opened store of oplogs.
 struct Opened {
     store: Box<dyn OplogAudit>,
     /// Blob storage of the archive, if one is configured.
     blobs: Option<Arc<dyn Blobs>>,
+    /// The store, as error messages name it.
     named: String,
     config: ExecutorConfig,
 }
@@ -57,7 +59,7 @@ impl Opened {
         Layers { store: &*self.store, blobs: self.blobs.as_deref() }
     }
 
-    /// What an error of the store means to a command.
+    /// Turns an error of the store into a message and an exit code.
     fn failed(&self, error: &Error) -> Failure {
         failed(&self.named, error)
     }
@@ -77,11 +79,12 @@ fn failed(named: &str, error: &Error) -> Failure {
 /// Runs `oplog …`.
 ///
 /// # Errors
-/// The store cannot be read (75), is not the one that was meant (78), or is no store (1).
+/// Exit code 75 if the store cannot be read, 78 if it is not the one that was meant, and 1 if it is corrupt.
 pub(super) async fn run(args: OplogArgs, options: &ConfigOptions) -> Result<Exit, Failure> {
     let OplogArgs { url, command } = args;
-    let config =
-        options.load::<ExecutorConfig>(url.map(|url| format!("oplog.url={url}")).into_iter().collect())?.config;
+    let overrides = url.map(|url| format!("oplog.url={url}")).into_iter().collect();
+    let config = options.load::<ExecutorConfig>(overrides)?.config;
+
     let named = format!("oplog.url = {}", config.oplog.url);
     let store = audit::open(&store_url(&config.oplog.url, config.oplog.ca_file.as_deref()), &config.cluster).await;
     let store = store.map_err(|error| failed(&named, &error))?;
@@ -89,6 +92,7 @@ pub(super) async fn run(args: OplogArgs, options: &ConfigOptions) -> Result<Exit
         Some(storage) => Some(Arc::new(open_blobs(&config.cluster, storage, Begin::Never).await?) as Arc<dyn Blobs>),
         None => None,
     };
+
     let opened = Opened { store, blobs, named, config };
     match command {
         OplogCommand::Check(args) => check::run(args, &opened).await,

@@ -1,4 +1,4 @@
-//! How far a walk through a store is, on standard error, and how its numbers look.
+//! What `oplog check` and `oplog stats` both print: their progress on standard error, and the counts of a store.
 
 use indicatif::{HumanBytes, ProgressBar, ProgressStyle};
 use leasehold_persistence::oplog::audit::{Report, Usage};
@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 /// How often a line is written where there is no bar.
 const PACE: Duration = Duration::from_secs(2);
 
-/// A bar on a terminal, a line now and then elsewhere.
+/// Shows progress: as a bar on a terminal, and elsewhere as a line now and then.
 pub(super) struct Progress {
     bar: Option<ProgressBar>,
     total: u64,
@@ -17,7 +17,7 @@ pub(super) struct Progress {
 }
 
 impl Progress {
-    /// Of about `total` oplogs.
+    /// Starts to show the progress through about `total` oplogs.
     pub fn start(total: u64) -> Self {
         let bar = io::stderr().is_terminal().then(|| {
             let looks = "{bar:40} {human_pos}/{human_len} oplogs  {per_sec}  {eta} left  {msg}";
@@ -27,7 +27,7 @@ impl Progress {
         Self { bar, total, told: Instant::now() }
     }
 
-    /// Takes note of what was read.
+    /// Shows how far `report` has come.
     pub fn show(&mut self, report: &Report) {
         if let Some(bar) = &self.bar {
             bar.set_position(report.seen());
@@ -36,9 +36,10 @@ impl Progress {
             }
         } else if self.told.elapsed() >= PACE {
             self.told = Instant::now();
-            let (seen, entries) = (report.seen(), report.total.entries);
+            let seen = report.seen();
+            let entries = report.total.entries;
             let line = format!("{seen} of {} oplogs, {entries} entries, {} findings", self.total, report.found);
-            // Nobody reads standard error: nothing is lost.
+            // The write fails only if nobody reads standard error.
             drop(writeln!(io::stderr(), "{line}"));
         }
     }
@@ -51,7 +52,7 @@ impl Progress {
     }
 }
 
-/// For programs.
+/// The counts of some oplogs, as `--json` prints them.
 #[derive(Debug, Clone, Copy, Serialize)]
 pub(super) struct Counted {
     oplogs: u64,
@@ -60,7 +61,7 @@ pub(super) struct Counted {
     entries: u64,
     snapshots: u64,
     bytes: u64,
-    /// Of the entries, and where they are.
+    /// How many of the entries are archived. The next two fields describe the chunks that hold them.
     archived: u64,
     chunks: u64,
     chunk_bytes: u64,

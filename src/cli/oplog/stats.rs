@@ -1,4 +1,4 @@
-//! `oplog stats`: how much there is, by type and by shard.
+//! `shard-executor oplog stats`: prints how much a store holds, by agent type and by shard.
 
 use super::shown::{Counted, HEADS, columns};
 use super::{Opened, check};
@@ -8,7 +8,7 @@ use leasehold_persistence::oplog::audit::{Kind, Options, Report, Usage};
 use serde::Serialize;
 use std::collections::BTreeMap;
 
-/// Shards that are shown to people unless all are asked for.
+/// How many shards the table lists without `--all`.
 const SHARDS: usize = 20;
 
 /// Arguments of `oplog stats`.
@@ -22,7 +22,7 @@ pub(super) struct StatsArgs {
     json: bool,
 }
 
-/// For programs.
+/// What `--json` prints.
 #[derive(Debug, Serialize)]
 struct Shown<'a> {
     store: String,
@@ -32,7 +32,7 @@ struct Shown<'a> {
     shards: BTreeMap<u32, Counted>,
     largest: Option<Largest<'a>>,
     greatest_epoch: u64,
-    /// What `oplog check` would find.
+    /// How many findings `oplog check` would report.
     found: u64,
 }
 
@@ -45,12 +45,13 @@ struct Largest<'a> {
 /// Runs `oplog stats`.
 ///
 /// # Errors
-/// As the store's.
+/// The store cannot be read.
 pub(super) async fn run(args: StatsArgs, opened: &Opened) -> Result<Exit, Failure> {
     let report = check::read(opened, &Options::default()).await?;
     let types: BTreeMap<_, _> = report.by.iter().filter_map(|(kind, usage)| Some((typed(kind)?, usage))).collect();
     let shards: BTreeMap<_, _> = report.by.iter().filter_map(|(kind, usage)| Some((sharded(kind)?, usage))).collect();
     let largest = report.largest.as_ref().map(|(agent, bytes)| Largest { agent, bytes: *bytes });
+
     let shown = Shown {
         store: opened.store.place(),
         cluster: opened.config.cluster.as_str(),
@@ -84,11 +85,13 @@ type Usages<'a, K> = BTreeMap<K, &'a Usage>;
 fn render(report: &Report, types: &Usages<'_, &str>, shards: &Usages<'_, u32>, all: bool) -> String {
     let headed = |first| table(&[&[first], HEADS.as_slice()].concat());
     let row = |name: String, usage: &Usage| [vec![name], columns(usage).to_vec()].concat();
+
     let mut by_type = headed("type");
     for (name, usage) in types {
         by_type.add_row(row((*name).to_owned(), usage));
     }
     by_type.add_row(row("all".to_owned(), &report.total));
+
     let mut largest: Vec<_> = shards.iter().collect();
     if !all {
         largest.sort_by_key(|(_, usage)| std::cmp::Reverse(usage.bytes));
@@ -98,6 +101,7 @@ fn render(report: &Report, types: &Usages<'_, &str>, shards: &Usages<'_, u32>, a
     for (shard, usage) in &largest {
         by_shard.add_row(row(shard.to_string(), usage));
     }
+
     let mut parts = vec![by_type.to_string(), String::new(), by_shard.to_string()];
     if largest.len() < shards.len() {
         parts.push(format!("and {} more shards: --all", shards.len() - largest.len()));

@@ -1,4 +1,4 @@
-// Each view's address is in the fragment, which no server or proxy sees.
+// Reads and writes the addresses of the page's views. They are in the URL's fragment, which no server or proxy sees.
 import { login } from './manager.js';
 
 export const showsObjects = (hash) => new URLSearchParams(hash).has('objects');
@@ -8,7 +8,7 @@ export function objectsAt(fields = {}) {
   return `#objects${query && '&'}${query}`;
 }
 
-// The fragment. A link's secret is taken out of it, so that an address can be passed on.
+// Returns the fragment. If it has a link's secret, that is stored and removed, so that the address is safe to share.
 export function readHash() {
   const [, rest, secret] = location.hash.match(/^#(?:(.*)&)?login=(\w+)$/) ?? [];
   if (secret) {

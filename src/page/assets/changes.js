@@ -1,4 +1,4 @@
-// Buttons that change objects. Each asks first, and shows the command that does the same.
+// Buttons that change objects. Each asks for a confirmation, and shows the command that does the same.
 import { createContext, html, useContext, useState } from './preact-htm.js';
 import { capital, visible } from './format.js';
 import { mayChange, post } from './manager.js';
@@ -7,21 +7,30 @@ import { Command, Failure, submitted, useDialog } from './widgets.js';
 
 const Ask = createContext();
 
-// `change` has the arguments of src/page/local/changes.rs. `what` completes the question, and `effect` says what will happen.
+// A button for one change. `change` has the `Arguments` of src/page/local/changes.rs. `what` names the thing to change
+// in the confirmation, and `effect` says what will happen.
 export function Action({ change, label = capital(change.verb), what, effect }) {
-  const ask = useContext(Ask), title = visible(`${label} ${what}`), style = change.verb === 'retry' ? '' : 'danger';
+  const ask = useContext(Ask);
+  const title = visible(`${label} ${what}`);
+  const style = change.verb === 'retry' ? '' : 'danger';
   return mayChange() && html`<button class=${style} aria-label=${title} onClick=${() => ask({ change, label, title, effect, style })}>
     ${label}
   </button>`;
 }
 
+// The arguments of the `shard-manager` command that makes the same change.
 function words({ verb, kind, key, flag, value }) {
-  const names = [kind, key].filter(Boolean), flags = flag ? [value ? `--${flag}=${value}` : `--${flag}`] : [];
-  return ['objects', verb, ...(names.some((it) => it.startsWith('-')) ? [...flags, '--', ...names] : [...names, ...flags])];
+  const names = [kind, key].filter(Boolean);
+  const flags = flag ? [value ? `--${flag}=${value}` : `--${flag}`] : [];
+  // A name that begins with a dash must come after `--`, or it would be taken for a flag.
+  const hasDash = names.some((it) => it.startsWith('-'));
+  return ['objects', verb, ...(hasDash ? [...flags, '--', ...names] : [...names, ...flags])];
 }
 
 function Question({ change, label, title, effect, style, close, tell }) {
-  const [{ busy, error }, setProgress] = useState({}), [dialog, done] = useDialog(close);
+  const [{ busy, error }, setProgress] = useState({});
+  const [dialog, done] = useDialog(close);
+
   const apply = async () => {
     setProgress({ busy: true });
     try {
@@ -33,6 +42,7 @@ function Question({ change, label, title, effect, style, close, tell }) {
     }
     reloadParts();
   };
+
   return html`<dialog ref=${dialog} aria-labelledby="change"><form onSubmit=${submitted(apply)}>
     <h2 id="change">${title}?</h2>
     <p>${effect}</p>
@@ -45,9 +55,10 @@ function Question({ change, label, title, effect, style, close, tell }) {
   </form></dialog>`;
 }
 
-// The dialog is outside the parts, so that it stays when its row goes.
+// Holds the confirmation dialog. It is outside the parts, so that it stays open when the row of its button disappears.
 export function Changes({ children }) {
-  const [asked, ask] = useState(), [outcome, tell] = useState();
+  const [asked, ask] = useState();
+  const [outcome, tell] = useState();
   return html`<${Ask.Provider} value=${ask}>
     ${children}
     ${asked && html`<${Question} ...${asked} close=${() => ask(undefined)} tell=${tell} />`}

@@ -1,4 +1,4 @@
-// The view of the cluster, and its first sentence.
+// The view of the cluster: the summary at the top, and the sections below it.
 import { html, useLayoutEffect, useMemo, useState } from './preact-htm.js';
 import { objectsAt } from './address.js';
 import { span, time } from './format.js';
@@ -9,6 +9,7 @@ import { Placement, Quotas } from './placement.js';
 import { Change, Processes } from './processes.js';
 import { Header, TokenInput, openReason, submitted } from './widgets.js';
 
+// The summary's level, which is a CSS class, and its sentence.
 function headline({ head, leases, error, standby }, token) {
   if (error?.needsToken) return ['in_doubt', token ? 'That token was not accepted.' : 'This cluster needs a token.'];
   if (error?.paused || (!error && !head)) return ['faint', 'Connecting…'];
@@ -16,6 +17,7 @@ function headline({ head, leases, error, standby }, token) {
     const why = error.status ? error.message : standby ? 'the standby or its leader does not answer' : 'this manager does not answer';
     return ['not_served', `The cluster's state is unknown${leases ? ` since ${time(leases.now_ms)}` : ''}: ${why}.`];
   }
+
   const problems = head.troubles?.length;
   if (problems && ['served', 'moving'].includes(head.summary?.level)) {
     return ['in_doubt', `${head.summary.sentence} ${problems === 1 ? '1 problem needs' : `${problems} problems need`} attention.`];
@@ -29,6 +31,7 @@ function Summary({ cluster, token, setToken }) {
   const { troubles = [], notes = [], absent, summary, format, troubled_objects: named } = (!cluster.error && cluster.head) || {};
   const objects = new Map(named);
   const link = (object) => object && html`<a href=${objectsAt({ kind: object.kind, key: object.key })}>Open the object</a>`;
+
   // The sentence counts seconds, so screen readers are told only of a change of level.
   return html`<section id="summary" class=${level}>
     <p id="sentence">${sentence}</p>
@@ -46,7 +49,8 @@ function Summary({ cluster, token, setToken }) {
   </section>`;
 }
 
-// Digits are a shard and an executor's name is that executor. Anything else, and whatever is in double quotes, is a key.
+// Handles the find box. Digits mean a shard, and an executor's name means that executor. Anything else is a key, and so
+// is any text in double quotes.
 function find(text, { head, processes }, setFilter) {
   const isExecutor = head.missing.includes(text) || processes.some((it) => it.name === text);
   setFilter(isExecutor ? text : '');
@@ -56,10 +60,14 @@ function find(text, { head, processes }, setFilter) {
 
 export function Cluster({ hash }) {
   const [token, setToken] = useState(sessionStorage.getItem('token') ?? '');
-  const [changing, change] = useState(), [selected, select] = useState(), [filter, setFilter] = useState('');
-  const cluster = useCluster(token), { head, leases, error, standby, placement, limits } = cluster;
+  const [changing, change] = useState();
+  const [selected, select] = useState();
+  const [filter, setFilter] = useState('');
+  const cluster = useCluster(token);
+  const { head, leases, error, standby, placement, limits } = cluster;
   const leads = head?.format === FORMAT && leases && cluster.processes && cluster.map && cluster.moving;
   useLayoutEffect(() => sessionStorage.setItem('token', token), [token]);
+
   return html`
     <${Header} tab="Cluster" cluster=${head?.cluster} finds=${leads && 'Find a key, shard or executor'}
       find=${(text) => find(text, cluster, setFilter)}>

@@ -1,18 +1,23 @@
-// Numbers, times and names, for people.
+// Formats numbers, times and names.
 
-// Light enough for black letters, in both colour schemes. Red is kept for shards without an owner.
+// The executors' colours. They are light enough for black letters in both colour schemes. Red is kept for shards
+// without an owner.
 export const COLOURS = ['#85b7f2', '#7fd1ae', '#c7a8f0', '#ecd078', '#f0a8cd', '#79d2e0', '#b9d477', '#d9b49a'];
 
 export function span(ms) {
   if (ms == null) return 'unknown';
   if (ms < 1000) return `${ms} ms`;
   if (ms < 120e3) return `${(Math.floor(ms / 100) / 10).toFixed(1)} s`;
-  const minutes = Math.floor(ms / 60e3), hours = Math.floor(minutes / 60);
-  return hours < 2 ? `${minutes} min` : hours < 48 ? `${hours} h` : `${Math.floor(hours / 24)} d ${hours % 24} h`;
+  const minutes = Math.floor(ms / 60e3);
+  const hours = Math.floor(minutes / 60);
+  if (hours < 2) return `${minutes} min`;
+  if (hours < 48) return `${hours} h`;
+  return `${Math.floor(hours / 24)} d ${hours % 24} h`;
 }
 
 export function time(ms) {
-  const at = new Date(ms), clock = at.toTimeString().slice(0, 8);
+  const at = new Date(ms);
+  const clock = at.toTimeString().slice(0, 8);
   const day = at.toDateString().slice(4, at.getFullYear() === new Date().getFullYear() ? 10 : undefined);
   return at.toDateString() === new Date().toDateString() ? clock : `${day} ${clock}`;
 }
@@ -34,12 +39,12 @@ export function badge(name) {
   return badges.get(name);
 }
 
-// A time of which some parts may be unknown. `ms` is null if all are.
+// Formats a time that is only a lower bound unless it is `complete`. `ms` is null if nothing is known.
 export const atLeast = (ms, complete) => (complete || ms == null ? span(ms) : `at least ${span(ms)}`);
 
 export const amount = (number) => number.toLocaleString('en');
 
-// Counts of objects and entries stop above this: src/page/local/connections.rs.
+// The server stops counting objects and entries above this number: see src/page/local/connections.rs.
 const MAX_COUNTED = 100000;
 export const counted = (count) => (count > MAX_COUNTED ? `over ${amount(MAX_COUNTED)}` : amount(count));
 export const plural = (count, one, many = `${one}s`) => `${counted(count)} ${count === 1 ? one : many}`;
@@ -51,15 +56,15 @@ export function size(bytes) {
   return bytes < 2 ** 20 ? `${rounded(bytes / 1024)} KiB` : `${rounded(bytes / 2 ** 20)} MiB`;
 }
 
-// Escapes the characters of users' text that are invisible or reorder it.
+// Escapes the characters in users' text that are invisible, or that reorder the text.
 export const visible = (text) => text.replace(/(?![\n\t\u200d])[\p{Cc}\p{Cf}]/gu,
   (found) => found.split('').map((it) => `\\u${it.charCodeAt(0).toString(16).padStart(4, '0')}`).join(''));
 
-// Calls and costs a minute, shown by the second.
+// Formats a load per minute as a rate per second.
 export function rate(perMinute) {
   if (perMinute == null) return 'unknown';
   return `${rounded(perMinute / 60)}/s`;
 }
 
-// orders-2 comes before orders-10.
+// Compares names so that orders-2 comes before orders-10.
 export const naturally = new Intl.Collator('en', { numeric: true }).compare;

@@ -1,4 +1,4 @@
-// The objects of a kind, and the tasks of a definition.
+// Two views that are lists: the objects of a kind, and the tasks of a definition.
 import { html } from './preact-htm.js';
 import { objectsAt } from './address.js';
 import { amount, capital, size, time } from './format.js';
@@ -12,6 +12,7 @@ export function Keys({ address }) {
     history.replaceState(null, '', objectsAt({ kind, prefix: event.target.value }));
     dispatchEvent(new Event('hashchange'));
   };
+
   const row = ({ key, version, bytes, shard, alarm_ms: alarm }) => html`<tr key=${key}>
     <td class="name text"><a href=${objectsAt({ kind, key })}><${Text} of=${key} /></a></td>
     <td data-label="version">${amount(version)}</td>
@@ -23,6 +24,7 @@ export function Keys({ address }) {
     ${objects.length ? html`<table><${Columns} titles=${['Key', 'Version', 'State', 'Shard', 'Alarm']} /><tbody>${objects.map(row)}</tbody></table>`
       : html`<${Empty}>${prefix || after ? 'No key matches.' : 'This kind has no objects. To find an object, type its kind, a slash and its key.'}<//>`}
     <${Pages} address=${address} next=${next} />`;
+
   return html`
     <${Trail}>${kind}<//>
     <${Part} id="keys" title="Objects" part=${usePart('keys', { kind, prefix, after })} show=${show}>
@@ -37,7 +39,8 @@ function Listed({ kind, task, state }) {
 }
 
 export function TasksOf({ address: { kind, task, state = 'failed' } }) {
-  const { data } = usePart('counts'), group = data && groupsOf(data).find((it) => it.kind === kind && it.task === task);
+  const { data } = usePart('counts');
+  const group = data && groupsOf(data).find((it) => it.kind === kind && it.task === task);
   const tab = (it) => html`<a href=${objectsAt({ kind, task, state: it })} aria-current=${it === state ? 'page' : null}>
     ${capital(it)} ${data && countOf(data, it, group?.[it])}
   </a>`;

@@ -1,17 +1,17 @@
 // Calls to the server, and the manager's event stream (src/page/parts.rs).
 import { useEffect, useLayoutEffect, useRef, useState } from './preact-htm.js';
 
-// The form of the parts that this script reads.
+// The version of the parts' format that this script reads. It must equal `FORMAT` in src/page/parts.rs.
 export const FORMAT = 2;
 const SILENCE_MS = 5000;
 const RETRY_MS = 1000;
 const { mode } = document.body.dataset;
-// Whether `shard-manager page` or `dev` serves this page. They have deadlines of their own.
+// Whether `shard-manager page` or `dev` serves this page. Both time out their own queries, so the page waits longer.
 export const IS_LOCAL = mode !== 'manager';
 const CALL_MS = IS_LOCAL ? 120000 : 10000;
 
 export const mayChange = (head) => (IS_LOCAL ? mode !== 'read-only' : head.changes);
-// Says when the secret of the local page's link is refused.
+// Fires `refused` when the local page refuses the secret from its link.
 export const login = new EventTarget();
 
 async function request(path, token, options) {
@@ -20,8 +20,9 @@ async function request(path, token, options) {
   if (IS_LOCAL) headers['leasehold-login'] = localStorage.getItem('login') ?? '';
   const response = await fetch(path, { headers, ...options });
   if (response.ok) return response;
+
   const problem = await response.json().catch(() => ({ detail: `HTTP ${response.status}` }));
-  // A proxy's own 401 has no reason, and no token helps against it.
+  // A proxy's own 401 has no `reason`, and a token would not help with it.
   const needsToken = response.headers.get('www-authenticate') === 'Bearer' && Boolean(problem.reason);
   if (IS_LOCAL && response.status === 401 && !needsToken) {
     login.refused = true;
@@ -43,16 +44,21 @@ export const post = (path, query, token) => call(path, query, token, { method: '
 async function readEvents(token, signal, receive) {
   const silence = new AbortController();
   const watch = () => setTimeout(() => silence.abort(), SILENCE_MS);
-  let timer = watch(), rest = '', heard = false;
+  let timer = watch();
+  let rest = '';
+  let heard = false;
   const response = await request('v1/events', token, { signal: AbortSignal.any([signal, silence.signal]) });
   const reader = response.body.pipeThrough(new TextDecoderStream()).getReader();
   const standby = response.headers.get('leasehold-standby');
+
   for (;;) {
     const { done, value } = await reader.read();
     clearTimeout(timer);
     if (done && heard) return;
     if (done) throw new Error('the stream ended');
     timer = watch();
+
+    // A read may end within an event. That rest is kept for the next read.
     const events = (rest + value).split('\n\n');
     rest = events.pop();
     const parts = events.map((event) => event.match(/^event: (\w+)\ndata: (.*)$/s));
@@ -71,13 +77,15 @@ export function useEvent(target, name, read) {
   return value;
 }
 
-// The newest of each part, `standby` if one passes them on, and `error` while there is no stream. A hidden tab is no viewer.
+// Follows the event stream. Returns the newest value of each part, `standby` if a standby passes the stream on, and
+// `error` while there is no stream. A hidden tab closes its stream.
 export function useCluster(token) {
   const [parts, setParts] = useState({});
   const hidden = useEvent(document, 'visibilitychange', () => document.hidden);
   useLayoutEffect(() => {
     const stop = new AbortController();
     const merge = (news) => setParts((known) => ({ ...known, error: null, ...news }));
+
     const connect = async () => {
       const next = performance.now() + RETRY_MS;
       const error = await readEvents(token, stop.signal, merge).catch((why) => why);
@@ -85,6 +93,7 @@ export function useCluster(token) {
       if (error) merge({ error });
       if (error?.status !== 401 && !error?.needsToken) setTimeout(connect, next - performance.now());
     };
+
     if (hidden) merge({ error: { paused: true } });
     else connect();
     return () => stop.abort();
@@ -92,7 +101,7 @@ export function useCluster(token) {
   return parts;
 }
 
-// The answer to a GET, or `{ error }`. Asks again when `version` changes, unless a call is under way.
+// Returns the answer to a GET, or `{ error }`. It asks again when `version` changes, unless a call is under way.
 export function useAnswer(path, query, token, version) {
   const [answer, setAnswer] = useState({});
   const busy = useRef(false);

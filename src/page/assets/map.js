@@ -1,4 +1,7 @@
-// The map: one cell for each shard.
+// The map of the shards, with one cell for each.
+//
+// There may be 65,536 shards, so the map is a canvas. The picture of each kind of cell, its sprite, is drawn once and
+// then copied. src/page/map.rs describes the encoding of the data.
 import { html, useLayoutEffect, useMemo, useRef, useState } from './preact-htm.js';
 import { COLOURS, badge, rate, span } from './format.js';
 import { openReason } from './widgets.js';
@@ -13,9 +16,13 @@ const sprites = new Map();
 function sprite(size, state, colour, letter) {
   const key = [size, state, colour, letter].join();
   if (sprites.has(key)) return sprites.get(key);
+
   const pen = new OffscreenCanvas(size, size).getContext('2d', { willReadFrequently: true });
-  const edge = Math.max(1, Math.round(size / 12)), side = size - edge, corner = Math.round(side / 2);
+  const edge = Math.max(1, Math.round(size / 12));
+  const side = size - edge;
+  const corner = Math.round(side / 2);
   pen.fillStyle = state >= UNOWNED ? '#e5484d' : colour;
+
   if (state === UNOWNED) {
     for (let at = 0; at <= side - edge; at++) [at, side - edge - at].forEach((y) => pen.fillRect(at, y, edge, edge));
   } else if (state === BAD) {
@@ -28,18 +35,26 @@ function sprite(size, state, colour, letter) {
     if (state === PREPARING) for (let y = 0; y < corner; y++) pen.clearRect(side - corner + y, y, corner, 1);
     if (state === LOADING) for (let y = edge; y < side; y += 2 * edge) pen.clearRect(0, y, side, edge);
   }
+
   if (letter && state !== MOVING && state !== LOADING && state < UNOWNED) {
     Object.assign(pen, { font: `${size * 0.6}px sans-serif`, textAlign: 'center', fillStyle: state === IN_DOUBT ? '#c47a00' : '#111' });
     pen.fillText(state === IN_DOUBT ? letter.toLowerCase() : letter, side / 2, side * 0.74);
   }
+
   sprites.set(key, new Uint32Array(pen.getImageData(0, 0, size, size).data.buffer));
   return sprites.get(key);
 }
 
 // Returns a function that draws all shards. It touches only the cells that changed.
 function painter(canvas, size, columns, count) {
-  const width = (canvas.width = columns * size), height = (canvas.height = Math.ceil(count / columns) * size);
-  const image = new ImageData(width, height), pixels = new Uint32Array(image.data.buffer), drawn = new Array(count);
+  const width = columns * size;
+  const height = Math.ceil(count / columns) * size;
+  canvas.width = width;
+  canvas.height = height;
+
+  const image = new ImageData(width, height);
+  const pixels = new Uint32Array(image.data.buffer);
+  const drawn = new Array(count);
   function draw(shard, cell) {
     const corner = (Math.floor(shard / columns) * width + (shard % columns)) * size;
     for (let y = 0; y < size; y++) for (let x = 0; x < size; x++) pixels[corner + y * width + x] = cell[y * size + x];
@@ -54,26 +69,39 @@ function painter(canvas, size, columns, count) {
   };
 }
 
-// For each shard its state, its epoch and its place in `owners`; and the number of shards in each state.
+// Decodes the map. Returns each shard's state, epoch and index in `owners` (`places`), and the number of shards in each
+// state (`totals`).
 function cellsOf(map, processes, moving) {
-  const byId = new Map(processes.map((it) => [it.id, it])), owners = [undefined, ...map.owners.map((id) => byId.get(id))];
-  const count = map.runs.reduce((sum, run) => sum + run[0], 0), totals = STATES.map(() => 0);
-  const states = new Uint8Array(count), places = new Uint32Array(count), epochs = new Float64Array(count);
+  const byId = new Map(processes.map((it) => [it.id, it]));
+  const owners = [undefined, ...map.owners.map((id) => byId.get(id))];
+  const count = map.runs.reduce((sum, run) => sum + run[0], 0);
+  const totals = STATES.map(() => 0);
+  const states = new Uint8Array(count);
+  const places = new Uint32Array(count);
+  const epochs = new Float64Array(count);
+
   let start = 0;
-  for (const run of map.runs) {
-    const route = run[1], place = (route + 1) >> 1;
-    const state = !route ? UNOWNED : route % 2 === 0 ? MOVING : owners[place]?.doubt ? IN_DOUBT : SERVED;
-    for (const end = start + run[0]; start < end; start++) {
+  for (const [length, route, epoch] of map.runs) {
+    const place = (route + 1) >> 1;
+    let state = SERVED;
+    if (!route) state = UNOWNED;
+    else if (route % 2 === 0) state = MOVING;
+    else if (owners[place]?.doubt) state = IN_DOUBT;
+
+    for (const end = start + length; start < end; start++) {
       states[start] = state;
       places[start] = place;
-      epochs[start] = run[2];
+      epochs[start] = epoch;
     }
-    totals[state] += run[0];
+    totals[state] += length;
   }
+
+  // Gives a shard the new `state`, but only if it has one of the states in `instead`.
   const mark = (shard, state, instead) => {
     if (!instead.includes(states[shard])) return;
     totals[states[shard]]--;
-    totals[(states[shard] = state)]++;
+    states[shard] = state;
+    totals[state]++;
   };
   const owned = [SERVED, IN_DOUBT];
   for (const [first, last] of moving.loading) for (let shard = first; shard <= last; shard++) mark(shard, LOADING, owned);
@@ -83,9 +111,10 @@ function cellsOf(map, processes, moving) {
   return { count, totals, states, places, epochs, owners, byId };
 }
 
-// For each shard its place in LOAD_COLOURS.
+// Decodes the load, such as `c12ac3`. Returns each shard's index in LOAD_COLOURS.
 function shadesOf(load, count) {
-  const shades = new Uint8Array(count), text = load?.shades ?? '';
+  const shades = new Uint8Array(count);
+  const text = load?.shades ?? '';
   for (let at = 0, shard = 0; at < text.length;) {
     const shade = text.charCodeAt(at++) - 'a'.charCodeAt(0);
     let length = 0;
@@ -108,9 +137,15 @@ function LoadLegend({ load }) {
   </p>`;
 }
 
-// Up to 1,024 shards, cells have room for a letter and grow to fill rows whose length is a power of two.
+// The size of a cell, and the number of columns. Up to 1,024 shards, cells have room for a letter, and grow to fill
+// rows whose length is a power of two.
 function grid(count, width) {
-  const least = count <= 512 ? 14 : count <= 1024 ? (width > 600 ? 12 : 9) : count <= 4096 ? 8 : 4, fitting = Math.floor(width / least);
+  let least = 4;
+  if (count <= 512) least = 14;
+  else if (count <= 1024) least = width > 600 ? 12 : 9;
+  else if (count <= 4096) least = 8;
+
+  const fitting = Math.floor(width / least);
   if (count > 1024 || !fitting) return { size: least, columns: fitting };
   const columns = Math.min(count, 2 ** Math.floor(Math.log2(fitting)));
   return { size: Math.min(36, Math.floor(width / columns)), columns };
@@ -118,24 +153,30 @@ function grid(count, width) {
 
 // Keeps `canvas` up to date, with cells of `size`.
 function usePainting(canvas, { size, columns }, cells, shades, colourBy) {
-  const paint = useRef(), { count, states, places, epochs, owners } = cells;
-  const lettered = size > 8, pixels = lettered ? Math.round(size * devicePixelRatio) : size;
+  const paint = useRef();
+  const { count, states, places, epochs, owners } = cells;
+  const lettered = size > 8;
+  const pixels = lettered ? Math.round(size * devicePixelRatio) : size;
   useLayoutEffect(() => { paint.current = null; }, [pixels, columns, count]);
   useLayoutEffect(() => {
     if (!columns) return;
-    const start = performance.now(), known = new Array(owners.length * STATES.length * COLOURS.length);
+    const start = performance.now();
+    const known = new Array(owners.length * STATES.length * COLOURS.length);
     const palette = { load: LOAD_COLOURS, epoch: COLOURS }[colourBy];
+
     const cell = (process, state, shade) => {
       const { letter, colour } = process ? badge(process.name) : {};
       const sign = colourBy === 'load' && !shade ? '?' : letter;
       return sprite(pixels, state, palette?.[shade] ?? colour, lettered && process && sign);
     };
+
     paint.current ??= painter(canvas.current, pixels, columns, count);
     paint.current((shard) => {
       const shade = colourBy === 'load' ? shades[shard] : colourBy === 'epoch' ? epochs[shard] % COLOURS.length : 0;
       const key = (places[shard] * STATES.length + states[shard]) * COLOURS.length + shade;
       return (known[key] ??= cell(owners[places[shard]], states[shard], shade));
     });
+
     performance.clearMeasures('map');
     performance.measure('map', { start });
   }, [cells, colourBy === 'load' && shades, pixels, columns, colourBy]);
@@ -143,10 +184,15 @@ function usePainting(canvas, { size, columns }, cells, shades, colourBy) {
 
 export function Shards({ map, processes, leases, moving, load, placement, selected }) {
   const canvas = useRef();
-  const [width, setWidth] = useState(0), [pointed, point] = useState(), [colourBy, setColourBy] = useState('owner');
-  const cells = useMemo(() => cellsOf(map, processes, moving), [map, processes, moving]), { count, totals } = cells;
+  const [width, setWidth] = useState(0);
+  const [pointed, point] = useState();
+  const [colourBy, setColourBy] = useState('owner');
+  const cells = useMemo(() => cellsOf(map, processes, moving), [map, processes, moving]);
+  const { count, totals } = cells;
   const shades = useMemo(() => shadesOf(load, count), [load, count]);
-  const { size, columns } = grid(count, width), cursor = pointed ?? selected;
+  const { size, columns } = grid(count, width);
+  const cursor = pointed ?? selected;
+
   useLayoutEffect(() => {
     const observer = new ResizeObserver(([box]) => setWidth(box.contentRect.width));
     observer.observe(canvas.current.parentNode);
@@ -166,14 +212,17 @@ export function Shards({ map, processes, leases, moving, load, placement, select
     event.preventDefault();
     point((last) => Math.max(0, Math.min(count - 1, (last ?? selected ?? 0) + step)));
   };
+
   const describe = () => {
-    const process = cells.owners[cells.places[cursor]], next = cells.byId.get(moving.preparing.find(([shard]) => shard === cursor)?.[1]);
+    const process = cells.owners[cells.places[cursor]];
+    const next = cells.byId.get(moving.preparing.find(([shard]) => shard === cursor)?.[1]);
     const pin = placement?.pins.find(([shard]) => shard === cursor);
     const facts = [STATES[cells.states[cursor]], `${process?.name ?? 'no owner'}${next ? ` → ${next.name}` : ''}`,
       `epoch ${cells.epochs[cursor]}`, load && `load ${loadLabels(load)[shades[cursor]]}`, pin && `pinned to ${pin[1]}`];
     const lease = process && html`<span aria-hidden="true">, lease ${span(leases.left_ms[processes.indexOf(process)])}</span>`;
     return html`Shard ${cursor}: ${facts.filter(Boolean).join(', ')}${lease}`;
   };
+
   const place = { left: (cursor % columns) * size, top: Math.floor(cursor / columns) * size, width: size - 1, height: size - 1 };
   return html`<section id="shards">
     <div class="line">

@@ -1,4 +1,4 @@
-// The last moves of the cluster, and why one shard is where it is.
+// Two sections: the cluster's last moves, and the reason why one shard is where it is.
 import { html, useEffect, useRef } from './preact-htm.js';
 import { atLeast, listed, naturally, time } from './format.js';
 import { useAnswer } from './manager.js';
@@ -6,12 +6,15 @@ import { Columns, Command, Failure, openReason } from './widgets.js';
 
 const MOVES_SHOWN = 10;
 
-// Joins neighbouring transfers that belong to one event. They come newest first. One of no shards is an operator's request.
+// Joins neighbouring transfers that belong to one event into one row. They come newest first. A transfer of no shards
+// records an operator's request.
 function joined(transfers) {
   const rows = [];
   for (const it of transfers) {
-    const row = rows.at(-1), only = (names, name) => names.size === 1 && names.has(name);
+    const row = rows.at(-1);
+    const only = (names, name) => names.size === 1 && names.has(name);
     const close = it.count && row?.count && row.cause === it.cause && row.asked_by === it.asked_by && row.at_ms - it.at_ms < 2000;
+
     // The newer row already tells where these shards went.
     if (close && !it.to && row.from.has(it.from) && !row.to.has(null)) continue;
     if (close && !it.shards && (only(row.from, it.from) || only(row.to, it.to))) {
@@ -37,6 +40,7 @@ function Transfers({ transfers, column, value }) {
     <td class="faint">${time(it.at_ms)}</td>
     <td class="text" colspan="4"><span class="moving">Request:</span> ${it.cause}${it.asked_by && ` by ${it.asked_by}`}</td>
   </tr>`;
+
   return html`<table>
     <${Columns} titles=${['Time', column, 'Owners', 'Cause', 'Not served']} />
     <tbody>${joined(transfers).map((it) => (!it.count ? request(it) : html`<tr>
@@ -73,6 +77,7 @@ export function Reason({ query, head, processes, leases, token, select }) {
     box.current.scrollIntoView({ block: 'nearest' });
     return () => select(undefined);
   }, [shard]);
+
   const doubt = processes.find((it) => it.id === owner?.executor)?.doubt;
   const title = [state && `Shard ${shard}`, query.get('key')].filter(Boolean).join(' · ');
   const transfers = moves?.flatMap((entry) => entry.transfers.map((it) => ({ ...it, at_ms: entry.at_ms })));

@@ -1,4 +1,4 @@
-// One object: its owner, its work, its state, and its logs and maps.
+// The view of one object: its owner, its work, its state, and its logs and maps.
 import { html, useState } from './preact-htm.js';
 import { Action } from './changes.js';
 import { amount, capital, counted, plural, size, span } from './format.js';
@@ -10,7 +10,7 @@ import { Evidence, Name, State, otherProblems, schedule, stateOf } from './work.
 const MAX_ITEMS = 1000;
 const WHOLE_STATE_PAUSE_MS = 60000;
 
-// A part with lists, and a function that says how much of a list is shown, and offers more.
+// Loads a part that has lists. Also returns a function that draws how much of a list is shown, with a button for more.
 function useLists(id, name) {
   const [limit, setLimit] = useState(10);
   const more = ({ count, items }, which) => count > items.length && html`
@@ -20,7 +20,8 @@ function useLists(id, name) {
 }
 
 function Facts({ stored, live: { data, error } }) {
-  const unknown = error ? why(error) : data?.owner_unknown, { owner, turn, turn_unknown: silence } = (!unknown && data) || {};
+  const unknown = error ? why(error) : data?.owner_unknown;
+  const { owner, turn, turn_unknown: silence } = (!unknown && data) || {};
   return html`<div id="facts" class="line faint">
     ${stored?.state && html`<span>Version ${amount(stored.version)}</span>`}
     ${stored && html`<${ShardLink} shard=${stored.shard} />`}
@@ -45,7 +46,9 @@ function Problems({ id, problems }) {
 }
 
 function Item({ id, sort, item }) {
-  const state = stateOf(item), what = `the ${sort} ${item.task ?? item.method}`, one = { ...id, flag: 'message', value: item.id };
+  const state = stateOf(item);
+  const what = `the ${sort} ${item.task ?? item.method}`;
+  const one = { ...id, flag: 'message', value: item.id };
   return html`<article>
     <div class="line">
       <${State} of=${state} />
@@ -65,7 +68,8 @@ function Item({ id, sort, item }) {
 }
 
 function Work({ id }) {
-  const [part, more] = useLists(id, 'work'), sorts = ['task', 'message', 'timer'];
+  const [part, more] = useLists(id, 'work');
+  const sorts = ['task', 'message', 'timer'];
   return sorts.map((sort) => {
     const list = part.data?.[`${sort}s`];
     const about = () => html`<span class="faint">${list.count ? counted(list.count) : 'none'}</span>${more(list, 'first')}`;
@@ -102,12 +106,15 @@ function Entries({ id }) {
 }
 
 export function OneObject({ address: { kind, key } }) {
-  const id = { kind, key }, [whole, setWhole] = useState(false), live = usePart('object', { ...id, part: 'owner' });
+  const id = { kind, key };
+  const [whole, setWhole] = useState(false);
+  const live = usePart('object', { ...id, part: 'owner' });
   const stored = usePart('object', { ...id, part: whole ? 'whole_state' : 'state' }, whole ? WHOLE_STATE_PAUSE_MS : undefined);
   const about = ({ state }) => state && html`
     <span class="faint">${state.hex != null ? 'binary' : 'JSON'}, ${size(state.bytes)}${isCut(state) && ', of which this is the start'}</span>
     ${(whole || isCut(state)) && html`<button class="end" onClick=${() => setWhole(!whole)}>${whole ? 'Fold' : 'Show all'}</button>`}`;
   const show = ({ state }) => (state ? html`<${Block} value=${state} />` : html`<${Empty}>No state is stored under this key.<//>`);
+
   return html`
     <div>
       <div class="line">

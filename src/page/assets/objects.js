@@ -1,4 +1,4 @@
-// The views of objects: which one an address means, and the find box.
+// The Objects tab. It picks the view that the address names, and has the find box.
 import { html, useLayoutEffect, useRef } from './preact-htm.js';
 import { objectsAt } from './address.js';
 import { Changes } from './changes.js';
@@ -8,22 +8,27 @@ import { OneObject } from './object.js';
 import { Overview } from './overview.js';
 import { Header } from './widgets.js';
 
-// A kind has no slash, so the rest is the key.
+// Opens the object `kind/key`. A kind has no slash, so everything after the first one is the key.
 function find(text) {
   const [kind, ...key] = text.split('/');
   location.hash = objectsAt({ kind: kind.trim(), key: key.join('/') });
 }
 
 export function Objects({ hash }) {
-  const address = Object.fromEntries(new URLSearchParams(hash)), { kind, key, task } = address;
-  const View = !kind ? Overview : key ? OneObject : task ? TasksOf : Keys, place = objectsAt({ kind, key, task });
+  const address = Object.fromEntries(new URLSearchParams(hash));
+  const { kind, key, task } = address;
+  const View = !kind ? Overview : key ? OneObject : task ? TasksOf : Keys;
+  const place = objectsAt({ kind, key, task });
   const main = useRef();
-  // The link that had the focus is gone, so the keyboard goes on at the top of the new view. Typing in the filter keeps it.
+
+  // In a new view, the link that had the focus is gone, so the focus moves to the top. A filter being typed in keeps
+  // it.
   useLayoutEffect(() => {
     if (document.activeElement.type === 'search') return;
     main.current.focus({ preventScroll: true });
     scrollTo(0, 0);
   }, [place, address.after]);
+
   return html`
     <${Header} tab="Objects" finds="Find an object: kind/key" find=${find}>
       ${!mayChange() && html`<span class="faint">Read-only</span>`}

@@ -1,4 +1,4 @@
-// The first view of objects: what fails, and the kinds, methods and tasks.
+// The overview of objects: what is failing, and the kinds, methods and tasks.
 import { html, useState } from './preact-htm.js';
 import { objectsAt } from './address.js';
 import { Action } from './changes.js';
@@ -11,6 +11,7 @@ const KINDS_PAUSE_MS = 5000;
 const FAILURES_SHOWN = 5;
 const BARS = 30;
 
+// The summary's level, which is a CSS class, and its sentence.
 function headline({ data, error }, problems) {
   if (error) return ['in_doubt', 'It is unknown whether anything fails.'];
   if (!data) return ['faint', 'Loading…'];
@@ -24,9 +25,12 @@ function headline({ data, error }, problems) {
 }
 
 function Summary({ counts }) {
-  const { data, error } = usePart('problems'), problems = otherProblems(error ? [] : data?.problems);
-  const [level, sentence] = headline(counts, problems), isWell = !error && !['in_doubt', 'not_served'].includes(data?.summary?.level);
+  const { data, error } = usePart('problems');
+  const problems = otherProblems(error ? [] : data?.problems);
+  const [level, sentence] = headline(counts, problems);
+  const isWell = !error && !['in_doubt', 'not_served'].includes(data?.summary?.level);
   const cluster = error ? 'No manager answers. Objects are shown as the database has them.' : data?.summary?.sentence;
+
   return html`<section id="summary" class=${isWell ? level : 'in_doubt'}>
     <p id="sentence">${sentence}</p>
     <p title=${error ? why(error) : ''}>${cluster} <a href="#">See the cluster</a></p>
@@ -47,7 +51,8 @@ function Kinds({ address }) {
 const latestFirst = (a, b) => (b.evidence?.at_ms ?? 0) - (a.evidence?.at_ms ?? 0);
 
 function Failures({ counts }) {
-  const part = usePart('failures'), [all, setAll] = useState(false);
+  const part = usePart('failures');
+  const [all, setAll] = useState(false);
   const ofMethod = ({ kind, method, failing }) => html`<p class="line" key="${kind}/${method}">
     <span>Failing messages and timers for <b>${kind}.${method}</b>: ${countOf(counts.data, 'failing', failing)}</span>
     <${Action} label="Retry all" what="messages for ${kind}.${method}" effect="Its failing and held messages and timers run again now."
@@ -66,8 +71,10 @@ const total = (numbers) => numbers.reduce((sum, it) => sum + it, 0);
 const duration = (ms) => (ms == null ? '–' : ms < 1000 ? `${rounded(ms)} ms` : span(ms));
 
 function Method({ method: it, seconds }) {
-  const rates = it.runs.map((count, at) => count / seconds[at]).reverse().slice(0, BARS), most = Math.max(...rates) || 1;
-  const isRecent = it.recent?.count > 0, { count, failed, median_ms: median, p99_ms: p99 } = isRecent ? it.recent : it.total;
+  const rates = it.runs.map((count, at) => count / seconds[at]).reverse().slice(0, BARS);
+  const most = Math.max(...rates) || 1;
+  const isRecent = it.recent?.count > 0;
+  const { count, failed, median_ms: median, p99_ms: p99 } = isRecent ? it.recent : it.total;
   return html`<tr class=${isRecent ? '' : 'faint'}>
     <td class="name"><b>${it.kind ? `${it.kind}.${it.method}` : 'unknown methods'}</b></td>
     <td>

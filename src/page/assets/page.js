@@ -1,4 +1,4 @@
-// The operator's page. Preact writes every value as text.
+// The entry point of the operator's page. Preact writes every value as text, so users' data cannot inject HTML.
 import { html, render } from './preact-htm.js';
 import { readHash, showsObjects } from './address.js';
 import { Cluster } from './cluster.js';
@@ -11,7 +11,8 @@ const Notice = ({ tab, title, children }) => html`
   <main><section class="notice"><h2>${title}</h2>${children}</section></main>`;
 
 function Page() {
-  const hash = useEvent(window, 'hashchange', readHash), refused = useEvent(login, 'refused', () => login.refused);
+  const hash = useEvent(window, 'hashchange', readHash);
+  const refused = useEvent(login, 'refused', () => login.refused);
   if (refused) {
     return html`<${Notice} title="You are not logged in">
       <p>Open the link that <code>shard-manager page</code> or <code>shard-manager dev</code> has printed. Each start prints a new one.</p>

@@ -1,4 +1,5 @@
-// A part of a view of objects. Each loads by itself, and says so if it is unknown.
+// The parts of a view of objects. A part is one section with its own request, so a slow or failing one affects no
+// other.
 import { html, useLayoutEffect, useState } from './preact-htm.js';
 import { objectsAt } from './address.js';
 import { time, visible } from './format.js';
@@ -15,11 +16,13 @@ export function reloadParts() {
   changes.dispatchEvent(new Event('change'));
 }
 
-// The last answer as `data`, and `error` if the last request has failed. A hidden tab asks nothing.
+// Loads a part again and again. Returns the last answer as `data`, and `error` if the last request has failed.
+// A hidden tab sends no requests.
 export function usePart(name, query = {}, pause = PAUSE_MS) {
   const [part, setPart] = useState({});
   const hidden = useEvent(document, 'visibilitychange', () => document.hidden);
   const version = useEvent(changes, 'change', () => changes.count);
+
   useLayoutEffect(() => {
     const stop = new AbortController();
     const read = async (tookBefore = 0) => {
@@ -29,7 +32,9 @@ export function usePart(name, query = {}, pause = PAUSE_MS) {
         .then((data) => ({ data, at: Date.now(), error: null }), (error) => ({ error }));
       if (stop.signal.aborted) return;
       setPart((known) => ({ ...known, ...news }));
-      const took = performance.now() - began, rest = Math.min(MAX_PAUSE_MS, Math.min(took, tookBefore) * PAUSE_PER_READ);
+
+      const took = performance.now() - began;
+      const rest = Math.min(MAX_PAUSE_MS, Math.min(took, tookBefore) * PAUSE_PER_READ);
       setTimeout(read, news.error ? PAUSE_MS + took : Math.max(pause, rest), took);
     };
     if (!hidden) read();
@@ -40,7 +45,7 @@ export function usePart(name, query = {}, pause = PAUSE_MS) {
 
 export const why = (error) => (error.status ? error.message : 'the command that serves this page does not answer');
 
-// `show` draws the data, and `about` what stands beside the title.
+// One section. `show` draws its data, and `about` draws what stands beside its title.
 export function Part({ id, title, part: { data, error, at }, about, show, children }) {
   return html`<section id=${id} aria-busy=${String(!data && !error)}>
     <div class="line"><h2>${title}</h2>${data && about?.(data)}${children}</div>
@@ -53,7 +58,7 @@ export const Empty = ({ children }) => html`<p class="faint">${children}</p>`;
 export const Text = ({ of }) => html`<bdi>${visible(of)}</bdi>`;
 export const ObjectLink = ({ to: { kind, key } }) => html`<a href=${objectsAt({ kind, key })}>${kind}/<${Text} of=${key} /></a>`;
 
-// Where a view is. `children` are its own name.
+// The breadcrumbs of a view. `children` are the view's own name.
 export const Trail = ({ kind, children }) => html`<h2 class="trail">
   <a href=${objectsAt()}>Objects</a><i> / </i>
   ${kind && html`<a href=${objectsAt({ kind })}>${kind}</a><i> / </i>`}

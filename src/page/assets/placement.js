@@ -1,4 +1,4 @@
-// What steers placement: the hottest shards, pins and the pause. Also the quotas.
+// Two sections: placement, with the hottest shards, the pins and the pause, and the quotas.
 import { html } from './preact-htm.js';
 import { amount, capital, rate, span } from './format.js';
 import { Badge, Bar, Columns, ShardLink } from './widgets.js';
@@ -32,7 +32,8 @@ export function Placement({ placement: { by, paused, planned_moves: planned, pin
 }
 
 export function Quotas({ quotas }) {
-  const fields = ['free', 'held', 'in_use', 'spent', 'written_off', 'waiting'], label = (field) => field.replace('_', ' ');
+  const fields = ['free', 'held', 'in_use', 'spent', 'written_off', 'waiting'];
+  const label = (field) => field.replace('_', ' ');
   const titles = ['Quota', 'Limit', ...fields.map((field) => capital(label(field)))];
   return html`<section id="quotas">
     <h2>Quotas</h2>

@@ -1,13 +1,14 @@
-// The executors, the other processes, and the dialog that drains.
+// The section that lists the executors and the other processes, and the dialog that drains an executor.
 import { html, useMemo, useState } from './preact-htm.js';
 import { atLeast, badge, naturally, ranges, rate, span } from './format.js';
 import { IS_LOCAL, mayChange, post, useAnswer } from './manager.js';
 import { Badge, Bar, Columns, Command, Failure, TokenInput, submitted, useDialog } from './widgets.js';
 
-// So many rows are in view at once.
+// How many rows are in view at once.
 const IN_VIEW = 10;
 
-// One row for each executor, registered or missing. Trouble is first. In a long list, those that load or drain are next.
+// One row for each executor, registered or missing. Those in trouble come first. In a long list, those that load or
+// drain come next.
 function rowsOf(processes, missing) {
   const long = processes.length + missing.length > IN_VIEW;
   const registered = processes.map((it, at) => {
@@ -15,20 +16,33 @@ function rowsOf(processes, missing) {
       it.loading && `loading ${it.loading}`, it.preparing && `preparing ${it.preparing}`,
       it.releasing && `letting go of ${it.releasing}`].filter(Boolean);
     const trouble = Boolean(it.doubt || it.says);
-    const [level, sign] = trouble ? ['in_doubt', '▲'] : notes.length ? ['moving', '◐'] : ['served', '●'];
-    const rank = trouble ? 0 : long && (it.loading || it.draining) ? 1 : 2;
+    let level = 'served';
+    let sign = '●';
+    if (trouble) {
+      level = 'in_doubt';
+      sign = '▲';
+    } else if (notes.length) {
+      level = 'moving';
+      sign = '◐';
+    }
+
+    let rank = 2;
+    if (trouble) rank = 0;
+    else if (long && (it.loading || it.draining)) rank = 1;
     return { ...it, at, trouble, rank, level, state: `${sign} ${notes.join('; ') || 'well'}` };
   });
+
   const gone = missing.map((name) => ({ name, owned: 0, trouble: true, rank: 0, level: 'in_doubt', state: '○ missing' }));
   const rows = [...registered, ...gone].sort((one, other) => naturally(one.name, other.name));
-  // Letters follow the names, whoever is in trouble.
+  // The badges are given out before the rows are sorted by rank, so that their letters follow the order of the names.
   rows.forEach((it) => badge(it.name));
   return rows.sort((one, other) => one.rank - other.rank);
 }
 
 // A whole name finds that executor alone. Other text is looked for in names, zones, versions and states.
 function matching(rows, filter) {
-  const text = filter.trim(), named = rows.filter((it) => it.name === text);
+  const text = filter.trim();
+  const named = rows.filter((it) => it.name === text);
   const has = (field) => field?.toLowerCase().includes(text.toLowerCase());
   return named.length ? named : rows.filter((it) => [it.name, it.zone, it.version, it.state].some(has));
 }
@@ -53,15 +67,23 @@ function Others({ head }) {
 
 export function Processes({ head, processes, leases, moves, change, filter, setFilter }) {
   const rows = useMemo(() => rowsOf(processes, head.missing), [processes, head.missing.join('\n')]);
-  const shown = matching(rows, filter), troubled = rows.filter((it) => it.trouble).length;
+  const shown = matching(rows, filter);
+  const troubled = rows.filter((it) => it.trouble).length;
+
   const most = (field) => Math.max(1, ...processes.map((it) => it[field] ?? 0));
-  const [mostOwned, mostLoad] = [most('owned'), most('load_per_min')];
-  const hasLoad = processes.some((it) => it.load_per_min != null), mixed = new Set(processes.map((it) => it.version)).size > 1;
-  const gaps = new Map(Object.entries(moves?.not_served_ms ?? {})), incomplete = new Set(moves?.with_unknown_gaps);
+  const mostOwned = most('owned');
+  const mostLoad = most('load_per_min');
+  const hasLoad = processes.some((it) => it.load_per_min != null);
+  const mixed = new Set(processes.map((it) => it.version)).size > 1;
+  const gaps = new Map(Object.entries(moves?.not_served_ms ?? {}));
+  const incomplete = new Set(moves?.with_unknown_gaps);
   const gap = (name) => (moves && !gaps.has(name) && !incomplete.has(name) ? '0 s' : atLeast(gaps.get(name), !incomplete.has(name)));
+
   const meter = (text, share, color) => html`<span class="number">${text}</span><${Bar} share=${share} color=${color} />`;
   const row = (it) => {
-    const { colour } = badge(it.name), left = leases.left_ms[it.at], verb = it.draining ? 'Undrain' : 'Drain';
+    const { colour } = badge(it.name);
+    const left = leases.left_ms[it.at];
+    const verb = it.draining ? 'Undrain' : 'Drain';
     const about = [it.zone, mixed && it.id && (it.version ?? 'unknown version')].filter(Boolean).join(' · ');
     return html`<tr key=${it.id ?? it.name}>
       <td><${Badge} name=${it.name} /><b>${it.name}</b> <span class="faint">${about}</span></td>
@@ -75,6 +97,7 @@ export function Processes({ head, processes, leases, moves, change, filter, setF
       <td>${mayChange(head) && it.id && html`<button aria-label="${verb} ${it.name}" onClick=${() => change(it)}>${verb}</button>`}</td>
     </tr>`;
   };
+
   const blocker = head.summary.restart_blocker;
   return html`<section id="processes">
     <div class="line">
@@ -98,9 +121,12 @@ export function Processes({ head, processes, leases, moves, change, filter, setF
 }
 
 export function Change({ process, head, token, close }) {
-  const query = { executor: process.name, draining: !process.draining }, verb = process.draining ? 'Undrain' : 'Drain';
+  const query = { executor: process.name, draining: !process.draining };
+  const verb = process.draining ? 'Undrain' : 'Drain';
   const plan = useAnswer('v1/drain-plan', query, token, head.revision);
-  const [reason, setReason] = useState(''), [error, setError] = useState(), [dialog, done] = useDialog(close);
+  const [reason, setReason] = useState('');
+  const [error, setError] = useState();
+  const [dialog, done] = useDialog(close);
   const apply = (form) => post('v1/drain', { ...query, reason }, form.token).then(done, setError);
   return html`<dialog ref=${dialog} aria-labelledby="change"><form onSubmit=${submitted(apply)}>
     <h2 id="change">${verb} ${process.name}</h2>

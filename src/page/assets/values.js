@@ -1,4 +1,5 @@
-// Users' values. They arrive as text and are never parsed, so a number keeps its digits, and the start of a value shows too.
+// Shows users' values. They arrive as text and are never parsed, so a number keeps all its digits, and a value that
+// was cut short can still be shown.
 import { html, useMemo } from './preact-htm.js';
 import { size, visible } from './format.js';
 
@@ -15,11 +16,16 @@ export const isCut = ({ hex, start, bytes }) => (hex != null ? hex.length / 2 : 
 
 function indented(text) {
   let depth = 0;
-  const line = (step) => `\n${'  '.repeat(Math.max(0, Math.min(MAX_DEPTH, (depth += step))))}`;
+  const line = (step) => {
+    depth += step;
+    return `\n${'  '.repeat(Math.max(0, Math.min(MAX_DEPTH, depth)))}`;
+  };
+
   return (text.match(TOKEN) ?? []).map((token) => {
     if (token === '{' || token === '[') return token + line(1);
     if (token === '}' || token === ']') return line(-1) + token;
-    return token === ',' ? token + line(0) : token === ':' ? ': ' : token;
+    if (token === ',') return token + line(0);
+    return token === ':' ? ': ' : token;
   }).join('');
 }
 
@@ -31,14 +37,14 @@ function coloured(text) {
   });
 }
 
-// 16 bytes on each line: their offset, their digits, and those that are ASCII.
+// A hex dump with 16 bytes on each line: their offset, their digits, and their ASCII characters.
 function dump(hex) {
   const letter = (pair) => (pair >= '20' && pair < '7f' ? String.fromCharCode(parseInt(pair, 16)) : '.');
   const line = (digits, at) => `${(at * 16).toString(16).padStart(6, '0')}  ${digits.replace(/..../g, '$& ').padEnd(40)} ${digits.replace(/../g, letter)}`;
   return (hex.match(/.{1,32}/g) ?? []).map(line).join('\n');
 }
 
-// The digits of a value that is bytes, or else undefined.
+// The hexadecimal digits of a binary value. For any other value, it returns undefined.
 function hexOf({ hex, start }) {
   const base64 = start?.match(BYTES)?.[1];
   if (base64 == null) return hex;
@@ -48,7 +54,8 @@ function hexOf({ hex, start }) {
 
 export function Block({ value }) {
   return useMemo(() => {
-    const hex = hexOf(value), text = hex != null ? dump(hex) : visible(indented(value.start));
+    const hex = hexOf(value);
+    const text = hex != null ? dump(hex) : visible(indented(value.start));
     const content = text.length > COLOURED_CHARS ? text.match(PIECES).map((it) => html`<div>${it}</div>`) : hex != null ? text : coloured(text);
     return html`<pre tabindex="0" class=${hex != null ? 'bytes' : ''}>${content}${isCut(value) && ' …'}</pre>`;
   }, [value.start, value.hex]);

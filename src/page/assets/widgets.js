@@ -38,7 +38,7 @@ export function Header({ tab, cluster, finds, find, children }) {
   </header>`;
 }
 
-// Opens the dialog that gets the returned reference. The returned function closes it.
+// Opens a dialog as soon as it is drawn. Returns the `ref` to put on its element, and a function that closes it.
 export function useDialog(closed) {
   const dialog = useRef();
   useLayoutEffect(() => {
@@ -48,7 +48,7 @@ export function useDialog(closed) {
   return [dialog, () => dialog.current?.close()];
 }
 
-// Beside the local page, a command finds the cluster as that did.
+// Shows a command to copy. On the local page it has no `--manager`, because it finds the cluster as the page did.
 export function Command({ words, head }) {
   const manager = head && !IS_LOCAL ? ['--manager', head.leader.replace(/^(0\.0\.0\.0|\[::\])/, location.hostname)] : [];
   const code = useRef();

@@ -5,7 +5,7 @@ import { amount, naturally, time, visible } from './format.js';
 import { ObjectLink, Text } from './parts.js';
 import { Columns } from './widgets.js';
 
-// Each has a sign, so that colour is never the only difference.
+// Each state has a sign, so that colour is never the only difference.
 export const STATES = {
   running: { sign: '●', style: 'served' },
   waiting: { sign: '◐', style: 'moving' },
@@ -23,14 +23,15 @@ export function stateOf(item) {
 
 export const State = ({ of }) => html`<span class="state ${STATES[of].style}"><span aria-hidden="true">${STATES[of].sign} </span>${of}</span>`;
 
-// The problems of `status` that the database does not have.
+// Leaves out the problems of failing tasks, timers and messages, which the page shows from the database already.
 export const otherProblems = (problems) => (problems ?? []).filter((it) => !/^(task|timer|message) fail/.test(it.what));
 
 // One group for each method or task, with its counts by state.
 export function groupsOf({ counts }) {
   const groups = new Map();
   for (const it of counts) {
-    const { kind, method, state } = it, name = `${kind}/${method}`;
+    const { kind, method, state } = it;
+    const name = `${kind}/${method}`;
     groups.set(name, { ...groups.get(name), name, kind, method, task: method.match(/^task:(.*)/)?.[1], [state]: it });
   }
   return [...groups.values()].sort((one, other) => naturally(one.name, other.name));
@@ -47,7 +48,7 @@ export function TaskActions({ group: { kind, task, failing, failed } }) {
       effect="Its tasks that have no try left are removed. This cannot be undone." />`}`;
 }
 
-// When and where it runs, or will.
+// Says when a piece of work runs next, or where it runs now.
 export function schedule(item) {
   const state = stateOf(item);
   if (state === 'running') return `on ${item.process} since ${time(item.since_ms)}, attempt ${item.attempt}`;
@@ -57,7 +58,7 @@ export function schedule(item) {
 
 export const Name = ({ item }) => html`<b>${item.task ?? item.method}</b>${item.name != null && html` “<${Text} of=${item.name} />”`}`;
 
-// The last failure. One that 0.1.4 has stored has only its error.
+// Shows the last failure. A failure that release 0.1.4 has stored has only its error, and no evidence.
 export function Evidence({ item: { evidence, error } }) {
   if (!evidence) return error && html`<div class="evidence"><p class="error">${visible(error)}</p></div>`;
   const { attempt, at_ms: at, process, causes, traceback } = evidence;

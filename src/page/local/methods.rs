@@ -1,7 +1,7 @@
 //! Works out the rates and durations of methods for the local page.
 //!
-//! Executors report only totals since their start. So the page keeps their last answers, and takes the difference to the
-//! next ones. Each difference is an *interval*, and the figures cover the intervals of the last [`WINDOW`].
+//! Executors report only totals since their start. So the page keeps their last answers, and takes the difference to
+//! the next ones. Each difference is an *interval*, and the figures cover the intervals of the last [`WINDOW`].
 
 use super::{Error, Shared};
 use axum::Json;

@@ -1,4 +1,4 @@
-//! `shard-manager objects distribute`.
+//! `shard-manager objects distribute`: divides the objects of a database into partitions, for Citus.
 
 use super::tell;
 use crate::cli::{Exit, Failure, number, say};
@@ -26,13 +26,13 @@ pub(in crate::cli::manager) struct DistributeArgs {
     without_citus: bool,
 }
 
-pub(super) async fn run(
-    DistributeArgs { store, name, partitions, without_citus }: DistributeArgs,
-) -> Result<(), Failure> {
+pub(super) async fn run(args: DistributeArgs) -> Result<(), Failure> {
+    let DistributeArgs { store, name, partitions, without_citus } = args;
     let url = database_url::required(store, name.is_some())?;
     if !url.starts_with("postgres") {
         return Err(Failure::new(Exit::Usage, "--store: expected postgres://USER@HOST/DATABASE"));
     }
+
     let converted = distribute::run(&url, Options { partitions, without_citus }, &tell).await;
     let count = converted.map_err(|error| match error {
         Error::Invalid(why) => Failure::new(Exit::BadConfiguration, why),
@@ -40,6 +40,7 @@ pub(super) async fn run(
             Failure::new(Exit::TryAgain, format!("{why}; nothing is lost, so run the command again"))
         }
     })?;
+
     say(&format!("The objects are in {count} partitions, and the service may start."))?;
     if without_citus { Ok(()) } else { say(BACKUPS) }
 }

@@ -1,4 +1,4 @@
-//! `shard-manager objects drop`.
+//! `shard-manager objects drop`: removes an alarm, a message, a timer or tasks without running them.
 
 use super::{NamespaceArgs, apply};
 use crate::cli::config::ConfigOptions;

@@ -27,14 +27,18 @@ pub(in crate::cli::manager) struct ListArgs {
     namespace: NamespaceArgs,
 }
 
-pub(super) async fn run(
-    ListArgs { kind, prefix, after, limit, namespace }: ListArgs,
-    options: &ConfigOptions,
-) -> Result<(), Failure> {
-    kind.as_deref().map_or(Ok(()), |kind| limits::check_name("kind", kind)).map_err(usage)?;
-    let (namespace, prefix, after) =
-        (namespace.open(options).await?, prefix.unwrap_or_default(), after.unwrap_or_default());
-    let (selection, json) = (Selection { prefix: &prefix, after: &after, limit }, namespace.ask.json);
+pub(super) async fn run(args: ListArgs, options: &ConfigOptions) -> Result<(), Failure> {
+    let ListArgs { kind, prefix, after, limit, namespace } = args;
+    if let Some(kind) = &kind {
+        limits::check_name("kind", kind).map_err(usage)?;
+    }
+
+    let namespace = namespace.open(options).await?;
+    let prefix = prefix.unwrap_or_default();
+    let after = after.unwrap_or_default();
+    let selection = Selection { prefix: &prefix, after: &after, limit };
+    let json = namespace.ask.json;
+
     if let Some(kind) = kind {
         let Listing { rows, has_more, report } = list::keys(&namespace, &kind, selection).await?;
         show(&report, json, || page(["key", "shard", "version", "bytes", "alarm"], rows.iter().map(cells), has_more))

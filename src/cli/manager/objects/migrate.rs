@@ -1,4 +1,7 @@
-//! `shard-manager objects migrate`. Each object's owner stores what `migrate` makes of its state, in a turn (J11).
+//! `shard-manager objects migrate`: brings every stored object of a kind up to date.
+//!
+//! The command reads the keys from the database, page by page. It asks each object's owner to run the kind's `migrate`
+//! in a turn, and to store the result. After each page, [`RolloutCheck`] makes sure that all owners run the same code.
 
 use super::rollout::RolloutCheck;
 use super::{NamespaceArgs, tell};
@@ -23,7 +26,7 @@ use tokio::time::sleep;
 const PAGE: u32 = 256;
 /// The pauses before a busy or absent owner is asked again.
 const PAUSES: [Duration; 2] = [Duration::from_millis(500), Duration::from_secs(2)];
-/// After so many objects in a row without an answer, the cluster is taken to be away.
+/// After this many objects in a row without an answer, the command takes the cluster to be down, and stops.
 const MAX_UNANSWERED: u32 = 16;
 /// The most failures in the report. Standard error has them all.
 const MAX_LISTED: usize = 1000;
@@ -57,6 +60,7 @@ struct Report {
     complete: bool,
     /// The last key for which an owner has answered.
     after: Option<String>,
+    /// How many objects in a row have had no answer.
     #[serde(skip)]
     unanswered: u32,
 }
@@ -68,14 +72,16 @@ struct FailedObject {
 }
 
 impl Report {
-    /// Fails if the next objects would fare no better.
+    /// Counts the owner's `answer` for `key`. Fails if the command should stop, because the next objects would fail
+    /// too.
     fn note(&mut self, key: String, answer: Result<bool, Error>) -> Result<(), Failure> {
         let what = format!("{} {}", self.kind, quoted(&key));
         match answer {
             Ok(true) => self.migrated += 1,
             Ok(false) => self.unchanged += 1,
             Err(Error::UnknownMethod(why)) => {
-                let (advice, why) = ("it must declare the kind, and be newer than 0.1.3", line(&why, MAX_REASON));
+                let advice = "it must declare the kind, and be newer than 0.1.3";
+                let why = line(&why, MAX_REASON);
                 return Err(Failure::new(
                     Exit::Failed,
                     format!("the owner of {what} cannot migrate: {advice} ({why})"),
@@ -88,14 +94,20 @@ impl Report {
                 if self.failures.len() < MAX_LISTED {
                     self.failures.push(FailedObject { key: key.clone(), error: line(&error.to_string(), MAX_REASON) });
                 }
+
                 if change::is_unserved(&error) || matches!(error, Error::OutcomeUnknown(_)) {
                     self.unanswered += 1;
+                    if self.unanswered < MAX_UNANSWERED {
+                        return Ok(());
+                    }
                     let why = format!("no answer for {MAX_UNANSWERED} objects in a row; see `shard-manager status`");
-                    return (self.unanswered < MAX_UNANSWERED).then_some(()).ok_or(Failure::new(Exit::TryAgain, why));
+                    return Err(Failure::new(Exit::TryAgain, why));
                 }
             }
         }
-        (self.after, self.unanswered) = (Some(key), 0);
+
+        self.after = Some(key);
+        self.unanswered = 0;
         Ok(())
     }
 
@@ -111,21 +123,24 @@ pub(super) async fn run(args: MigrateArgs, options: &ConfigOptions) -> Result<Ex
     let start = after.clone().unwrap_or_default();
     let total = namespace.inspector.count_keys(&namespace.name, &kind, &start).await.map_err(unread)?;
     let owners = namespace.reach_owners(https).await?;
+
     let report = RefCell::new(Report { kind: kind.clone(), after, ..Report::default() });
-    let (migration, mut signals) = (Migration { namespace, owners, kind, concurrency }, Signals::listen()?);
+    let migration = Migration { namespace, owners, kind, concurrency };
+    let mut signals = Signals::listen()?;
     let ended = tokio::select! {
         ended = migration.visit_all(start, &report) => ended,
         signal = signals.recv() => Err(Failure::new(Exit::TryAgain, format!("stopped by {signal}"))),
         never = show_progress(&report, total) => match never {},
     };
+
     let report = Report { complete: ended.is_ok(), ..report.into_inner() };
     let shown = show(&report, migration.namespace.ask.json, || report.counts());
-    ended.map_err(|mut failure| {
-        failure
-            .message
-            .extend(report.after.iter().map(|key| format!("; to go on, give --after the key {}", quoted(key))));
-        failure
-    })?;
+    if let Err(mut failure) = ended {
+        if let Some(key) = &report.after {
+            failure.message += &format!("; to go on, give --after the key {}", quoted(key));
+        }
+        return Err(failure);
+    }
     if report.failed == 0 { shown.map(|()| Exit::Fine) } else { Ok(Exit::Failed) }
 }
 
@@ -151,13 +166,15 @@ impl Migration {
         loop {
             let selection = Selection { prefix: "", after: &after, limit: PAGE };
             let page = inspector.bare_keys(name, &self.kind, selection).await.map_err(unread)?;
-            // A kind without objects may be misspelt. Asking for any key tells, and creates nothing.
+            // A kind without objects may be misspelt. Asking an owner to migrate any key shows that, and creates
+            // nothing.
             if page.is_empty()
                 && after.is_empty()
                 && let unknown @ Err(Error::UnknownMethod(_)) = self.visit("any").await
             {
                 return report.borrow_mut().note("any".to_owned(), unknown);
             }
+
             let next = page.get(PAGE as usize - 1).cloned();
             self.visit_page(after, page, report).await?;
             let Some(next) = next else { return Ok(()) };
@@ -167,14 +184,24 @@ impl Migration {
 
     async fn visit_page(&self, after: String, keys: Vec<String>, report: &RefCell<Report>) -> Result<(), Failure> {
         let check = RolloutCheck::begin(&self.namespace, &self.owners, &self.kind).await?;
+        let resume_after = report.borrow().after.clone();
+
         let visits = stream::iter(keys).map(|key| async move { (self.visit(&key).await, key) });
-        let (mut visits, mut done, resume_after) =
-            (visits.buffered(self.concurrency), BTreeSet::new(), report.borrow().after.clone());
+        let mut visits = visits.buffered(self.concurrency);
+        let mut done = BTreeSet::new();
         while let Some((answer, key)) = visits.next().await {
-            done.extend(answer.is_ok().then(|| key.clone()));
+            if answer.is_ok() {
+                done.insert(key.clone());
+            }
             report.borrow_mut().note(key, answer)?;
         }
-        if check.finds_other_code(after, &done).await.inspect_err(|_| report.borrow_mut().after = resume_after)? {
+
+        let finds_other_code = check.finds_other_code(after, &done).await;
+        if finds_other_code.is_err() {
+            // This page is not checked, so a later run must visit it again.
+            report.borrow_mut().after = resume_after;
+        }
+        if finds_other_code? {
             // Earlier pages may have met only the older code.
             report.borrow_mut().after = None;
             let why = "the executors run different code, so some objects may not be migrated; \
@@ -184,7 +211,8 @@ impl Migration {
         Ok(())
     }
 
-    /// An unknown outcome is not repeated, since this state may be what has ended its owner.
+    /// Has the owner migrate one object. An unknown outcome is not retried, because this state may have crashed its
+    /// owner.
     async fn visit(&self, key: &str) -> Result<bool, Error> {
         let object = ObjectId { kind: self.kind.as_str().into(), key: key.into() };
         let ask = || self.owners.operate(object.clone(), Operation::Migrate, self.namespace.ask.timeout);

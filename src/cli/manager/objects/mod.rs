@@ -1,4 +1,5 @@
-//! `shard-manager objects`: its arguments and its output. The work that the page shares is in [`crate::operator`].
+//! `shard-manager objects`: the arguments and the output of its commands. The work itself is in [`crate::operator`],
+//! which the page uses too.
 
 mod distribute;
 mod drop;
@@ -55,7 +56,7 @@ impl ObjectArgs {
     }
 }
 
-/// Makes a change that has been checked, and prints how it has ended.
+/// Carries out a change whose arguments have been checked, and prints its outcome.
 async fn apply(change: &Change, namespace: &Namespace, https: HttpsArgs) -> Result<Exit, Failure> {
     let Changed { is_done, report, text } = change.apply(namespace, https).await?;
     crate::cli::show(&report, namespace.ask.json, || text)?;

@@ -1,4 +1,4 @@
-//! `shard-manager objects retry`.
+//! `shard-manager objects retry`: runs stopped, held or failing work again.
 
 use super::apply;
 use crate::cli::config::ConfigOptions;
@@ -52,9 +52,10 @@ pub(super) async fn run(args: RetryArgs, options: &ConfigOptions) -> Result<Exit
         (Some(_), None) if namespace.is_some() => {
             return Err(Failure::new(Exit::Usage, "--namespace: with a key, it needs --running or --message"));
         }
-        // This needs no database.
+        // Retrying a whole object goes through the leader, and needs no database.
         (Some(id), None) => {
-            let (name, ask) = (problems::name(&id), ask.find(options).await?);
+            let name = problems::name(&id);
+            let ask = ask.find(options).await?;
             let text = retry::object(&name, &ask).await?;
             return show(&name, ask.json, || text).map(|()| Exit::Fine);
         }

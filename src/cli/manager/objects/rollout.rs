@@ -17,14 +17,15 @@ use std::sync::Arc;
 
 /// How many states are read at a time.
 const PAGE: u32 = 32;
-/// The states of one request. A larger state is left out.
+/// The most bytes of states in one request. A single state that is larger is left out.
 const MAX_BYTES: usize = 1 << 20;
 
-/// The check of some objects. It begins before they are migrated.
+/// The check of one page of objects. It begins before they are migrated.
 pub(super) struct RolloutCheck<'a> {
     namespace: &'a Namespace,
     client: &'a Client,
     kind: &'a str,
+    /// The executors that owned shards when the check began.
     first_owners: BTreeSet<ExecutorId>,
 }
 
@@ -42,12 +43,15 @@ impl<'a> RolloutCheck<'a> {
         Ok(Self { namespace, client, kind, first_owners: owners(&table) })
     }
 
-    /// Whether other code than that of their owners would change the objects of `keys`, which all come `after` that key.
+    /// Whether some executor would migrate the objects of `keys` differently from their owners. All keys sort after
+    /// `after`.
     pub async fn finds_other_code(&self, mut after: String, keys: &BTreeSet<String>) -> Result<bool, Failure> {
-        let (Namespace { name, inspector, .. }, table) = (self.namespace, routing_table(self.namespace).await?);
+        let Namespace { name, inspector, .. } = self.namespace;
+        let table = routing_table(self.namespace).await?;
         if self.first_owners.union(&owners(&table)).count() < 2 {
             return Ok(false);
         }
+
         let mut batch = Vec::new();
         while keys.last().is_some_and(|last| after < *last) {
             let selection = Selection { prefix: "", after: &after, limit: PAGE };
@@ -65,7 +69,10 @@ impl<'a> RolloutCheck<'a> {
         Ok(!batch.is_empty() && self.owners_differ(&table, batch).await?)
     }
 
-    /// A state that all would change is no sign of a rollout, since a turn may have stored it since. It is if an owner has left.
+    /// Whether the owners disagree about which of `states` they would change.
+    ///
+    /// If all would change a state, that alone shows no rollout, because a turn may have stored it after its migration.
+    /// It does show one if an owner has left since the check began.
     async fn owners_differ(&self, table: &RoutingTable, states: Vec<String>) -> Result<bool, Failure> {
         let answers = self.client.would_migrate(table, self.kind, states.into(), self.namespace.ask.timeout).await;
         let answers = BTreeSet::from_iter(answers.map_err(|error| {

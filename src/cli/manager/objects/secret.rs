@@ -48,7 +48,7 @@ pub(super) async fn run(args: SecretArgs) -> Result<(), Failure> {
     say(&secret)
 }
 
-/// The namespace that a command without a name means. It is one that a service uses, if any service uses the database.
+/// The namespace for a command that names none. If any service uses the database, it is one that a service uses.
 async fn choose_namespace(url: &str, replaces: bool) -> Result<String, Failure> {
     // A script may ask before the service first starts. An inspector cannot open a database that does not exist yet.
     let mut settings = Settings::new(url.to_owned());

@@ -1,4 +1,4 @@
-//! `shard-manager objects show`.
+//! `shard-manager objects show`: prints all that is known about one object, as text or as JSON.
 
 use super::ObjectArgs;
 use crate::cli::config::ConfigOptions;
@@ -6,6 +6,7 @@ use crate::cli::status::when;
 use crate::cli::{Exit, Failure, show};
 use crate::operator::show::{Live, Shown, Task, json};
 use crate::operator::text::{count, line, quoted};
+use leasehold_model::problem::ProblemStatus;
 use leasehold_objects_calls::RunningTurn;
 use leasehold_objects_storage::Evidence;
 use leasehold_persistence::objects::inspect::{Collection, Extent, MAX_COLLECTIONS, Sent, StoredRow};
@@ -16,9 +17,9 @@ const MAX_VALUE: usize = 200;
 const MAX_ERROR: usize = 500;
 
 pub(super) async fn run(object: ObjectArgs, limit: u32, options: &ConfigOptions) -> Result<Exit, Failure> {
-    let (id, https) = (object.id()?, object.https);
+    let id = object.id()?;
     let namespace = object.namespace.open(options).await?;
-    let shown = Shown::read(&namespace, &id, Extent::all(limit), Some(https)).await?;
+    let shown = Shown::read(&namespace, &id, Extent::all(limit), Some(object.https)).await?;
     show(&json::of(&shown), namespace.ask.json, || text(&shown))?;
     Ok(if shown.is_there() { Exit::Fine } else { Exit::Failed })
 }
@@ -38,10 +39,11 @@ fn text(Shown { namespace, id, shard, stored, live }: &Shown<'_>) -> String {
         Err(why) => lines.push(field("owner", &format!("unknown: {}", line(why, MAX_ERROR)))),
     }
     lines.push(field("results", &count(stored.results)));
+
     lines.extend(stored.collections.iter().flat_map(collection));
-    lines.extend(
-        stored.has_more_collections.then(|| format!("\nit has more than these {MAX_COLLECTIONS} logs and maps")),
-    );
+    if stored.has_more_collections {
+        lines.push(format!("\nit has more than these {MAX_COLLECTIONS} logs and maps"));
+    }
     lines.extend(sent("timers", &stored.timers, |it| message(it, "due")));
     lines.extend(sent("messages", &stored.messages, |it| message(it, "sent")));
     lines.extend(sent("tasks", &stored.tasks, task));
@@ -55,6 +57,7 @@ fn row(StoredRow { summary, json, hex, alarm_failures, alarm_retry_at, alarm_evi
     let size = if is_cut { format!(" ({} bytes; --json has all)", summary.bytes) } else { String::new() };
     let alarm =
         summary.alarm.map_or_else(|| "none".to_owned(), |at| when(at) + &failed(*alarm_failures, *alarm_retry_at));
+
     let state = format!("{form}{}{size}", line(text, MAX_STATE));
     let fields = [field("state", &state), field("version", &summary.version.to_string()), field("alarm", &alarm)];
     fields.into_iter().chain(alarm_evidence.iter().flat_map(evidence)).collect()
@@ -84,6 +87,7 @@ fn cluster(Live { shard, problems, turn }: &Live) -> Vec<String> {
         || format!("none; see `shard-manager explain {}`", shard.shard),
         |owner| format!("{} ({}), epoch {}, {}", owner.name, owner.address, shard.epoch, shard.state),
     );
+
     let turn = match turn {
         Ok(None) => "none has run for a second or more".to_owned(),
         Ok(Some(RunningTurn { ms, waiting, method })) => {
@@ -93,20 +97,22 @@ fn cluster(Live { shard, problems, turn }: &Live) -> Vec<String> {
         }
         Err(why) => format!("unknown: {}", line(why, MAX_ERROR)),
     };
-    let problems = problems
-        .iter()
-        .map(|it| field("problem", &line(&format!("{}: {}", it.problem.what, it.problem.advice), MAX_ERROR)));
+
+    let problems = problems.iter().map(|ProblemStatus { problem, .. }| {
+        field("problem", &line(&format!("{}: {}", problem.what, problem.advice), MAX_ERROR))
+    });
     [field("owner", &owner), field("turn", &turn)].into_iter().chain(problems).collect()
 }
 
-/// The first line of a list, of which `shown` follow.
+/// The heading of a list of `all` items, of which the `which` ("first" or "last") `shown` are printed.
 fn heading(name: &str, all: u64, which: &str, shown: usize) -> String {
     let part = if all > shown as u64 { format!(", the {which} {shown}") } else { String::new() };
     format!("\n{name} ({}{part})", count(all))
 }
 
 fn collection(Collection { name, is_log, count, entries }: &Collection) -> Vec<String> {
-    let (form, which) = if *is_log { ("log", "last") } else { ("map", "first") };
+    let form = if *is_log { "log" } else { "map" };
+    let which = if *is_log { "last" } else { "first" };
     let mut lines = vec![heading(&format!("{form} {}", quoted(name)), *count, which, entries.len())];
     for entry in entries {
         let place = entry.place();
@@ -117,8 +123,14 @@ fn collection(Collection { name, is_log, count, entries }: &Collection) -> Vec<S
     lines
 }
 
-fn sent(title: &str, (all, first): &(u64, Vec<Sent>), describe: impl Fn(&Sent) -> String) -> Vec<String> {
-    let mut lines = Vec::from_iter((*all > 0).then(|| heading(title, *all, "first", first.len())));
+/// Lists timers, messages or tasks. `rows` has their number, and the first of them.
+fn sent(title: &str, rows: &(u64, Vec<Sent>), describe: impl Fn(&Sent) -> String) -> Vec<String> {
+    let (all, first) = rows;
+    let mut lines = Vec::new();
+    if *all > 0 {
+        lines.push(heading(title, *all, "first", first.len()));
+    }
+
     for row in first {
         lines.push(format!("  id {}: {}", row.id, describe(row)));
         lines.push(format!("    arguments: {}", line(&row.args, MAX_VALUE)));
@@ -134,15 +146,21 @@ fn name(row: &Sent) -> String {
 }
 
 fn message(row: &Sent, time: &str) -> String {
-    let [method, kind, key] = [&row.method, &row.to_kind, &row.to_key].map(|it| quoted(it));
+    let method = quoted(&row.method);
+    let kind = quoted(&row.to_kind);
+    let key = quoted(&row.to_key);
     format!("{method} of {kind} {key}, {time} {}{}{}", when(row.due), name(row), failed(row.failures, row.retry_at))
 }
 
 fn task(row: &Sent) -> String {
     let Task { task, state, record, next } = Task::of(row);
     let mut text = format!("{}{}, {state}", quoted(task), name(row));
-    text.extend(record.running.iter().map(|it| format!(" on {} since {}", quoted(&it.process), when(it.since))));
-    text.extend(next.map(|at| format!(", due {}", when(at))));
+    if let Some(running) = &record.running {
+        text += &format!(" on {} since {}", quoted(&running.process), when(running.since));
+    }
+    if let Some(at) = next {
+        text += &format!(", due {}", when(at));
+    }
     if record.attempts > 0 {
         text +=
             &format!("; attempt {}, used tries: {}, crashes: {}", record.attempts, record.used_tries, record.crashes);

@@ -1,4 +1,4 @@
-//! Quotas as text.
+//! Formats quotas as text, for `quota list` and `quota explain`.
 
 use crate::cli::table;
 use leasehold_model::quota::{HolderStatus, Kind, Limit, NANO, ReservationStatus, ResourceStatus};
@@ -9,13 +9,17 @@ pub(super) fn list(all: &[ResourceStatus]) -> String {
     if all.is_empty() {
         return "no quota is defined; `shard-manager quota set` defines one".to_owned();
     }
+
     let mut shown =
         table(&["name", "limit", "when exhausted", "free", "held", "in use", "spent", "written off", "waiting"]);
-    for it in all {
-        let words = [it.name.to_string(), it.definition.limit.to_string(), it.definition.when_exhausted.to_string()];
-        let amounts = [it.free, it.held, it.in_use, it.spent, it.written_off, it.waiting].map(|it| it.to_string());
+    for quota in all {
+        let definition = &quota.definition;
+        let words = [quota.name.to_string(), definition.limit.to_string(), definition.when_exhausted.to_string()];
+        let amounts = [quota.free, quota.held, quota.in_use, quota.spent, quota.written_off, quota.waiting];
+        let amounts = amounts.map(|amount| amount.to_string());
         shown.add_row(words.into_iter().chain(amounts).collect::<Vec<_>>());
     }
+
     let overdrawn =
         all.iter().filter(|it| it.deficit > 0).map(|it| format!("\n{}: {} above its limit", it.name, it.deficit));
     std::iter::once(shown.to_string()).chain(overdrawn).collect()
@@ -32,6 +36,7 @@ pub(super) fn explain(status: &ResourceStatus) -> String {
         Kind::Concurrency => format!("{free} free, {held} held ({in_use} in use as last reported)"),
         Kind::Capacity => format!("{free} free, {held} held, {spent} spent as last reported"),
     });
+
     if *written_off > 0 {
         lines.push(format!("{written_off} written off with lapsed executors"));
         lines.push(format!("`shard-manager quota credit {name} AMOUNT` gives back what they did not spend"));
@@ -50,22 +55,28 @@ pub(super) fn explain(status: &ResourceStatus) -> String {
     if status.holders.is_empty() {
         lines.push("no executor holds it or waits for it".to_owned());
     }
-    if let waiting @ 1.. = status.waiting.saturating_sub(status.holders.iter().map(|it| it.waiting).sum()) {
+    let waiting = status.waiting.saturating_sub(status.holders.iter().map(|it| it.waiting).sum());
+    if waiting > 0 {
         lines.push(format!("callers over HTTP wait for {waiting}"));
     }
     if status.holders.iter().any(|it| it.lingers_ms.is_some()) {
         lines.push(format!("`shard-manager quota free {name}` frees the slots of executors that are gone"));
     }
+
     let mut parts = vec![lines.join("\n  ")];
-    parts.extend((!status.holders.is_empty()).then(|| holders(definition.limit, &status.holders)));
-    parts.extend((!status.reservations.is_empty()).then(|| reservations(&status.reservations)));
+    if !status.holders.is_empty() {
+        parts.push(holders(definition.limit, &status.holders));
+    }
+    if !status.reservations.is_empty() {
+        parts.push(reservations(&status.reservations));
+    }
     parts.join("\n\n")
 }
 
 fn reservations(open: &[ReservationStatus]) -> String {
     let mut shown = table(&["reservation", "amount", "expires in"]);
-    for it in open {
-        shown.add_row([it.id.to_string(), it.amount.to_string(), span(it.ttl_ms)]);
+    for reservation in open {
+        shown.add_row([reservation.id.to_string(), reservation.amount.to_string(), span(reservation.ttl_ms)]);
     }
     shown.to_string()
 }
@@ -76,18 +87,22 @@ fn holders(limit: Limit, holders: &[HolderStatus]) -> String {
         Kind::Concurrency => ["executor", "held", "in use", "waiting"],
         Kind::Capacity => ["executor", "held", "spent", "waiting"],
     });
-    for it in holders {
-        let detail = match (limit, it.lingers_ms) {
+
+    for executor in holders {
+        let detail = match (limit, executor.lingers_ms) {
             (_, Some(ms)) => format!("gone; free in {}", span(ms)),
             (Limit::Rate { rate, .. }, None) => {
-                format!("{:.2}/{}", it.rate_nanos as f64 * rate.seconds() as f64 / NANO as f64, rate.per)
+                format!("{:.2}/{}", executor.rate_nanos as f64 * rate.seconds() as f64 / NANO as f64, rate.per)
             }
-            (Limit::Concurrency { .. }, None) => it.in_use.to_string(),
-            (Limit::Capacity { .. }, None) => it.spent.to_string(),
+            (Limit::Concurrency { .. }, None) => executor.in_use.to_string(),
+            (Limit::Capacity { .. }, None) => executor.spent.to_string(),
         };
-        let waiting =
-            if it.waiting == 0 { "-".to_owned() } else { format!("{} for {}", it.waiting, span(it.waited_ms)) };
-        shown.add_row([it.name.to_string(), it.held.to_string(), detail, waiting]);
+        let waiting = if executor.waiting == 0 {
+            "-".to_owned()
+        } else {
+            format!("{} for {}", executor.waiting, span(executor.waited_ms))
+        };
+        shown.add_row([executor.name.to_string(), executor.held.to_string(), detail, waiting]);
     }
     shown.to_string()
 }
