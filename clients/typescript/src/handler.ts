@@ -20,7 +20,9 @@ export interface Handler<State> {
   onLost(lease: Lease, why: Lost): unknown;
   /** The shard is about to move: flush. It is still yours, and no call or task is running. */
   onRevoked?(lease: Lease, state: State): unknown;
-  /** The shard is coming: load it read-only. `signal` aborts if the result is not wanted. Throwing calls the move off. */
+  /**
+   * The shard is coming: load it read-only. `signal` aborts if the result is not wanted. Throwing calls the move off.
+   */
   onPrepare?(shard: number, signal: AbortSignal): Awaitable<State>;
   /** Takes the place of `onAssigned` for a prepared shard. Record the epoch, and then catch up: `state` is stale. */
   onPromoted?(lease: Lease, state: State): Awaitable<State>;
@@ -44,7 +46,9 @@ export interface Lease {
   readonly ending: AbortSignal;
   /** Aborts when the lease is over. Its reason is a `LeaseOver`. */
   readonly over: AbortSignal;
-  /** The shards of this executor. Do not await `leave` in a callback or task: the hand-over would wait for its caller. */
+  /**
+   * The shards of this executor. Do not await `leave` in a callback or task: the hand-over would wait for its caller.
+   */
   readonly shards: Shards<unknown>;
   /** The cluster's quotas. */
   readonly quotas: Quotas;

@@ -16,8 +16,8 @@ const BUN_WARNING =
   "them in order, and may lose their messages or its flush";
 
 /**
- * Joins the cluster of the `shard-manager up` or `dev` that has started this process, and returns once this executor has
- * a lease. That command sets the managers, the address and the store. Listen on the variables `HOST` and `PORT`.
+ * Joins the cluster of the `shard-manager up` or `dev` that has started this process, and returns once this executor
+ * has a lease. That command sets the managers, the address and the store. Listen on the variables `HOST` and `PORT`.
  * @throws LeaseholdError
  */
 export function join<State = undefined>(options?: JoinOptions<State>): Promise<Shards<State>>;

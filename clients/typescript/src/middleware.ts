@@ -13,7 +13,8 @@ export interface RequestEntry<State> extends Entry<State> {
 
 /**
  * Enters the shard of each request, refuses requests for other executors, and ends connections when their shard moves.
- * It also receives other processes' calls to objects. A `NotMine` reaches the caller only if the request has entered nothing.
+ * It also receives other processes' calls to objects. A `NotMine` reaches the caller only if the request has entered
+ * nothing.
  */
 export class ShardMiddleware<State> {
   readonly #middleware: Middleware<State, Lease>;

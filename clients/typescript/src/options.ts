@@ -13,8 +13,8 @@ import type { CacheOptions } from "./objects/definitions/api.js";
 import type { AnyKind } from "./objects/definitions/kind.js";
 
 /**
- * The options of {@link join}. With managers or `via`, set at least `address` or `name`. Without them, `shard-manager up`
- * or `dev` sets the defaults. Durations are in milliseconds.
+ * The options of {@link join}. With managers or `via`, set at least `address` or `name`. Without them,
+ * `shard-manager up` or `dev` sets the defaults. Durations are in milliseconds.
  */
 export interface JoinOptions<State = undefined> extends CacheOptions {
   /** What to do when a shard comes or goes. Objects need none. */
@@ -30,8 +30,8 @@ export interface JoinOptions<State = undefined> extends CacheOptions {
   /** How long a load or a commit of an object may take, 100 to 3,600,000. Default: 10,000. */
   storeTimeoutMs?: number;
   /**
-   * Refuses a call that reuses an idempotency key with other arguments, as `INVALID_ARGUMENT`. Default: it gets the first
-   * outcome, and the owner logs one warning for the method.
+   * Refuses a call that reuses an idempotency key with other arguments, as `INVALID_ARGUMENT`. Default: it gets the
+   * first outcome, and the owner logs one warning for the method.
    */
   strictIdempotency?: boolean;
   /**

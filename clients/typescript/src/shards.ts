@@ -159,8 +159,8 @@ export class Shards<State = unknown> implements AsyncDisposable {
   }
 
   /**
-   * Waits for SIGTERM or SIGINT, and leaves while `server` still serves. Then lets it redirect for a second, and closes it.
-   * The last requests get two seconds, or the grace with a `ShardMiddleware`.
+   * Waits for SIGTERM or SIGINT, and leaves while `server` still serves. Then lets it redirect for a second, and closes
+   * it. The last requests get two seconds, or the grace with a `ShardMiddleware`.
    * @param server The server to close. An executor without callers has none.
    * @throws LeaseholdError early, with the server closed, if the executor cannot stay in the cluster.
    */

@@ -48,8 +48,8 @@ export interface TestOptions extends CacheOptions {
   /** Refuses a call that reuses an idempotency key with other arguments, as the option of `join` does. */
   strictIdempotency?: boolean;
   /**
-   * Keeps the times of production: due alarms run by themselves, and a message whose commit was lost pauses before it is
-   * repeated. Default: `false`.
+   * Keeps the times of production: due alarms run by themselves, and a message whose commit was lost pauses before it
+   * is repeated. Default: `false`.
    */
   exactTime?: boolean;
 }
@@ -225,7 +225,9 @@ export class TestShards<State = undefined> {
     this.#answer();
   }
 
-  /** Acts as if the process had just woken from a pause longer than its lease. Nothing is admitted; no callback has run. */
+  /**
+   * Acts as if the process had just woken from a pause longer than its lease. Nothing is admitted; no callback has run.
+   */
   freeze(): void {
     this.#frozen = true;
     this.#sleptMs += VALID_MS;
@@ -241,9 +243,9 @@ export class TestShards<State = undefined> {
   }
 
   /**
-   * Moves the clock of objects, which otherwise stands still, and returns when the due messages, timers, tasks and alarms
-   * of the assigned shards have run. Without `exactTime`, alarms run only during this call, so `advance(0)` runs those that
-   * are due now. The timeouts of tasks go by this clock, and leases do not.
+   * Moves the clock of objects, which otherwise stands still, and returns when the due messages, timers, tasks and
+   * alarms of the assigned shards have run. Without `exactTime`, alarms run only during this call, so `advance(0)` runs
+   * those that are due now. The timeouts of tasks go by this clock, and leases do not.
    * @throws LeaseholdError as `deliver` does. The clock then stays at the time of that failure.
    */
   async advance(ms: number, options: StepOptions = {}): Promise<void> {
@@ -269,8 +271,8 @@ export class TestShards<State = undefined> {
   }
 
   /**
-   * Gives the running attempts of an object back, as a stop does. They are signalled, use no try, and begin again at once.
-   * Returns how many there were.
+   * Gives the running attempts of an object back, as a stop does. They are signalled, use no try, and begin again at
+   * once. Returns how many there were.
    */
   async interruptTasks(kind: AnyKind, key: string): Promise<number> {
     if (!(kind instanceof Kind)) throw new TypeError("kind: expected a Kind");

@@ -323,9 +323,11 @@ export class Assignment<S, L> implements HeldShard {
       return { state: await handler.onAssigned(this.lease) };
     } catch (error) {
       if (!this.#isInterruption(error)) this.#log("warn", `it could not be loaded: ${describe(error)}`);
+
       const valid = this.check();
-      if (error instanceof Fenced) this.fence(error, "REFUSED");
-      else if (valid) {
+      if (error instanceof Fenced) {
+        this.fence(error, "REFUSED");
+      } else if (valid) {
         this.past.refusal = { epoch: this.epoch, why: describe(error) };
         this.end("REFUSED", error);
       }

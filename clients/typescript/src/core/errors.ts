@@ -13,7 +13,10 @@ export interface ErrorWithResponse extends Error {
 export class LeaseholdError extends Error {
   /** The name of the class. */
   override name = "LeaseholdError";
-  /** A code of docs/reference/holder.md, such as `INVALID_OPTION` or `UNREACHABLE`, or `NO_EXECUTOR` if no holder can be started. */
+  /**
+   * A code of docs/reference/holder.md, such as `INVALID_OPTION` or `UNREACHABLE`, or `NO_EXECUTOR` if no holder can be
+   * started.
+   */
   readonly code: string;
   /** How long to wait before a retry. It is set only if waiting helps. */
   readonly retryAfterMs: number | undefined;

@@ -32,8 +32,8 @@ export interface Quotas {
   /**
    * Reserves a part of the quota `name`. It needs the executor's lease, but no shard.
    *
-   * In a task, it also waits through an outage, and is refused if a budget is spent. The task's timeout pauses meanwhile,
-   * unless the task holds another reservation.
+   * In a task, it also waits through an outage, and is refused if a budget is spent. The task's timeout pauses
+   * meanwhile, unless the task holds another reservation.
    * @param amount The most units or slots that the work can use. Default: 1.
    * @throws QuotaError
    */

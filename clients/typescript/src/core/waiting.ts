@@ -62,8 +62,9 @@ export class Changes {
 }
 
 /**
- * A map for short-lived values. When V8 rehashes a long-lived `Map` or `Set`, the old table keeps its values alive until
- * the next full garbage collection. So each value is stored in a slot, which is emptied when the value is removed.
+ * A map for short-lived values. When V8 rehashes a long-lived `Map` or `Set`, the old table keeps its values alive
+ * until the next full garbage collection. So each value is stored in a slot, which is emptied when the value is
+ * removed.
  */
 export class InFlight<T extends object> {
   readonly #slots = new Map<number, { value: T | undefined }>();

@@ -130,7 +130,7 @@ export abstract class Exchange<S, L> implements Watcher, Guarded {
     if (this.isCut) return false;
     if (!held || !this.#released) return true;
 
-    // The entry is released, so a flush would not wait for this request. It may go on only while no hand-over has begun.
+    // The entry is released, so a flush would not wait for this request. It may go on only until a hand-over begins.
     return held.admits && held.check();
   }
 

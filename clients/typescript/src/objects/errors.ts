@@ -58,7 +58,10 @@ export type Reason = keyof typeof ALL_RESPONSES;
  */
 export type ObjectErrorCode = keyof typeof RESPONSES;
 
-/** A turn, call, read or watch failed. It stored nothing, unless it is an `OutcomeUnknown`, an `AttemptEnded` or `INVALID_RESULT`. */
+/**
+ * A turn, call, read or watch failed. It stored nothing, unless it is an `OutcomeUnknown`, an `AttemptEnded` or
+ * `INVALID_RESULT`.
+ */
 export class ObjectError extends LeaseholdError {
   /** The name of the class. */
   override name = "ObjectError";
@@ -143,7 +146,9 @@ export class OutcomeUnknown extends ObjectError {
   }
 }
 
-/** Throw it in a method to refuse on purpose. The turn stores nothing, the caller gets it, and a message is consumed. */
+/**
+ * Throw it in a method to refuse on purpose. The turn stores nothing, the caller gets it, and a message is consumed.
+ */
 export class Rejected extends ObjectError {
   /** The name of the class. */
   override name = "Rejected";

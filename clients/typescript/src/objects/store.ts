@@ -117,7 +117,8 @@ export class Store {
   }
 
   /**
-   * Sends `question` at once or fails. It never waits to send, so a check of the lease just before the call still holds.
+   * Sends `question` at once or fails. It never waits to send, so a check of the lease just before the call still
+   * holds.
    * @param abandon Aborting it gives up a read, and tells the holder so.
    */
   ask<Q extends Question>(question: Q, abandon?: AbortSignal): Promise<Answers[Q["type"]]> {

@@ -122,8 +122,8 @@ export interface Call extends Target {
   type: "call";
   method: string;
   args: string;
-  /** Set if the caller holds a shard itself, so that a leaving shard still admits the call. */
   idempotency_key?: string;
+  /** Set if the caller holds a shard itself, so that a leaving shard still admits the call. */
   holds?: true;
   trace?: string;
 }

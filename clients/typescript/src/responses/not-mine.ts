@@ -16,7 +16,10 @@ export class NotMine extends Error {
    * The shard that is not served. It is -1 if the refusal is about no particular shard, as when `newKey` finds none.
    */
   readonly shard: number;
-  /** `WRONG_OWNER` (421), `HANDOFF_IN_PROGRESS`, `SHARD_UNASSIGNED`, `SHARDING_NOT_READY` (503) or `INVALID_FIELD` (400). */
+  /**
+   * `WRONG_OWNER` (421), `HANDOFF_IN_PROGRESS`, `SHARD_UNASSIGNED`, `SHARDING_NOT_READY` (503) or `INVALID_FIELD`
+   * (400).
+   */
   readonly reason: string;
   /** The executor to redirect to. Without one, wait and retry. */
   readonly owner: Owner | undefined;

@@ -24,8 +24,8 @@ export interface RemoteLog<V> extends EntryReader<number, V> {
    */
   follow(options?: FollowOptions | FollowNumberOptions): AsyncGenerator<Appended<V>, void, undefined>;
   /**
-   * Like `follow`, but makes the first read at once, and does not wait for an entry. Await it before you send the status
-   * of an event stream, so that a bad or lost cursor can still become the response.
+   * Like `follow`, but makes the first read at once, and does not wait for an entry. Await it before you send the
+   * status of an event stream, so that a bad or lost cursor can still become the response.
    */
   startFollowing(options?: FollowOptions | FollowNumberOptions): Promise<AsyncGenerator<Appended<V>, void, undefined>>;
 }

@@ -15,8 +15,8 @@ export interface Codec<T, Stored = unknown> {
 /** How the entries of one log or map are read. */
 export interface EntryOptions {
   /**
-   * Checks a stored JSON value and returns the entry, which is JSON too. A write that it would refuse is refused. Keys that
-   * it strips stay in an entry that a turn reads and puts back.
+   * Checks a stored JSON value and returns the entry, which is JSON too. A write that it would refuse is refused. Keys
+   * that it strips stay in an entry that a turn reads and puts back.
    */
   parse?: (stored: unknown) => unknown;
   /** Gets each entry before it is parsed, old or new, and returns it with fields renamed or removed. */
@@ -31,8 +31,8 @@ export interface KindOptions<T, Stored = unknown> {
   /** How states are stored. Default: a state must be a JSON value, and an `undefined` property is left out. */
   codec?: Codec<T, Stored>;
   /**
-   * Checks a stored JSON value and returns the state, which is JSON too, as a schema's `parse` does. Keys that it strips
-   * stay in the row, so that a rollback loses nothing. It cannot be combined with `codec`.
+   * Checks a stored JSON value and returns the state, which is JSON too, as a schema's `parse` does. Keys that it
+   * strips stay in the row, so that a rollback loses nothing. It cannot be combined with `codec`.
    */
   parse?: (stored: unknown) => T;
   /** Gets each JSON state before it is parsed or decoded, old or new, and returns it with fields renamed or removed. */
@@ -45,7 +45,9 @@ export interface KindOptions<T, Stored = unknown> {
    * codec cannot decode. Default: a stripped field is logged once, and the codec is not tried.
    */
   strictValues?: boolean;
-  /** The options of logs and maps, by their names. Default: an entry is any JSON value, and is read as it was stored. */
+  /**
+   * The options of logs and maps, by their names. Default: an entry is any JSON value, and is read as it was stored.
+   */
   entries?: Readonly<Record<string, EntryOptions>>;
   /**
    * The first turn of a new object stores it, even unchanged. Set it if `initial` makes an id or reads the clock.
@@ -53,8 +55,8 @@ export interface KindOptions<T, Stored = unknown> {
    */
   storeInitial?: boolean;
   /**
-   * Called at least once when an object's alarm is due, outside a turn. Returning clears the alarm, unless a turn has set
-   * it meanwhile. Throwing repeats the call after a pause. `signal` aborts at half the grace, or at once at a loss.
+   * Called at least once when an object's alarm is due, outside a turn. Returning clears the alarm, unless a turn has
+   * set it meanwhile. Throwing repeats the call after a pause. `signal` aborts at half the grace, or at once at a loss.
    */
   onAlarm?: (key: string, signal: AbortSignal) => unknown;
   /** How many calls of `onAlarm` run at a time in this executor, 1 to 4,096. Default: 256. */
@@ -76,8 +78,8 @@ export interface Turn<T, E = any> {
   /** Aborts when the turn is cancelled: at half the grace of a hand-over, or at a loss. It then never commits. */
   readonly signal: AbortSignal;
   /**
-   * Removes the row, the alarm, entries, timers and tasks when the turn commits. A state, an alarm or a timer that is set
-   * after it is dropped, with one warning. A new entry or task throws `INVALID_STATE`. Messages are still sent.
+   * Removes the row, the alarm, entries, timers and tasks when the turn commits. A state, an alarm or a timer that is
+   * set after it is dropped, with one warning. A new entry or task throws `INVALID_STATE`. Messages are still sent.
    */
   delete(): void;
   /** The time for which the timer was set, if one began this turn. */
@@ -88,7 +90,9 @@ export interface Turn<T, E = any> {
   log<Name extends keyof E & string>(name: Name): Log<E[Name]>;
   /** The object's map of that name. Its keys are ordered by their bytes in UTF-8. */
   map<Name extends keyof E & string>(name: Name): Entries<string, E[Name]>;
-  /** Sends a message, which runs `method` on `key` exactly once, after this object's earlier messages to that object. */
+  /**
+   * Sends a message, which runs `method` on `key` exactly once, after this object's earlier messages to that object.
+   */
   send<M extends Method>(method: M, key: string, ...args: ArgumentsOf<M>): void;
   /** Sets a timer: a message with a time. Deleting this object cancels it. */
   schedule<M extends Method>(when: TimerOptions, method: M, key: string, ...args: ArgumentsOf<M>): void;
@@ -99,8 +103,8 @@ export interface Turn<T, E = any> {
 /** The options of {@link Objects.open}. */
 export interface OpenOptions {
   /**
-   * The block's value is stored under this key for a day. A repeated call returns that value, and its block does not run.
-   * The value must be JSON or bytes; `undefined` becomes `null`, also for the first caller.
+   * The block's value is stored under this key for a day. A repeated call returns that value, and its block does not
+   * run. The value must be JSON or bytes; `undefined` becomes `null`, also for the first caller.
    */
   idempotencyKey?: string | null;
 }
@@ -109,7 +113,9 @@ export interface OpenOptions {
 export interface WatchOptions {
   /** Ends the iteration without an error, also while it waits for a commit. */
   signal?: AbortSignal;
-  /** Decodes each state once, for all watchers that ask for this. They must not change it. Default: each gets a copy. */
+  /**
+   * Decodes each state once, for all watchers that ask for this. They must not change it. Default: each gets a copy.
+   */
   shared?: boolean;
 }
 

@@ -70,7 +70,9 @@ export class Kind<T, E = AnyEntries> implements Objects<T> {
     return new Method(this.definition.addMethod(name, ...settingsAndBody(rest)), {});
   }
 
-  /** Defines a task: slow work that a turn starts, and that runs outside any turn. Its arguments are as for a method. */
+  /**
+   * Defines a task: slow work that a turn starts, and that runs outside any turn. Its arguments are as for a method.
+   */
   task<Args extends unknown[]>(name: string, body: (task: Task, ...args: Args) => unknown): TaskDefinition<Args, T>;
   /** Defines a task that has an output, and whose arguments are checked by schemas. */
   task<const Args extends readonly Schema[], Result = unknown, Emitted = unknown, Item = Emitted>(
@@ -78,7 +80,9 @@ export class Kind<T, E = AnyEntries> implements Objects<T> {
     options: { args: Args } & OutputTaskOptions<Result, Emitted, Item>,
     body: TaskBody<OutputsOf<Args>, Result, OutputTask<Emitted>>,
   ): OutputTaskDefinition<InputsOf<Args>, T, Item>;
-  /** Defines a task that has an output. With `output: true`, a parameter such as `OutputTask<string>` types its items. */
+  /**
+   * Defines a task that has an output. With `output: true`, a parameter such as `OutputTask<string>` types its items.
+   */
   task<Args extends unknown[], Result = unknown, Emitted = unknown, Item = Emitted>(
     name: string,
     options: { args?: undefined } & OutputTaskOptions<Result, Emitted, Item>,

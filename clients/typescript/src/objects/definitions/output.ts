@@ -17,7 +17,8 @@ export interface OutputTaskOptions<Result = unknown, Emitted = unknown, Item = E
 export interface OutputTask<Item = unknown> extends Task {
   /**
    * Adds an item to the output, and waits only if too many are not stored yet. Items keep the order of the calls, also
-   * without `await`, and no rejection goes unhandled. An item that is refused fails the attempt, even if you catch that.
+   * without `await`, and no rejection goes unhandled. An item that is refused fails the attempt, even if you catch
+   * that.
    * @throws AttemptEnded, or an `ObjectError` if the item is refused.
    */
   emit(item: Item): Promise<void>;

@@ -236,7 +236,9 @@ function ifHeldByBlock(held: HeldShard | undefined): HeldShard | undefined {
   return held && blockAssignment() === held && held.check() ? held : undefined;
 }
 
-/** Waits for the commit that is under way now, and for no later one. Then it loads the row, unless that is in memory. */
+/**
+ * Waits for the commit that is under way now, and for no later one. Then it loads the row, unless that is in memory.
+ */
 async function waitForRow(object: CachedObject): Promise<Row> {
   const access = new Access(object);
   const { held } = object.shard;

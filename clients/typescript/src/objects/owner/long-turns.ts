@@ -1,5 +1,5 @@
 /**
- * Tells the holder of turns that take long, so that operators can see them.
+ * Reports turns that take long to the holder, so that operators can see them.
  *
  * A timer looks through the accesses that are under way, so the turns themselves pay nothing for this.
  */

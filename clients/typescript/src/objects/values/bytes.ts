@@ -2,8 +2,8 @@
  * Carries bytes inside JSON, as an object with one key, the "tag", whose value is Base64.
  *
  * A user's own object may happen to have that form. To tell it from bytes, its key is then spelled with a JSON escape
- * (`\u0024` for `$`), which is still the same JSON. `JSON.parse` and `JSON.stringify` lose that spelling, so inside this
- * process a random prefix on the value, the "mark", stands for the escape.
+ * (`\u0024` for `$`), which is still the same JSON. `JSON.parse` and `JSON.stringify` lose that spelling, so inside
+ * this process a random prefix on the value, the "mark", stands for the escape.
  */
 
 import { randomUUID } from "node:crypto";

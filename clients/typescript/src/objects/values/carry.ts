@@ -86,7 +86,8 @@ export class Carry {
   /**
    * Returns the new row: the state, with the unknown fields put back.
    *
-   * If a field changes how the row is read, the parser does know it, perhaps under an old name. Such a field is left out.
+   * If a field changes how the row is read, the parser does know it, perhaps under an old name. Such a field is left
+   * out.
    */
   encode(): string {
     const groups = this.#fieldsToCarry();
