@@ -283,30 +283,31 @@ fn banner(plan: &Plan, copies: usize, cluster: &Cluster, transport: &Transport, 
     let api =
         if gateway.api == gateway.http { String::new() } else { format!(", own routes {scheme}://{}", gateway.api) };
 
-    let running;
-    let to_try;
-    if copies > 0 {
+    let (running, to_try) = if copies > 0 {
         let kill = if copies > 1 { format!("\n  {me} dev kill executor-1 {at}") } else { String::new() };
         let processes = if copies > 1 { format!("{copies} processes") } else { "one process".to_owned() };
-        running = format!("a manager, a gateway and {processes} of your application serve {shards} shards");
-        to_try = format!("{}{kill}\n  {me} objects list {at}", example_request(&url, cluster.keys.first()));
+        let running = format!("a manager, a gateway and {processes} of your application serve {shards} shards");
+        let to_try = format!("{}{kill}\n  {me} objects list {at}", example_request(&url, cluster.keys.first()));
+        (running, to_try)
     } else if *executors == 0 {
         let key_header = KeySource::Header("Leasehold-Key".to_owned());
         let request = example_request(&url, Some(cluster.keys.first().unwrap_or(&key_header)));
-        running = format!("a manager and a gateway wait for your service to hold {shards} shards");
+        let running = format!("a manager and a gateway wait for your service to hold {shards} shards");
         // The manager is asked for the owner, because `--key` may forward every path of the gateway.
-        to_try = format!(
+        let to_try = format!(
             "# Start your service, and let it join {}. Then:\
              \n  {request}\n  curl {scheme}://{}/v1/where/alice",
             manager.grpc, manager.http
         );
+        (running, to_try)
     } else {
-        running = format!("a manager, {executors} executors and a gateway serve {shards} shards");
-        to_try = format!(
+        let running = format!("a manager, {executors} executors and a gateway serve {shards} shards");
+        let to_try = format!(
             "{curl} -X POST {url}/v1/agents/counter/hello/increment\n  {me} explain counter/hello {at}{config}\
              \n  {me} dev kill executor-2 {at}"
         );
-    }
+        (running, to_try)
+    };
 
     format!(
         "\n{running} (ready in {:.1} s)\n\

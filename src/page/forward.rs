@@ -44,9 +44,11 @@ pub(super) fn origin(headers: &HeaderMap) -> Option<String> {
 
 /// The middleware that passes a call on to the leader, if that is another process.
 pub(super) async fn call(State(page): State<Arc<Page>>, request: Request, next: Next) -> Response {
-    let Some(leader) = page.source.other_leader().filter(|_| origin(request.headers()).is_none()) else {
+    let Some(leader) = page.source.other_leader() else { return next.run(request).await };
+    let is_passed_on = origin(request.headers()).is_some();
+    if is_passed_on {
         return next.run(request).await;
-    };
+    }
 
     let request = request.into_parts().0;
     let deadline = Instant::now() + CALL_DEADLINE;

@@ -50,8 +50,9 @@ pub(super) struct ClearArgs {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 struct Cleared {
     agent: String,
-    /// The epoch that the record had, and below it the executor.
+    /// The epoch that the record had.
     epoch: u64,
+    /// The executor that the record had.
     executor: String,
     /// The oplog's next index. From there on, its epochs begin anew.
     next: u64,
