@@ -12,13 +12,13 @@ use std::time::Duration;
 pub struct Archive {
     /// Where new chunks go.
     pub to: ArchiveTo,
-    /// The blob storage, if any: always there with [`ArchiveTo::Blobs`]. Otherwise what was archived there before is read, and nothing written.
+    /// The blob storage, if any. [`ArchiveTo::Blobs`] requires it. With other values, it is only read for older chunks.
     pub blobs: Option<BlobStorage>,
-    /// How many entries of an agent stay where they were written.
+    /// How many of an agent's entries stay in the oplog store before they are archived.
     pub after_entries: u32,
-    /// After how long fewer move too.
+    /// After this time, entries are archived even if there are fewer.
     pub after_age: Duration,
-    /// Agent types whose entries are written straight there. Empty with [`ArchiveTo::None`].
+    /// The agent types whose entries are written straight to the archive. Empty with [`ArchiveTo::None`].
     pub ephemeral: Vec<String>,
 }
 
@@ -38,22 +38,22 @@ pub enum ArchiveTo {
 pub struct BlobStorage {
     /// Where it is.
     pub url: ArchiveUrl,
-    /// Of S3: where it is served; `None`: at Amazon's.
+    /// The endpoint of S3. `None` means Amazon's.
     pub endpoint: Option<Endpoint>,
-    /// Of S3: its region; `None`: as the environment says.
+    /// The region of S3. `None` takes it from the environment.
     pub region: Option<String>,
-    /// Of S3: the file with the access key; `None`: as the environment says.
+    /// The file with the access key for S3. `None` takes the key from the environment.
     pub credentials_file: Option<PathBuf>,
-    /// Of S3: certificates to trust beside the system's.
+    /// Certificates to trust for S3, besides the system's.
     pub ca_file: Option<PathBuf>,
-    /// Of S3: whether an endpoint elsewhere may be spoken to without TLS.
+    /// Whether an S3 endpoint on another machine may be used without TLS.
     pub allow_http: bool,
     /// How long a call may take.
     pub request_timeout: Duration,
 }
 
 impl Archive {
-    /// `oplogs`: where the oplogs themselves are.
+    /// Reads and checks the section. `oplogs` is the value of `oplog.url`.
     pub(crate) fn read(reader: &mut Reader, oplogs: &StorageUrl) -> Self {
         let to = reader.value(&keys::ARCHIVE_TO, |text| match text {
             "none" => Some(ArchiveTo::None),
@@ -92,11 +92,13 @@ impl Archive {
             );
             reader.contradiction(&keys::ARCHIVE_EPHEMERAL, what);
         }
+
         for key in [&keys::ARCHIVE_AFTER_ENTRIES, &keys::ARCHIVE_AFTER_AGE] {
             if self.to == ArchiveTo::None && reader.is_set(key) {
                 reader.warnings.push(format!("{} has no effect: oplog.archive.to is none", key.path));
             }
         }
+
         let Some(storage) = &self.blobs else { return };
         if !blobs {
             let what = "oplog.archive.url is only read, for what was archived there: oplog.archive.to is not blobs";
@@ -114,6 +116,7 @@ fn read_blobs(reader: &mut Reader) -> Option<BlobStorage> {
     let ca_file = reader.optional(&keys::ARCHIVE_CA_FILE, kind::file);
     let allow_http = reader.value(&keys::ARCHIVE_ALLOW_HTTP, kind::yes);
     let request_timeout = reader.duration(&keys::ARCHIVE_REQUEST_TIMEOUT);
+
     for (key, otherwise) in [
         (&keys::ARCHIVE_URL, "unset: there is none"),
         (&keys::ARCHIVE_ENDPOINT, "unset: Amazon's"),
@@ -137,8 +140,10 @@ impl BlobStorage {
                     &keys::ARCHIVE_CA_FILE,
                     &keys::ARCHIVE_ALLOW_HTTP,
                 ];
-                for key in of_s3.into_iter().filter(|key| reader.is_set(key)).collect::<Vec<_>>() {
-                    reader.warnings.push(format!("{} has no effect: oplog.archive.url is a folder", key.path));
+                for key in of_s3 {
+                    if reader.is_set(key) {
+                        reader.warnings.push(format!("{} has no effect: oplog.archive.url is a folder", key.path));
+                    }
                 }
                 if matches!(oplogs, StorageUrl::Postgres(_) | StorageUrl::Redis(_)) {
                     let what = "oplog.archive.url is a folder, and executors on other machines can have these oplogs: the folder must be \

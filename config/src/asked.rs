@@ -1,4 +1,4 @@
-//! Where the managers are, for commands that ask them.
+//! Finds the managers' addresses for a command that asks them, such as `status`.
 
 use crate::error::ConfigError;
 use crate::key::Key;
@@ -11,25 +11,29 @@ use crate::{Configuration, kind};
 use leasehold_model::Address;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-/// What says it, the clearest first.
+/// The keys that name managers, in order of preference.
 static NAMED_BY: &[&Key] = &[&EXECUTOR_MANAGERS, &ROUTE_MANAGERS, &LEADERSHIP_ADDRESS];
 static READ: &[&Key] = &[&EXECUTOR_MANAGERS, &ROUTE_MANAGERS, &LEADERSHIP_ADDRESS, &MANAGER_GRPC];
 
-/// The managers that `sources` name, 1 to 16, for a command of `binary`; 127.0.0.1:7470 if they name none. They may be the configuration of
-/// any process of the cluster: what they set for other purposes is passed over. A manager is looked for where it listens.
+/// The 1 to 16 managers that `sources` name, for a command of `binary`. The default is 127.0.0.1:7470.
+///
+/// `sources` may be the configuration of any process of the cluster, and its other keys are ignored. If it is a manager's
+/// and names no address, that manager's `listen.grpc` is used.
 ///
 /// # Errors
-/// What is wrong with the sources, with keys that nobody reads, and with the values that count here.
+/// A source is unreadable, a key is unknown, or one of the values that are used here is invalid.
 pub fn find_managers(binary: &'static str, sources: &Sources) -> Result<Vec<Address>, ConfigError> {
     let mut layers = Layers::of_any_command(binary, READ, sources);
     let others = layers.passed_over.take().unwrap_or_default();
-    // Elsewhere `listen.grpc` is where an executor or a gateway listens.
+
+    // `listen.grpc` is a manager's address only in a manager's configuration. Tell whose this is from its other keys.
     let can_be = |keys: &[&Key]| others.iter().all(|other| keys.iter().any(|key| key.path == *other));
     let is_managers = match (can_be(keys::MANAGER), can_be(keys::EXECUTOR) || can_be(keys::GATEWAY)) {
         (true, false) => true,
         (false, true) => false,
         (true, true) | (false, false) => binary == ManagerConfig::BINARY,
     };
+
     let mut reader = Reader::new(layers);
     let named = NAMED_BY.iter().copied().find(|key| reader.is_set(key));
     let managers = match named {

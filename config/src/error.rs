@@ -6,7 +6,7 @@ use leasehold_model::secret::without_password;
 use std::fmt;
 use std::path::PathBuf;
 
-/// A configuration was refused: everything that was found wrong with it, at least one problem, one per line when shown.
+/// Why a configuration was refused. It has at least one problem, and displays one per line.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ConfigError {
     /// In the order of the sources, then of the keys.
@@ -28,14 +28,14 @@ pub enum Problem {
     /// The file cannot be read, or is not TOML.
     #[error("{}{}: {message}", path.display(), line.map(|line| format!(":{line}")).unwrap_or_default())]
     File {
-        /// As it was given.
+        /// The file's path, as it was given.
         path: PathBuf,
-        /// From 1, when the trouble has a place.
+        /// The line of the problem, from 1, if it has one.
         line: Option<usize>,
         /// What the trouble is.
         message: String,
     },
-    /// A variable of ours whose value is not text.
+    /// A `LEASEHOLD__` variable whose value is not UTF-8.
     #[error("{}: the value is not UTF-8", bare(variable))]
     Environment {
         /// Its name.
@@ -47,14 +47,14 @@ pub enum Problem {
         /// As it was given.
         flag: String,
     },
-    /// A key that nobody reads.
+    /// A key that this binary does not have.
     #[error("{}: unknown key ({found_in}); {hint}", bare(&without_password(key)))]
     UnknownKey {
         /// As it was given.
         key: String,
-        /// Where it stands.
+        /// The source that has it.
         found_in: Source,
-        /// The nearest known key, or whose key it is.
+        /// The most similar known key, or the binary that has this key.
         hint: String,
     },
     /// A value outside its range.
@@ -69,12 +69,12 @@ pub enum Problem {
         /// The accepted range, in words.
         accepted: String,
     },
-    /// Values that are fine alone and cannot hold together.
+    /// Values that are each valid, but contradict each other.
     #[error("{key}: {arithmetic}")]
     Contradiction {
         /// The key to change first.
         key: &'static str,
-        /// What was compared, with every number, and the ways out.
+        /// What was compared, with every number, and how to mend it.
         arithmetic: String,
     },
 }

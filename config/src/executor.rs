@@ -15,7 +15,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// Everything that `shard-executor serve` can be told.
+/// The configuration of `shard-executor serve`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ExecutorConfig {
     /// `cluster.name`.
@@ -24,7 +24,7 @@ pub struct ExecutorConfig {
     pub shard_count: Option<ShardCount>,
     /// `[executor]`.
     pub executor: Identity,
-    /// `[lease]`. The lease that is granted counts; these times are used until there is one.
+    /// `[lease]`. These times apply only until a manager grants a lease, whose length then counts.
     pub lease: Lease,
     /// `[listen]`.
     pub listen: Listen,
@@ -53,14 +53,14 @@ pub struct Identity {
     pub zone: Option<String>,
     /// Its share relative to the others'.
     pub weight: Weight,
-    /// How long running invocations may take to finish (R20, R37); zero stops them at once.
+    /// How long running invocations may take to finish when a shard is given up. Zero stops them at once.
     pub handoff_grace: Duration,
-    /// How long to keep trying while no manager answers (R38).
+    /// How long to keep trying to register while no manager answers.
     pub registration_patience: Duration,
 }
 
 impl Identity {
-    /// Name and address of an executor that is bound to `bound`: what was given, else what follows from it.
+    /// The name and address of an executor that listens on `bound`. Those that are not configured are derived from `bound`.
     ///
     /// # Errors
     /// Names `executor.address` when it was not given and `bound` is a wildcard, which nobody can dial; names
@@ -88,27 +88,27 @@ fn name_of(address: &Address) -> String {
     address.as_str().chars().map(|c| if allowed(c) { c } else { '-' }).collect()
 }
 
-/// `[agents]`: what one executor takes in.
+/// `[agents]`: how much one executor takes on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Agents {
-    /// Agents in memory.
+    /// The most agents in memory.
     pub max_in_memory: usize,
-    /// Invocations that wait for one agent.
+    /// The most invocations that wait for one agent.
     pub queue: usize,
-    /// After how long without work an agent is suspended; zero: only when memory is short.
+    /// An agent is suspended after this long without work. With zero, that happens only when memory is short.
     pub idle_after: Duration,
 }
 
-/// `[bridge]`: agent types that applications decide for.
+/// `[bridge]`: the agent types whose logic runs in an external application.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Bridge {
-    /// Which, and where the applications are.
+    /// The agent types, each with the URL of its application.
     pub apps: Vec<BridgedApp>,
     /// Certificates to trust beside the system's, for applications over `https`.
     pub ca_file: Option<PathBuf>,
     /// How long one attempt may take.
     pub timeout: Duration,
-    /// Calls of one application at once.
+    /// The most calls to one application at once.
     pub calls: usize,
 }
 
@@ -140,26 +140,25 @@ impl Bridge {
 pub struct Oplog {
     /// Where oplogs are kept.
     pub url: StorageUrl,
-    /// Who signs the certificate of a server in `rediss:`; `None`: somebody whom the system trusts.
+    /// The authorities that sign the certificate of a `rediss:` server. `None` trusts the system's.
     pub ca_file: Option<PathBuf>,
     /// After how many entries the whole state is written.
     pub snapshot_every: u32,
-    /// How long the lock may be held without a commit before its holder counts as frozen and is stepped around.
+    /// How long a writer may hold the SQLite lock without a commit. After that it counts as frozen, and others bypass it.
     pub step_around_after: Duration,
     /// `[oplog.archive]`.
     pub archive: Archive,
 }
 
 impl Oplog {
-    /// Whether they are kept where they are when nobody says where.
+    /// Whether `oplog.url` has its default value.
     #[must_use]
     pub fn is_built_in(&self) -> bool {
         keys::OPLOG_URL.is_default(&self.url, kind::storage)
     }
 }
 
-/// Well below a lease, so that a frozen writer does not cost its shards' next owner one.
-/// Not longer than a lease: a planned move should not take longer than a crash.
+/// The default grace. It is no longer than a lease, because a planned move should not take longer than a crash.
 const fn handoff_grace(profile: Profile) -> Duration {
     match profile {
         Profile::Wan | Profile::Lan => Duration::from_secs(10),
@@ -167,6 +166,7 @@ const fn handoff_grace(profile: Profile) -> Duration {
     }
 }
 
+/// The default is well below a lease, so that a frozen writer does not delay the next owner of its shards that long.
 const fn step_around_after(profile: Profile) -> Duration {
     match profile {
         Profile::Wan | Profile::Lan => Duration::from_secs(1),
@@ -191,6 +191,7 @@ impl Read for ExecutorConfig {
         let cluster = reader.checked(&keys::CLUSTER_NAME, ClusterName::new);
         let expected = reader.optional(&keys::EXPECTED_SHARD_COUNT, shard_count);
         reader.show_unset(&keys::EXPECTED_SHARD_COUNT, "", "unset: the manager says");
+
         let lease = Lease::read(reader);
         let listen = Listen::read(reader, &keys::EXECUTOR_GRPC, &keys::EXECUTOR_HTTP);
         let executor = read_identity(reader, &lease, &listen);
@@ -199,6 +200,7 @@ impl Read for ExecutorConfig {
             queue: reader.whole(&keys::AGENTS_QUEUE),
             idle_after: reader.duration(&keys::AGENTS_IDLE_AFTER),
         };
+
         let bridge = Bridge::read(reader);
         let url = reader.storage(&keys::OPLOG_URL);
         let oplog = Oplog {
@@ -213,6 +215,7 @@ impl Read for ExecutorConfig {
             archive: Archive::read(reader, &url),
             url,
         };
+
         if oplog.archive.blobs.is_some() && matches!(cluster.as_str(), "." | "..") {
             let why =
                 format!("\"{cluster}\" cannot name the cluster's folder below oplog.archive.url; choose another name");
@@ -224,6 +227,7 @@ impl Read for ExecutorConfig {
         if reader.is_set(&keys::STEP_AROUND_AFTER) && !matches!(oplog.url, StorageUrl::Sqlite(_)) {
             reader.warnings.push("oplog.step_around_after has no effect: only oplogs in sqlite: have that lock".into());
         }
+
         let limits = Limits::read(reader);
         Self {
             cluster,
@@ -276,7 +280,7 @@ fn read_identity(reader: &mut Reader, lease: &Lease, listen: &Listen) -> Identit
     identity
 }
 
-/// A free port is known only once it is bound; what follows from the address is then shown as such.
+/// Shows the name and address that are derived. With port 0 they are not known yet, and are shown as such.
 fn show_identity(reader: &mut Reader, identity: &Identity, bound: SocketAddr) {
     let later = bound.port() == 0 && identity.address.is_none();
     match identity.resolve(bound) {
@@ -321,6 +325,7 @@ fn check_timing(reader: &mut Reader, identity: &Identity, lease: &Lease) {
         );
         reader.contradiction(&keys::REGISTRATION_PATIENCE, arithmetic);
     }
+
     let duration = lease.times.ttl().as_duration();
     if identity.handoff_grace > duration {
         reader.warnings.push(format!(

@@ -10,11 +10,11 @@ pub(crate) const MAX_FILE_BYTES: u64 = 1 << 20;
 /// A key of a file, as it stands there.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct FileKey {
-    /// Dotted.
+    /// The key's full name, with dots.
     pub path: String,
     /// Its value in text form; `None` for a table without keys.
     pub text: Option<String>,
-    /// From 1.
+    /// The number of its line, from 1.
     pub line: usize,
 }
 
@@ -35,7 +35,7 @@ fn line_of(text: &str, at: usize) -> usize {
     1 + text.bytes().take(at).filter(|byte| *byte == b'\n').count()
 }
 
-/// As deep as the parser lets tables nest, which it bounds.
+/// Adds the keys of `table` and of its inner tables. The parser limits the nesting, and so the depth of this recursion.
 fn walk(text: &str, prefix: &str, table: &DeTable<'_>, keys: &mut Vec<FileKey>) {
     for (name, value) in table {
         let path = if prefix.is_empty() { name.get_ref().to_string() } else { format!("{prefix}.{}", name.get_ref()) };
@@ -68,7 +68,7 @@ fn scalar(value: &DeValue<'_>) -> String {
     }
 }
 
-/// One more than the longest accepted list is enough to refuse it.
+/// Joins the items with commas. It stops one item after the longest accepted list, which is enough to refuse it.
 fn list(items: &DeArray<'_>) -> String {
     let items: Vec<_> = items.iter().take(LONGEST_LIST + 1).map(Spanned::get_ref).map(scalar).collect();
     items.join(",")

@@ -1,4 +1,6 @@
-//! How a gateway forwards requests. It travels in [`crate::Loaded`], because [`crate::Route`] is released.
+//! The keys that say how a gateway forwards requests.
+//!
+//! Their values are in [`crate::Loaded`], because [`crate::Route`] is public API that cannot gain a field.
 
 use crate::key::{Default, Key};
 use crate::keys::{GATEWAY_GRPC, GATEWAY_HTTP, ROUTE_DEADLINE, key};
@@ -36,7 +38,7 @@ key!(
     "off",
     "How requests with a key reach a service that has no tunnel. With off, their callers are redirected."
 );
-// `Kind` is released. This one makes the value a list, and `Key::accepted` describes the entries.
+// The public `Kind` cannot gain a variant. `AgentTypes` only makes the value a list, and `Key::accepted` describes it.
 key!(
     KEY,
     "route.key",
@@ -130,12 +132,13 @@ key!(
     "For https: the name that the services' certificates must have."
 );
 
-/// The defaults for a binary whose `keys` lack them.
+/// Reads the forwarding keys. A binary whose `keys` lack them gets the defaults.
 pub(crate) fn read(reader: &mut Reader, keys: &[&Key]) -> Settings {
     let mut settings = Settings::default();
     if !keys.contains(&&FORWARD) {
         return settings;
     }
+
     settings.scheme = reader.value(&FORWARD, |text| match text {
         "off" => Some(None),
         "http" => Some(Some(Scheme::Http)),
@@ -145,7 +148,8 @@ pub(crate) fn read(reader: &mut Reader, keys: &[&Key]) -> Settings {
     settings.keys = list(reader, &KEY, |entry| entry.parse().ok());
     settings.distrusts_key_header = !trusts_key_header(reader);
     settings.keyless = keyless(reader);
-    let (buffers, space_mib) = (reader.value(&BUFFER_UPLOADS, kind::yes), reader.whole(&BUFFER_SPACE));
+    let buffers = reader.value(&BUFFER_UPLOADS, kind::yes);
+    let space_mib = reader.whole(&BUFFER_SPACE);
     settings.buffer_space_mib = buffers.then_some(space_mib);
     settings.stop_grace = reader.optional_duration(&STOP_GRACE);
     settings.idle_timeout = reader.optional_duration(&IDLE_TIMEOUT);
@@ -164,6 +168,7 @@ pub(crate) fn read(reader: &mut Reader, keys: &[&Key]) -> Settings {
     let printable = |text: &str| (!text.contains(char::is_control)).then(|| text.to_owned());
     settings.ca_file = reader.optional(&CA_FILE, printable).map(PathBuf::from);
     settings.server_name = reader.optional(&SERVER_NAME, printable);
+
     if settings.keyless != Keyless::Gateway && settings.scheme.is_none() && !reader.is_set(&crate::tunnels::ADDRESS) {
         reader.warnings.push("route.keyless reaches only services with a tunnel: route.forward is off".to_owned());
     }
@@ -176,9 +181,10 @@ pub(crate) fn read(reader: &mut Reader, keys: &[&Key]) -> Settings {
             reader.warnings.push(format!("{} is not used: route.forward is not https", key.path));
         }
     }
-    [&STOP_GRACE, &KEY, &CORS_ORIGINS, &TRUSTED_PROXIES, &CA_FILE, &SERVER_NAME]
-        .into_iter()
-        .for_each(|key| reader.show_unset(key, "", "unset"));
+
+    for key in [&STOP_GRACE, &KEY, &CORS_ORIGINS, &TRUSTED_PROXIES, &CA_FILE, &SERVER_NAME] {
+        reader.show_unset(key, "", "unset");
+    }
     settings
 }
 
@@ -201,15 +207,20 @@ fn trusts_key_header(reader: &mut Reader) -> bool {
     trusts.unwrap_or(true)
 }
 
+/// Reads `route.keyless`, and `listen.api`, to which the gateway's own routes then move.
 fn keyless(reader: &mut Reader) -> Keyless {
     let is_on = reader.value(&KEYLESS, |text| matches!(text, "off" | "any").then_some(text == "any"));
-    let [grpc, http] = [&GATEWAY_GRPC, &GATEWAY_HTTP].map(|key| reader.peek(key, kind::listen));
+    let grpc = reader.peek(&GATEWAY_GRPC, kind::listen);
+    let http = reader.peek(&GATEWAY_HTTP, kind::listen);
     let beside = http.map(|http| SocketAddr::new(http.ip(), if http.port() == 0 { 0 } else { API_PORT }));
-    let api = reader.optional(&API, kind::listen).or(beside).filter(|_| is_on);
+    let configured = reader.optional(&API, kind::listen);
+    let api = if is_on { configured.or(beside) } else { None };
+
     reader.show_unset(&API, api.map(|it| it.to_string()).unwrap_or_default(), "unset");
     if reader.is_set(&API) && !is_on {
         reader.warnings.push("listen.api is not used: route.keyless is off".to_owned());
     }
+
     let Some(api) = api else { return Keyless::Gateway };
     if [grpc, http].into_iter().flatten().any(|other| are_one_port(api, other)) {
         reader.contradiction(&API, format!("{api} is also listen.http or listen.grpc; give each its own port"));

@@ -9,7 +9,7 @@ use crate::show::ShownValue;
 use leasehold_model::{Address, ClusterName};
 use std::time::Duration;
 
-/// Everything that `shard-executor route` can be told.
+/// The configuration of `shard-executor route`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct GatewayConfig {
     /// `cluster.name`: the only cluster whose executors are called. Unset: that of the first manager that answers.

@@ -1,4 +1,4 @@
-//! What is known of one key, and the text that goes with it.
+//! The description of one key: its name, kind, default and meaning.
 
 use crate::kind::Kind;
 
@@ -9,13 +9,13 @@ pub struct Key {
     pub path: &'static str,
     /// What its value may be.
     pub kind: Kind,
-    /// What holds when nobody sets it.
+    /// What applies when the key is not set.
     pub default: Default,
     /// What it does, as a sentence.
     pub meaning: &'static str,
 }
 
-/// What holds when a key is not set.
+/// What applies when a key is not set.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Default {
     /// This value, in text form.
@@ -51,7 +51,7 @@ impl Key {
         }
     }
 
-    /// Whether it stands in the table `path`.
+    /// Whether this key is inside the TOML table `path`.
     #[must_use]
     pub(crate) fn is_in(&self, path: &str) -> bool {
         self.path.strip_prefix(path).is_some_and(|rest| rest.starts_with('.'))
@@ -63,7 +63,7 @@ impl Key {
         self.path.split_once('.').map_or(self.path, |(_, name)| name)
     }
 
-    /// Whether `value` is what holds when it is not set; `read` reads the text form.
+    /// Whether `value` is this key's default. `read` parses the default's text.
     pub(crate) fn is_default<T: PartialEq>(&self, value: &T, read: impl FnOnce(&str) -> Option<T>) -> bool {
         match self.default {
             Default::Text(text) => read(text).as_ref() == Some(value),

@@ -1,4 +1,6 @@
-//! What a value may be: its text form, its range, and how both are told to a person.
+//! The kinds of values: how each is parsed, what range it accepts, and how that is described to people.
+//!
+//! The parsers here return `None` for a text that is not accepted.
 
 use crate::source::Source;
 use leasehold_model::archive::{ACCEPTED_ARCHIVE, ACCEPTED_ENDPOINT};
@@ -33,7 +35,7 @@ pub enum Kind {
     Name,
     /// `host:port` that somebody else dials.
     Address,
-    /// One or more of them.
+    /// One or more of `host:port`.
     Addresses,
     /// `IP:port` to listen on.
     Listen,
@@ -51,7 +53,7 @@ pub enum Kind {
     Endpoint,
     /// A region of S3.
     Region,
-    /// Agent types with the applications that decide for them.
+    /// Agent types, each with the URL of the application that implements it.
     Apps,
     /// Names of agent types.
     AgentTypes,
@@ -140,7 +142,7 @@ impl fmt::Display for StorageUrl {
     }
 }
 
-/// An agent type and the application that decides for it.
+/// An agent type and the application that implements it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BridgedApp {
     /// The agent type's name.
@@ -156,7 +158,7 @@ impl BridgedApp {
         self.url.starts_with("https://")
     }
 
-    /// Whether the application is on this machine, so that nobody reads along.
+    /// Whether the application is on this machine, so that nobody on the network can read its traffic.
     #[must_use]
     pub fn is_local(&self) -> bool {
         let place = behind_scheme(&self.url).unwrap_or_default();
@@ -187,13 +189,13 @@ fn app(text: &str) -> Option<BridgedApp> {
     let rest = behind_scheme(url)?;
     let (place, path) = rest.split_once('/').unwrap_or((rest, ""));
     let sound = |c: char| c.is_ascii_graphic() && !"?#%\"<>\\^`{|}".contains(c);
-    // A type is written as a name is.
+    // The name of an agent type follows the same rules as a cluster's name.
     let named = ClusterName::new(kind).is_ok() && Address::new(place).is_ok();
     let url = url.trim_end_matches('/').to_owned();
     (named && path.chars().all(sound)).then(|| BridgedApp { kind: kind.to_owned(), url })
 }
 
-/// A type is written as a name is.
+/// A list of distinct agent types. Their names follow the same rules as a cluster's name.
 pub(crate) fn agent_types(text: &str) -> Option<Vec<String>> {
     let named = |item: &str| ClusterName::new(item.trim()).ok().map(String::from);
     let names: Vec<_> = text.split(',').take(MAX_APPS + 1).map(named).collect::<Option<_>>()?;
@@ -214,7 +216,7 @@ pub(crate) fn whole(text: &str, min: u64, max: u64) -> Option<u64> {
 
 /// Plain digits for a whole number as other programs write it: `5.0`, `1e+06`, `-0`. Any other text stays as it is.
 pub(crate) fn plain_digits(text: String) -> String {
-    // Below this, a float tells every whole number from the next.
+    // Below this, a float represents every whole number exactly.
     const EXACT: f64 = 9_007_199_254_740_992.0;
     match text.parse::<f64>() {
         Ok(number) if number.fract() == 0.0 && (0.0..EXACT).contains(&number) => number.abs().to_string(),
@@ -241,7 +243,7 @@ pub(crate) fn addresses(text: &str) -> Option<Vec<Address>> {
     (list.len() <= MAX_ADDRESSES).then_some(list)
 }
 
-/// A zone is written as a name is.
+/// A zone. Its name follows the same rules as a cluster's name.
 pub(crate) fn zone(text: &str) -> Option<String> {
     ClusterName::new(text).ok().map(String::from)
 }
@@ -250,7 +252,7 @@ pub(crate) fn file(text: &str) -> Option<PathBuf> {
     (!text.contains(char::is_control)).then(|| PathBuf::from(text))
 }
 
-/// A region is written as part of a host's name.
+/// A region of S3. It must be valid as a part of a host name.
 pub(crate) fn region(text: &str) -> Option<String> {
     let sound = text.len() <= 64 && text.chars().all(|c| c.is_ascii_alphanumeric() || c == '-');
     sound.then(|| text.to_owned())
@@ -266,7 +268,7 @@ pub(crate) fn yes(text: &str) -> Option<bool> {
 
 /// Where oplogs may be.
 pub(crate) fn storage(text: &str) -> Option<StorageUrl> {
-    // Behind a `#` a client could be told not to verify the server.
+    // Refuse `#`, because a fragment can tell the Redis client not to verify the server.
     let sound = |rest: &str| !rest.is_empty() && !rest.contains('#') && !rest.contains(char::is_control);
     match text.strip_prefix("redis://").or_else(|| text.strip_prefix("rediss://")) {
         Some(rest) if sound(rest) => Some(StorageUrl::Redis(text.to_owned())),
@@ -319,9 +321,12 @@ pub(crate) fn parts_per_million(text: &str) -> Option<u32> {
     digits(percent)?.checked_mul(10_000)?.checked_add(digits(&format!("{decimals:0<4}"))?)
 }
 
-/// Digits alone: `str::parse` would also take a sign.
+/// Parses digits only. `str::parse` alone would also accept a sign.
 fn digits(text: &str) -> Option<u32> {
-    text.bytes().all(|byte| byte.is_ascii_digit()).then(|| text.parse().ok())?
+    if !text.bytes().all(|byte| byte.is_ascii_digit()) {
+        return None;
+    }
+    text.parse().ok()
 }
 
 /// A span as people read it: `60s`, `59.94s`, `500ms`.

@@ -1,4 +1,7 @@
-//! Lays the sources over each other. The only place that knows figment.
+//! Merges the sources of a configuration, and refuses unknown keys. This is the only module that uses figment.
+//!
+//! Each source is a *layer*, and a later layer overrides an earlier one. Values stay text here, and `reader` parses them.
+//! For an unknown key, the error suggests what may have been meant.
 
 use crate::error::Problem;
 use crate::file::{self, FileKey, MAX_FILE_BYTES};
@@ -13,17 +16,17 @@ use std::collections::BTreeMap;
 use std::io::Read as _;
 use std::path::Path;
 
-/// The sources, laid over each other, and what was wrong with them on the way.
+/// The merged sources, and the problems that were found while reading them.
 pub(crate) struct Layers {
     figment: Figment,
     /// Which command this is read for.
     binary: &'static str,
-    /// The keys of any command that were passed over; `None`: those of others are refused.
+    /// The keys of other commands that were ignored. `None` if such keys are refused instead.
     pub passed_over: Option<Vec<String>>,
     keys: &'static [&'static Key],
     /// The keys of the process's other parts.
     of_other_parts: Vec<&'static Key>,
-    /// Where each key stands, by the name of the layer and the key.
+    /// The source of each value, by the layer's name and the key.
     places: BTreeMap<(String, String), Source>,
     pub quotas: quota::Sections,
     pub problems: Vec<Problem>,
@@ -69,17 +72,20 @@ impl Layers {
             values.iter().map(value).collect()
         };
         layers.add("command", values(part.defaults));
-        // As for the command's flags, an empty variable is not set. It still unsets an optional key.
+
+        // An empty variable counts as not set, as it does for the command's flags. But it still unsets an optional key.
         let required = Vec::from_iter(keys.iter().filter(|key| matches!(key.default, Default::Text(_))));
         let mut sources = sources.clone();
         sources.env.retain(|(name, value)| {
             value.to_str().map(typed::trimmed) != Some("") || !required.iter().any(|key| *name == *key.variable())
         });
+
         layers = layers.over(&sources);
         layers.add("fixed", values(part.fixed));
         layers
     }
 
+    /// Adds the file, the environment and the flags, in that order.
     fn over(self, sources: &Sources) -> Self {
         let mut layers = self;
         if let Some(path) = &sources.file {
@@ -135,6 +141,7 @@ impl Layers {
                 return;
             }
         };
+
         let mut values = Vec::new();
         for FileKey { path: key, text, line } in found {
             let place = Source::File { path: path.to_owned(), line };
@@ -156,7 +163,7 @@ impl Layers {
             let Some(rest) = variable.strip_prefix(ENV_PREFIX) else {
                 // Kubernetes sets LEASEHOLD_PORT=tcp://… for a service of that name.
                 if !value.as_encoded_bytes().starts_with(b"tcp://") {
-                    self.warnings.extend(self.nearly(&variable));
+                    self.warnings.extend(self.near_miss_warning(&variable));
                 }
                 continue;
             };
@@ -183,18 +190,24 @@ impl Layers {
         self.add("environment", values);
     }
 
-    /// What to warn of if `variable` sets nothing and is nearly that of a key or a flag.
-    fn nearly(&self, variable: &str) -> Option<String> {
-        let written = variable.strip_prefix("LEASEHOLD_").filter(|_| !OF_COMMAND_LINE.contains(&variable))?;
+    /// A warning if `variable`, which sets nothing, looks like a misspelling of one that does.
+    fn near_miss_warning(&self, variable: &str) -> Option<String> {
+        if OF_COMMAND_LINE.contains(&variable) {
+            return None;
+        }
+        let written = variable.strip_prefix("LEASEHOLD_")?;
         let written: String = written.to_lowercase().replace("__", "_").chars().take(64).collect();
+
         let alike = |key: &Key| strsim::normalized_damerau_levenshtein(&written, &key.path.replace('.', "_"));
         let of_flag = || {
+            // Only a unit reads most of these variables, and only a unit has other parts.
+            if self.of_other_parts.is_empty() {
+                return None;
+            }
             let is_near = |known: &&&str| {
                 strsim::damerau_levenshtein(&written, &known.trim_start_matches("LEASEHOLD_").to_lowercase()) <= 1
             };
-            // Only a unit reads most of these.
-            let known = OF_COMMAND_LINE.iter().chain(OF_PLATFORMS).find(is_near);
-            known.filter(|_| !self.of_other_parts.is_empty()).map(ToString::to_string)
+            OF_COMMAND_LINE.iter().chain(OF_PLATFORMS).find(is_near).map(ToString::to_string)
         };
         let known = nearest(self.keys, ALIKE_IN_ALL, alike).map(Key::variable).or_else(of_flag)?;
         Some(format!("{} sets nothing; did you mean {known}?", bare(variable)))
@@ -231,12 +244,16 @@ impl Layers {
 
     /// Only a manager reads quotas. Other commands treat them like its other keys.
     fn add_quota(&mut self, key: &str, text: Option<String>, place: Source) {
-        let (owner, binary) = (ManagerConfig::BINARY, self.binary);
+        let owner = ManagerConfig::BINARY;
+        let binary = self.binary;
         if self.passed_over.is_some() || (binary != owner && !self.of_other_parts.is_empty()) {
             return;
         }
+
         if binary == owner {
-            self.problems.extend(self.quotas.add(key, text, place).err());
+            if let Err(problem) = self.quotas.add(key, text, place) {
+                self.problems.push(problem);
+            }
         } else if let Source::Environment(variable) = &place {
             self.warnings.push(format!("{variable} is a setting of {owner}: not used by {binary}"));
         } else {
@@ -258,6 +275,7 @@ impl Layers {
         if let (Some(_), Some(passed_over)) = (owner, &mut self.passed_over) {
             return passed_over.push(key.to_owned());
         }
+
         let hint = match owner {
             Some(owner) => format!("it is a setting of {owner}, not of {}", self.binary),
             None => hint(key, self.binary, &[self.keys, &self.of_other_parts].concat()),
@@ -266,21 +284,22 @@ impl Layers {
     }
 }
 
-/// figment nests at dots; here a key is one name, so that a table in the place of a value cannot hide it.
+/// The name under which figment stores `key`. It has no dots, because figment would nest at them, and a table in the place
+/// of a value could then hide the key.
 fn flat(key: &str) -> String {
     key.replace('.', "__")
 }
 
-/// The first command that has such a key.
-fn owner_of(such: impl Fn(&Key) -> bool) -> Option<&'static str> {
-    BINARIES.iter().find(|(_, keys)| keys.iter().any(|known| such(known))).map(|(binary, _)| *binary)
+/// The first command that has a key for which `matches` holds.
+fn owner_of(matches: impl Fn(&Key) -> bool) -> Option<&'static str> {
+    BINARIES.iter().find(|(_, keys)| keys.iter().any(|known| matches(known))).map(|(binary, _)| *binary)
 }
 
-/// How alike two names must be for one to be offered for the other, from 0 to 1: a guess that is far off misleads.
+/// How similar a key must be to be suggested for an unknown one, from 0 to 1. A poor guess would mislead.
 const ALIKE: f64 = 0.6;
-/// The same for the last part alone, whatever the section.
+/// The least similarity if only one part of the key is compared: its section, or the name within it.
 const ALIKE_IN_PART: f64 = 0.75;
-/// The same for a variable that may be meant for others: Kubernetes, for one, sets some that begin like ours.
+/// The least similarity for a variable that may be meant for another program. Kubernetes sets some with our prefix.
 const ALIKE_IN_ALL: f64 = 0.85;
 
 /// What somebody who wrote `key` may have meant: a key that is nearly the same, the keys of a section that is, or where to
@@ -291,18 +310,23 @@ fn hint(key: &str, binary: &str, keys: &[&'static Key]) -> String {
     let first = key.split('.').next().unwrap_or_default();
     let last = key.rsplit('.').next().unwrap_or_default();
     let alike = strsim::normalized_damerau_levenshtein;
-    // `lease` is a section, and a key of another one.
-    let is_section = nearest(keys, ALIKE_IN_PART, |known| alike(&key, known.section())).is_some();
-    if let Some(known) = nearest(keys, ALIKE, |known| alike(&key, known.path))
-        .or_else(|| nearest(keys, ALIKE_IN_PART, |known| alike(last, known.name())).filter(|_| !is_section))
-    {
+
+    if let Some(known) = nearest(keys, ALIKE, |known| alike(&key, known.path)) {
         return format!("did you mean {}?", known.path);
     }
+
+    // Try the name without its section, unless the key looks like a section. `lease` is both a section and a name.
+    let is_section = nearest(keys, ALIKE_IN_PART, |known| alike(&key, known.section())).is_some();
+    if !is_section && let Some(known) = nearest(keys, ALIKE_IN_PART, |known| alike(last, known.name())) {
+        return format!("did you mean {}?", known.path);
+    }
+
     if let Some(known) = nearest(keys, ALIKE, |known| alike(first, known.section())) {
         let section = known.section();
         let of: Vec<_> = keys.iter().filter(|key| key.section() == section).map(|key| key.path).collect();
         return format!("section {section} has {}", of.join(", "));
     }
+
     let command = match binary.split_once(' ') {
         Some((binary, part)) => format!("{binary} config --{part} default"),
         None => format!("{binary} config default"),
@@ -316,8 +340,10 @@ fn nearest(keys: &[&'static Key], least: f64, score: impl Fn(&Key) -> f64) -> Op
     scored.max_by(|(_, a), (_, b)| a.total_cmp(b)).map(|(key, _)| key)
 }
 
+/// The content of the configuration file.
+///
 /// # Errors
-/// What to tell: not there, not readable, too large.
+/// A message for people, if the file is missing, unreadable or too large.
 fn read_file(path: &Path) -> Result<Vec<u8>, String> {
     let file = std::fs::File::open(path).map_err(|error| format!("cannot be read: {error}"))?;
     let mut bytes = Vec::new();

@@ -1,4 +1,4 @@
-//! `[leadership]`, and what of `[store]` only etcd has: distributed mode.
+//! The settings of managers with standbys: `[leadership]`, and the keys of `[store]` that only etcd has.
 
 use crate::key::{Default, Key};
 use crate::keys;
@@ -22,7 +22,7 @@ pub enum StandbyGrpc {
 /// How several managers share a cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Leadership {
-    /// The ttl of the leader's lease that is asked for; what the store grants counts.
+    /// The length of the leader's lease to ask for. The store may grant another, which then applies.
     pub lease_ttl: Duration,
     /// What a standby does with its gRPC port.
     pub standby_grpc: StandbyGrpc,
@@ -49,7 +49,7 @@ pub struct EtcdAccess {
     pub identity: Option<(PathBuf, PathBuf)>,
 }
 
-/// What taking over may take beyond the end of the dead leader's lease.
+/// How much longer than the dead leader's lease a takeover may take.
 const FAILOVER_MARGIN: Duration = Duration::from_millis(500);
 
 const OF_ELECTION: &[&Key] =
@@ -63,7 +63,7 @@ const OF_ETCD: &[&Key] = &[
     &keys::STORE_KEY_FILE,
 ];
 
-/// `true` also for a binary whose `known` keys lack it.
+/// Reads `leadership.check_join_tokens`. A binary whose `known` keys lack it gets `true`.
 pub(crate) fn read_check_join_tokens(reader: &mut Reader, known: &[&Key]) -> bool {
     !known.contains(&&keys::CHECK_JOIN_TOKENS) || reader.value(&keys::CHECK_JOIN_TOKENS, kind::yes)
 }
@@ -92,6 +92,7 @@ impl Leadership {
                 return None;
             }
         }
+
         let least = read.etcd.request_timeout.saturating_mul(2);
         if least > read.lease_ttl {
             let arithmetic = format!(
@@ -104,11 +105,13 @@ impl Leadership {
             );
             reader.contradiction(&keys::REQUEST_TIMEOUT, arithmetic);
         }
+
         if read.address.is_none() && listen.grpc.ip().is_unspecified() {
             let why =
                 format!("unset, and nobody can dial listen.grpc = {}; set where this manager is reached", listen.grpc);
             reader.contradiction(&keys::LEADERSHIP_ADDRESS, why);
         }
+
         let failover = read.lease_ttl + FAILOVER_MARGIN;
         let bridged = lease.holder_lease() - lease.holder_lease() / 3;
         if failover > bridged && !reader.is_set(&crate::witness::MANAGERS) {
@@ -120,6 +123,7 @@ impl Leadership {
                 show_duration(bridged),
             ));
         }
+
         if read.etcd.identity.is_some() && read.etcd.ca_file.is_none() {
             let why =
                 "unset, but store.cert_file is set: a certificate is shown to nobody without https, which needs it";
@@ -131,7 +135,7 @@ impl Leadership {
     fn of_keys(reader: &mut Reader, store: &StorageUrl) -> Self {
         let endpoints = if let StorageUrl::Etcd(endpoints) = store { endpoints.clone() } else { Vec::new() };
         let path = |text: &str| (!text.contains(char::is_control)).then(|| PathBuf::from(text));
-        // A user's name is written as others are.
+        // A user's name follows the same rules as a zone's.
         let user = reader.optional(&keys::STORE_USER, kind::zone);
         let password = reader.optional(&keys::STORE_PASSWORD_FILE, path);
         let cert = reader.optional(&keys::STORE_CERT_FILE, path);
@@ -140,10 +144,11 @@ impl Leadership {
             endpoints,
             request_timeout: reader.duration(&keys::REQUEST_TIMEOUT),
             compaction_retention_revisions: reader.whole(&keys::COMPACTION_RETENTION),
-            user: both(reader, (&keys::STORE_USER, user), (&keys::STORE_PASSWORD_FILE, password)),
+            user: both(reader, &keys::STORE_USER, user, &keys::STORE_PASSWORD_FILE, password),
             ca_file: reader.optional(&keys::STORE_CA_FILE, path),
-            identity: both(reader, (&keys::STORE_CERT_FILE, cert), (&keys::STORE_KEY_FILE, key)),
+            identity: both(reader, &keys::STORE_CERT_FILE, cert, &keys::STORE_KEY_FILE, key),
         };
+
         let read = Self {
             lease_ttl: reader.duration(&keys::LEADER_LEASE_TTL),
             standby_grpc: reader.value(&keys::STANDBY_GRPC, |text| match text {
@@ -162,7 +167,7 @@ impl Leadership {
         read
     }
 
-    /// Where a manager is reached that was bound to `bound`.
+    /// The address at which others reach a manager that listens on `bound`.
     ///
     /// # Errors
     /// Names `leadership.address` when it was not given and `bound` is a wildcard, which nobody can dial.
@@ -187,17 +192,23 @@ pub(crate) fn warn_if_set(reader: &mut Reader, keys: &[&Key], condition: &str) {
     }
 }
 
-/// Two keys that mean something only together.
-fn both<A, B>(reader: &mut Reader, a: (&'static Key, Option<A>), b: (&'static Key, Option<B>)) -> Option<(A, B)> {
-    match (a.1, b.1) {
+/// The values of two keys that are used only together. It is a contradiction if only one is set.
+fn both<A, B>(
+    reader: &mut Reader,
+    first_key: &'static Key,
+    first: Option<A>,
+    second_key: &'static Key,
+    second: Option<B>,
+) -> Option<(A, B)> {
+    match (first, second) {
         (Some(one), Some(other)) => Some((one, other)),
         (None, None) => None,
         (Some(_), None) => {
-            reader.contradiction(b.0, format!("unset, but {} is set: they are used together", a.0.path));
+            reader.contradiction(second_key, format!("unset, but {} is set: they are used together", first_key.path));
             None
         }
         (None, Some(_)) => {
-            reader.contradiction(a.0, format!("unset, but {} is set: they are used together", b.0.path));
+            reader.contradiction(first_key, format!("unset, but {} is set: they are used together", second_key.path));
             None
         }
     }

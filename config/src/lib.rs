@@ -1,10 +1,12 @@
 //! Typed configuration of the binaries.
 //!
 //! Values come from four sources, each stronger than the one before: built-in defaults, a TOML file, the environment
-//! (`LEASEHOLD__LEASE__DURATION=60s`), flags (`lease.duration=60s`). Every value remembers which one it came from. A key
-//! that nobody reads, a value outside its range and values that contradict each other are refused, all at once, each with
-//! what would be accepted. Everything is made from one list of keys: loading, the sample files in `config/samples`, the
-//! tables in `docs/configuration.md`.
+//! (`LEASEHOLD__LEASE__DURATION=60s`) and flags (`lease.duration=60s`). Every value remembers its source.
+//!
+//! Unknown keys, values out of range and values that contradict each other are refused. All such problems are reported
+//! together, each with what would be accepted.
+//!
+//! One list of keys drives the loading, the sample files in `config/samples` and the tables in `docs/configuration.md`.
 //!
 //! ```
 //! use leasehold_config::{ManagerConfig, Sources, load};
@@ -89,7 +91,7 @@ pub trait Configuration: Sized + Read {
     fn keys() -> &'static [&'static Key];
 }
 
-/// A configuration that holds together.
+/// A configuration that has passed all checks.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Loaded<T> {
     /// The values.
@@ -114,7 +116,7 @@ pub struct Loaded<T> {
     pub forwarding: leasehold_model::forwarding::Settings,
     /// `agents.uses`, for `AgentTypes::with_uses`. Only [`load_with_security`] returns any.
     pub uses: Vec<QuotaUse>,
-    /// What is allowed and probably not meant; to be logged at start.
+    /// Settings that are allowed but probably not intended. Log them at the start.
     pub warnings: Vec<String>,
     /// An executor's `executor.via` or `executor.gateways`. Only [`load_with_security`] returns one.
     pub uplink: Option<Uplink>,
@@ -123,33 +125,31 @@ pub struct Loaded<T> {
     shown: Vec<ShownValue>,
 }
 
-/// `config` with the defaults of everything beside it.
+/// Wraps `config`, and gives every other setting its default.
 impl<T> From<T> for Loaded<T> {
     fn from(config: T) -> Self {
-        let (membership, security, uses, warnings, quotas, shown) = std::default::Default::default();
-        let (placement, stop_drain) = (std::default::Default::default(), placement::DEFAULT_STOP_DRAIN);
         Self {
             config,
-            membership,
-            placement,
-            stop_drain,
+            membership: leasehold_model::membership::Settings::default(),
+            placement: leasehold_model::plan::Settings::default(),
+            stop_drain: placement::DEFAULT_STOP_DRAIN,
             witnesses: None,
             check_join_tokens: true,
             service: None,
-            security,
+            security: SecuritySettings::default(),
             tunnels: None,
-            forwarding: std::default::Default::default(),
-            uses,
-            warnings,
+            forwarding: leasehold_model::forwarding::Settings::default(),
+            uses: Vec::new(),
+            warnings: Vec::new(),
             uplink: None,
-            quotas,
-            shown,
+            quotas: leasehold_model::quota::Definitions::new(),
+            shown: Vec::new(),
         }
     }
 }
 
 impl<T> Loaded<T> {
-    /// Every key in the order of the sample file with its value and origin, then every value that follows.
+    /// Every key with its value and source, in the order of the sample file. Then the values that are derived from them.
     #[must_use]
     pub fn render_show(&self) -> Vec<ShownValue> {
         self.shown.clone()
@@ -160,11 +160,12 @@ impl<T> Loaded<T> {
 /// `from_loaded` of its process.
 ///
 /// # Errors
-/// Everything that is wrong with the sources, the keys, the values and what they come to together.
+/// Every problem with the sources, the keys, the values and their combination.
 pub fn load_with_security<T: Configuration>(sources: &Sources) -> Result<Loaded<T>, ConfigError> {
     finish(Layers::read(T::BINARY, T::keys(), sources))
 }
 
+/// Reads and checks every section from `layers`.
 fn finish<T: Configuration>(mut layers: Layers) -> Result<Loaded<T>, ConfigError> {
     let quotas = std::mem::take(&mut layers.quotas);
     let mut reader = Reader::new(layers);
@@ -180,8 +181,9 @@ fn finish<T: Configuration>(mut layers: Layers) -> Result<Loaded<T>, ConfigError
     let tunnels = tunnels::read(&mut reader, T::keys());
     let forwarding = forwarding::read(&mut reader, T::keys());
     let uses = uses::read(&mut reader, T::keys());
+
     let Reader { mut problems, mut warnings, mut shown, .. } = reader;
-    // A built-in value stood in for each refused one: what it contradicts is nobody's mistake.
+    // A default has replaced each invalid value. A contradiction may be due to that default, so none is reported.
     if problems.iter().any(|problem| matches!(problem, Problem::Invalid { .. })) {
         problems.retain(|problem| !matches!(problem, Problem::Contradiction { .. }));
     }
@@ -190,6 +192,7 @@ fn finish<T: Configuration>(mut layers: Layers) -> Result<Loaded<T>, ConfigError
     if !problems.is_empty() {
         return Err(ConfigError { problems });
     }
+
     shown.extend(config.derived());
     Ok(Loaded {
         config,

@@ -11,7 +11,7 @@ use crate::show::ShownValue;
 use leasehold_model::{ClusterName, ShardCount};
 use std::time::Duration;
 
-/// Everything that `shard-manager serve` can be told.
+/// The configuration of `shard-manager serve`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ManagerConfig {
     /// `cluster.name`.
@@ -24,7 +24,7 @@ pub struct ManagerConfig {
     pub rebalance: Rebalance,
     /// `store.url`.
     pub store: StorageUrl,
-    /// `[leadership]`: there exactly when the store is etcd, or PostgreSQL with `leadership.standbys`.
+    /// `[leadership]`. It is `Some` if the store is etcd, or PostgreSQL with `leadership.standbys`.
     pub leadership: Option<Leadership>,
     /// `[listen]`.
     pub listen: Listen,
@@ -35,7 +35,7 @@ pub struct ManagerConfig {
 }
 
 impl ManagerConfig {
-    /// Whether the state is kept where it is when nobody says where.
+    /// Whether `store.url` has its default value.
     #[must_use]
     pub fn has_built_in_store(&self) -> bool {
         keys::STORE_URL.is_default(&self.store, kind::shared_storage)
@@ -45,9 +45,9 @@ impl ManagerConfig {
 /// `[rebalance]`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Rebalance {
-    /// How long a cold cluster waits after its first registration (R33): at most 10 s.
+    /// How long a cold cluster waits for more executors after its first registration. At most 10 s.
     pub settle: Duration,
-    /// How many shards may be on the move at once for balance (R28).
+    /// How many shards may be moving at once to balance the executors.
     pub max_moves_per_pass: u32,
 }
 

@@ -25,12 +25,15 @@ key!(
     "How long an executor without a tunnel is shown as reconnecting. After that it is shown as gone."
 );
 
-/// The defaults for a binary whose `keys` have no such section.
+/// Reads the section. A binary whose `keys` lack it gets the defaults.
 pub(crate) fn read(reader: &mut Reader, keys: &[&Key]) -> Settings {
     if !keys.contains(&&HEARTBEAT) {
         return Settings::default();
     }
-    let (heartbeat, liveness) = (reader.duration(&HEARTBEAT), reader.duration(&LIVENESS));
+
+    let heartbeat = reader.duration(&HEARTBEAT);
+    let liveness = reader.duration(&LIVENESS);
+
     if liveness < heartbeat * 3 {
         let [liveness, each, least] = [liveness, heartbeat, heartbeat * 3].map(show_duration);
         reader.contradiction(&LIVENESS, format!("{liveness} is below 3 × membership.heartbeat = 3 × {each} = {least}"));

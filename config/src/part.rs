@@ -11,7 +11,7 @@ pub struct Part<'a> {
     pub command: &'static str,
     /// Keys and their values in place of the built-in ones. The sources override them.
     pub defaults: &'a [(&'static str, String)],
-    /// The same, but the sources' values for these keys are meant for another part.
+    /// Keys and values that the sources cannot override. A source's value for one of these keys is meant for another part.
     pub fixed: &'a [(&'static str, String)],
     /// The keys of all parts. Any other is refused.
     pub keys: &'a [&'static [&'static Key]],

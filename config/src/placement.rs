@@ -1,4 +1,4 @@
-//! The keys about moves that the released structs have no field for.
+//! The keys about moves. Their values are in [`crate::Loaded`], because the public structs cannot gain a field.
 
 use crate::key::{Default, Key};
 use crate::keys::key;
@@ -35,7 +35,7 @@ key!(
      left. 0s closes all at once."
 );
 
-/// The defaults for a binary whose `keys` lack them.
+/// Reads `rebalance.by` and `rebalance.load_warning`. A binary whose `keys` lack them gets the defaults.
 pub(crate) fn read(reader: &mut Reader, keys: &[&Key]) -> Settings {
     let mut settings = Settings::default();
     if keys.contains(&&BY) {

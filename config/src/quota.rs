@@ -42,8 +42,13 @@ differs from the one that was applied last. Deleting a section leaves its resour
 
 ";
 
-/// One section: where it was first seen, and the strongest value of each field.
-struct Section(Source, BTreeMap<&'static str, (String, Source)>);
+/// One `[quota.NAME]` section.
+struct Section {
+    /// The source that first mentioned it.
+    first_seen: Source,
+    /// The strongest value of each field, with its source.
+    fields: BTreeMap<&'static str, (String, Source)>,
+}
 
 /// What the sources say under `quota`, still as text.
 #[derive(Default)]
@@ -53,7 +58,7 @@ pub(crate) fn is_key(key: &str) -> bool {
     key.split('.').next() == Some("quota")
 }
 
-/// For a caller that would ignore them.
+/// The error for a program that is given quotas and would not apply them.
 pub(crate) fn not_applied() -> ConfigError {
     let arithmetic = "this program does not apply [quota.NAME]; define them with `shard-manager quota set`".to_owned();
     ConfigError { problems: vec![Problem::Contradiction { key: "quota", arithmetic }] }
@@ -65,11 +70,13 @@ impl Sections {
         let unknown = |hint| Problem::UnknownKey { key: key.to_owned(), found_in: place.clone(), hint };
         let misspelt = || unknown(format!("a section [quota.NAME] has {}", FIELDS.join(", ")));
         let dotted = |parts: &[&str]| {
-            let (name, instead) = (without_password(&parts.join(".")), without_password(&parts.join("_")));
+            let name = without_password(&parts.join("."));
+            let instead = without_password(&parts.join("_"));
             let arithmetic =
                 format!("{} ({place}): a quota's name has no dots; use {}", quoted(&name), quoted(&instead));
             Problem::Contradiction { key: "quota", arithmetic }
         };
+
         let (name, field) = match (&key.split('.').collect::<Vec<_>>()[1..], &text) {
             ([], None) => return Ok(()),
             ([name], None) => (*name, None),
@@ -80,9 +87,15 @@ impl Sections {
         };
         let name =
             ResourceName::new(name).map_err(|invalid| unknown(format!("a quota's name is {}", invalid.accepted)))?;
-        let Section(_, fields) = self.0.entry(name).or_insert_with(|| Section(place.clone(), BTreeMap::new()));
-        fields.extend(field.zip(text).map(|(field, text)| (field, (text, place))));
-        fields.retain(|_, (text, _)| !text.is_empty());
+
+        let section =
+            self.0.entry(name).or_insert_with(|| Section { first_seen: place.clone(), fields: BTreeMap::new() });
+        if let Some(field) = field
+            && let Some(text) = text
+        {
+            section.fields.insert(field, (text, place));
+        }
+        section.fields.retain(|_, (text, _)| !text.is_empty());
         Ok(())
     }
 
@@ -93,28 +106,29 @@ impl Sections {
         warnings: &mut Vec<String>,
         shown: &mut Vec<ShownValue>,
     ) -> Definitions {
-        // `Problem::Invalid` can only name a key of the fixed list.
+        // These are reported as contradictions, because `Problem::Invalid` can only name a key of the fixed list.
         let mut refuse = |arithmetic| problems.push(Problem::Contradiction { key: "quota", arithmetic });
         if self.0.len() > MAX_RESOURCES {
             refuse(format!("{} resources are defined; at most {MAX_RESOURCES} are accepted", self.0.len()));
         }
+
         let mut definitions = Definitions::new();
         for (name, mut section) in self.0 {
             match section.definition() {
                 Ok(definition) => {
-                    for (field, (text, source)) in section.1.iter_mut().filter(|it| WHOLE_NUMBERS.contains(it.0)) {
+                    for (field, (text, source)) in section.fields.iter_mut().filter(|it| WHOLE_NUMBERS.contains(it.0)) {
                         warnings.extend(ambiguous_point(&format!("quota.{name}.{field}"), text, source));
                         *text = plain_digits(std::mem::take(text));
                     }
                     shown.extend(section.shown(&name, definition));
                     definitions.insert(name, definition);
                 }
-                Err(InvalidValue { field, accepted, .. }) => refuse(match section.1.get(field.as_str()) {
+                Err(InvalidValue { field, accepted, .. }) => refuse(match section.fields.get(field.as_str()) {
                     Some((text, source)) => {
                         let text = quoted(&without_password(text));
                         format!("quota.{name}.{field} = {text} ({source}) is not accepted; expected {accepted}")
                     }
-                    None => format!("quota.{name} ({}) has no limit; expected {accepted}", section.0),
+                    None => format!("quota.{name} ({}) has no limit; expected {accepted}", section.first_seen),
                 }),
             }
         }
@@ -124,7 +138,7 @@ impl Sections {
 
 impl Section {
     fn definition(&self) -> Result<Definition, InvalidValue> {
-        let text = |field: &str| self.1.get(field).map(|(text, _)| text.as_str());
+        let text = |field: &str| self.fields.get(field).map(|(text, _)| text.as_str());
         let whole = |field: &str| {
             let parse = |text: &str| {
                 plain_digits(text.to_owned())
@@ -138,6 +152,7 @@ impl Section {
             typed::short_duration(text)
                 .map_err(|_| InvalidValue::new("linger", text, format!("a duration such as 30s{advice}")))
         };
+
         let options = Options {
             rate: text("rate").map(str::parse).transpose()?,
             burst: whole("burst")?,
@@ -151,12 +166,18 @@ impl Section {
     }
 
     fn shown(mut self, name: &ResourceName, definition: Definition) -> Vec<ShownValue> {
-        self.1.entry("when_exhausted").or_insert((definition.when_exhausted.to_string(), Source::Default));
+        self.fields.entry("when_exhausted").or_insert((definition.when_exhausted.to_string(), Source::Default));
         if let Limit::Rate { burst, .. } = definition.limit {
-            self.1.entry("burst").or_insert((burst.to_string(), Source::Default));
+            self.fields.entry("burst").or_insert((burst.to_string(), Source::Default));
         }
-        let set = FIELDS.into_iter().filter_map(|field| self.1.remove_entry(field));
-        set.map(|(field, (text, source))| ShownValue::set(&format!("quota.{name}.{field}"), text, &source)).collect()
+
+        let mut shown = Vec::new();
+        for field in FIELDS {
+            if let Some((text, source)) = self.fields.remove(field) {
+                shown.push(ShownValue::set(&format!("quota.{name}.{field}"), text, &source));
+            }
+        }
+        shown
     }
 }
 

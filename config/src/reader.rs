@@ -1,4 +1,7 @@
-//! Reads keys into typed values, collecting every complaint and what is to be shown.
+//! Parses keys into typed values.
+//!
+//! Reading never stops at an error, so that all problems can be reported together. The reader also collects the warnings,
+//! and the values for `config show`.
 
 use crate::error::Problem;
 use crate::key::{Default, Key};
@@ -19,11 +22,11 @@ pub trait Read {
     /// Reads each key once, noting what is wrong.
     fn read(reader: &mut Reader) -> Self;
 
-    /// The values that follow from it.
+    /// The values that are derived from the keys, for `config show`.
     fn derived(&self) -> Vec<ShownValue>;
 }
 
-/// Reads each key once. A value that is refused is noted, and a built-in one stands in for it until loading fails.
+/// Reads each key once. An invalid value is recorded as a problem, and its default is returned so that reading can go on.
 pub struct Reader {
     layers: Layers,
     pub problems: Vec<Problem>,
@@ -50,6 +53,7 @@ impl Reader {
     pub fn optional<T>(&mut self, key: &'static Key, parse: impl Fn(&str) -> Option<T>) -> Option<T> {
         let unset_by_empty = matches!(key.default, Default::Unset { .. });
         let (text, source) = self.layers.value(key).filter(|(text, _)| !(unset_by_empty && text.is_empty()))?;
+
         let is_whole = matches!(key.kind, Kind::Whole { .. });
         let plain = if is_whole { kind::plain_digits(text.clone()) } else { text.clone() };
         let parsed = parse(&plain);
@@ -57,7 +61,8 @@ impl Reader {
             self.warnings.extend(kind::ambiguous_point(key.path, &text, &source));
         }
         let text = if parsed.is_some() { plain } else { text };
-        // The text goes into what is shown and into complaints, and may hold a secret where none belongs.
+
+        // The text appears in `config show` and in errors. Hide a secret that was put there by mistake.
         let is_no_file = key.kind == Kind::File && !looks_like_path(&text) && !Path::new(&text).exists();
         let text = if is_no_file { NOT_A_FILE.to_owned() } else { without_password(&text) };
         if parsed.is_some() {
@@ -69,7 +74,7 @@ impl Reader {
         parsed
     }
 
-    /// The value of a key that is read, shown and complained of elsewhere.
+    /// The value of a key, without recording it or its problems. Another call reads that key in full.
     pub(crate) fn peek<T>(&self, key: &Key, parse: impl Fn(&str) -> Option<T>) -> Option<T> {
         parse(&self.layers.value(key)?.0)
     }
@@ -79,7 +84,7 @@ impl Reader {
         self.layers.value(key).is_some_and(|(text, source)| source != Source::Default && !text.is_empty())
     }
 
-    /// What an unset key comes to.
+    /// Records for `config show` what applies to `key`, unless a value was recorded for it already.
     pub fn show_unset(&mut self, key: &'static Key, value: impl Into<String>, source: impl Into<String>) {
         if !self.shown.iter().any(|shown| shown.key == key.path) {
             self.shown.push(ShownValue::unset(key.path, value, source));
@@ -100,7 +105,7 @@ impl Reader {
         self.optional(key, |text| kind::duration(text, min, max))
     }
 
-    /// A number that the key's range makes fit into `T`.
+    /// A whole number. The key's range must fit into `T`.
     pub fn whole<T: TryFrom<u64>>(&mut self, key: &'static Key) -> T {
         let (min, max) = whole_range(key);
         self.value(key, |text| T::try_from(kind::whole(text, min, max)?).ok())
@@ -139,7 +144,7 @@ impl Reader {
 
 /// What `key` accepts, and how to mend `refused` if that is a common mistake.
 fn accepted(key: &Key, refused: &str) -> String {
-    let of_unit = typed::duration_advice(refused).filter(|_| matches!(key.kind, Kind::Duration { .. }));
+    let of_unit = if matches!(key.kind, Kind::Duration { .. }) { typed::duration_advice(refused) } else { None };
     match of_unit.as_deref().or_else(|| typed::quotes_advice(refused)) {
         Some(advice) => format!("{}; {advice}", key.accepted()),
         None => key.accepted(),

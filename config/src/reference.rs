@@ -20,7 +20,8 @@ pub fn render_reference() -> String {
     let mut tables: Vec<(Vec<&str>, Vec<String>)> = Vec::new();
     for key in PROCESSES.iter().flat_map(|(_, keys)| *keys) {
         let variants = variants(key.path);
-        let (processes, row) = (variants.iter().map(|(process, _)| *process).collect(), row(&variants));
+        let processes: Vec<&str> = variants.iter().map(|(process, _)| *process).collect();
+        let row = row(&variants);
         match tables.iter_mut().find(|(of, _)| *of == processes) {
             Some((_, rows)) if rows.contains(&row) => {}
             Some((_, rows)) => rows.push(row),
@@ -28,6 +29,7 @@ pub fn render_reference() -> String {
         }
     }
     tables.sort_by_key(|(processes, _)| std::cmp::Reverse(processes.len()));
+
     let mut out = String::new();
     for (processes, rows) in tables {
         let whose = if processes.len() == PROCESSES.len() {
@@ -53,11 +55,12 @@ fn row(variants: &Variants) -> String {
         Default::Text(text) => format!("`{text}`"),
         Default::Unset { then, .. } => then.to_owned(),
     });
-    let (accepted, meaning) = (cell(variants, accepted), cell(variants, |key| key.meaning.to_owned()));
+    let accepted = cell(variants, accepted);
+    let meaning = cell(variants, |key| key.meaning.to_owned());
     format!("| `{}` | {default} | {accepted} | {meaning} |", variants[0].1.path)
 }
 
-/// One text if all processes agree, or else that of each.
+/// The text of a table cell: one text if all processes agree, and otherwise that of each.
 fn cell(variants: &Variants, text: impl Fn(&Key) -> String) -> String {
     let first = text(variants[0].1);
     if variants.iter().all(|(_, key)| text(key) == first) {
@@ -96,10 +99,12 @@ fn profiles() -> String {
         shown.extend(lease.shown_of_executor().into_iter().rev().take(1));
         shown
     };
+
     for ((wan, lan), fast) in of(Profile::Wan).into_iter().zip(of(Profile::Lan)).zip(of(Profile::Fast)) {
         let values = format!("`{}` | `{}` | `{}`", wan.value, lan.value, fast.value);
         push(&mut out, format_args!("| `{}` | {values} | {} |\n", wan.key, wan.source));
     }
+
     let least = |profile: Profile| show_duration(profile.call_deadline_floor() * 3);
     push(
         &mut out,

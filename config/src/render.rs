@@ -12,6 +12,7 @@ pub fn render_default<T: Configuration>() -> String {
          # Stronger than this file: the environment (LEASEHOLD__SECTION__KEY=value), then flags.\n",
         T::BINARY
     );
+
     let mut section = "";
     for key in T::keys() {
         if key.section() != section {
@@ -31,6 +32,7 @@ pub fn render_default<T: Configuration>() -> String {
             }
         }
     }
+
     if T::BINARY == ManagerConfig::BINARY {
         out.push_str(quota::SAMPLE);
     }

@@ -8,14 +8,14 @@ use leasehold_model::lease::{Allowance, LeaseTimes, Profile};
 use std::net::SocketAddr;
 use std::time::Duration;
 
-/// `[lease]`: how long leases last and how their ends are kept apart.
+/// `[lease]`: how long leases last, and the allowance for clock drift.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Lease {
     /// The preset that unset times come from.
     pub profile: Profile,
-    /// Length and call deadline floor, checked against each other (R14).
+    /// The lease's length and the shortest timeout of a call, checked against each other.
     pub times: LeaseTimes,
-    /// What is taken off an executor's copy of a lease for clock-rate error (R9).
+    /// How much shorter an executor counts its lease, to allow for clocks that run at different rates.
     pub allowance: Allowance,
 }
 
@@ -45,7 +45,7 @@ pub(crate) fn preset(reader: &mut Reader, key: &'static Key, profile: Profile, o
     set.unwrap_or(of_profile)
 }
 
-/// R14, as arithmetic.
+/// The error text for a lease that is too short for three attempts to renew it.
 fn too_short(reader: &Reader, profile: Profile, duration: Duration, floor: Duration) -> String {
     let origin = |key: &Key| {
         let shown = reader.shown.iter().find(|shown| shown.key == key.path);
@@ -93,7 +93,7 @@ pub(crate) fn are_one_port(one: SocketAddr, other: SocketAddr) -> bool {
     same_host && one.port() != 0 && one.port() == other.port()
 }
 
-/// `[limits]`: overload is refused, never taken in.
+/// `[limits]`: the load above which a process refuses work.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Limits {
     /// Connections open at a listener.
@@ -142,7 +142,7 @@ pub struct Log {
 }
 
 impl LogLevel {
-    /// As it stands in a configuration.
+    /// The level's name in a configuration.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {

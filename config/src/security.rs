@@ -86,7 +86,7 @@ static KEYS: &[&Key] = &[
     &TRANSITION,
 ];
 
-/// Reads the security keys among `known`. Whoever loads the files checks that they fit together.
+/// Reads the security keys among `known`. The code that loads the files checks that they fit together.
 pub(crate) fn read(reader: &mut Reader, known: &[&'static Key]) -> SecuritySettings {
     let mut text = |key: &'static Key| {
         let text = reader.optional(key, |text| (!text.contains(char::is_control)).then(|| text.to_owned()));
@@ -97,6 +97,7 @@ pub(crate) fn read(reader: &mut Reader, known: &[&'static Key]) -> SecuritySetti
         }
         text
     };
+
     let mut settings = SecuritySettings::default();
     settings.join_token_file = text(&JOIN_TOKEN_FILE).map(PathBuf::from);
     settings.admin_token_file = text(&ADMIN_TOKEN_FILE).map(PathBuf::from);

@@ -14,7 +14,7 @@ key!(
     "The only service whose processes may hold shards. Agent executors are the service shard-executor."
 );
 
-/// `None` also for a binary whose `keys` lack it.
+/// Reads the key. `None` if it is unset, or if the binary's `keys` lack it.
 pub(crate) fn read(reader: &mut Reader, keys: &[&Key]) -> Option<ServiceName> {
     if !keys.contains(&&SERVICE) {
         return None;

@@ -10,7 +10,7 @@ pub struct Undecodable {
 }
 
 impl Undecodable {
-    /// The fault follows `read`, which is UTF-8.
+    /// An error at the position after `read`, the UTF-8 text that was decoded so far.
     fn after(read: &[u8], what: impl Into<String>) -> Self {
         Self { line: read.split(|byte| *byte == b'\n').count(), what: what.into() }
     }

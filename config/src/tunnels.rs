@@ -56,11 +56,14 @@ pub(crate) fn read(reader: &mut Reader, known: &[&'static Key]) -> Option<Tunnel
     if !known.contains(&&ADDRESS) {
         return None;
     }
+
     let address = reader.optional(&ADDRESS, |text| Address::new(text).ok());
     let listen = reader.optional(&LISTEN, kind::listen).or_else(|| listen_for(address.as_ref()?));
-    let (limit, grace) = (reader.whole(&LIMIT), reader.duration(&GRACE));
+    let limit = reader.whole(&LIMIT);
+    let grace = reader.duration(&GRACE);
     reader.show_unset(&ADDRESS, "", "unset: the gateway only routes");
     reader.show_unset(&LISTEN, listen.map(|it| it.to_string()).unwrap_or_default(), "unset: follows tunnels.address");
+
     match &address {
         None if listen.is_some() => {
             reader.contradiction(&LISTEN, "it has no effect without tunnels.address; set that too".to_owned());
@@ -73,6 +76,7 @@ pub(crate) fn read(reader: &mut Reader, known: &[&'static Key]) -> Option<Tunnel
     Some(Tunnels { address: address?, listen: listen?, limit, grace })
 }
 
+/// The default of `tunnels.listen`: the port of `address`, on all interfaces unless `address` is a loopback address.
 fn listen_for(address: &Address) -> Option<SocketAddr> {
     let (host, port) = address.as_str().rsplit_once(':')?;
     let ip = match host.trim_matches(['[', ']']).parse::<IpAddr>() {

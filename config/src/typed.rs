@@ -4,10 +4,11 @@ use std::ffi::{OsStr, OsString};
 use std::path::Path;
 use std::time::Duration;
 
-/// The words of clap, which reads the variables of flags.
+/// The words for false and for true. They are the ones that clap accepts in the variables of flags.
 const BOOLEANS: [[&str; 6]; 2] = [["false", "no", "off", "0", "f", "n"], ["true", "yes", "on", "1", "t", "y"]];
 
-/// `text` without white space and byte order marks around it. A file that has such a name keeps it, since it may hold data.
+/// `text` without white space and byte order marks around it. If a file exists under the untrimmed name, `text` is kept,
+/// because that file may hold data.
 pub(crate) fn trimmed(text: &str) -> &str {
     let inner = text.trim_matches(|it: char| it.is_whitespace() || it == '\u{feff}');
     let path = text.strip_prefix("sqlite://").or_else(|| text.strip_prefix("sqlite:")).unwrap_or(text);
@@ -17,16 +18,21 @@ pub(crate) fn trimmed(text: &str) -> &str {
 /// A variable of this process, trimmed. An empty one is not set: Compose and Helm write that for an absent value.
 pub fn variable_os(name: impl AsRef<OsStr>) -> Option<OsString> {
     let value = std::env::var_os(name)?;
-    Some(value.to_str().map_or(&*value, |text| trimmed(text).as_ref()).to_owned()).filter(|it| !it.is_empty())
+    let value: &OsStr = match value.to_str() {
+        Some(text) => OsStr::new(trimmed(text)),
+        None => value.as_os_str(),
+    };
+    if value.is_empty() { None } else { Some(value.to_owned()) }
 }
 
-/// The same, if it is text.
+/// Like [`variable_os`], but `None` if the value is not UTF-8.
 #[must_use]
 pub fn variable(name: &str) -> Option<String> {
     variable_os(name)?.into_string().ok()
 }
 
-/// Which of `words` is meant, in any case. Any word for true or false means `true`, `yes`, `false` or `no`.
+/// Which of `words` the user means by `text`, ignoring case. Any of [`BOOLEANS`] matches its synonym among `true`, `yes`,
+/// `false` and `no`.
 pub(crate) fn word(text: &str, words: &[&'static str]) -> Option<&'static str> {
     let text = text.to_ascii_lowercase();
     let is_synonym = |word| BOOLEANS.iter().any(|same| same[..2].contains(&word) && same.contains(&&*text));
@@ -36,16 +42,16 @@ pub(crate) fn word(text: &str, words: &[&'static str]) -> Option<&'static str> {
 /// A duration with its unit. `m` means minutes, and `M` means months.
 ///
 /// # Errors
-/// How to write it.
+/// Advice on how to write the duration.
 pub fn duration(text: &str) -> Result<Duration, String> {
     let general = || "expected a duration such as 500ms, 30s, 5m, 1h or 2d".to_owned();
     humantime::parse_duration(text).map_err(|_| duration_advice(text).unwrap_or_else(general))
 }
 
-/// The same for a setting that nobody means to last for months. There, `M` is a mistyped `m`.
+/// Like [`duration`], for a setting that should never last for months. `M` is refused as a mistyped `m`.
 ///
 /// # Errors
-/// How to write it.
+/// Advice on how to write the duration.
 pub fn short_duration(text: &str) -> Result<Duration, String> {
     match duration_advice(text) {
         Some(advice) => Err(advice),

@@ -37,13 +37,13 @@ pub struct Uplink {
     pub gateways: Vec<Address>,
     /// Whether the gateways also carry its connection to the managers.
     pub via: bool,
-    /// Whether `executor.managers` was set. Then a gateway may lead to no other manager.
+    /// Whether `executor.managers` was set. If so, a gateway may connect this executor only to those managers.
     pub managers_named: bool,
     /// Whether `HTTPS_PROXY` and `NO_PROXY` apply to the gateways.
     pub proxy_from_env: bool,
 }
 
-/// Whether either key is set.
+/// Whether `executor.via` or `executor.gateways` is set.
 pub(crate) fn is_set(reader: &Reader) -> bool {
     reader.is_set(&VIA) || reader.is_set(&GATEWAYS)
 }
@@ -53,6 +53,7 @@ pub(crate) fn read(reader: &mut Reader, known: &[&'static Key]) -> Option<Uplink
     if !known.contains(&&VIA) {
         return None;
     }
+
     let [via, gateways] = [&VIA, &GATEWAYS].map(|key| {
         let addresses = reader.optional(key, kind::addresses);
         reader.show_unset(key, "", "unset");
@@ -61,11 +62,13 @@ pub(crate) fn read(reader: &mut Reader, known: &[&'static Key]) -> Option<Uplink
     if via.is_some() && gateways.is_some() && via != gateways {
         reader.contradiction(&GATEWAYS, "executor.via names other gateways; set only one of the two".to_owned());
     }
+
     let managers_named = reader.is_set(&EXECUTOR_MANAGERS);
     let proxy_from_env: bool = reader.value(&PROXY_FROM_ENV, |text| text.parse().ok());
     if proxy_from_env && !is_set(reader) {
         reader.warnings.push("executor.proxy_from_env has no effect without executor.via or executor.gateways".into());
     }
+
     let uplink = Uplink { via: via.is_some(), gateways: via.or(gateways)?, managers_named, proxy_from_env };
     if reader.is_set(&EXECUTOR_ADDRESS) {
         reader.warnings.push("executor.address has no effect: callers reach this executor through its gateway".into());

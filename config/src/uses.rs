@@ -1,4 +1,4 @@
-//! `agents.uses`. It travels in [`crate::Loaded`], because [`crate::Agents`] is released and cannot gain a field.
+//! `agents.uses`. Its value is in [`crate::Loaded`], because [`crate::Agents`] is public API that cannot gain a field.
 
 use crate::error::{ConfigError, Problem};
 use crate::key::{Default, Key};
@@ -7,7 +7,7 @@ use crate::kind::Kind;
 use crate::reader::Reader;
 use leasehold_model::uses::QuotaUse;
 
-// `Kind` is released too. This one makes the value a list, and `Key::accepted` describes the entries.
+// The public `Kind` cannot gain a variant. `AgentTypes` only makes the value a list, and `Key::accepted` describes it.
 key!(
     AGENTS_USES,
     "agents.uses",

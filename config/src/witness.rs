@@ -43,14 +43,17 @@ pub(crate) fn read(reader: &mut Reader, keys: &[&Key]) -> Option<Settings> {
     if !keys.contains(&&MANAGERS) {
         return None;
     }
+
     let managers = reader.optional(&MANAGERS, kind::addresses);
-    let (lease, ride_through) = (reader.duration(&LEASE), reader.duration(&RIDE_THROUGH));
+    let lease = reader.duration(&LEASE);
+    let ride_through = reader.duration(&RIDE_THROUGH);
     let demotion_time = reader.optional_duration(&DEMOTION_TIME);
     for key in [&MANAGERS, &DEMOTION_TIME] {
         if let Default::Unset { then, .. } = key.default {
             reader.show_unset(key, "", format!("unset: {then}"));
         }
     }
+
     let Some(managers) = managers else {
         warn_if_set(reader, &[&LEASE, &RIDE_THROUGH], "witness.managers is unset");
         if demotion_time.is_some() {
@@ -59,6 +62,7 @@ pub(crate) fn read(reader: &mut Reader, keys: &[&Key]) -> Option<Settings> {
         }
         return None;
     };
+
     check_election(reader, &managers);
     let least = lease * 2 + demotion_time.unwrap_or_default();
     if ride_through < least {
@@ -68,16 +72,20 @@ pub(crate) fn read(reader: &mut Reader, keys: &[&Key]) -> Option<Settings> {
             format!("{set} is below 2 × witness.lease + leadership.demotion_time = {least}"),
         );
     }
-    let refuse = |invalid: leasehold_model::InvalidValue| {
-        reader.contradiction(&MANAGERS, format!("{}; list {}", invalid.value, invalid.accepted));
+
+    let managers = match List::try_from(managers) {
+        Ok(managers) => managers,
+        Err(invalid) => {
+            reader.contradiction(&MANAGERS, format!("{}; list {}", invalid.value, invalid.accepted));
+            return None;
+        }
     };
-    let managers = List::try_from(managers).map_err(refuse).ok()?;
-    let [lease, ride_through] =
-        [lease, ride_through].map(|span| Ttl::from_duration(span).expect("the keys' ranges fit"));
-    Some(Settings { terms: Terms { managers, lease, ride_through }, demotion_time })
+    let ttl = |span| Ttl::from_duration(span).expect("the keys' ranges fit");
+    let terms = Terms { managers, lease: ttl(lease), ride_through: ttl(ride_through) };
+    Some(Settings { terms, demotion_time })
 }
 
-/// A witness is a manager with standbys whose port is always open.
+/// Checks that this manager can be a witness. It must take part in an election, and keep its port open as a standby.
 fn check_election(reader: &mut Reader, managers: &[Address]) {
     let store = reader.peek(&keys::STORE_URL, kind::shared_storage);
     if matches!(store, Some(StorageUrl::Etcd(_))) {
@@ -88,10 +96,12 @@ fn check_election(reader: &mut Reader, managers: &[Address]) {
             "set, but witnesses need etcd, or PostgreSQL with leadership.standbys".to_owned(),
         );
     }
+
     if reader.peek(&keys::STANDBY_GRPC, |text| Some(text == "redirect")) != Some(true) {
         let why = "closed, but witness.managers is set: a standby must answer as a witness; set it to redirect";
         reader.contradiction(&keys::STANDBY_GRPC, why.to_owned());
     }
+
     let address = |key| reader.peek(key, |text| Address::new(text).ok());
     if let Some(own) = address(&keys::LEADERSHIP_ADDRESS).or_else(|| address(&keys::MANAGER_GRPC))
         && !managers.contains(&own)

@@ -1,4 +1,7 @@
-//! Authorities, and a process's own certificate with the checks that its peers will make.
+//! Reads certificate authorities, and a process's own certificate and key.
+//!
+//! The own certificate is checked here as its peers will check it. So a mistake is reported at the start with its remedy,
+//! and not later as a failed handshake.
 
 use crate::pem::sections;
 use crate::{Content, Error, Fault, File};
@@ -12,7 +15,8 @@ use webpki::{EndEntityCert, KeyUsage};
 
 /// The certificates of a file, decoded and as clean PEM. There is at least one.
 fn certificates(content: &Content) -> Result<(Vec<CertificateDer<'static>>, String), Error> {
-    let (mut all, mut pem) = (Vec::new(), String::new());
+    let mut all = Vec::new();
+    let mut pem = String::new();
     for section in sections(content)?.into_iter().filter(|section| section.label.ends_with("CERTIFICATE")) {
         let advice = "write it again with `openssl x509`";
         let invalid =
@@ -20,6 +24,7 @@ fn certificates(content: &Content) -> Result<(Vec<CertificateDer<'static>>, Stri
         all.push(section.decode().ok_or_else(invalid)?);
         pem.push_str(&section.pem);
     }
+
     if all.is_empty() {
         return Err(content.file.error("is not a list of PEM certificates"));
     }
@@ -28,8 +33,10 @@ fn certificates(content: &Content) -> Result<(Vec<CertificateDer<'static>>, Stri
 
 /// The end of a certificate's validity in Unix seconds. `None` unless it is X.509 version 3.
 fn not_after(der: &CertificateDer<'_>) -> Option<u64> {
+    let certificate = EndEntityCert::try_from(der).ok()?;
+
     // webpki has no accessor for the date, but names it when it refuses a later time.
-    let (certificate, never) = (EndEntityCert::try_from(der).ok()?, UnixTime::since_unix_epoch(Duration::MAX));
+    let never = UnixTime::since_unix_epoch(Duration::MAX);
     let refused = certificate.verify_for_usage(&[], &[], &[], never, KeyUsage::client_auth(), None, None).err()?;
     let webpki::Error::CertExpired { not_after, .. } = refused else { return None };
     Some(not_after.as_secs())
@@ -38,7 +45,8 @@ fn not_after(der: &CertificateDer<'_>) -> Option<u64> {
 /// When the first of a file's certificates expires, in Unix seconds. `None` if it has no valid ones.
 #[must_use]
 pub fn expiry(content: &Content) -> Option<u64> {
-    certificates(content).ok()?.0.iter().filter_map(not_after).min()
+    let (all, _) = certificates(content).ok()?;
+    all.iter().filter_map(not_after).min()
 }
 
 /// The authorities of one file.
@@ -56,7 +64,8 @@ impl Authorities {
     /// # Errors
     /// There is none, or one is invalid.
     pub fn parse(content: &Content) -> Result<Self, Error> {
-        let ((certificates, pem), mut roots) = (certificates(content)?, RootCertStore::empty());
+        let (certificates, pem) = certificates(content)?;
+        let mut roots = RootCertStore::empty();
         for (certificate, number) in certificates.iter().zip(1..) {
             let invalid =
                 |_| content.file.error(format_args!("has an invalid certificate: number {number} is not X.509"));
@@ -65,7 +74,8 @@ impl Authorities {
         Ok(Self { roots: Arc::new(roots), pem, certificates })
     }
 
-    /// When the authority of `own` expires, or else the last one, in Unix seconds. A bundle may keep unused old ones.
+    /// When the authority that signed `own` expires, in Unix seconds. If none did, when the last authority expires. The
+    /// earliest date would mislead, because a bundle may keep old authorities that nobody uses.
     #[must_use]
     pub fn expiry(&self, own: Option<&Identity>) -> Option<u64> {
         let chain = own.iter().flat_map(|own| &own.certified.cert);
@@ -92,7 +102,7 @@ pub struct Identity {
     pub certified: Arc<CertifiedKey>,
     /// The chain, for a client that parses PEM itself.
     pub chain_pem: String,
-    /// The key, likewise.
+    /// The key, for a client that parses PEM itself.
     pub key_pem: String,
     /// The certificate's file.
     pub file: File,
@@ -113,7 +123,7 @@ impl Identity {
         Ok(Self { certified: Arc::new(certified), chain_pem, key_pem, file: cert.file.clone() })
     }
 
-    /// Reads a client certificate for a store. Only the store knows which authorities it trusts.
+    /// Reads a client certificate for a store. Its signer is not checked, because only the store knows whom it trusts.
     ///
     /// # Errors
     /// As [`Self::parse`], or it is not valid now, or not for a client.
@@ -129,10 +139,12 @@ impl Identity {
     /// Why the peer would refuse it.
     pub fn check(&self, usage: Usage, authorities: Option<&Authorities>) -> Result<(), Fault> {
         let purpose = if usage == Usage::Server { KeyUsage::server_auth() } else { KeyUsage::client_auth() };
-        let (roots, between) =
+        let (roots, intermediates) =
             authorities.map_or((&[][..], &[][..]), |it| (&it.roots.roots, &self.certified.cert[1..]));
-        let (algorithms, leaf) = (default_provider().signature_verification_algorithms.all, self.leaf());
-        let verified = leaf.verify_for_usage(algorithms, roots, between, UnixTime::now(), purpose, None, None);
+        let algorithms = default_provider().signature_verification_algorithms.all;
+        let leaf = self.leaf();
+
+        let verified = leaf.verify_for_usage(algorithms, roots, intermediates, UnixTime::now(), purpose, None, None);
         match verified.map(drop).map_err(|error| Fault::from(&error)) {
             Err(Fault::Untrusted | Fault::IsAuthority) if authorities.is_none() => Ok(()),
             verified => verified,
@@ -142,7 +154,7 @@ impl Identity {
     /// Checks that it is valid for a DNS name or an IP address.
     ///
     /// # Errors
-    /// It is not.
+    /// The certificate does not list `name`, or `name` is neither a DNS name nor an IP address.
     pub fn check_name(&self, name: &str) -> Result<(), Fault> {
         let wanted =
             ServerName::try_from(name).map_err(|_| Fault::Name { wanted: name.to_owned(), has: Vec::new() })?;

@@ -70,7 +70,7 @@ impl From<&webpki::Error> for Fault {
         match error {
             E::CertExpired { not_after, .. } => Self::Expired(*not_after),
             E::CertNotValidYet { not_before, .. } => Self::NotYetValid(*not_before),
-            // A bad signature: its authority has the name of a trusted one, and another key.
+            // A bad signature means that the signer has the name of a trusted authority, but another key.
             E::UnknownIssuer | E::InvalidSignatureForPublicKey => Self::Untrusted,
             E::CaUsedAsEndEntity => Self::IsAuthority,
             E::RequiredEkuNotFoundContext(it) if it.required == KeyUsage::client_auth() => Self::Usage(Usage::Client),
@@ -136,7 +136,7 @@ pub fn tls_error<'a>(error: &'a (dyn Error + 'static)) -> Option<&'a rustls::Err
     std::iter::successors(Some(error), |error| beneath(*error)).take(16).find_map(|error| error.downcast_ref())
 }
 
-/// The `source` of an I/O error or an `Arc` skips the error that it wraps.
+/// The next error in the chain of causes. Unlike `source`, this does not skip the error that an I/O error or an `Arc` wraps.
 fn beneath<'a>(error: &'a (dyn Error + 'static)) -> Option<&'a (dyn Error + 'static)> {
     if let Some(within) = error.downcast_ref::<io::Error>().and_then(io::Error::get_ref) {
         return Some(within);

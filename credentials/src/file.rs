@@ -39,7 +39,7 @@ pub struct File {
 pub struct Content {
     /// Where it is from.
     pub file: File,
-    /// Without byte order marks.
+    /// The content, without byte order marks.
     pub text: String,
 }
 
@@ -77,16 +77,18 @@ impl File {
         if !std::fs::metadata(&self.path).map_err(unreadable)?.is_file() {
             return Err(self.error("is not a regular file"));
         }
+
         let mut bytes = Vec::new();
         let file = std::fs::File::open(&self.path).map_err(unreadable)?;
         file.take(MAX_BYTES + 1).read_to_end(&mut bytes).map_err(unreadable)?;
+
         if bytes.len() as u64 > MAX_BYTES {
             return Err(self.error(format_args!("is larger than {MAX_BYTES} bytes")));
         }
         if let [0xff, 0xfe, ..] | [0xfe, 0xff, ..] = bytes[..] {
             return Err(self.error("is in UTF-16; save it as UTF-8"));
         }
-        // Comments may be in any encoding, and joined files have marks in the middle.
+        // Comments in the file may be in any encoding, and concatenated files can have byte order marks in the middle.
         Ok(Content { file: self.clone(), text: String::from_utf8_lossy(&bytes).replace(BYTE_ORDER_MARK, "") })
     }
 }

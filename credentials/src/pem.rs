@@ -1,20 +1,23 @@
-//! Finds the sections of a PEM file. rustls skips in silence those whose markers are not alone on their lines.
+//! Finds the sections of a PEM file, and rewrites each in a clean form.
+//!
+//! rustls silently skips a section whose markers are not alone on their lines, as happens when files are concatenated.
 
 use crate::{Content, Error};
 use rustls::pki_types::pem::PemObject;
 
 const DASHES: &str = "-----";
 
-/// One section, as every parser reads it.
+/// One section of a PEM file.
 pub(crate) struct Section<'a> {
-    /// Where it begins, from 1.
+    /// The number of its first line, from 1.
     pub(crate) line: usize,
     pub(crate) label: &'a str,
+    /// The section in a clean form, which every parser reads alike.
     pub(crate) pem: String,
 }
 
 impl Section<'_> {
-    /// The parser's errors can quote a key, so they are dropped.
+    /// Decodes the section. The parser's error is dropped, because it can quote a key.
     pub(crate) fn decode<T: PemObject>(&self) -> Option<T> {
         T::from_pem_slice(self.pem.as_bytes()).ok()
     }
@@ -25,10 +28,13 @@ fn marker<'a>(text: &'a str, word: &str) -> Option<(&'a str, &'a str)> {
     text.trim_start().strip_prefix(DASHES)?.strip_prefix(word)?.split_once(DASHES)
 }
 
-/// Skips text between sections. Half a section is an error.
-pub(crate) fn sections(Content { file, text }: &Content) -> Result<Vec<Section<'_>>, Error> {
+/// All sections of a file. Text between sections is skipped, and an incomplete section is an error.
+pub(crate) fn sections(content: &Content) -> Result<Vec<Section<'_>>, Error> {
+    let Content { file, text } = content;
     let incomplete = |line| file.error(format_args!("has an incomplete PEM section at line {line}; copy it again"));
-    let (mut all, mut open) = (Vec::new(), None::<Section<'_>>);
+
+    let mut all = Vec::new();
+    let mut open: Option<Section<'_>> = None;
     for (mut rest, line) in text.lines().flat_map(|line| line.split('\r')).zip(1..) {
         if let Some((label, after)) = marker(rest, "END ") {
             let mut section = open.take().filter(|open| open.label == label).ok_or_else(|| incomplete(line))?;

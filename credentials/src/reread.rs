@@ -1,4 +1,4 @@
-//! A value that is made from files again for each new connection.
+//! A value that is read from its files again for each new connection, so that renewed credentials need no restart.
 
 use leasehold_model::poison::abort_or_recover;
 use std::fmt;
@@ -14,7 +14,7 @@ const READ_WITHIN: Duration = Duration::from_millis(250);
 pub struct Reread<T> {
     read: Arc<dyn Fn() -> Result<T, String> + Send + Sync>,
     last: Arc<RwLock<T>>,
-    /// Locked during a read, so that a file system that hangs takes only one thread.
+    /// The last error that was logged. It is locked during a read, so that a file system that hangs blocks only one thread.
     last_error: Arc<Mutex<Option<String>>>,
 }
 
@@ -54,7 +54,13 @@ impl<T: Clone + Send + Sync + 'static> Reread<T> {
     }
 
     fn update(&self, last_error: &mut Option<String>) {
-        let error = (self.read)().map(|value| *self.last.write().unwrap_or_else(abort_or_recover) = value).err();
+        let error = match (self.read)() {
+            Ok(value) => {
+                *self.last.write().unwrap_or_else(abort_or_recover) = value;
+                None
+            }
+            Err(error) => Some(error),
+        };
         if error.is_some() && error != *last_error {
             tracing::warn!(error, "credentials not reloaded; the last valid ones stay in use");
         }

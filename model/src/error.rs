@@ -159,8 +159,10 @@ pub enum Refusal {
         why: String,
     },
     /// `APP_UNAVAILABLE`: the application behind a bridged agent type was not reached, or is temporarily unable to
-    /// answer.
-    /// Nothing was stored; the application may have been asked.
+    /// answer. Nothing was stored, but the application may have been asked.
+    ///
+    /// If an agent of any type panics, the calls that were waiting for it and never began get this too. They can be
+    /// repeated safely.
     #[error("the application of agent type {kind} did not answer usably: {why}")]
     AppUnavailable {
         /// The agent type.
@@ -169,8 +171,10 @@ pub enum Refusal {
         why: String,
     },
     /// `APP_FAULT`: the application behind a bridged agent type gave an invalid answer, or failed in all the attempts
-    /// that
-    /// one call may charge to a budget. Nothing was stored.
+    /// that one call may charge to a budget. Nothing was stored.
+    ///
+    /// An agent of any type that fails repeatedly, as by panicking, is paused for a while. Calls to it get this during
+    /// the pause, and do not run.
     #[error("the application of agent type {kind} gave no usable answer: {why}")]
     AppFault {
         /// The agent type.

@@ -63,7 +63,7 @@ impl Leader {
     pub(super) fn hear_quotas(&mut self, now: Tick, renewal: &Renewal) -> Option<u64> {
         let report = renewal.quotas.as_ref()?;
         let follows = renewal.claim.manager == self.manager;
-        self.quotas.hear(now, &self.state, (renewal.executor, follows.then_some(renewal.heard)), report);
+        self.quotas.hear(now, &self.state, renewal.executor, follows.then_some(renewal.heard), report);
         Some(report.catalog_version)
     }
 

@@ -191,7 +191,7 @@ impl Leader {
             record.heard_at = Some(now);
         }
 
-        let quotas = catalog.and_then(|known| self.quotas.grant(now, &self.state, (id, seq), known));
+        let quotas = catalog.and_then(|known| self.quotas.grant(now, &self.state, id, seq, known));
         let grant = Grant {
             set: self.set_of(id),
             ttl,

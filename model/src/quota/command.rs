@@ -44,7 +44,7 @@ impl fmt::Display for QuotaChange {
 /// A change of one allotment of slots or capacity.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct HoldingUpdate {
-    /// Whose.
+    /// The executor that has the allotment.
     pub executor: ExecutorId,
     /// The totals that it reported.
     pub usage: Usage,
@@ -85,7 +85,8 @@ pub enum QuotaCommand {
 impl QuotaCommand {
     /// Applies the command in the write of revision `next`. An error leaves `state` as it was.
     pub(crate) fn apply(&self, state: &mut ClusterState, next: Revision) -> Result<(), InvalidValue> {
-        let (ledger, executors) = (&mut state.records.quotas, &state.executors);
+        let ledger = &mut state.records.quotas;
+        let executors = &state.executors;
         match self {
             Self::Change(QuotaChange::Set(name, definition), at_ms) => ledger.define(name, *definition, *at_ms)?,
             Self::Change(QuotaChange::Remove(name), _) => ledger.row(name)?.removed = true,
@@ -107,7 +108,8 @@ impl QuotaCommand {
             }
             Self::SaveBucket { resource, tokens, debt } => {
                 let row = ledger.row(resource)?;
-                (row.saved_tokens, row.debt) = ((*tokens).min(row.limit()), *debt);
+                row.saved_tokens = (*tokens).min(row.limit());
+                row.debt = *debt;
             }
             Self::Reservations(name, command) => ledger.change_reservations(name, command, next),
             Self::Close(executor, report) => ledger.close(*executor, report),
@@ -119,7 +121,7 @@ impl QuotaCommand {
 }
 
 impl Holding {
-    /// `usage` if it is about this allotment, and otherwise only its demand.
+    /// The part of `usage` that applies to this allotment. If `usage` is about another allotment, that is only its demand.
     pub(super) fn own(&self, usage: &Usage) -> Usage {
         if usage.number == self.number && self.number != 0 {
             *usage
@@ -128,8 +130,10 @@ impl Holding {
         }
     }
 
-    /// Q2: of each total the greater counts. An executor reports a greater total granted than is stored after it has
-    /// used more than it held (Q9), and after a restore from a backup.
+    /// This holding with the totals in `usage` merged in. Of each total, the greater counts.
+    ///
+    /// An executor can report a greater total granted than is stored: after it has used more than it held, and after the
+    /// store was restored from a backup.
     pub(super) fn with_totals(mut self, usage: &Usage) -> Self {
         let usage = self.own(usage);
         self.granted = self.granted.max(usage.granted);
@@ -156,7 +160,7 @@ impl Resource {
         }
     }
 
-    /// What can still be granted while `out` counts against the limit (Q1).
+    /// What can still be granted while `out` counts against the limit.
     pub(super) fn free(&self, out: u64) -> u64 {
         self.limit().saturating_sub(out)
     }
@@ -169,6 +173,7 @@ impl Resource {
             }
             None => {}
         }
+
         if self.definition.limit.kind() == Kind::Rate {
             if self.debt == 0 {
                 let accepted = "a rate that the manager has a debt of; it takes over an executor's when that stops";
@@ -181,6 +186,7 @@ impl Resource {
         } else {
             self.written_off -= amount;
         }
+
         self.credits.push((id, amount));
         if self.credits.len() > REMEMBERED_CREDITS {
             self.credits.remove(0);
@@ -210,24 +216,28 @@ impl Ledger {
         self.resource(name).is_some_and(|row| row.configured == Some(definition))
     }
 
-    /// Q7: only the definition changes. What is spent and held stays.
+    /// Defines or redefines a resource. What is spent and held stays, so a redefinition refills nothing.
     fn define(&mut self, name: &ResourceName, definition: Definition, at_ms: i64) -> Result<(), InvalidValue> {
         let limit = Options::from(definition).definition()?.limit;
         if self.resource(name).is_none() {
             self.make_room(name)?;
             self.resources.insert(name.clone(), Resource::new(definition));
         }
+
         let row = self.row(name)?;
         let before = row.definition.limit;
         if before.kind() != limit.kind() {
             let accepted = format!("a {}, as {name} is one; another kind needs another name", before.kind());
             return Err(InvalidValue::new(limit.kind().as_str(), limit, accepted));
         }
+
         if before.renews() != limit.renews() || row.period_ends_ms.is_none() {
             row.period_ends_ms = limit.renews().map(|renews| renews.period_end(at_ms));
         }
         row.saved_tokens = row.saved_tokens.min(row.limit()).min(limit.most_at_once());
-        (row.definition, row.removed) = (definition, false);
+        row.definition = definition;
+        row.removed = false;
+
         for key in self.keys(name) {
             let holding = self.holdings.get_mut(&key).expect("the key was just listed");
             holding.linger_ms = holding.linger_ms.max(millis(limit.linger()));
@@ -235,7 +245,7 @@ impl Ledger {
         Ok(())
     }
 
-    /// A full ledger forgets a removed resource of which nothing is held.
+    /// Makes room for a new resource. A full ledger forgets a removed resource of which nothing is held.
     fn make_room(&mut self, name: &ResourceName) -> Result<(), InvalidValue> {
         if self.resources.len() < MAX_RESOURCES {
             return Ok(());
@@ -262,13 +272,17 @@ impl Ledger {
     fn next_period(&mut self, name: &ResourceName, at_ms: i64) {
         let Some(row) = self.resources.get_mut(name) else { return };
         let end = row.definition.limit.renews().map(|renews| renews.period_end(at_ms));
-        if std::mem::replace(&mut row.period_ends_ms, end) != end {
-            (row.period, row.spent, row.written_off) = (row.period + 1, 0, 0);
+        if row.period_ends_ms != end {
+            row.period_ends_ms = end;
+            row.period += 1;
+            row.spent = 0;
+            row.written_off = 0;
             self.drop_holdings(name);
             self.reservations.begin_period(name);
         }
     }
 
+    /// Stores the reported totals first, so that what was returned is free. Then grants each increase that fits.
     fn allot<'a>(
         &mut self,
         name: &ResourceName,
@@ -280,8 +294,10 @@ impl Ledger {
                 *row = row.with_totals(&update.usage);
             }
         }
+
         let Some(resource) = self.resource(name) else { return };
-        let (mut free, linger) = (resource.free(self.out(name)), resource.definition.limit.linger());
+        let mut free = resource.free(self.out(name));
+        let linger = resource.definition.limit.linger();
         for &HoldingUpdate { executor, more, .. } in updates {
             if more == 0 || more > free {
                 continue;
@@ -297,26 +313,31 @@ impl Ledger {
         }
     }
 
+    /// Lowers shares first. Then raises the others as far as the rate is free.
     fn set_shares<'a>(&mut self, name: &ResourceName, shares: impl Iterator<Item = &'a (ExecutorId, Share)> + Clone) {
         for (executor, share) in shares.clone() {
             if let Some(row) = self.holdings.get_mut(&(name.clone(), *executor)) {
                 row.share = row.share.at_most(*share);
             }
         }
+
         let Some(resource) = self.resource(name) else { return };
         let mut free = resource.whole_rate().minus(self.shared(name));
         for (executor, share) in shares {
             let key = (name.clone(), *executor);
             let mut row = self.holdings.remove(&key).unwrap_or_default();
             let more = share.minus(row.share).at_most(free);
-            (row.share, free) = (row.share.plus(more), free.minus(more));
+            row.share = row.share.plus(more);
+            free = free.minus(more);
             if row.share != Share::default() {
                 self.holdings.insert(key, row);
             }
         }
     }
 
-    /// An executor that reports another number never heard of this allotment, so it has used none of it.
+    /// Returns all that a stopping executor is not using. Capacity that is in use counts as spent.
+    ///
+    /// If the report has another allotment's number, the executor never heard of this one and has used none of it.
     fn close(&mut self, executor: ExecutorId, report: &QuotaReport) {
         for (name, kind, row) in self.held_by(executor) {
             let usage = report.usage.get(&name).map(|usage| row.own(usage)).unwrap_or_default();
@@ -329,7 +350,8 @@ impl Ledger {
         }
     }
 
-    /// Q4: whatever commit removes an executor frees its shares, frees or lingers its slots, and writes off its capacity.
+    /// Ends the allotments of an executor that is removed. Its shares become free, its slots become free or linger, and its
+    /// unspent capacity is written off.
     pub(crate) fn remove_executor(&mut self, executor: ExecutorId, gone: &Executor, since: Revision) {
         for (name, kind, row) in self.held_by(executor) {
             let resource = self.resources.get_mut(&name).expect("the resource was just listed");
@@ -339,8 +361,13 @@ impl Ledger {
                     resource.written_off = sum([resource.written_off, row.unspent()]);
                 }
                 Kind::Concurrency if row.linger_ms > 0 && row.out() > 0 => {
-                    let (name, slots) = (gone.name.clone(), row.out());
-                    resource.lingering.push(Lingering { since, executor, name, slots, linger_ms: row.linger_ms });
+                    resource.lingering.push(Lingering {
+                        since,
+                        executor,
+                        name: gone.name.clone(),
+                        slots: row.out(),
+                        linger_ms: row.linger_ms,
+                    });
                 }
                 Kind::Concurrency | Kind::Rate => {}
             }

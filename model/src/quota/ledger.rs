@@ -1,4 +1,8 @@
-//! What the store keeps of quotas: the resources, and what executors and callers hold of them (Q6).
+//! What the store keeps of quotas: the resources, and what executors and callers hold of them.
+//!
+//! Amounts are kept as totals that only grow, so a report that is repeated or late does no harm. An amount is *out* while
+//! it counts against the limit. When an executor vanishes, the capacity that it may have spent is *written off*, and its
+//! slots may *linger*: they stay taken for as long as its work may still run.
 
 mod reservations;
 
@@ -20,7 +24,7 @@ pub struct Resource {
     pub definition: Definition,
     /// The definition that was last applied from a manager's configuration.
     pub configured: Option<Definition>,
-    /// The row outlives a removal, so that defining the name again refills nothing.
+    /// Whether an operator has removed the resource. The row stays, so that defining the name again refills nothing.
     pub removed: bool,
     /// Counts the periods of a renewing capacity.
     pub period: u64,
@@ -50,9 +54,9 @@ pub struct Lingering {
     pub executor: ExecutorId,
     /// Its name.
     pub name: ExecutorName,
-    /// How many.
+    /// The number of slots.
     pub slots: u64,
-    /// For how long. A new leader counts it in full, as it does a lease.
+    /// How long the slots stay taken. A new leader waits for the whole time again, as it does with a lease.
     pub linger_ms: u64,
 }
 
@@ -110,7 +114,7 @@ impl Resource {
     }
 }
 
-/// Rate and burst are limited each by itself, so these work on each by itself.
+/// Arithmetic on shares. It applies to the rate and to the burst separately, because each has its own limit.
 impl Share {
     fn each(self, other: Self, op: fn(u64, u64) -> u64) -> Self {
         Self { rate: op(self.rate, other.rate), burst: op(self.burst, other.burst) }
@@ -227,10 +231,12 @@ impl Ledger {
         let reservations = Reservations::load(stored)?;
         let mut ledger = Self { resources: Table::load(stored)?, holdings: Table::load(stored)?, reservations };
         ledger.reservations.count(&ledger.resources)?;
+
         for (name, row) in ledger.resources() {
             let checked = Options::from(row.definition).definition();
             checked.map_err(|invalid| DamagedRecord::at::<Resource>(name, invalid.to_string()))?;
         }
+
         for (key, row) in ledger.holdings.iter() {
             let faults = [
                 (ledger.resource(&key.0).is_none(), "its resource is not defined"),

@@ -1,4 +1,5 @@
-//! A definition field by field, as the configuration, the command line and the wire give it. All three are checked here.
+//! The separate fields of a definition, as the configuration, the command line and the wire give them. Definitions from
+//! all three are checked here.
 
 use super::{Definition, Kind, Limit, MAX_AMOUNT, MAX_LINGER, NANO, Rate, Renews, ResourceName, WhenExhausted};
 use crate::ids::InvalidValue;
@@ -24,7 +25,7 @@ pub struct Options {
     pub capacity: Option<u64>,
     /// With `capacity`.
     pub renews: Option<Renews>,
-    /// Waiting, if absent.
+    /// [`WhenExhausted::Wait`] if absent.
     pub when_exhausted: Option<WhenExhausted>,
 }
 
@@ -57,7 +58,9 @@ impl Options {
             ("renews", self.renews.map(|renews| renews.to_string()), Kind::Capacity),
         ];
         for (field, value, kind) in dependent {
-            if let Some(value) = value.filter(|_| kind != limit.kind()) {
+            if let Some(value) = value
+                && kind != limit.kind()
+            {
                 return Err(InvalidValue::new(field, value, format!("{field} only together with {kind}")));
             }
         }
@@ -89,7 +92,8 @@ impl Options {
 }
 
 impl From<Definition> for Options {
-    fn from(Definition { limit, when_exhausted }: Definition) -> Self {
+    fn from(definition: Definition) -> Self {
+        let Definition { limit, when_exhausted } = definition;
         let rest = Self { when_exhausted: Some(when_exhausted), ..Self::default() };
         match limit {
             Limit::Rate { rate, burst } => Self { rate: Some(rate), burst: Some(burst), ..rest },

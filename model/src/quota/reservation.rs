@@ -1,4 +1,4 @@
-//! Reservations of callers that hold no lease (Q14): what a gateway asks the leader, and what it is told.
+//! Reservations of callers that hold no lease: what a gateway asks the leader, and what it is told.
 
 use super::ResourceName;
 use crate::ids::InvalidValue;
@@ -34,8 +34,10 @@ impl FromStr for ReservationKey {
     type Err = InvalidValue;
 
     fn from_str(text: &str) -> Result<Self, InvalidValue> {
-        let key = u128::from_str_radix(text, 16).ok().filter(|_| text.len() == 32);
-        key.map(Self).ok_or_else(|| InvalidValue::new("key", text, "32 hexadecimal digits"))
+        match u128::from_str_radix(text, 16) {
+            Ok(key) if text.len() == 32 => Ok(Self(key)),
+            Ok(_) | Err(_) => Err(InvalidValue::new("key", text, "32 hexadecimal digits")),
+        }
     }
 }
 
@@ -58,11 +60,11 @@ impl FromStr for ReservationId {
     type Err = InvalidValue;
 
     fn from_str(text: &str) -> Result<Self, InvalidValue> {
-        let parse = |(key, opened): (&str, &str)| {
-            Some(Self { key: key.parse().ok()?, opened: u64::from_str_radix(opened, 16).ok()? })
-        };
         let invalid = || InvalidValue::new("id", text, "the id that the reservation was answered with");
-        text.split_once('-').and_then(parse).ok_or_else(invalid)
+        let (key, opened) = text.split_once('-').ok_or_else(invalid)?;
+        let key = key.parse().ok().ok_or_else(invalid)?;
+        let opened = u64::from_str_radix(opened, 16).ok().ok_or_else(invalid)?;
+        Ok(Self { key, opened })
     }
 }
 
@@ -79,14 +81,14 @@ pub struct NewReservation {
     pub key: ReservationKey,
     /// At least 1.
     pub amount: u64,
-    /// After this time slots are free and the rest counts as spent. At most [`MAX_TTL`].
+    /// After this time the reservation expires: slots become free, and other units count as spent. At most [`MAX_TTL`].
     pub ttl: Duration,
 }
 
 /// A request about one reservation. Each can be repeated safely.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct ReservationRequest {
-    /// Of what.
+    /// The resource that the reservation is of.
     pub resource: ResourceName,
     /// What to do.
     pub action: ReservationAction,
@@ -122,9 +124,9 @@ pub enum ReservationState {
         /// The time left.
         ttl: Duration,
     },
-    /// Its holder has ended it.
+    /// Its caller has ended it.
     Closed {
-        /// What the first report said.
+        /// How much was used, according to the first request that closed it.
         used: u64,
     },
     /// It has expired, or is not known.

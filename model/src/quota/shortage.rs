@@ -1,4 +1,4 @@
-//! When a reservation that was refused can succeed (Q12).
+//! Tells when a reservation that was refused can succeed.
 
 use super::Kind;
 use std::time::Duration;
@@ -18,7 +18,7 @@ pub(super) struct Shortage {
 }
 
 impl Shortage {
-    /// The leader is still looking for more.
+    /// The shortage to assume while the leader is still looking for more.
     pub const BRIEF: Self = Self { available: 0, returnable: u64::MAX, refill: None };
 
     /// Whether a capacity has too little for `amount`, even if all reservations come back.

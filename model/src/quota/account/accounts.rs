@@ -16,7 +16,7 @@ const SHOWN_NAME: usize = 80;
 pub struct Receipt {
     /// Who granted.
     pub manager: ManagerId,
-    /// Whether the holder follows that manager. `false` for a late answer of another one.
+    /// Whether the executor follows that manager. `false` for a late answer of another one.
     pub followed: bool,
     /// The grant's number.
     pub seq: GrantSeq,
@@ -24,7 +24,7 @@ pub struct Receipt {
     pub noted: Tick,
     /// When the lease of this grant ends.
     pub expires: Tick,
-    /// When the holder's lease ends, with this grant taken into account.
+    /// When the executor's lease ends, with this grant taken into account.
     pub deadline: Tick,
     /// What clock rates may differ by.
     pub allowance: Allowance,
@@ -34,13 +34,13 @@ pub struct Receipt {
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Default)]
 pub struct Accounts {
     accounts: BTreeMap<ResourceName, Account>,
-    /// With its version.
+    /// The catalog's version, and the catalog.
     catalog: Option<(u64, Arc<Catalog>)>,
     /// The newest grant that was applied.
     heard: Option<(ManagerId, GrantSeq)>,
     deadline: Tick,
     last_report: QuotaReport,
-    /// A renewal was asked for or sent, and no grant has come since. Retrying is the holder's job.
+    /// Whether a renewal was asked for or sent, and no grant has come since. The lease holder retries it if it fails.
     renewing: bool,
 }
 
@@ -48,7 +48,7 @@ impl Accounts {
     /// The account to reserve from.
     ///
     /// # Errors
-    /// There is no lease, or no such resource (Q8).
+    /// There is no lease, or no such resource.
     pub fn find(&mut self, now: Tick, name: &str) -> Result<&mut Account, QuotaError> {
         let resource = || name.chars().take(SHOWN_NAME).collect::<String>();
         if now >= self.deadline {
@@ -67,7 +67,7 @@ impl Accounts {
         self.accounts.get(name)
     }
 
-    /// The same, to settle a reservation or give one up.
+    /// Like [`Accounts::get`], to settle a reservation or give one up.
     pub fn get_mut(&mut self, name: &str) -> Option<&mut Account> {
         self.accounts.get_mut(name)
     }
@@ -77,17 +77,19 @@ impl Accounts {
         self.accounts.values_mut()
     }
 
-    /// Takes a grant. Only the one with the highest `seq` of the manager that is followed changes an allotment (Q2).
+    /// Applies a grant. Only the newest grant of the manager that is followed changes an allotment.
     pub fn hear(&mut self, now: Tick, receipt: &Receipt, grant: Option<&QuotaGrant>) {
         if !receipt.followed {
             return;
         }
+
         self.renewing = false;
         match self.heard.filter(|(manager, _)| *manager == receipt.manager) {
             Some((_, seq)) if receipt.seq <= seq => return self.set_deadline(now, receipt.deadline),
             Some(_) => {}
             None => self.iter_mut().for_each(Account::follow_another_manager),
         }
+
         self.heard = Some((receipt.manager, receipt.seq));
         self.deadline = receipt.deadline;
         self.take_catalog(grant);
@@ -120,7 +122,7 @@ impl Accounts {
         }
     }
 
-    /// The registration is gone, and every allotment with it.
+    /// Forgets every allotment, because the registration is gone.
     pub fn begin_life(&mut self, now: Tick) {
         self.set_deadline(now, Tick::ZERO);
         self.heard = None;
@@ -140,7 +142,7 @@ impl Accounts {
         self.last_report.clone()
     }
 
-    /// Ends the lease, and returns the report for `Deregister` (Q4).
+    /// Ends the lease, and returns the report for `Deregister`.
     pub fn final_report(&mut self, now: Tick) -> QuotaReport {
         self.set_deadline(now, Tick::ZERO);
         self.report(now)

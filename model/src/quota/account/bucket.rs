@@ -4,13 +4,13 @@ use crate::quota::{NANO, Share};
 use crate::time::Tick;
 use std::time::Duration;
 
-/// One token. A share of 1 adds one part of it each nanosecond.
+/// The number of parts in one token. A share with a rate of 1 adds one part each nanosecond.
 const TOKEN: u128 = NANO as u128 * NANO as u128;
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Default)]
 pub(super) struct Bucket {
     pub(super) share: Share,
-    /// Above the burst only between `add` and `trim`.
+    /// The content in parts of a token. It is above the burst only between `add` and `trim`.
     level: u128,
     filled_at: Tick,
 }
@@ -51,9 +51,10 @@ impl Bucket {
 
     /// When it will hold `tokens`; `None` if the share alone never gets there.
     pub(super) fn ready_at(&self, tokens: u64) -> Option<Tick> {
-        (tokens <= self.share.burst && self.share.rate > 0).then(|| {
-            let nanos = parts(tokens).saturating_sub(self.level).div_ceil(self.share.rate.into());
-            self.filled_at.plus(Duration::from_nanos(u64::try_from(nanos).unwrap_or(u64::MAX)))
-        })
+        if tokens > self.share.burst || self.share.rate == 0 {
+            return None;
+        }
+        let nanos = parts(tokens).saturating_sub(self.level).div_ceil(self.share.rate.into());
+        Some(self.filled_at.plus(Duration::from_nanos(u64::try_from(nanos).unwrap_or(u64::MAX))))
     }
 }

@@ -113,7 +113,7 @@ impl QuotaError {
     }
 }
 
-/// How a caller over the network is told of an error that trying again cannot help. `kind` is the resource's.
+/// Converts an error that no retry can help into the refusal that a remote caller gets. `kind` is the resource's kind.
 #[must_use]
 pub fn invalid_field(error: &QuotaError, kind: Option<Kind>) -> InvalidValue {
     let QuotaError::TooLarge { resource, amount, limit } = error else {

@@ -27,7 +27,7 @@ impl Account {
     /// Applies the newest grant. `definition` is `None` for a resource that was removed.
     pub(super) fn hear(&mut self, now: Tick, receipt: &Receipt, definition: Option<Definition>, allotment: &Allotment) {
         self.bucket.fill(now);
-        // Only a replaced store can give a name another kind.
+        // A resource changes its kind only if the store was replaced.
         let other_kind = definition.is_some_and(|new| new.limit.kind() != self.kind());
         if other_kind {
             self.debt = 0;
@@ -36,6 +36,7 @@ impl Account {
             self.start_over(now);
         }
         self.move_deadline(now, receipt.deadline);
+
         self.definition = definition.unwrap_or(self.definition);
         let wait = match allotment.supply {
             Supply::Open => None,
@@ -55,6 +56,7 @@ impl Account {
             used: allotment.used,
             returnable: allotment.returnable,
         };
+
         self.take_amounts(now < receipt.expires, allotment);
         if !matches!(allotment.supply, Supply::Pending { .. }) {
             self.reported.answered = self.reported.last_waiter;
@@ -62,15 +64,18 @@ impl Account {
                 self.tried = 0;
             }
         }
-        // A leader that has nothing left is not asked again at once.
+
+        // A debt without an allotment makes the account ask for one. Skip that if the leader has just had nothing to give.
         if self.totals.number != 0 || allotment.supply == Supply::Open {
             self.spend_overrun();
         }
+
         self.refuse_invalid(now);
         self.serve(now);
         self.advance(now);
     }
 
+    /// Takes the amounts of a grant. Tokens count only if the grant arrived `in_time`, before its own lease ended.
     fn take_amounts(&mut self, in_time: bool, allotment: &Allotment) {
         self.totals.number = allotment.number;
         if self.kind() != Kind::Rate {
@@ -92,10 +97,12 @@ impl Account {
         }
     }
 
+    /// Sets the end of the lease. A `deadline` that has passed ends the lease now.
     pub(super) fn move_deadline(&mut self, now: Tick, deadline: Tick) {
         if now >= self.deadline {
             self.advance(now);
         }
+
         if deadline <= now {
             if now < self.deadline {
                 self.bucket.fill(now);
@@ -105,28 +112,33 @@ impl Account {
             self.deadline = self.deadline.min(now);
             return;
         }
+
+        // After a lapse that outlasted `linger`, others may have the slots. Earlier tickets are then no longer current.
         if now >= self.deadline.plus(self.terms.linger) {
             self.generation += 1;
         }
         self.deadline = deadline;
     }
 
-    /// The registration is gone. What its leader never heard of is charged to the next allotment.
+    /// Starts over because the registration is gone. Use that the leader never heard of is charged to the next allotment.
     pub(super) fn begin_life(&mut self, now: Tick) {
         let overdraft = self.overdraft();
         self.start_over(now);
         self.overrun(overdraft);
     }
 
-    /// Q2: totals and reservations belong to one allotment. The debt stays, because the units were really used.
+    /// Resets the totals for a new allotment. The debt stays, because those units were really used.
     fn start_over(&mut self, now: Tick) {
         self.lingering.insert(self.generation, self.deadline.min(now).plus(self.terms.linger));
         self.lingering.retain(|_, until| now < *until);
         self.generation += 1;
         self.counted_from = self.generation;
+
         self.totals = Usage::default();
         self.bucket = Bucket::default();
         self.bucket.fill(now);
-        (self.reported.returned, self.reported.granted, self.reported.acknowledged) = (0, 0, 0);
+        self.reported.returned = 0;
+        self.reported.granted = 0;
+        self.reported.acknowledged = 0;
     }
 }

@@ -17,7 +17,7 @@ pub struct Loan {
     pub amount: u64,
     /// Nothing is reserved from this instant on.
     pub until: Tick,
-    /// For the tickets.
+    /// The account's generation, for the tickets that are served from this loan.
     pub generation: u64,
 }
 

@@ -1,6 +1,11 @@
 //! An executor's side of quotas: what it holds, what it has spent, and who waits.
 //!
-//! [`Accounts`] takes grants and writes reports. It has one [`Account`] for each resource, which serves reservations.
+//! [`Accounts`] takes grants and writes reports. It has one [`Account`] for each resource, which serves reservations from
+//! the executor's allotment without asking the leader. A reservation that does not fit waits in line, and the account
+//! asks for an early renewal to get more.
+//!
+//! A reservation that is served gets a [`Ticket`], and is *settled* with what it really used. Units are *idle* while the
+//! executor holds them and no reservation uses them.
 
 mod accounts;
 mod bucket;
@@ -52,7 +57,7 @@ pub struct Account {
     /// The end of the lease.
     deadline: Tick,
     terms: Terms,
-    /// Its `debt` and `demand` are filled in only for reports.
+    /// The running totals. Their `debt` and `demand` are filled in only for reports.
     totals: Usage,
     bucket: Bucket,
     /// The sum of open [`Loan`]s.
@@ -60,6 +65,7 @@ pub struct Account {
     /// Use above what was reserved, not yet paid. A capacity has a debt only while it has no allotment.
     debt: u64,
     queue: Queue,
+    /// The outcomes that [`Account::take_decided`] has not returned yet.
     decided: Vec<(WaitId, Result<Ticket, QuotaError>)>,
     /// The amount of the last failed [`Account::try_reserve`]. It is reported as demand, so that a later try can succeed.
     tried: u64,
@@ -104,6 +110,7 @@ impl Account {
         if self.queue.len() >= MAX_WAITING {
             return Err(QuotaError::QueueFull { resource: self.name.to_string(), waiting: MAX_WAITING });
         }
+
         self.tried = 0;
         let id = self.queue.push(now, amount);
         self.advance(now);
@@ -115,19 +122,22 @@ impl Account {
     /// # Errors
     /// As [`Account::reserve`], or [`QuotaError::Exhausted`].
     pub fn try_reserve(&mut self, now: Tick, amount: u64) -> Result<Ticket, QuotaError> {
-        self.reserve_now(now, amount)?.ok_or_else(|| {
-            self.tried = self.next_payment(amount, false);
-            self.refuse(now, amount)
-        })
+        if let Some(ticket) = self.reserve_now(now, amount)? {
+            return Ok(ticket);
+        }
+        self.tried = self.next_payment(amount, false);
+        Err(self.refuse(now, amount))
     }
 
     fn reserve_now(&mut self, now: Tick, amount: u64) -> Result<Option<Ticket>, QuotaError> {
         self.advance(now);
         self.check(now, amount)?;
-        Ok(self.can_serve(now, amount).then(|| {
-            self.pay_debt(amount);
-            self.open(amount)
-        }))
+        if !self.can_serve(now, amount) {
+            return Ok(None);
+        }
+
+        self.pay_debt(amount);
+        Ok(Some(self.open(amount)))
     }
 
     /// Whether `amount` can be reserved without waiting, and without what is lent.
@@ -142,7 +152,7 @@ impl Account {
         if ticket.generation >= self.counted_from {
             let used = used.min(ticket.amount);
             match self.kind() {
-                // Such tokens came from the leader's bucket, and go back there.
+                // Tokens above the share's burst came from the leader's bucket. They are not trimmed here, so that `advance` returns them.
                 Kind::Rate if ticket.amount > self.share().burst => self.bucket.add(ticket.amount - used),
                 Kind::Rate => {
                     self.bucket.add(ticket.amount - used);
@@ -155,11 +165,12 @@ impl Account {
                 }
             }
         }
+
         self.overrun(used.saturating_sub(ticket.amount));
         self.advance(now);
     }
 
-    /// Q3: when work that holds the slots of `ticket` must have stopped. Renewals move this on.
+    /// When work that holds the slots of `ticket` must have stopped. Each renewal makes this later.
     #[must_use]
     pub fn held_until(&self, ticket: Ticket) -> Tick {
         if ticket.generation == self.generation {
@@ -238,7 +249,7 @@ impl Account {
         self.definition.limit.most_at_once()
     }
 
-    /// Refuses what waiting cannot help.
+    /// Refuses a reservation that could not be served even by waiting.
     fn check(&self, now: Tick, amount: u64) -> Result<(), QuotaError> {
         if now >= self.deadline {
             Err(QuotaError::NoLease { resource: self.name.to_string() })

@@ -1,4 +1,7 @@
-//! Use above what was reserved (Q9). Of a capacity it is spent at once. Of a rate it is a debt.
+//! Accounts for *overruns*: use above what was reserved.
+//!
+//! An overrun of a capacity is spent at once. An overrun of a rate is a *debt*. While there is a debt, reservations cost
+//! double. While it is above one burst, they wait.
 
 use super::Account;
 use crate::quota::{Kind, MAX_AMOUNT, sum};
@@ -14,8 +17,8 @@ impl Account {
         }
     }
 
-    /// Adds a capacity's debt to the totals. Where the allotment does not cover it, the total granted rises with it, and
-    /// the leader stores that as it stores any total. Without an allotment there are no totals, so it asks for one.
+    /// Adds a capacity's debt to what is spent. If the allotment does not cover it, the total granted rises too, and the
+    /// leader stores that from the next report. An account without an allotment has no totals, so it first asks for one.
     pub(super) fn spend_overrun(&mut self) {
         if self.kind() != Kind::Capacity || self.debt == 0 {
             return;
@@ -24,7 +27,9 @@ impl Account {
             self.tried = self.tried.max(1);
             return;
         }
-        self.totals.spent = sum([self.totals.spent, std::mem::take(&mut self.debt)]);
+
+        let debt = std::mem::take(&mut self.debt);
+        self.totals.spent = sum([self.totals.spent, debt]);
         let needed = sum([self.totals.returned, self.totals.spent, self.totals.in_use]);
         self.totals.granted = self.totals.granted.max(needed);
     }
@@ -43,13 +48,16 @@ impl Account {
         self.pay_debt(self.excess_debt().min(self.idle()));
     }
 
-    /// When to pay again, so that the bucket does not overflow meanwhile.
+    /// When to pay more of the excess debt, so that the bucket does not overflow before.
     pub(super) fn next_payment_at(&self) -> Option<Tick> {
         let tokens = self.excess_debt().min(self.share().burst.div_ceil(2));
-        self.bucket.ready_at(tokens).filter(|_| tokens > 0)
+        if tokens == 0 {
+            return None;
+        }
+        self.bucket.ready_at(tokens)
     }
 
-    /// Double the amount, until the debt is paid.
+    /// What a reservation of `amount` costs: the amount, plus as much again towards the debt.
     pub(super) fn cost(&self, amount: u64) -> u64 {
         amount.saturating_add(amount.min(self.debt))
     }

@@ -7,9 +7,9 @@ use std::time::Duration;
 
 /// The least time from a grant to an early renewal.
 const RENEWAL_GAP: Duration = Duration::from_millis(2);
-/// The same after a grant that brought nothing for those who wait.
+/// The least time to an early renewal after a grant that brought nothing for the waiting reservations.
 const EMPTY_GRANT_GAP: Duration = Duration::from_millis(20);
-/// The same for use above a reservation that takes nothing from other executors.
+/// The least time from a grant to an early renewal that only reports an overrun which the allotment covers.
 const OVERRUN_GAP: Duration = Duration::from_millis(250);
 
 /// What the last report said.
@@ -21,13 +21,13 @@ pub(super) struct LastReport {
     pub(super) acknowledged: u64,
     /// [`Demand::first`] and [`Demand::smallest`].
     pub(super) demand: (u64, u64),
-    /// Waiters up to this one were in it.
+    /// The report included the waiters up to this one.
     pub(super) last_waiter: WaitId,
     /// Waiters up to this one were in a report that got a final answer.
     pub(super) answered: WaitId,
-    /// A waiter was served after it.
+    /// Whether a waiter was served after the report.
     pub(super) served_since: bool,
-    /// More than was reserved was used after it.
+    /// Whether there was an overrun after the report.
     pub(super) overran_since: bool,
 }
 
@@ -40,6 +40,7 @@ impl Account {
         if first == 0 {
             return totals;
         }
+
         let sum = self.queue.iter().map(|waiter| waiter.amount).fold(0, u64::saturating_add);
         let waited = self.queue.first().map_or(Duration::ZERO, |waiter| now.since(waiter.since));
         let demand = Demand {
@@ -52,6 +53,7 @@ impl Account {
         Usage { demand, ..totals }
     }
 
+    /// What the first and the smallest waiting reservation need. Both are 0 if nothing is wanted.
     fn first_and_smallest(&self) -> (u64, u64) {
         match self.queue.first().zip(self.queue.smallest()) {
             Some((first, smallest)) => (self.need(first), self.need(smallest).min(self.need(first))),
@@ -76,7 +78,8 @@ impl Account {
         self.usage(now)
     }
 
-    /// When the holder ends its lease, what is idle pays the debt. The tokens that are left go back to the leader.
+    /// Settles the account when the executor ends its lease. Idle units pay the debt, and the remaining tokens go back to the
+    /// leader.
     pub(super) fn close(&mut self) {
         self.pay_debt(self.idle());
         self.totals.returned = self.totals.returned.saturating_add(self.bucket.tokens());
@@ -96,23 +99,27 @@ impl Account {
     }
 
     fn renew_for_totals_at(&self) -> Tick {
-        let (soon, later) = (self.terms.heard_at.plus(RENEWAL_GAP), self.terms.heard_at.plus(EMPTY_GRANT_GAP));
+        let soon = self.terms.heard_at.plus(RENEWAL_GAP);
+        let later = self.terms.heard_at.plus(EMPTY_GRANT_GAP);
         let is_rate = self.kind() == Kind::Rate;
         if self.terms.confirm || self.has_returned() || self.overdraft() > 0 {
             return soon;
         }
+
         let demand = self.first_and_smallest();
+        let (_, smallest) = demand;
         let changed = demand != self.reported.demand;
         let rejects = self.definition.when_exhausted == WhenExhausted::Reject;
         let retry_at = self.terms.retry_at.unwrap_or(Tick::NEVER).max(soon);
+
         match self.terms.supply {
-            // The leader keeps this executor's place in line, and must hear what it is for.
+            // The leader keeps this executor's place in line, and must learn what it now waits for.
             Supply::Exhausted { .. } if !is_rate && !rejects && changed => later,
             Supply::Open | Supply::Pending { .. } | Supply::Exhausted { .. } if demand == (0, 0) => Tick::NEVER,
             Supply::Open if changed || self.reported.served_since => soon,
             Supply::Open => later,
             Supply::Exhausted { .. } if !is_rate && rejects => later,
-            Supply::Exhausted { available, .. } if is_rate && (rejects || changed) && demand.1 <= available => later,
+            Supply::Exhausted { available, .. } if is_rate && (rejects || changed) && smallest <= available => later,
             Supply::Pending { .. } | Supply::Exhausted { .. } => retry_at,
         }
     }

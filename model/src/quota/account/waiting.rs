@@ -12,22 +12,29 @@ impl Account {
     pub fn advance(&mut self, now: Tick) {
         self.bucket.fill(now);
         if now >= self.deadline {
-            // The share may belong to others by now, and so may what was saved of it.
+            // Without a lease, the share may belong to others by now, and so may the tokens that were saved from it.
             self.bucket.clear();
             self.tried = 0;
             return self.refuse_invalid(now);
         }
+
         if let Some(keep) = self.terms.keep {
             self.give_back(self.held().saturating_sub(keep));
         }
         self.serve(now);
-        while self.reject(now) {
+        loop {
+            let has_refused = self.reject(now);
+            if !has_refused {
+                break;
+            }
             self.serve(now);
         }
+
         if self.terms.return_idle {
             self.give_back(self.held());
         }
-        self.totals.returned = self.totals.returned.saturating_add(self.bucket.trim());
+        let surplus = self.bucket.trim();
+        self.totals.returned = self.totals.returned.saturating_add(surplus);
     }
 
     /// When [`Account::advance`] has something to do without any other event; [`Tick::NEVER`] if it has not.
@@ -35,8 +42,9 @@ impl Account {
     pub fn advance_at(&self) -> Tick {
         let payment = self.next_payment_at().filter(|at| *at < self.deadline).unwrap_or(Tick::NEVER);
         let Some(first) = self.queue.first() else { return payment };
-        let next = [Some(first), self.queue.smallest().filter(|_| self.may_overtake(first))];
-        next.into_iter()
+        let overtaker = if self.may_overtake(first) { self.queue.smallest() } else { None };
+        [Some(first), overtaker]
+            .into_iter()
             .filter_map(|waiter| self.bucket.ready_at(self.need(waiter?)))
             .fold(self.deadline.min(payment), Tick::min)
     }
@@ -64,7 +72,7 @@ impl Account {
         self.totals.returned += most.min(self.idle());
     }
 
-    /// Q10: first come, first served. While the first does not fit, a few smaller ones may overtake it.
+    /// Serves the line in order. While the first reservation does not fit, a few smaller ones may overtake it.
     pub(super) fn serve(&mut self, now: Tick) {
         self.pay_excess_debt();
         while let Some(first) = self.queue.first() {
@@ -84,16 +92,19 @@ impl Account {
         }
     }
 
-    /// A capacity does not refill, so a reservation that the leader could not serve holds nobody up.
+    /// Whether another reservation may overtake `first`. A capacity does not refill, so there is no limit on overtaking one
+    /// that the leader could not serve.
     pub(super) fn may_overtake(&self, first: Waiter) -> bool {
         first.overtaken < MAX_OVERTAKES || (self.kind() == Kind::Capacity && first.id <= self.reported.answered)
     }
 
+    /// How many units must be available to admit `waiter`.
     pub(super) fn need(&self, waiter: Waiter) -> u64 {
         self.next_payment(waiter.amount, waiter.prepaid)
     }
 
-    /// A cost above the limit is never available at once. It is paid in two steps, the debt first.
+    /// How many units a reservation of `amount` needs next. A cost above the limit is never available at once, so it is paid
+    /// in two steps: first the part for the debt, then the amount.
     pub(super) fn next_payment(&self, amount: u64, prepaid: bool) -> u64 {
         match self.cost(amount) {
             _ if prepaid => amount,
@@ -119,17 +130,20 @@ impl Account {
     /// Reject mode: refuses the reservations for which the leader has said that the whole cluster has too little.
     /// Returns whether there were any.
     fn reject(&mut self, now: Tick) -> bool {
-        let (WhenExhausted::Reject, Supply::Exhausted { available, .. }) =
-            (self.definition.when_exhausted, self.terms.supply)
-        else {
+        if self.definition.when_exhausted != WhenExhausted::Reject {
             return false;
-        };
+        }
+        let Supply::Exhausted { available, .. } = self.terms.supply else { return false };
+
+        // The leader's answer covers the waiters that were reported. For a rate, it covers new ones too until `retry_at`.
         let still_exhausted =
             self.kind() == Kind::Rate && !self.has_returned() && self.terms.retry_at.is_some_and(|at| now < at);
         let most = available.max(self.available(now));
         let answered = self.queue.iter().take_while(|waiter| still_exhausted || waiter.id <= self.reported.answered);
         let refused: Vec<_> = answered.filter(|waiter| self.need(*waiter) > most).collect();
-        refused.iter().for_each(|waiter| self.dismiss(now, waiter.id));
+        for waiter in &refused {
+            self.dismiss(now, waiter.id);
+        }
         !refused.is_empty()
     }
 
@@ -150,7 +164,7 @@ impl Account {
         self.exhausted(now, amount)
     }
 
-    /// Q12: the error for a reservation of `amount` that waits no longer.
+    /// The error for a reservation of `amount` that is refused for lack of units.
     #[must_use]
     pub fn exhausted(&self, now: Tick, amount: u64) -> QuotaError {
         QuotaError::Exhausted {
@@ -181,7 +195,7 @@ impl Account {
 
     fn shortage(&self, now: Tick, refill: Option<Duration>) -> Shortage {
         match self.terms.supply {
-            // A period that is over is about to be followed by the next.
+            // After `retry_at` the answer is out of date. For a capacity, the next period is about to begin.
             Supply::Exhausted { available, .. } if self.terms.retry_at.is_none_or(|at| now < at) => {
                 Shortage { available, returnable: self.terms.returnable, refill }
             }

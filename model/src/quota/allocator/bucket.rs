@@ -10,10 +10,10 @@ const TOKEN: i128 = NANO as i128 * NANO as i128;
 #[derive(Debug, Clone, Copy, Hash)]
 pub(super) struct Bucket {
     share: Share,
-    /// Below zero it is a debt.
+    /// The content at the instant `at`, in parts of a token. Below zero it is a debt.
     level: i128,
     at: Tick,
-    /// The tokens that the store has, or may have. They are not handed out.
+    /// The tokens that the store has saved for the next leader, or may have. They are not handed out.
     pub floor: u64,
 }
 
@@ -37,7 +37,8 @@ impl Bucket {
 
     fn change(&mut self, now: Tick, by: i128) {
         if by != 0 {
-            (self.level, self.at) = ((self.level(now) + by).max(-parts(MAX_AMOUNT)), now);
+            self.level = (self.level(now) + by).max(-parts(MAX_AMOUNT));
+            self.at = now;
         }
     }
 
@@ -51,15 +52,17 @@ impl Bucket {
         self.all_tokens(now).saturating_sub(self.floor)
     }
 
-    /// Rounded up.
+    /// The debt in tokens, rounded up.
     pub fn debt(&self, now: Tick) -> u64 {
         whole_tokens(TOKEN - 1 - self.level(now))
     }
 
-    /// A raised burst is not filled, and a lowered one is cut.
+    /// Changes the bucket's share. A raised burst is not filled, and a lowered one is cut.
     pub fn resize(&mut self, now: Tick, share: Share) {
         if share != self.share {
-            (self.level, self.at, self.share) = (self.level(now), now, share);
+            self.level = self.level(now);
+            self.at = now;
+            self.share = share;
         }
     }
 
@@ -81,8 +84,11 @@ impl Bucket {
 
     /// How long until it has yielded `tokens`; `None` if it does not fill.
     pub fn time_for(&self, now: Tick, tokens: u64) -> Option<Duration> {
+        if self.share.rate == 0 || self.share.burst == 0 {
+            return None;
+        }
         let missing = (parts(tokens) - self.level(now)).max(0).cast_unsigned();
-        let nanos = (self.share.rate > 0 && self.share.burst > 0).then(|| missing.div_ceil(self.share.rate.into()))?;
+        let nanos = missing.div_ceil(self.share.rate.into());
         Some(Duration::from_nanos(u64::try_from(nanos).unwrap_or(u64::MAX)))
     }
 }

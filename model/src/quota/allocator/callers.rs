@@ -1,6 +1,7 @@
-//! The callers that reserve one resource at the leader (Q14): who waits, and when each reservation ends.
+//! The callers that reserve one resource at the leader: who waits, and when each reservation ends.
 //!
-//! Together they take their turn in the resource's pool like one executor. A reservation is stored before it is told.
+//! In the resource's pool, all callers together count as one executor. A caller is answered only after its reservation is
+//! stored.
 
 mod line;
 
@@ -48,7 +49,7 @@ pub(super) struct Callers {
     line: Line,
     /// Those whose reservation is in the write in flight.
     opening: Vec<Waiter>,
-    /// As of the last plan in which somebody waited.
+    /// The shortage as of the last plan in which somebody waited.
     shortage: Shortage,
     expiries: Deadlines<ReservationKey>,
     /// When each ended reservation may be forgotten.
@@ -56,7 +57,7 @@ pub(super) struct Callers {
 }
 
 impl Callers {
-    /// Every stored ttl runs in full from now. For a new leader, and one that stood still.
+    /// Restarts every stored ttl from now. This is for a new leader, and for one that was paused.
     pub fn restart_ttls(&mut self, context: &Context<'_>) {
         for (key, row) in context.state.quotas().reservations.of(context.name) {
             self.track(context.now, key, Some(row));
@@ -87,11 +88,13 @@ impl Callers {
         context: &Context<'_>,
         request: RequestId,
         wanted: NewReservation,
-        (waited, patience): (Duration, Duration),
+        waited: Duration,
+        patience: Duration,
     ) -> Option<Reply> {
         if let Some(reply) = self.repeat(context, wanted) {
             return Some(reply);
         }
+
         let bounds = [
             ("calls waiting for", self.line.len(), MAX_WAITING),
             ("open reservations of", self.expiries.len() + self.opening.len() + self.line.len(), MAX_OPEN),
@@ -100,7 +103,9 @@ impl Callers {
             let resource = format!("{what} quota {}", context.name);
             return Some(Reply::Refused(Refusal::Overloaded { resource, used: used as u64, limit: limit as u64 }));
         }
-        let (since, until) = (context.now.minus(waited), context.now.plus(patience.min(MAX_PATIENCE)));
+
+        let since = context.now.minus(waited);
+        let until = context.now.plus(patience.min(MAX_PATIENCE));
         self.line.push(Waiter { request, wanted, since, until });
         None
     }
@@ -146,7 +151,8 @@ impl Callers {
 
     /// Refuses those that the definition rules out.
     pub fn refuse_invalid(&mut self, context: &Context<'_>, actions: &mut Actions) {
-        let (resource, limit) = (context.name.to_string(), context.resource.definition.limit);
+        let resource = context.name.to_string();
+        let limit = context.resource.definition.limit;
         let most = if context.resource.removed { 0 } else { limit.largest_reservation() };
         for waiter in self.line.take_above(most) {
             let error = if context.resource.removed {
@@ -169,26 +175,35 @@ impl Callers {
 
     fn exhausted(&self, context: &Context<'_>, wanted: NewReservation, waited: bool) -> Reply {
         // Another request with its key may have been served while it waited.
-        self.repeat(context, wanted).unwrap_or_else(|| {
-            let (used, limit) = (context.used(self.shortage.available), context.resource.limit());
-            let retry_after = self.shortage.retry_after(context.resource.definition.limit.kind(), wanted.amount);
-            Reply::Refused(QuotaExhausted::new(context.name.to_string(), (used, limit), retry_after, waited).into())
-        })
+        if let Some(reply) = self.repeat(context, wanted) {
+            return reply;
+        }
+
+        let used = context.used(self.shortage.available);
+        let limit = context.resource.limit();
+        let retry_after = self.shortage.retry_after(context.resource.definition.limit.kind(), wanted.amount);
+        Reply::Refused(QuotaExhausted::new(context.name.to_string(), (used, limit), retry_after, waited).into())
     }
 
-    /// Serves whom `offer` covers, and in reject mode refuses whom it rules out. Returns what is to be stored.
+    /// Serves the waiters that `offer` covers. In reject mode, it refuses those that the offer rules out. Returns the
+    /// reservations to store.
     pub fn serve(&mut self, context: &Context<'_>, offer: Offer, actions: &mut Actions) -> Vec<NewReservation> {
         if self.line.len() == 0 {
             return Vec::new();
         }
         self.shortage = offer.shortage.unwrap_or(Shortage::BRIEF);
         self.opening = self.line.take_fitting(offer.amount, BATCH);
-        // Those that did not fit into this write are served by the next.
-        if let Some(shortage) = offer.shortage.filter(|_| context.rejects() && self.opening.len() < BATCH) {
+
+        // If this write is full, refuse nobody: the next write may serve them.
+        if let Some(shortage) = offer.shortage
+            && context.rejects()
+            && self.opening.len() < BATCH
+        {
             for waiter in self.line.take_above(shortage.available) {
                 actions.replies.push((waiter.request, self.exhausted(context, waiter.wanted, false)));
             }
         }
+
         if self.line.len() > 0 {
             actions.wake_at(context.now.plus(offer.ask_again));
         }
@@ -202,13 +217,20 @@ impl Callers {
         let surplus = if self.ended.len() > MAX_ENDED { BATCH } else { 0 };
         let old = if forget_at <= now { self.ended.due(now).take(BATCH).count() } else { 0 };
         let forgotten: Vec<_> = self.ended.iter().take(old.max(surplus)).map(|(_, key)| *key).collect();
-        // What is due already is followed by a write, whose end brings the next plan.
-        [self.expiries.earliest(), forget_at].into_iter().filter(|at| *at > now).for_each(|at| actions.wake_at(at));
+
+        // What is due already needs no timer. It causes a write, and the end of that write brings the next plan.
+        for at in [self.expiries.earliest(), forget_at] {
+            if at > now {
+                actions.wake_at(at);
+            }
+        }
+
         let expire = (!expired.is_empty()).then_some(ReservationCommand::Expire(expired));
         expire.into_iter().chain((!forgotten.is_empty()).then_some(ReservationCommand::Forget(forgotten)))
     }
 
-    /// The write in flight has ended. Who is not in it, because the state had moved on, is back in line.
+    /// Answers the callers of the write that has ended. If the write succeeded without a caller's reservation, because the
+    /// state had changed, that caller goes back in line.
     pub fn written(&mut self, context: &Context<'_>, failure: Option<&str>) -> Vec<(RequestId, Reply)> {
         let mut replies = Vec::new();
         for waiter in std::mem::take(&mut self.opening) {

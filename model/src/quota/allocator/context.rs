@@ -22,7 +22,7 @@ impl Context<'_> {
         self.state.quotas().holding(self.name, executor).copied().unwrap_or_default()
     }
 
-    /// A superseded executor gets no more grants.
+    /// Whether `executor` still gets grants. A superseded executor does not.
     pub fn can_hear(&self, executor: ExecutorId) -> bool {
         self.state.executor(executor).is_some_and(|row| !row.superseded)
     }
@@ -46,14 +46,17 @@ impl Context<'_> {
         self.resource.definition.limit.kind() == Kind::Concurrency
     }
 
-    /// When the period ends that the UTC clock is in.
+    /// The end of the period that contains the present time, in Unix milliseconds.
     pub fn calendar_end(&self) -> Option<i64> {
         self.resource.definition.limit.renews().map(|renews| renews.period_end(self.utc_ms))
     }
 
-    /// A stored end beyond that of the next period comes from a clock that was ahead. Then the calendar counts.
+    /// The time left in the stored period of a renewing capacity.
     pub fn period_left(&self) -> Option<Duration> {
-        let (stored, calendar) = (self.resource.period_ends_ms?, self.calendar_end()?);
+        let stored = self.resource.period_ends_ms?;
+        let calendar = self.calendar_end()?;
+
+        // A stored end beyond that of the next period comes from a clock that was ahead. The calendar then decides.
         let too_far = stored > self.resource.definition.limit.renews()?.period_end(calendar);
         let left = if too_far { calendar } else { stored }.saturating_sub(self.utc_ms);
         Some(Duration::from_millis(u64::try_from(left).unwrap_or(0)))
@@ -74,13 +77,15 @@ impl Context<'_> {
 #[derive(Debug, Clone, Copy, Hash)]
 pub(super) struct Times {
     pub lease: Duration,
-    /// The last reading of the UTC clock, and when it was taken.
-    pub utc: (i64, Tick),
+    /// The last reading of the UTC clock, in Unix milliseconds.
+    pub utc_read_ms: i64,
+    /// When that reading was taken.
+    pub utc_read_at: Tick,
 }
 
 impl Times {
     pub fn utc_ms(self, now: Tick) -> i64 {
-        self.utc.0.saturating_add_unsigned(millis(now.since(self.utc.1)))
+        self.utc_read_ms.saturating_add_unsigned(millis(now.since(self.utc_read_at)))
     }
 
     pub fn context<'a>(self, now: Tick, state: &'a ClusterState, name: &'a ResourceName) -> Context<'a> {

@@ -1,4 +1,8 @@
-//! The pool of slots or of a capacity: what each executor reported and was told. [`super::turns`] decides who is served.
+//! The pool of slots or of a capacity. It remembers what each executor has reported and was told, and [`super::turns`]
+//! decides who is served.
+//!
+//! Executors keep idle units, so that most reservations need no call to the leader. When somebody lacks units, the leader
+//! *recalls* the idle ones. It refuses a reservation only once the others have confirmed the recall, or stayed silent.
 
 use super::callers::Offer;
 use super::turns::{Contender, Decision, Round};
@@ -11,7 +15,7 @@ use std::time::Duration;
 
 /// Two reports whose first reservations began to wait within this time are taken to mean the same reservation.
 const SAME_ARRIVAL: Duration = Duration::from_millis(100);
-/// An executor fetches at most a capacity divided by this ahead of its need, because a crash writes that off.
+/// An executor gets at most the capacity divided by this ahead of its need, because a crash would write that amount off.
 const AHEAD_DIVISOR: u64 = 20;
 
 /// How far the request to return idle units has got.
@@ -25,8 +29,10 @@ enum Recall {
     Confirmed,
 }
 
+/// What the pool knows of one executor.
 #[derive(Debug, Clone, Hash, Default)]
 pub(super) struct User {
+    /// The number of its last report.
     report: u64,
     usage: Usage,
     /// Its place in line, while it waits.
@@ -74,15 +80,19 @@ impl User {
     fn contender(&self, context: &Context<'_>, executor: ExecutorId) -> Contender {
         let row = context.holding(executor).with_totals(&self.usage);
         let usage = row.own(&self.usage);
-        let (held, can_hear) = (row.unspent(), context.can_hear(executor));
+        let held = row.unspent();
+        let can_hear = context.can_hear(executor);
         // A demand is out of date once more has been granted.
         let waits = can_hear && row.granted == usage.granted;
         let silent = self.recalled_at.is_some_and(|since| context.now.since(since) >= context.patience());
+
+        // Slots are granted ahead by what is in use. A capacity doubles the last increase if that was recent, else halves it.
         let (last, at) = self.last_increase;
         let recent = if context.now.since(at) < context.lease / 3 { last.saturating_mul(2) } else { last / 2 };
         let most = context.resource.limit().div_ceil(AHEAD_DIVISOR);
         let ahead = if context.has_slots() { usage.in_use } else { recent.max(usage.demand.total).min(most) };
         let keeps_idle = self.recall == Recall::Off;
+
         Contender {
             out: row.out(),
             held,
@@ -99,7 +109,8 @@ impl User {
 
     /// Whether its next grant differs from its last in a way that somebody waits for.
     fn has_news(&self, context: &Context<'_>, executor: ExecutorId, held: u64) -> bool {
-        let (row, Decision { more, keep, return_idle, exhausted }) = (context.holding(executor), self.decision);
+        let row = context.holding(executor);
+        let Decision { more, keep, return_idle, exhausted } = self.decision;
         let heard = row.own(&self.usage).granted;
         let gains = row.granted > heard && (row.number, row.granted) != (self.told.number, self.told.granted);
         let gives = keep.is_some_and(|keep| keep < held.min(self.told.keep.unwrap_or(u64::MAX)));
@@ -113,7 +124,8 @@ impl User {
         let usage = row.own(&self.usage);
         // What was granted since the report has gone to the reservations that waited.
         let served = (row.granted - usage.granted).min(usage.demand.total);
-        (status.held, status.spent) = (row.unspent(), row.spent);
+        status.held = row.unspent();
+        status.spent = row.spent;
         status.in_use = sum([usage.in_use, served]).min(status.held);
         status.waiting = usage.demand.total - served;
         if status.waiting > 0 {
@@ -124,15 +136,17 @@ impl User {
 
 impl CountedPool {
     pub fn new(context: &Context<'_>) -> Self {
-        let holders = context.state.quotas().holdings(context.name);
-        Self { users: holders.map(|(executor, _)| (executor, User::default())).collect(), ..Self::default() }
+        let holdings = context.state.quotas().holdings(context.name);
+        Self { users: holdings.map(|(executor, _)| (executor, User::default())).collect(), ..Self::default() }
     }
 
     /// Whether a new period is due. If the stored one was begun by a clock that was far ahead, one is also due each time the
     /// clock passes from one period into the next. A clock that jumps back and returns refills nothing.
     pub fn period_is_over(&mut self, context: &Context<'_>) -> bool {
-        let (renews, stored, end) =
-            (context.resource.definition.limit.renews(), context.resource.period_ends_ms, context.calendar_end());
+        let renews = context.resource.definition.limit.renews();
+        let stored = context.resource.period_ends_ms;
+        let end = context.calendar_end();
+
         let passed_on =
             renews.zip(self.calendar_end).is_some_and(|(renews, last)| Some(renews.period_end(last)) == end);
         let over = context.period_left() == Some(Duration::ZERO) || (passed_on && stored > end);
@@ -147,9 +161,10 @@ impl CountedPool {
         last.max(self.callers_ticket.map(|(ticket, _)| ticket)).map_or(0, |last| last + 1)
     }
 
-    /// Callers keep their place between two requests, for as long as the same one is the first to wait.
+    /// All callers as one contender. They keep their place in line for as long as the same caller is the first to wait.
     fn callers(&mut self, context: &Context<'_>, demand: Demand) -> Contender {
-        let (now, reserved) = (context.now, context.reserved());
+        let now = context.now;
+        let reserved = context.reserved();
         let arrived = now.minus(Duration::from_millis(demand.waited_ms));
         if demand.first > 0 && self.callers_ticket.is_none_or(|(_, since)| arrived > since.plus(SAME_ARRIVAL)) {
             self.callers_ticket = Some((self.last_in_line(), now));
@@ -180,33 +195,41 @@ impl CountedPool {
         self.users.get(&executor).map(|user| HoldingUpdate { executor, usage: user.usage, more: 0 })
     }
 
-    /// Returns whether a new plan is needed. A report that only tells of more use needs none.
+    /// Takes in an executor's report, and returns whether a new plan is needed. A report that only shows more use needs none.
     pub fn hear(&mut self, context: &Context<'_>, executor: ExecutorId, heard: &Heard) -> bool {
-        let (now, demand) = (context.now, heard.usage.demand);
+        let now = context.now;
+        let demand = heard.usage.demand;
         let next_ticket = (demand.first > 0).then(|| self.last_in_line());
         let user = self.users.entry(executor).or_default();
         if heard.number < user.report {
             return false;
         }
+
         let before = std::mem::replace(&mut user.usage, heard.usage);
         user.report = heard.number;
         if matches!(user.recall, Recall::Told(seq) if heard.seq >= Some(seq)) {
-            (user.recall, user.recalled_at) = (Recall::Confirmed, None);
+            user.recall = Recall::Confirmed;
+            user.recalled_at = None;
         }
+
+        // An executor goes to the end of the line when it begins to wait, and again after each increase.
         let joins = user.ticket.is_none() || before.granted != heard.usage.granted;
         if joins || next_ticket.is_none() {
             user.set_ticket(next_ticket, &mut self.tickets);
         }
+
         if demand.first > 0 {
             let arrived = now.minus(Duration::from_millis(demand.waited_ms));
             if joins || demand.total < before.demand.total || arrived > user.arrived.plus(SAME_ARRIVAL) {
-                (user.arrived, user.moved) = (arrived, now);
+                user.arrived = arrived;
+                user.moved = now;
             }
             user.stalled = now.since(user.moved) >= context.lease / 4;
         }
         if (demand.first, demand.smallest) != (before.demand.first, before.demand.smallest) {
             user.decision.exhausted = false;
         }
+
         let row = context.holding(executor);
         let merged = row.with_totals(&heard.usage);
         let contended = demand.first > 0 || before.demand.first > 0 || user.decision != Decision::default();
@@ -225,13 +248,16 @@ impl CountedPool {
         let executors = self.users.iter().map(|(executor, user)| user.contender(context, *executor));
         let Round { mut contenders, free, .. } = Round::decide(context, executors.chain([callers]).collect());
         let spent = sum(contenders.iter().map(|it| it.out - it.held).chain([context.resource.closed()]));
-        (self.free, self.unspent) = (free, context.resource.limit().saturating_sub(spent));
+        self.free = free;
+        self.unspent = context.resource.limit().saturating_sub(spent);
+
         let Decision { more: amount, exhausted, .. } = contenders.pop().expect("the callers are last").decision;
         if amount > 0 {
             self.callers_ticket = None;
         }
         let shortage = exhausted.then(|| self.shortage(context, free));
         let offer = Offer { amount, shortage, ask_again: context.ask_again() };
+
         let mut updates = Vec::new();
         for ((&executor, user), Contender { held, decision, .. }) in self.users.iter_mut().zip(contenders) {
             let row = context.holding(executor);
@@ -250,25 +276,32 @@ impl CountedPool {
                 hints.insert(executor);
             }
         }
-        commands.extend((!updates.is_empty()).then(|| QuotaCommand::Allot(context.name.clone(), updates)));
+        if !updates.is_empty() {
+            commands.push(QuotaCommand::Allot(context.name.clone(), updates));
+        }
         offer
     }
 
     /// The executor's allotment, and whether telling it calls for a new plan.
     pub fn grant(&mut self, context: &Context<'_>, executor: ExecutorId, seq: GrantSeq) -> (Allotment, bool) {
         let user = self.users.entry(executor).or_default();
-        let (row, Decision { more, keep, return_idle, exhausted }) = (context.holding(executor), user.decision);
+        let row = context.holding(executor);
+        let Decision { more, keep, return_idle, exhausted } = user.decision;
         let increase = row.granted.saturating_sub(row.own(&user.usage).granted);
         if increase > 0 {
             user.last_increase = (increase, context.now);
         }
+
         if !return_idle {
-            (user.recall, user.recalled_at) = (Recall::Off, None);
+            user.recall = Recall::Off;
+            user.recalled_at = None;
         } else if user.recall == Recall::Off {
             let holds = row.with_totals(&user.usage).unspent() > 0 || more > 0;
             user.recall = if holds { Recall::Told(seq) } else { Recall::Confirmed };
         }
-        let (period_left, demand) = (context.period_left(), user.usage.demand);
+
+        let period_left = context.period_left();
+        let demand = user.usage.demand;
         let own = row.with_totals(&user.usage).unspent().saturating_sub(row.own(&user.usage).in_use);
         let available = sum([self.free, own]);
         let overtakes = increase > 0 && user.for_smallest;
@@ -280,6 +313,7 @@ impl CountedPool {
         } else {
             Supply::Pending { ask_again: context.ask_again() }
         };
+
         let refused = matches!(supply, Supply::Exhausted { .. });
         user.told = Allotment {
             number: row.number,
@@ -293,9 +327,11 @@ impl CountedPool {
             returnable: if refused && !context.has_slots() { self.unspent.saturating_sub(available) } else { 0 },
             ..Allotment::default()
         };
+
         let leaves_line = refused && context.rejects();
         if leaves_line {
-            (user.usage.demand, user.decision.exhausted) = (Demand::default(), false);
+            user.usage.demand = Demand::default();
+            user.decision.exhausted = false;
             user.set_ticket(None, &mut self.tickets);
         }
         (user.told, leaves_line)

@@ -6,7 +6,8 @@ use crate::quota::{Demand, NANO, Share, sum};
 use crate::time::Tick;
 use std::time::Duration;
 
-/// What "recent" means for a rate: the time to fill its burst, or ten tokens, within a second and a minute.
+/// What "recent" means for a rate: the time to fill its burst, but at least ten tokens. It is kept between a second and a
+/// minute.
 pub(super) fn window(whole: Share) -> Duration {
     Duration::from_millis(scale(whole.burst.max(10), 1000 * NANO, whole.rate).clamp(1000, 60_000))
 }
@@ -16,10 +17,11 @@ pub(super) fn window(whole: Share) -> Duration {
 pub(super) enum Margin {
     /// 30 %, more for small counts.
     Wide,
-    /// 15 %. For a rate that is too small for all: there a margin goes unused while others wait.
+    /// 15 %. This is for a rate that is too small for all, where a wide margin would go unused while others wait.
     Narrow,
 }
 
+/// The recent demand of one user.
 #[derive(Debug, Clone, Hash, Default)]
 pub(super) struct Meter {
     /// When it last reported.
@@ -29,21 +31,22 @@ pub(super) struct Meter {
     /// Thousandths of units that it asked for within `span_ms`.
     asked: u64,
     span_ms: u64,
-    /// What waited then. If it has been served since, only its next report counts it.
+    /// The amount that was waiting at the last report. If that has been served since, `asked` gets it with the next report.
     waiting: u64,
     /// Its largest recent reservation that had to wait, and when.
     size: (u64, Tick),
 }
 
 impl Meter {
-    /// A new leader takes a stored share as wanted.
+    /// A meter that assumes that the `stored` share is what the user wants, as a new leader must.
     pub fn new(now: Tick, window: Duration, stored: Share) -> Self {
         let span_ms = if stored.rate > 0 { millis(window) } else { 0 };
+        // `want` adds 30 %, so divide by 1.3 here.
         let asked = scale(stored.rate, span_ms * 10, NANO * 13);
         Self { at: now, active_at: (stored.rate > 0).then_some(now), asked, span_ms, waiting: 0, size: (1, now) }
     }
 
-    /// Since its last report it was served or refused `asked` units.
+    /// Records a report. `asked` is how many units the user was served or refused since its last one.
     pub fn record(&mut self, now: Tick, window: Duration, asked: u64, demand: Demand) {
         let elapsed = millis(now.since(Tick::ZERO)) - millis(self.at.min(now).since(Tick::ZERO));
         // The new time pushes as much old time out of the window.
@@ -51,7 +54,10 @@ impl Meter {
         if kept < self.span_ms {
             self.asked = scale(self.asked, kept, self.span_ms);
         }
-        (self.asked, self.span_ms, self.at) = (sum([self.asked, asked.saturating_mul(1000)]), kept + elapsed, now);
+        self.asked = sum([self.asked, asked.saturating_mul(1000)]);
+        self.span_ms = kept + elapsed;
+        self.at = now;
+
         self.waiting = demand.total;
         if asked > 0 || demand.first > 0 {
             self.active_at = Some(now);
@@ -68,7 +74,10 @@ impl Meter {
 
     /// Recent use with a margin, plus what waits, with the size of a reservation as the burst. `None` if it is idle.
     pub fn want(&self, window: Duration, margin: Margin) -> Option<Share> {
-        self.active_at.filter(|at| self.at.since(*at) < window)?;
+        if self.active_at.is_none_or(|at| self.at.since(at) >= window) {
+            return None;
+        }
+
         // Small counts vary by more than 30 %. Three standard deviations keep their shares steady.
         let noise = if self.is_guessing(window) { 0 } else { 3 * self.asked.saturating_mul(1000).isqrt() };
         let margin = match margin {

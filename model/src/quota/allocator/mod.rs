@@ -1,7 +1,9 @@
-//! The leader's memory of quotas: who wants what, and who is to get or return it. It ends with the leadership.
+//! The leader's side of quotas: who wants what, and who is to get or return it. None of this outlasts the leadership.
 //!
-//! Each resource has a pool. A pool plans on the committed state and has at most one write in flight. Grants are read from
-//! the committed state, so nothing is told before it is stored, and no renewal waits for a write.
+//! Each resource has a *pool*, which divides it among its *users*. Slots and capacities have a pool in `counted`, and rates
+//! one in `rate`. A pool *plans* on the committed state, and has at most one write in flight. Grants are read from the
+//! committed state, so nothing is granted before it is stored, and no renewal waits for a write. When an executor has
+//! something to gain or to give back, it gets a *hint* to renew at once.
 
 mod bucket;
 mod callers;
@@ -61,9 +63,10 @@ impl Actions {
 
 /// What one renewal says about one resource.
 struct Heard {
+    /// The number of the report.
     number: u64,
     usage: Usage,
-    /// The last grant that it heard, if it follows this leader.
+    /// The last grant that the executor heard, if it follows this leader.
     seq: Option<GrantSeq>,
 }
 
@@ -105,14 +108,14 @@ impl Pool {
     }
 }
 
-/// See the module.
+/// The pools of all resources, and the schedule of their plans.
 #[derive(Debug, Clone, Hash)]
 pub(crate) struct Allocator {
     times: Times,
-    /// With its version; `None` until a resource is defined.
+    /// The catalog's version, and the catalog. `None` until a resource is defined.
     catalog: Option<(u64, Arc<Catalog>)>,
     pools: BTreeMap<ResourceName, Pool>,
-    /// One for each pool.
+    /// The callers of each resource that has a pool.
     callers: BTreeMap<ResourceName, Callers>,
     /// Configured definitions that are still to be stored.
     configured: Definitions,
@@ -128,20 +131,21 @@ pub(crate) struct Allocator {
     wakes: Deadlines<ResourceName>,
     /// Resources with a write in flight, and whether it applies their configured definition.
     writing: BTreeMap<ResourceName, bool>,
+    /// After a failed write, no other is sent before this instant.
     not_before: Tick,
     /// Executors that will hear the news without a hint: they have had one, or their renewal waits for its answer.
     expected: BTreeSet<ExecutorId>,
     /// The catalog has changed, and executors have not had their hint.
     announce: bool,
-    /// The buckets were left to the next leader.
+    /// Whether the leader is stopping, and has saved its buckets for the next one.
     stopping: bool,
 }
 
 impl Allocator {
-    /// Q6: stored allotments are held, and the leader's buckets start with what was saved of them.
+    /// The allocator of a new leader. Stored allotments count as held, and each bucket starts with its saved tokens.
     pub fn take_over(now: Tick, lease: Duration, state: &ClusterState) -> Self {
         let mut allocator = Self {
-            times: Times { lease, utc: (0, now) },
+            times: Times { lease, utc_read_ms: 0, utc_read_at: now },
             catalog: None,
             pools: BTreeMap::new(),
             callers: BTreeMap::new(),
@@ -165,7 +169,8 @@ impl Allocator {
     }
 
     pub fn set_utc(&mut self, now: Tick, utc_ms: i64) {
-        self.times.utc = (utc_ms, now);
+        self.times.utc_read_ms = utc_ms;
+        self.times.utc_read_at = now;
     }
 
     pub fn utc_ms(&self, now: Tick) -> i64 {
@@ -188,11 +193,13 @@ impl Allocator {
         if let Pool::Rate(pool) = pool {
             pool.redefine(&context);
         }
+
         self.callers.entry(name.clone()).or_insert_with(|| {
             let mut callers = Callers::default();
             callers.restart_ttls(&context);
             callers
         });
+
         self.linger_ends.retain(|(of, slots), _| of != name || context.resource.lingering.contains(slots));
         for slots in &context.resource.lingering {
             let end = now.plus(Duration::from_millis(slots.linger_ms));
@@ -222,10 +229,13 @@ impl Allocator {
             let listed = |row: &Resource| (row.definition, row.removed);
             redefined |= old.map(listed) != new.map(listed);
         }
+
         self.adopt_reservations(now, before, state);
         if redefined {
-            (self.catalog, self.announce) = (versioned_catalog(state), true);
+            self.catalog = versioned_catalog(state);
+            self.announce = true;
         }
+
         for executor in removed {
             self.expected.remove(executor);
             for (name, pool) in self.pools.iter_mut().filter(|(_, pool)| pool.knows(*executor)) {
@@ -243,7 +253,8 @@ impl Allocator {
         &mut self,
         now: Tick,
         state: &ClusterState,
-        (executor, seq): (ExecutorId, Option<GrantSeq>),
+        executor: ExecutorId,
+        seq: Option<GrantSeq>,
         report: &QuotaReport,
     ) {
         for (name, pool) in &mut self.pools {
@@ -269,11 +280,13 @@ impl Allocator {
         &mut self,
         now: Tick,
         state: &ClusterState,
-        (executor, seq): (ExecutorId, GrantSeq),
+        executor: ExecutorId,
+        seq: GrantSeq,
         known: u64,
     ) -> Option<QuotaGrant> {
         let (version, catalog) = self.catalog.as_ref()?;
         self.expected.remove(&executor);
+
         let mut allotments = BTreeMap::new();
         for (name, pool) in self.pools.iter_mut().filter(|(_, pool)| pool.knows(executor)) {
             let context = self.times.context(now, state, name);
@@ -281,7 +294,9 @@ impl Allocator {
                 Pool::Counted(pool) => pool.grant(&context, executor, seq),
                 Pool::Rate(pool) => (pool.grant(&context, executor, seq), false),
             };
-            self.reported.extend(needs_plan.then(|| name.clone()));
+            if needs_plan {
+                self.reported.insert(name.clone());
+            }
             allotments.insert(name.clone(), allotment);
         }
         Some(QuotaGrant {
@@ -291,7 +306,7 @@ impl Allocator {
         })
     }
 
-    /// What to store before `executors` are removed: spending that was reported need not be written off.
+    /// What to store before `executors` are removed, so that the spending they have reported is not written off.
     pub fn last_totals(&self, executors: &[ExecutorId]) -> Vec<QuotaCommand> {
         let totals = |(name, pool): (&ResourceName, &Pool)| {
             let Pool::Counted(pool) = pool else { return None };
@@ -304,7 +319,9 @@ impl Allocator {
     /// What to store before an executor that stops with `report` is removed.
     pub fn close(&mut self, executor: ExecutorId, report: Option<QuotaReport>) -> Vec<QuotaCommand> {
         let mut commands = self.last_totals(&[executor]);
-        if let Some(report) = report.filter(|_| !self.pools.is_empty()) {
+        if let Some(report) = report
+            && !self.pools.is_empty()
+        {
             for (name, usage) in &report.usage {
                 if let Some(Pool::Rate(pool)) = self.pools.get_mut(name) {
                     pool.leave(executor, usage);
@@ -323,12 +340,14 @@ impl Allocator {
         name: ResourceName,
         failure: Option<&str>,
     ) -> Vec<(RequestId, Reply)> {
-        if self.writing.remove(&name) == Some(true) && failure.is_none() {
+        let was_configuring = self.writing.remove(&name) == Some(true);
+        if was_configuring && failure.is_none() {
             self.configured.remove(&name);
         }
         if failure.is_some() {
             self.not_before = now.plus(RETRY_AFTER);
         }
+
         let callers = self.callers.get_mut(&name);
         let replies = callers.map(|callers| callers.written(&self.times.context(now, state, &name), failure));
         self.dirty.insert(name);
@@ -346,7 +365,7 @@ impl Allocator {
         self.pools.iter_mut().filter_map(save).collect()
     }
 
-    /// Time has passed.
+    /// Marks every resource for a new plan.
     pub fn review_all(&mut self) {
         self.dirty.extend(self.pools.keys().chain(self.configured.keys()).cloned());
     }
@@ -364,13 +383,15 @@ impl Allocator {
                 None => _ = self.dirty.insert(name),
             }
         }
+
         self.dirty.extend(self.wakes.due(now).cloned());
         let mut actions = Actions::default();
         if self.dirty.is_empty() || self.stopping {
             return actions;
         }
+
         for name in std::mem::take(&mut self.dirty) {
-            // The end of its write marks it again.
+            // A resource with a write in flight is planned again when that write ends.
             if !self.writing.contains_key(&name) {
                 let commands = self.plan_one(now, state, &name, &mut actions);
                 match self.pools.get(&name).map(Pool::gathering).filter(|span| !span.is_zero()) {
@@ -392,13 +413,17 @@ impl Allocator {
                 None => self.wakes.remove(&name),
             }
         }
-        actions.hints.retain(|executor| self.expected.insert(*executor));
+
+        // Each executor gets one hint, and no other until its next grant.
+        actions.hints.retain(|executor| !self.expected.contains(executor));
+        self.expected.extend(actions.hints.iter().copied());
         if std::mem::take(&mut self.announce) {
             actions.hints.extend(state.executors().map(|(id, _)| id));
         }
         actions
     }
 
+    /// Plans for one resource, and returns what to store.
     fn plan_one(
         &mut self,
         now: Tick,
@@ -412,6 +437,8 @@ impl Allocator {
             return commands;
         };
         let context = self.times.context(now, state, name);
+
+        // Free the slots that have lingered long enough, and begin a new period if one is due.
         for ((_, slots), end) in self.linger_ends.iter().filter(|((of, _), _)| of == name) {
             if *end <= now {
                 commands.push(QuotaCommand::EndLinger(name.clone(), slots.clone()));
@@ -419,6 +446,7 @@ impl Allocator {
                 actions.wake_at(*end);
             }
         }
+
         if let Pool::Counted(pool) = pool
             && pool.period_is_over(&context)
         {
@@ -426,9 +454,11 @@ impl Allocator {
         } else if let Some(left) = context.period_left() {
             actions.wake_at(now.plus(left));
         }
+
         let reservations = |command| QuotaCommand::Reservations(name.clone(), command);
         let changes_limit = !commands.is_empty();
         commands.extend(callers.clean_up(now, actions).map(reservations));
+
         // Callers are served only by a write that is sent now, and are not refused for a limit that is about to change.
         let may_serve = now >= self.not_before && !changes_limit;
         if may_serve {
@@ -437,15 +467,19 @@ impl Allocator {
         let demand = if may_serve { callers.demand(now) } else { Demand::default() };
         let offer = pool.plan(&context, demand, &mut actions.hints, &mut commands);
         let opened = if may_serve { callers.serve(&context, offer, actions) } else { Vec::new() };
+        // The rate's offer was taken from the bucket. Put back what no caller got.
         if let Pool::Rate(pool) = pool {
             pool.bucket.add(now, offer.amount - sum(opened.iter().map(|it| it.amount)));
         }
-        commands.extend((!opened.is_empty()).then(|| reservations(ReservationCommand::Open(opened))));
+        if !opened.is_empty() {
+            commands.push(reservations(ReservationCommand::Open(opened)));
+        }
         commands
     }
 }
 
-/// The version is a hash, not a counter, so it also holds after a restore from a backup.
+/// The catalog with its version, or `None` if there are no resources. The version is a hash and not a counter, so it stays
+/// correct after a restore from a backup.
 fn versioned_catalog(state: &ClusterState) -> Option<(u64, Arc<Catalog>)> {
     state.quotas().resources().next()?;
     let catalog = state.quotas().catalog();

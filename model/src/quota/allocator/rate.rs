@@ -1,4 +1,10 @@
-//! The pool of a rate: shares are lowered first, and raised elsewhere once that is confirmed and stored.
+//! The pool of a rate. It divides the rate and its burst into *shares*, from which executors fill their own buckets.
+//!
+//! What no executor may use fills the leader's bucket, which serves callers and executors whose shares are too small. A user
+//! is *short* if it waits for tokens or was refused. Then new *targets* are computed from what each user wants.
+//!
+//! The shares in use must never add up to more than the rate. So a share is lowered first, and another is raised only once
+//! the executor has confirmed that and the change is stored.
 
 mod callers;
 mod savings;
@@ -31,6 +37,7 @@ pub(super) enum UserId {
 
 #[derive(Debug, Clone, Hash, Default)]
 pub(super) struct User {
+    /// The number of its last report.
     report: u64,
     /// Its totals under this leader; `None` until it is known to follow it.
     totals: Option<Usage>,
@@ -61,26 +68,30 @@ impl User {
         self.unconfirmed.last().map_or(self.confirmed, |(_, share)| *share)
     }
 
-    /// Q1: any share since the confirmed one may be in use.
+    /// The greatest share that it may be using: the confirmed one, or any that it was told since.
     fn may_use(&self) -> Share {
         self.unconfirmed.iter().fold(self.confirmed, |most, (_, share)| most.at_least(*share))
     }
 
-    /// What it can be told. A rate without a burst, or a burst without a rate, is of more use at the leader.
+    /// The share to tell it next. A rate without a burst, or a burst without a rate, is useless to it and stays with the leader.
     fn next_share(&self, stored: Share) -> Share {
-        Some(self.target.at_most(stored)).filter(|share| share.burst > 0 && share.rate > 0).unwrap_or_default()
+        let share = self.target.at_most(stored);
+        if share.burst > 0 && share.rate > 0 { share } else { Share::default() }
     }
 
-    /// At a high rate a reservation waits so briefly that reports miss it. Then an early renewal that has `spent` the whole
-    /// share shows that the share is too small.
+    /// Whether it has `spent` nearly its whole share in a short time, which shows that the share is too small. At a high rate
+    /// this is the only sign, because a reservation waits so briefly that reports miss it.
     fn is_saturated(&self, now: Tick, window: Duration, spent: u64) -> bool {
-        let (rate, elapsed) = (self.may_use().rate, now.since(self.meter.at));
+        let rate = self.may_use().rate;
+        let elapsed = now.since(self.meter.at);
         let refill = scale(rate, millis(elapsed), 1000 * NANO);
         rate >= HIGH_RATE && elapsed < window / 2 && refill > 0 && spent >= refill - refill / 20
     }
 
     pub fn describe(&self, context: &Context<'_>, status: &mut HolderStatus) {
-        (status.held, status.rate_nanos) = (self.may_use().burst, self.may_use().rate);
+        let share = self.may_use();
+        status.held = share.burst;
+        status.rate_nanos = share.rate;
         status.waiting = self.demand.total;
         if status.waiting > 0 {
             status.waited_ms = sum([self.demand.waited_ms, millis(context.now.since(self.meter.at))]);
@@ -92,10 +103,11 @@ impl User {
 pub(super) struct RatePool {
     pub users: BTreeMap<UserId, User>,
     pub bucket: Bucket,
+    /// The whole rate and burst, as defined.
     whole: Share,
     /// The sum of what users may use.
     out: Share,
-    /// The targets do not fit the definition.
+    /// Whether the targets must be recomputed, because the definition or the leader's debt has changed.
     redefined: bool,
     /// Somebody was short at the last plan.
     contended: bool,
@@ -108,7 +120,9 @@ pub(super) struct RatePool {
 
 impl RatePool {
     pub fn new(context: &Context<'_>, full: bool) -> Self {
-        let (now, ledger, whole) = (context.now, context.state.quotas(), context.resource.whole_rate());
+        let now = context.now;
+        let ledger = context.state.quotas();
+        let whole = context.resource.whole_rate();
         let user = |share| User {
             meter: Meter::new(now, window(whole), share),
             target: share,
@@ -116,11 +130,13 @@ impl RatePool {
             ..User::default()
         };
         let users = ledger.holdings(context.name).map(|(id, row)| (UserId::Executor(id), user(row.share))).collect();
+
         let out = ledger.shared(context.name);
         let mut bucket = Bucket::empty(now, whole.minus(out));
         bucket.add(now, if full { whole.burst } else { context.resource.saved_tokens });
         bucket.charge(now, context.resource.debt);
         bucket.floor = context.resource.saved_tokens;
+
         Self {
             users,
             bucket,
@@ -136,17 +152,18 @@ impl RatePool {
 
     pub fn redefine(&mut self, context: &Context<'_>) {
         let whole = context.resource.whole_rate();
-        self.redefined |= std::mem::replace(&mut self.whole, whole) != whole;
+        self.redefined |= self.whole != whole;
+        self.whole = whole;
         self.bucket.resize(context.now, whole.minus(self.out));
     }
 
-    /// What one user may use has changed.
+    /// Records that what one user may use has changed, and resizes the leader's bucket to the rest.
     fn account(&mut self, now: Tick, before: Share, after: Share) {
         self.out = self.out.minus(before).plus(after);
         self.bucket.resize(now, self.whole.minus(self.out));
     }
 
-    /// Q9: takes over use above reservations. While the leader owes more than one burst, nobody has a share.
+    /// Adds use above reservations to the leader's debt. While the leader owes more than one burst, nobody has a share.
     pub fn charge(&mut self, now: Tick, debt: u64) {
         self.bucket.charge(now, debt);
         self.redefined |= self.is_overdrawn(now);
@@ -186,36 +203,48 @@ impl RatePool {
         }
     }
 
-    /// Returns whether a new plan is needed.
+    /// Takes in an executor's report, and returns whether a new plan is needed.
     pub fn hear(&mut self, context: &Context<'_>, executor: ExecutorId, heard: &Heard) -> bool {
-        let (now, usage, window) = (context.now, heard.usage, window(self.whole));
+        let now = context.now;
+        let usage = heard.usage;
+        let window = window(self.whole);
         let new = || User { meter: Meter::new(now, window, Share::default()), ..User::default() };
         let user = self.users.entry(UserId::Executor(executor)).or_insert_with(new);
         if heard.number < user.report {
             return false;
         }
+
         let before = user.may_use();
         user.debt = usage.debt;
-        let (mut spent, mut refused, mut returned) = (0, 0, 0);
+        let mut spent = 0;
+        let mut refused = 0;
+        let mut returned = 0;
         if let Some(seq) = heard.seq {
             let confirmed = user.unconfirmed.partition_point(|(told, _)| *told <= seq);
-            user.confirmed = user.unconfirmed.drain(..confirmed).next_back().map_or(user.confirmed, |(_, share)| share);
+            if let Some((_, share)) = user.unconfirmed.drain(..confirmed).next_back() {
+                user.confirmed = share;
+            }
             let totals = user.totals.get_or_insert_default();
             spent = raise(&mut totals.spent, usage.spent);
             refused = raise(&mut totals.refused, usage.refused);
             returned = raise(&mut totals.returned, usage.returned);
         }
+
         // An executor refuses what is above the burst by itself, once it has the catalog.
-        let demand = Some(usage.demand).filter(|demand| demand.first <= self.whole.burst).unwrap_or_default();
+        let demand = if usage.demand.first <= self.whole.burst { usage.demand } else { Demand::default() };
         let saturated = !context.rejects() && user.is_saturated(now, window, spent);
         let was_guessing = user.meter.is_guessing(window);
         user.meter.record(now, window, sum([spent, refused]), demand);
-        (user.report, user.demand, user.short) = (heard.number, demand, demand.first > 0 || refused > 0 || saturated);
+        user.report = heard.number;
+        user.demand = demand;
+        user.short = demand.first > 0 || refused > 0 || saturated;
         if user.short {
             let run = user.shortage.filter(|(_, last)| now.since(*last) < window / 2);
             user.shortage = Some((run.map_or(now, |(first, _)| first), now));
         }
-        let (after, short) = (user.may_use(), user.short);
+
+        let after = user.may_use();
+        let short = user.short;
         self.account(now, before, after);
         self.bucket.add(now, returned);
         short || self.contended || (self.guessed && was_guessing) || after != context.holding(executor).share
@@ -226,6 +255,8 @@ impl RatePool {
         if self.is_overdrawn(context.now) {
             return vec![Share::default(); self.users.len()];
         }
+
+        // If somebody has long been short and would gain little, the rate is too small for wide margins.
         let shares = self.shares_with(context, Margin::Wide);
         let stays_short = |(user, share): (&User, &Share)| {
             user.short
@@ -243,7 +274,8 @@ impl RatePool {
         let executors = context.state.executors().len().max(1) as u64;
         let want = |(id, user): (&UserId, &User)| {
             let share = match id {
-                UserId::Executor(executor) => context.can_hear(*executor).then(|| user.told())?,
+                UserId::Executor(executor) if context.can_hear(*executor) => user.told(),
+                UserId::Executor(_) => return None,
                 UserId::Callers => user.target,
             };
             let want = user.meter.want(window(self.whole), margin)?;
@@ -252,8 +284,15 @@ impl RatePool {
             Some(Share { rate: want.rate.max(probe), burst: want.burst.min(self.whole.burst) })
         };
         let wants: Vec<Option<Share>> = self.users.iter().map(want).collect();
+
+        // Users without a want get no share.
         let mut shares = share_out(self.whole, &Vec::from_iter(wants.iter().flatten().copied()), executors).into_iter();
-        wants.iter().map(|want| want.and_then(|_| shares.next()).unwrap_or_default()).collect()
+        let mut all = Vec::new();
+        for want in &wants {
+            let share = if want.is_some() { shares.next() } else { None };
+            all.push(share.unwrap_or_default());
+        }
+        all
     }
 
     /// Whether `shares` are enough of an improvement to be worth writes and renewals.
@@ -289,35 +328,55 @@ impl RatePool {
         self.users.iter().filter_map(|(id, user)| if let UserId::Executor(id) = id { Some((id, user)) } else { None })
     }
 
-    fn plan_shares(&mut self, context: &Context<'_>, hints: &mut BTreeSet<ExecutorId>) -> Option<QuotaCommand> {
+    /// Recomputes the targets, if that is needed and worth it.
+    fn update_targets(&mut self, context: &Context<'_>) {
         let now = context.now;
         self.contended = self.users.values().any(|user| user.short);
         let guessing = self.users.values().any(|user| user.meter.is_guessing(window(self.whole)));
-        let measured = !guessing && std::mem::take(&mut self.guessed);
+        let measured = self.guessed && !guessing;
+        if measured {
+            self.guessed = false;
+        }
+
         if self.contended || self.redefined || measured {
             let shares = self.fair_shares(context);
             let too_low = |(user, share): (&User, &Share)| share.rate > user.target.rate + user.target.rate / 5;
             let misjudged = measured && self.users.values().zip(&shares).any(too_low);
-            if std::mem::take(&mut self.redefined) || misjudged || (self.contended && self.is_worth(now, &shares)) {
-                self.users.values_mut().zip(shares).for_each(|(user, share)| user.target = share);
-                (self.reshared_at, self.guessed) = (now, guessing);
+            let redefined = std::mem::take(&mut self.redefined);
+            if redefined || misjudged || (self.contended && self.is_worth(now, &shares)) {
+                for (user, share) in self.users.values_mut().zip(shares) {
+                    user.target = share;
+                }
+                self.reshared_at = now;
+                self.guessed = guessing;
             }
         }
-        // Targets stay as they are until this write has ended, so no grant meanwhile tells more than it leaves stored.
+    }
+
+    /// Moves the stored shares towards the targets, as far as the rate is free. Returns the command that stores them.
+    fn plan_shares(&mut self, context: &Context<'_>, hints: &mut BTreeSet<ExecutorId>) -> Option<QuotaCommand> {
+        self.update_targets(context);
+
+        // An executor keeps what it may be using, and what is stored of its target. The targets do not change until this write
+        // has ended, so no grant in the meantime exceeds what the write stores.
         let kept = |executor: &ExecutorId, user: &User| {
             user.target.at_most(context.holding(*executor).share).at_least(user.may_use())
         };
         let mut free = self.executors().fold(self.whole, |free, (executor, user)| free.minus(kept(executor, user)));
-        let (mut changes, settled) = (Vec::new(), self.is_settled());
+        let settled = self.is_settled();
+
+        let mut changes = Vec::new();
         for (executor, user) in self.executors() {
-            let (stored, kept) = (context.holding(*executor).share, kept(executor, user));
+            let stored = context.holding(*executor).share;
+            let kept = kept(executor, user);
             let more = user.target.minus(kept).at_most(free);
             free = free.minus(more);
             if kept.plus(more) != stored {
                 changes.push((*executor, kept.plus(more)));
             }
-            // It may have stopped using its share, which only a report can show.
-            let stale = self.contended && user.told().rate > 0 && now.since(user.meter.at) > window(self.whole);
+
+            // An executor that has not reported lately may have stopped using its share, which only a report can show.
+            let stale = self.contended && user.told().rate > 0 && context.now.since(user.meter.at) > window(self.whole);
             if user.next_share(stored) != user.told() || stale || (settled && user.pending_since.is_some()) {
                 hints.insert(*executor);
             }
@@ -332,15 +391,19 @@ impl RatePool {
 
     pub fn grant(&mut self, context: &Context<'_>, executor: ExecutorId, seq: GrantSeq) -> Allotment {
         let id = UserId::Executor(executor);
-        let (now, user) = (context.now, self.users.entry(id).or_default());
-        let (before, share) = (user.may_use(), user.next_share(context.holding(executor).share));
+        let now = context.now;
+        let user = self.users.entry(id).or_default();
+        let before = user.may_use();
+        let share = user.next_share(context.holding(executor).share);
         if share != user.told() {
             user.unconfirmed.push((seq, share));
         }
+
         let after = user.may_use();
         let mut allotment = Allotment { share, confirm: after != share, ..Allotment::default() };
         allotment.tokens = self.serve(now, id);
-        // The tokens that the leader's bucket has no more room for go with the burst.
+
+        // A raised share shrinks the leader's bucket. The tokens that no longer fit there go to this executor.
         let room = self.whole.minus(self.out.minus(before).plus(after)).burst;
         allotment.tokens += self.bucket.take(now, self.bucket.all_tokens(now).saturating_sub(room));
         self.account(now, before, after);

@@ -1,4 +1,4 @@
-//! Takes the requests of callers about their reservations, and answers them (Q14).
+//! Takes the requests of callers about their reservations, and answers them.
 
 use super::{Allocator, Pool};
 use crate::error::Refusal;
@@ -41,10 +41,11 @@ impl Allocator {
                 }
             });
         };
+
         let context = self.times.context(now, state, &name);
         let (id, command) = match action {
             ReservationAction::Open { wanted, waited, patience } => {
-                let reply = callers.ask(&context, request, wanted, (waited, patience));
+                let reply = callers.ask(&context, request, wanted, waited, patience);
                 self.dirty.insert(name);
                 return reply.map_or(Handling::Waits, Handling::Reply);
             }
@@ -85,7 +86,8 @@ impl Allocator {
         }
     }
 
-    /// Callers could not reach a leader that stood still, so they get as much time as from a new one.
+    /// Restarts the ttls after the leader was paused. Callers could not extend them then, so they get as much time as from a
+    /// new leader.
     pub fn restart_ttls(&mut self, now: Tick, state: &ClusterState) {
         for (name, callers) in &mut self.callers {
             callers.restart_ttls(&self.times.context(now, state, name));
@@ -95,11 +97,13 @@ impl Allocator {
 
     /// Takes in the reservations that a commit has changed.
     pub(super) fn adopt_reservations(&mut self, now: Tick, before: &ClusterState, state: &ClusterState) {
-        let [old, new] = [before, state].map(|state| &state.quotas().reservations.rows);
-        for ((name, key), old, new) in new.changes_since(old) {
+        let rows_before = &before.quotas().reservations.rows;
+        for ((name, key), old, new) in state.quotas().reservations.rows.changes_since(rows_before) {
             let Some(callers) = self.callers.get_mut(name) else { continue };
             callers.track(now, *key, new);
             self.dirty.insert(name.clone());
+
+            // When a reservation of a rate is closed, its unused tokens go back to the bucket, and an overrun becomes a debt.
             if let (Some(Reservation { end: None, .. }), Some(Pool::Rate(pool))) = (old, self.pools.get_mut(name))
                 && let Some(&Reservation { amount, end: Some(End::Closed { used }), .. }) = new
             {

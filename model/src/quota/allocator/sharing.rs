@@ -1,4 +1,4 @@
-//! The arithmetic of sharing out.
+//! The arithmetic that divides a limit fairly.
 
 use crate::quota::{NANO, Share, sum};
 
@@ -37,18 +37,21 @@ pub(super) fn fair_level(whole: u64, wants: impl Iterator<Item = u64>) -> u64 {
 /// the remaining burst half goes evenly and half with the rate. The parts of executors without a want stay with the leader.
 /// So does everything if the rate or the burst is too small to divide.
 pub(super) fn share_out(whole: Share, wants: &[Share], executors: u64) -> Vec<Share> {
-    let (users, sizes) = (wants.len() as u64, sum(wants.iter().map(|want| want.burst)));
+    let users = wants.len() as u64;
+    let sizes = sum(wants.iter().map(|want| want.burst));
     let cheap = wants.iter().all(|want| whole.rate / want.burst.max(1) <= CHEAP_CALLS * NANO);
     let better_together = whole.rate < SLOW_RATE || (cheap && sizes * USEFUL_BUCKET > whole.burst);
     if sizes > whole.burst || (users > 1 && better_together) {
         return vec![Share::default(); wants.len()];
     }
+
     let spare = whole.burst - sizes;
-    // Without any burst the leader's bucket could not keep what it is left.
+    // If no burst is spare, the leader's bucket could hold no tokens. So no part of the rate is left to it.
     let parts = if spare == 0 { users } else { executors.max(users) };
     let rate = whole.rate - if parts > users { whole.rate / RESERVE_PARTS } else { 0 };
     let level = fair_level(rate, wants.iter().map(|want| want.rate));
     let left = rate - sum(wants.iter().map(|want| want.rate.min(level)));
+
     let share = |want: &Share| {
         let rate = want.rate.min(level) + left / parts;
         Share { rate, burst: want.burst + (spare / parts + scale(spare, rate, whole.rate)) / 2 }

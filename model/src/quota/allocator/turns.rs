@@ -1,4 +1,4 @@
-//! Who gets slots or capacity next, and who gives some back (Q10 between executors).
+//! Decides which executor gets slots or capacity next, and which gives some back.
 //!
 //! Executors are served in the order in which they began to wait. While one cannot be served, all return what is idle, so
 //! the pieces collect at the leader. Slots that stay busy are taken back only for an executor that is below its fair part,
@@ -13,6 +13,7 @@ use crate::quota::{Demand, sum};
 pub(super) struct Decision {
     /// To be granted.
     pub more: u64,
+    /// The most that it may keep, idle or in use.
     pub keep: Option<u64>,
     pub return_idle: bool,
     /// Its first reservation cannot be served, though the others have returned what is idle.
@@ -46,7 +47,7 @@ impl Contender {
         amount.saturating_sub(sum([self.idle, self.decision.more]))
     }
 
-    /// Its own slots will not serve it soon.
+    /// Whether the slots that it holds will not serve its first reservation soon.
     const fn starves(&self) -> bool {
         self.held < self.demand.first || self.stalled
     }
@@ -60,39 +61,48 @@ pub(super) struct Round {
     line: Vec<usize>,
     /// The limit, less what former executors take of it.
     room: u64,
-    /// Nothing more is going to be returned.
+    /// Whether nothing more is going to be returned.
     settled: bool,
 }
 
 impl Round {
     pub fn decide(context: &Context<'_>, contenders: Vec<Contender>) -> Self {
-        let (limit, closed) = (context.resource.limit(), context.resource.closed());
+        let limit = context.resource.limit();
+        let closed = context.resource.closed();
         let out = sum(contenders.iter().map(|it| it.out).chain([closed]));
         let mut line: Vec<usize> = (0..contenders.len()).filter(|at| contenders[*at].ticket.is_some()).collect();
         line.sort_by_key(|at| contenders[*at].ticket);
-        let (free, room) = (context.resource.free(out), limit.saturating_sub(closed));
-        // A single executor that holds everything needs no help to use it.
+
+        let free = context.resource.free(out);
+        let room = limit.saturating_sub(closed);
+        // If the only one that waits holds everything, nobody else can return anything.
         let alone = matches!(line[..], [only] if free == 0 && contenders[only].held == sum(contenders.iter().map(|it| it.held)));
         let settled = alone || contenders.iter().all(|it| !it.may_return);
         let mut round = Self { contenders, free, line, room, settled };
-        let open = if context.has_slots() && !context.rejects() { round.take_turns() } else { round.serve_first() };
-        if open {
+
+        let may_serve_rest =
+            if context.has_slots() && !context.rejects() { round.take_turns() } else { round.serve_first() };
+        if may_serve_rest {
             round.serve_rest();
         }
+
         let mut contended = false;
         for at in &round.line {
-            let it = &mut round.contenders[*at];
-            it.decision.exhausted = settled && it.lacks(it.demand.first) > 0;
-            contended |= it.lacks(it.demand.first) > 0;
+            let contender = &mut round.contenders[*at];
+            let lacks_first = contender.lacks(contender.demand.first) > 0;
+            contender.decision.exhausted = settled && lacks_first;
+            contended |= lacks_first;
         }
+
         if !contended {
             round.grant_ahead(context.state.executors().len() as u64);
         }
-        for it in &mut round.contenders {
-            it.decision.return_idle = contended && !alone;
+
+        for contender in &mut round.contenders {
+            contender.decision.return_idle = contended && !alone;
             // A deficit is paid off before anything more is used.
             if out > limit {
-                it.decision.keep = Some(0);
+                contender.decision.keep = Some(0);
             }
         }
         round
@@ -113,7 +123,8 @@ impl Round {
     fn serve_first(&mut self) -> bool {
         for at in self.line.clone() {
             let Demand { first, smallest, .. } = self.contenders[at].demand;
-            if !self.serve(at, first) {
+            let is_served = self.serve(at, first);
+            if !is_served {
                 if !self.settled {
                     return false;
                 }
@@ -123,14 +134,22 @@ impl Round {
         true
     }
 
-    /// The same for slots that are waited for. They come back, so a large reservation is not overtaken.
+    /// Like [`Round::serve_first`], for slots in wait mode. Slots come back, so a large reservation is not overtaken.
     fn take_turns(&mut self) -> bool {
         let fair = fair_level(self.room, self.contenders.iter().map(|it| sum([it.in_use, it.demand.total])));
+
+        // First serve those that starve or stay within their fair part. If too little is free, the others must give up slots.
         for at in self.line.clone() {
-            let it = &self.contenders[at];
-            let (first, starves) = (it.demand.first, it.starves());
-            let entitled = first <= self.room && (starves || sum([it.in_use, first]) <= fair);
-            if entitled && !self.serve(at, first) {
+            let contender = &self.contenders[at];
+            let first = contender.demand.first;
+            let starves = contender.starves();
+            let entitled = first <= self.room && (starves || sum([contender.in_use, first]) <= fair);
+            if !entitled {
+                continue;
+            }
+
+            let is_served = self.serve(at, first);
+            if !is_served {
                 let missing = self.contenders[at].lacks(first) - self.free;
                 for (_, other) in self.contenders.iter_mut().enumerate().filter(|(other, _)| *other != at) {
                     // Nobody knows whose work ends first, so each is asked for all that is missing.
@@ -141,9 +160,11 @@ impl Round {
                 return false;
             }
         }
+
+        // Then fill everybody up to the fair part, and give what is left to those that still wait.
         for at in self.line.clone() {
-            let it = &self.contenders[at];
-            self.serve_up_to(at, fair.saturating_sub(it.in_use));
+            let in_use = self.contenders[at].in_use;
+            self.serve_up_to(at, fair.saturating_sub(in_use));
         }
         for at in self.line.clone() {
             let Demand { first, smallest, .. } = self.contenders[at].demand;
@@ -154,8 +175,9 @@ impl Round {
 
     /// Serves as many whole reservations as are free and fit into `most`, taking each to be as large as the first.
     fn serve_up_to(&mut self, at: usize, most: u64) {
-        let it = &self.contenders[at];
-        let (most, Demand { total, first, .. }) = (most.min(sum([it.idle, it.decision.more, self.free])), it.demand);
+        let contender = &self.contenders[at];
+        let most = most.min(sum([contender.idle, contender.decision.more, self.free]));
+        let Demand { total, first, .. } = contender.demand;
         self.serve(at, if total <= most { total } else { most - most % first.max(1) });
     }
 
@@ -164,16 +186,17 @@ impl Round {
         let rest = self.line.iter().map(|at| &self.contenders[*at]).map(|it| it.lacks(it.demand.total));
         let level = fair_level(self.free, rest);
         for at in self.line.clone() {
-            let it = &self.contenders[at];
-            self.serve_up_to(at, sum([it.idle, it.decision.more, level]));
+            let contender = &self.contenders[at];
+            self.serve_up_to(at, sum([contender.idle, contender.decision.more, level]));
         }
     }
 
-    /// Saves later calls and writes. It is kept small, because a crash writes it off.
+    /// Grants more than was asked for, to save later calls and writes. The extra is small, because a crash would write it off.
     fn grant_ahead(&mut self, executors: u64) {
-        for it in self.contenders.iter_mut().filter(|it| it.decision.more > 0 && it.lacks(it.demand.total) == 0) {
-            let ahead = it.ahead.min(self.free / (2 * executors.max(1)));
-            it.decision.more += ahead;
+        for contender in self.contenders.iter_mut().filter(|it| it.decision.more > 0 && it.lacks(it.demand.total) == 0)
+        {
+            let ahead = contender.ahead.min(self.free / (2 * executors.max(1)));
+            contender.decision.more += ahead;
             self.free -= ahead;
         }
     }

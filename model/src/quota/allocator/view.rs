@@ -8,13 +8,13 @@ use crate::state::ClusterState;
 use crate::time::Tick;
 
 impl Allocator {
-    /// Every resource that is not removed, without its holders.
+    /// Every resource that is not removed, without the list of who holds it.
     pub fn list(&self, now: Tick, state: &ClusterState) -> Vec<ResourceStatus> {
         let all = self.pools.iter().map(|(name, pool)| self.status(&self.times.context(now, state, name), pool));
         all.filter(|status| !status.removed).map(|status| ResourceStatus { holders: Vec::new(), ..status }).collect()
     }
 
-    /// One resource with its holders.
+    /// One resource, with the executors and callers that hold it.
     pub fn explain(
         &self,
         now: Tick,
@@ -38,22 +38,26 @@ impl Allocator {
             }
             status
         });
-        let gone =
-            self.linger_ends.iter().filter(|((of, _), _)| of == context.name).map(|((_, it), end)| HolderStatus {
-                held: it.slots,
+        let gone = self.linger_ends.iter().filter(|((of, _), _)| of == context.name).map(|((_, lingering), end)| {
+            HolderStatus {
+                held: lingering.slots,
                 lingers_ms: Some(millis(end.since(context.now))),
-                ..HolderStatus::empty(it.executor, it.name.clone())
-            });
+                ..HolderStatus::empty(lingering.executor, lingering.name.clone())
+            }
+        });
         live.chain(gone).filter(|it| it.held > 0 || it.spent > 0 || it.waiting > 0).collect()
     }
 
     fn status(&self, context: &Context<'_>, pool: &Pool) -> ResourceStatus {
-        let (resource, holders) = (context.resource, self.holders(context, pool));
+        let resource = context.resource;
+        let holders = self.holders(context, pool);
         let total = |of: fn(&HolderStatus) -> u64| sum(holders.iter().map(of));
+
         // A rate's tokens are spent when they are reserved.
         let reserved = if resource.definition.limit.kind() == Kind::Rate { 0 } else { context.reserved() };
         let debt = if let Pool::Rate(pool) = pool { pool.debt(context.now) } else { 0 };
-        let (held, spent) = (sum([total(|it| it.held), reserved]), sum([resource.spent, total(|it| it.spent)]));
+        let held = sum([total(|it| it.held), reserved]);
+        let spent = sum([resource.spent, total(|it| it.spent)]);
         let out = sum([held, spent, resource.written_off]);
         ResourceStatus {
             name: context.name.clone(),

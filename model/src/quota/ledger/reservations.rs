@@ -1,4 +1,6 @@
-//! The stored reservations of callers (Q14), and the only ways to change them.
+//! The stored reservations of callers, and the only ways to change them.
+//!
+//! A caller reserves over HTTP and has no lease. So each of its reservations has a row of its own, and a ttl.
 
 use super::{Ledger, Resource};
 use crate::ids::Revision;
@@ -9,8 +11,9 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// This record is stored while any reservation is open. Version 0.1.0 would grant what they hold a second time. It takes
-/// the record for a resource with an invalid name, and refuses the store with this key in its message.
+/// The key of a record that keeps version 0.1.0 from leading while any reservation is open. That version would grant the
+/// reserved amounts a second time. It reads the record as a resource with an invalid name, and refuses the store with
+/// this key in its message.
 const GUARD_KEY: &str = "quota/open.reservations.need.manager.0.1.1";
 
 /// A reservation's row. It outlives the reservation for a while, so that a repeated request gets the same answer.
@@ -19,7 +22,7 @@ pub(in crate::quota) struct Reservation {
     /// The revision that stored it.
     pub opened: u64,
     pub amount: u64,
-    /// The longest ttl that was granted. A new leader counts it in full.
+    /// The longest ttl that was granted. A new leader waits for the whole of it again.
     pub ttl_ms: u64,
     /// The resource's period when it was opened. It counts against that period only.
     pub period: u64,
@@ -75,7 +78,7 @@ pub enum ReservationCommand {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
 struct Totals {
     count: u64,
-    /// Of those in the present period.
+    /// The sum of those that were opened in the present period.
     amount: u64,
 }
 
@@ -88,7 +91,7 @@ pub(in crate::quota) struct Reservations {
 }
 
 impl Reservations {
-    /// Call it before the resources are loaded, because it takes the guard out of `stored`.
+    /// Call this before the resources are loaded, because it takes the record [`GUARD_KEY`] out of `stored`.
     pub(super) fn load(stored: &mut BTreeMap<String, String>) -> Result<Self, DamagedRecord> {
         stored.remove(GUARD_KEY);
         Ok(Self { rows: Table::load(stored)?, open: BTreeMap::new() })
@@ -158,7 +161,9 @@ impl Ledger {
             }
             ReservationCommand::Extend(..) | ReservationCommand::Close(..) => {}
             ReservationCommand::Expire(keys) => {
-                keys.iter().for_each(|key| self.end_reservation(name, *key, End::Expired));
+                for key in keys {
+                    self.end_reservation(name, *key, End::Expired);
+                }
             }
             ReservationCommand::Forget(keys) => {
                 for key in keys {
@@ -181,32 +186,39 @@ impl Ledger {
             Kind::Rate => u64::MAX,
             Kind::Concurrency | Kind::Capacity => resource.free(self.out(name)),
         };
+
         let period = resource.period;
         for &NewReservation { key, amount, ttl } in wanted {
             if amount > free || self.reservations.get(name, key).is_some() {
                 continue;
             }
             free -= amount;
+
             let row = Reservation { opened: next.0, amount, ttl_ms: millis(ttl), period, end: None };
             self.reservations.rows.insert((name.clone(), key), row);
             let totals = self.reservations.open.entry(name.clone()).or_default();
-            (totals.count, totals.amount) = (totals.count + 1, sum([totals.amount, amount]));
+            totals.count += 1;
+            totals.amount = sum([totals.amount, amount]);
         }
     }
 
-    /// Only the first end counts. Use above the reservation is spent too, also in a later period (Q9).
+    /// Ends a reservation, unless it has ended already. Use above the reserved amount is spent too, even if the reservation
+    /// belongs to an earlier period.
     fn end_reservation(&mut self, name: &ResourceName, key: ReservationKey, end: End) {
         let Some(row) = self.open_row(name, key) else { return };
         row.end = Some(end);
         let Reservation { amount, period, .. } = *row;
+
         let resource = self.resources.get_mut(name).expect("an open reservation has a resource");
         let counted = if period == resource.period { amount } else { 0 };
         if resource.definition.limit.kind() == Kind::Capacity {
             let used = if let End::Closed { used } = end { used } else { amount };
             resource.spent = sum([resource.spent, used.saturating_sub(amount - counted)]);
         }
+
         let totals = self.reservations.open.get_mut(name).expect("an open reservation is counted");
-        (totals.count, totals.amount) = (totals.count - 1, totals.amount.saturating_sub(counted));
+        totals.count -= 1;
+        totals.amount = totals.amount.saturating_sub(counted);
         if totals.count == 0 {
             self.reservations.open.remove(name);
         }

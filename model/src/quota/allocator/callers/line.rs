@@ -71,7 +71,8 @@ impl Line {
 
     /// Takes out, in order, up to `most` waiters that fit into `available` together.
     pub fn take_fitting(&mut self, mut available: u64, most: usize) -> Vec<Waiter> {
-        let (mut taken, smallest) = (Vec::new(), self.smallest());
+        let smallest = self.smallest();
+        let mut taken = Vec::new();
         for (_, request) in &self.by_arrival {
             if available < smallest || taken.len() >= most {
                 break;

@@ -7,25 +7,30 @@ use crate::quota::{Allotment, Demand, Share, Shortage, Supply};
 impl RatePool {
     /// Notes what waits. Callers that have been idle for a while are forgotten.
     pub(super) fn hear_callers(&mut self, context: &Context<'_>, demand: Demand) {
-        let (now, window) = (context.now, window(self.whole));
+        let now = context.now;
+        let window = window(self.whole);
         if demand.first == 0 && !self.users.contains_key(&UserId::Callers) {
             return;
         }
+
         let new = || User { meter: Meter::new(now, window, Share::default()), ..User::default() };
         let user = self.users.entry(UserId::Callers).or_insert_with(new);
         user.meter.record(now, window, 0, demand);
-        (user.demand, user.short) = (demand, demand.total > self.bucket.all_tokens(now));
+        user.demand = demand;
+        user.short = demand.total > self.bucket.all_tokens(now);
         if user.meter.want(window, Margin::Wide).is_none() {
             self.users.remove(&UserId::Callers);
         }
     }
 
-    /// Takes their tokens from the bucket.
+    /// Takes the tokens for the waiting callers from the leader's bucket.
     pub(super) fn serve_callers(&mut self, context: &Context<'_>) -> Offer {
-        let (now, id) = (context.now, UserId::Callers);
+        let now = context.now;
+        let id = UserId::Callers;
         let Some(demand) = self.users.get(&id).map(|user| user.demand).filter(|demand| demand.first > 0) else {
             return Offer::default();
         };
+
         let mut allotment = Allotment { tokens: self.serve(now, id), ..Allotment::default() };
         self.answer_demand(context, id, &mut allotment);
         let (shortage, ask_again) = match allotment.supply {
@@ -36,6 +41,7 @@ impl RatePool {
                 retry_after.unwrap_or(context.ask_again()),
             ),
         };
+
         let asked = if shortage.is_some() && context.rejects() { demand.total } else { allotment.tokens };
         let user = self.users.entry(id).or_default();
         user.meter.record(now, window(self.whole), asked, user.demand);

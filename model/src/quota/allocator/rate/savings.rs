@@ -1,4 +1,4 @@
-//! What the store keeps of the leader's bucket, so that a crash neither empties a slow rate nor forgets a debt (Q6, Q9).
+//! What the store keeps of the leader's bucket, so that a crash neither empties a slow rate nor forgets a debt.
 //!
 //! The stored tokens are a floor: the leader lowers them in the store before it hands them out.
 
@@ -14,17 +14,18 @@ const STEPS: u64 = 10;
 impl RatePool {
     /// The command that brings the store in line with the bucket, if one is needed.
     pub(super) fn save(&mut self, context: &Context<'_>) -> Option<QuotaCommand> {
-        let (stored, stored_debt) = (context.resource.saved_tokens, context.resource.debt);
+        let stored = context.resource.saved_tokens;
+        let stored_debt = context.resource.debt;
         let tokens = self.tokens_to_save(context, stored);
         self.bucket.floor = tokens.max(stored);
+
         // A debt that is being paid is stored again each time it has halved.
         let debt = self.bucket.debt(context.now);
         let debt = if (stored_debt / 2 + 1..=stored_debt).contains(&debt) { stored_debt } else { debt };
-        ((tokens, debt) != (stored, stored_debt)).then(|| QuotaCommand::SaveBucket {
-            resource: context.name.clone(),
-            tokens,
-            debt,
-        })
+        if tokens == stored && debt == stored_debt {
+            return None;
+        }
+        Some(QuotaCommand::SaveBucket { resource: context.name.clone(), tokens, debt })
     }
 
     fn tokens_to_save(&mut self, context: &Context<'_>, stored: u64) -> u64 {
@@ -32,11 +33,14 @@ impl RatePool {
         if matches!(limit, Limit::Rate { rate, burst } if burst * rate.seconds() <= rate.amount * QUICK_REFILL_S) {
             return 0;
         }
-        let (now, demand) = (context.now, sum(self.users.values().map(|user| user.demand.total)));
+
+        let now = context.now;
+        let demand = sum(self.users.values().map(|user| user.demand.total));
         if demand > 0 {
             self.asked_at = Some(now);
         }
-        // Tokens go to executors with their share of the burst.
+
+        // Do not save the tokens that waiting reservations need, or that will go to executors with their shares of the burst.
         let shared =
             self.users.values().fold(Share::default(), |all, user| all.plus(user.target.at_least(user.may_use())));
         let spare = self.bucket.all_tokens(now).saturating_sub(demand).min(self.whole.minus(shared).burst);
@@ -49,6 +53,7 @@ impl RatePool {
     /// Empties the bucket for the next leader. Returns its tokens and its debt.
     pub fn hand_over(&mut self, now: Tick) -> (u64, u64) {
         self.bucket.floor = 0;
-        (self.bucket.take(now, u64::MAX), self.bucket.debt(now))
+        let tokens = self.bucket.take(now, u64::MAX);
+        (tokens, self.bucket.debt(now))
     }
 }

@@ -1,4 +1,7 @@
-//! Serving reservations from the leader's bucket. Executors whose share cannot serve them take turns, ahead of the others.
+//! Serves reservations from the leader's bucket.
+//!
+//! A user whose share cannot serve its reservation depends on this bucket. It gets a *turn*, a place in line, and the
+//! tokens that it lacks are kept for it until it asks again.
 
 use super::{Bucket, Context, RESHARE_PAUSE, RatePool, User, UserId};
 use crate::quota::{Allotment, Demand, Supply, sum};
@@ -9,7 +12,7 @@ use std::time::Duration;
 const TURN_GRACE: Duration = Duration::from_millis(100);
 /// The least pause between the early renewals of an executor that has a share to serve from, once shares are steady.
 const PAUSE_WITH_SHARE: Duration = Duration::from_millis(250);
-/// The same for one that depends on the leader's bucket.
+/// The least pause between the early renewals of an executor that depends on the leader's bucket.
 const PAUSE_WITHOUT_SHARE: Duration = Duration::from_millis(2);
 
 impl User {
@@ -41,13 +44,16 @@ impl RatePool {
         if first == 0 {
             return 0;
         }
+
         let beyond = |ticket| self.bucket.tokens(now).saturating_sub(self.kept_for_others(now, id, ticket));
         if beyond(user.turn.map_or(u64::MAX, |(ticket, _)| ticket)) < user.missing() {
             return 0;
         }
+
+        // If the tokens do not cover everything, serve whole reservations, taking each to be as large as the first.
         let reach = sum([own, beyond(u64::MAX)]).max(first);
         let served = match reach.checked_sub(total) {
-            // Some more for its own bucket saves the next calls.
+            // A few more for the user's own bucket save it the next calls.
             Some(spare) => total + (spare / 2).min(user.told().burst),
             None => reach - reach % first,
         };
@@ -56,47 +62,71 @@ impl RatePool {
 
     /// Says what the reservations that `allotment` does not serve can expect.
     pub(super) fn answer_demand(&mut self, context: &Context<'_>, id: UserId, allotment: &mut Allotment) {
-        let (now, user) = (context.now, self.users.entry(id).or_default());
-        let (turn, pending_since) = (user.turn.take(), user.pending_since.take());
+        let now = context.now;
+        let user = self.users.entry(id).or_default();
+        let turn = user.turn.take();
+        let pending_since = user.pending_since.take();
         let Demand { total, first, tokens: own, .. } = user.demand;
         let reach = sum([own, allotment.tokens]);
         let pause = now.since(self.reshared_at).clamp(RESHARE_PAUSE, PAUSE_WITH_SHARE);
+
+        // A user that was short and has nothing waiting now need not ask again before the pause.
         if first == 0 && user.short && !context.rejects() {
             allotment.supply = Supply::Exhausted { available: 0, retry_after: Some(pause) };
             allotment.used = self.whole.burst;
         }
+
+        // Nothing waits, or the grant serves all that does.
         if first == 0 || reach >= total {
-            (user.demand, user.short) = (Demand::default(), user.short && first == 0);
+            user.demand = Demand::default();
+            user.short &= first == 0;
             return;
         }
-        (user.demand.total, user.demand.tokens) = (total - (reach - reach % first), reach % first);
-        let (missing, own) = (user.missing(), user.demand.tokens);
-        let last_in_line = || self.users.values().filter_map(|user| user.turn).map(|(ticket, _)| ticket + 1).max();
-        let ticket = turn.filter(|_| reach < first).map_or_else(|| last_in_line().unwrap_or(0), |(ticket, _)| ticket);
+
+        // Keep as demand what the grant does not serve.
+        let own = reach % first;
+        user.demand.total = total - (reach - own);
+        user.demand.tokens = own;
+        let missing = user.missing();
+
+        // A user keeps its turn until its first reservation is served. Then it goes to the end of the line.
+        let ticket = match turn {
+            Some((ticket, _)) if reach < first => ticket,
+            Some(_) | None => {
+                self.users.values().filter_map(|user| user.turn).map(|(ticket, _)| ticket + 1).max().unwrap_or(0)
+            }
+        };
         let ahead = self.kept_for_others(now, id, ticket);
+
+        // Find how long the missing tokens take to come, from the leader's bucket or from the user's own share.
         let from_leader = self.bucket.time_for(now, sum([ahead, missing]));
-        let from_share =
-            Bucket::empty(now, allotment.share).time_for(now, missing).filter(|_| allotment.share.burst >= first);
+        let from_share = if allotment.share.burst >= first {
+            Bucket::empty(now, allotment.share).time_for(now, missing)
+        } else {
+            None
+        };
         let wait = match (from_share, from_leader) {
             (Some(own), leader) => own.min(leader.unwrap_or(own)).max(pause),
             (None, Some(leader)) => leader.max(PAUSE_WITHOUT_SHARE),
             (None, None) => context.patience(),
         };
-        // Changing shares may bring back tokens that others have saved, and so does a write that lowers the floor.
+
+        // More tokens may come soon. Changing shares may bring back what others have saved, and a write may lower the floor.
         let since = pending_since.unwrap_or(now).min(self.reshared_at);
         let saved = self.bucket.floor > 0 && self.bucket.all_tokens(now) >= sum([ahead, missing]);
         let pending = saved || (!self.is_settled() && now.since(since) < context.patience());
         // A new share starts empty. That is no reason to refuse if its first tokens are about to come.
         let filling = from_share.filter(|wait| pending_since.is_some() && *wait <= context.ask_again());
         let available = sum([own, self.bucket.tokens(now).saturating_sub(ahead)]);
-        // Who is refused keeps no turn, so executors that pay off debts take every token first.
+        // A user that is refused keeps no turn, so it must also wait for the executors that pay off debts.
         let refused = context.rejects() && from_share.is_none();
         let behind_debts = if refused { self.time_for_debts(now, id) } else { Duration::ZERO };
+
         let user = self.users.entry(id).or_default();
         if pending || filling.is_some() {
             user.pending_since = pending.then_some(since);
-            allotment.supply =
-                Supply::Pending { ask_again: if saved { Duration::MAX } else { wait }.min(context.ask_again()) };
+            let ask_again = if saved { context.ask_again() } else { wait.min(context.ask_again()) };
+            allotment.supply = Supply::Pending { ask_again };
         } else {
             allotment.supply = Supply::Exhausted { available, retry_after: Some(wait.max(behind_debts)) };
             allotment.used = self.whole.burst.saturating_sub(available);
